@@ -24,7 +24,11 @@ pub(crate) struct Owners {
     users: LookupCache<String, Option<u32>>,
     groups: LookupCache<String, Option<u32>>,
     group_names: LookupCache<u32, String>,
+    /// The names of the users and groups that were assigned to files.
+    assigned: [LookupCache<u32, Option<String>>; 2],
     identities: LookupCache<(u32, u32), Identity>,
+    /// Groups that every caller gets.
+    extra_groups: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -61,12 +65,26 @@ where
     }
 }
 
+impl LookupCache<u32, Option<String>> {
+    /// Returns an id's name, or else its number. A missing account is not cached: it may be created at any moment, and a file would keep the number.
+    async fn name(&self, id: u32, ask: fn(&u32) -> Option<String>) -> String {
+        self.get(&id, ask, None).await.unwrap_or_else(|| {
+            locked(&self.0).remove(&id);
+            id.to_string()
+        })
+    }
+}
+
 /// Returns the id for a name: that of its account, or the name itself if it is numeric.
 fn number(account: Option<u32>, name: &str) -> Option<u32> {
     account.or_else(|| name.parse().ok())
 }
 
 impl Owners {
+    pub(crate) fn new(extra_groups: Vec<String>) -> Owners {
+        Owners { extra_groups, ..Owners::default() }
+    }
+
     /// Returns the uid and gid of a file's owner and group.
     pub(crate) async fn of(&self, status: &FileStatus) -> (u32, u32) {
         (
@@ -105,21 +123,27 @@ impl Owners {
             }
         }
         identity.groups.extend_from_slice(besides);
+        identity.groups.extend_from_slice(&self.extra_groups);
         let mut met = HashSet::new();
         identity.groups.retain(|name| met.insert(name.clone()));
         if identity.groups.len() > MAX_GROUPS {
             // Prefer the groups that were seen on files.
             let seen = locked(&self.groups.0);
-            identity.groups[1..].sort_by_key(|name| !seen.contains_key(name));
+            identity.groups[1..]
+                .sort_by_key(|name| (!self.extra_groups.contains(name), !seen.contains_key(name)));
             identity.groups.truncate(MAX_GROUPS);
         }
         identity
     }
 
+    /// Returns the name of a user that is being assigned to a file.
+    pub(crate) async fn assigned_user_name(&self, id: u32) -> String {
+        self.assigned[0].name(id, |id| account::user_name(*id)).await
+    }
+
     /// Returns the name of a group that is being assigned to a file.
     pub(crate) async fn assigned_group_name(&self, id: u32) -> String {
-        let name = tokio::task::spawn_blocking(move || account::group_name(id)).await;
-        let name = name.ok().flatten().unwrap_or_else(|| id.to_string());
+        let name = self.assigned[1].name(id, |id| account::group_name(*id)).await;
         locked(&self.groups.0).insert(name.clone(), (Instant::now(), Some(id)));
         name
     }

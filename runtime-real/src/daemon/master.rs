@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_consensus::Member;
+use cairn_core::disk::{DiskHint, DiskRequest};
 use cairn_core::id::Address;
 use cairn_core::master::{Master, MasterCall, MasterCallReply, MasterSetup};
 
@@ -18,6 +19,7 @@ use super::{Boxed, Handle, Health, Hosted, StartError, credentials, ended, servi
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
 use crate::grpc::{Port, Registrar};
+use crate::http::{Readiness, Subject};
 use crate::status::{Observer, observe};
 use crate::{audit, directory, grpc, http, status};
 use cairn_node::connection::Budget;
@@ -61,6 +63,11 @@ impl MasterDaemon {
         Box::pin(start(options)) as Boxed<_>
     }
 
+    /// Returns whether a master has formatted this directory.
+    pub fn is_formatted(data: &std::path::Path) -> bool {
+        data.join(Kind::Master.identity()).exists()
+    }
+
     /// Returns the credentials of a master with these settings, for a client in the same process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
         credentials::of_master(options).map(|members| members.membership)
@@ -72,7 +79,11 @@ impl MasterDaemon {
         Box::pin(async move {
             options.validate()?;
             let any = options.insecure_any_interface;
-            check_listen((&options.listen, any || options.closed), (&options.http_listen, any)).await
+            check_listen(
+                (&options.listen, any || options.closed),
+                (&options.http_listen, options.may_expose_http()),
+            )
+            .await
         }) as Boxed<_>
     }
 }
@@ -87,14 +98,15 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     check_ca_present(&options, &directory)?;
     let members = credentials::of_master(&options)?;
     let (listener, address) = bind("listen", &options.listen, any || options.closed).await?;
-    let http = bind_optional("http_listen", &options.http_listen, any).await?;
+    let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
+    let membership = members.membership.clone();
     let node = Node::new("master".into(), Budget::unlimited(), members.membership);
     let (mailbox, wall) = (node.mailbox.clone(), node.clock.wall());
     let advertised = advertised(&options, address);
     let joins = joins(&options, &advertised, directory.is_formatted());
     let seed = random_u64();
     let setup = MasterSetup {
-        config: options.tuning,
+        config: options.tuning.clone(),
         seed,
         wall,
         adopt: options.accept_backup,
@@ -104,7 +116,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         access: members.access,
     };
-    let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads)?;
+    let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads, |_, _, request| {
+        disk_hint(request)
+    })?;
     let auditor = audit::keep(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit log", error })?;
     let machine =
@@ -134,7 +148,11 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     tasks.push(tokio::spawn(served).abort_handle());
     tasks.push(tokio::spawn(watch_readiness(hosted.clone(), tell)).abort_handle());
     let http_address = http.map(|(listener, address)| {
-        tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), Some(observer))).abort_handle());
+        let masters = [advertised.as_str()].into_iter().chain(options.other_masters(&advertised));
+        let readiness = Readiness::new(Subject::Master, &advertised, masters, membership);
+        tasks.push(
+            tokio::spawn(http::serve(listener, hosted.clone(), readiness, Some(observer))).abort_handle(),
+        );
         address
     });
     super::warn_of_build("master");
@@ -228,4 +246,14 @@ async fn watch_readiness(hosted: Arc<dyn Hosted>, ready: watch::Sender<bool>) {
         tokio::time::sleep(READINESS_INTERVAL).await;
     }
     ready.send_replace(false);
+}
+
+/// The master syncs every batch that it appends to its operation log.
+fn disk_hint(request: &DiskRequest) -> DiskHint {
+    match request {
+        DiskRequest::Write { path, create: false, .. } if path.name.ends_with(".log") => {
+            DiskHint::SyncFollows
+        }
+        _ => DiskHint::None,
+    }
 }

@@ -13,20 +13,21 @@ use fuser::asynchronous::{
     WriteData,
 };
 use fuser::{
-    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, Forget, INodeNo, InitFlags, KernelConfig,
-    LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
+    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, INodeNo, InitFlags, KernelConfig, LockOwner,
+    LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
 };
 
 use super::acls::AclKind;
 use super::directories::Listed;
+use super::dispatch::Served;
+use super::errno;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
 use super::names::{creation_mode, escaped};
 use super::requests::FAST_FAIL_TIMEOUT;
-use super::{Kernel, errno};
 use crate::locked;
 
-impl AsyncFilesystem for Kernel {
+impl AsyncFilesystem for Served {
     async fn init(&self, config: &mut KernelConfig) -> std::io::Result<()> {
         // Request each capability separately, because older kernels lack some.
         for wanted in [
@@ -57,22 +58,13 @@ impl AsyncFilesystem for Kernel {
         self.find(context, (parent, &escaped(name))).await
     }
 
-    async fn forget(&self, forgets: &[Forget]) {
-        let mut nodes = locked(&self.nodes);
-        for forget in forgets {
-            nodes.forget(forget.ino().0, forget.nlookup());
-            if nodes.known(forget.ino().0).is_none() {
-                locked(&self.access_times).remove(&forget.ino().0);
-            }
-        }
-    }
-
     async fn getattr(
         &self,
         context: &RequestContext,
         number: INodeNo,
         handle: Option<FileHandle>,
     ) -> Result<AttrResponse> {
+        self.check_handle(handle)?;
         self.attributes(context, number, handle).await
     }
 
@@ -88,12 +80,17 @@ impl AsyncFilesystem for Kernel {
         handle: Option<FileHandle>,
         kill_suid_gid: bool,
     ) -> Result<AttrResponse> {
+        self.check_handle(handle)?;
+        self.adopt(context, number).await?;
         // The kernel sends an empty change for `fallocate` and for `chown(-1, -1)`, which must still clear
         // the set-ID bits.
         let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
         let is_empty =
             mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
-        self.change_attributes(context, number, (&changes, kill_suid_gid || is_empty), handle).await
+        let changed =
+            self.change_attributes(context, number, (&changes, kill_suid_gid || is_empty), handle).await;
+        self.just_opened.forget(number.0);
+        changed
     }
 
     async fn readlink(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {
@@ -344,6 +341,7 @@ impl AsyncFilesystem for Kernel {
         value: &[u8],
         flags: XattrFlags,
     ) -> Result<()> {
+        self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
             return self.set_acl(context, number, kind, value).await;
         }
@@ -359,6 +357,7 @@ impl AsyncFilesystem for Kernel {
         if is_loss_attribute(number, name) {
             return self.describe_loss(context).await;
         }
+        self.adopt(context, number).await?;
         match AclKind::of(name) {
             Some(kind) => self.get_acl(context, number, kind).await,
             None => self.get_xattr(context, number, name).await,
@@ -366,6 +365,7 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn listxattr(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<OsString>> {
+        self.adopt(context, number).await?;
         self.list_xattrs(context, number).await
     }
 
@@ -373,6 +373,7 @@ impl AsyncFilesystem for Kernel {
         if is_loss_attribute(number, name) {
             return self.acknowledge_loss(context).await;
         }
+        self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
             return self.set_acl(context, number, kind, &[]).await;
         }
@@ -383,7 +384,7 @@ impl AsyncFilesystem for Kernel {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        _handle: FileHandle,
+        handle: FileHandle,
         lock_owner: LockOwner,
         start: u64,
         end: u64,
@@ -391,6 +392,7 @@ impl AsyncFilesystem for Kernel {
     ) -> Result<Option<LockResponse>> {
         let place = LockPlace { whole: false, from: start, to: end };
         let lock = Lock { owner: lock_owner.0, process: 0, kind: kind_of(lock_type), place };
+        self.check_handle(Some(handle))?;
         self.test_lock(context, number, lock).await
     }
 
@@ -434,6 +436,7 @@ impl AsyncFilesystem for Kernel {
         number: INodeNo,
         _flags: OpenFlags,
     ) -> Result<OpenResponse> {
+        self.adopt(context, number).await?;
         self.open_directory(context, number).await
     }
 
@@ -469,8 +472,9 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn releasedir(&self, number: INodeNo, handle: FileHandle, _flags: OpenFlags) -> Result<()> {
-        locked(&self.directories).remove(&handle.0);
-        locked(&self.nodes).closed(number.0);
+        if locked(&self.directories).remove(&handle.0).is_some() {
+            locked(&self.nodes).closed(number.0);
+        }
         Ok(())
     }
 

@@ -6,8 +6,11 @@ mod attributes;
 mod bytes;
 mod calls;
 mod directories;
+mod dispatch;
 mod errno;
 mod flush_interrupts;
+mod immediate;
+mod just_opened;
 mod locking;
 mod loss;
 mod names;
@@ -15,7 +18,10 @@ mod opening;
 mod pages;
 mod paths;
 mod permissions;
+mod prefetch;
+mod replay;
 mod requests;
+mod saved_state;
 mod session;
 mod space;
 mod stale;
@@ -41,10 +47,13 @@ use crate::write_back::WriteBack;
 use crate::{CacheTimeouts, CommitMode, Masters, MountOptions, rescue};
 use acls::AclCache;
 use directories::Directory;
+use dispatch::Calls;
 use flush_interrupts::Flushes;
+use just_opened::JustOpened;
 use pages::Pages;
+use prefetch::Prefetching;
 use requests::Serves;
-pub(crate) use session::Unmounter;
+pub(crate) use session::{Unmounter, mount_in_namespace};
 use stale::Stale;
 use waiting::Waiting;
 
@@ -69,11 +78,20 @@ pub(crate) struct Kernel {
     /// The start of the clock by which cached names expire.
     started: std::time::Instant,
     pages: Pages,
+    prefetching: Arc<Prefetching>,
+    just_opened: JustOpened,
     owners: Owners,
     notifier: Arc<OnceLock<Notifier>>,
     timeouts: CacheTimeouts,
     waiting: Waiting,
     flushes: Flushes,
+    calls: Arc<Calls>,
+}
+
+impl std::fmt::Debug for Kernel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Kernel")
+    }
 }
 
 impl Kernel {
@@ -82,8 +100,9 @@ impl Kernel {
         (files, locks): (Arc<Files>, Arc<Locks>),
         (root, at): (&FileStatus, &Path),
         options: &MountOptions,
+        extra_groups: Vec<String>,
     ) -> Kernel {
-        let owners = Owners::default();
+        let owners = Owners::new(extra_groups);
         let known = Known::of(root, owners.of(root).await);
         let serves = match masters.cluster.identity() {
             _ if options.everybody => Serves::AllUsers,
@@ -115,11 +134,14 @@ impl Kernel {
             stale: Stale::default(),
             started: std::time::Instant::now(),
             pages: Pages::default(),
+            prefetching: Arc::default(),
+            just_opened: JustOpened::default(),
             owners,
             notifier: Arc::default(),
             timeouts: options.timeouts,
             waiting: Waiting::default(),
             flushes: Flushes::default(),
+            calls: Arc::default(),
         }
     }
 
