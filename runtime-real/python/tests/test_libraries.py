@@ -41,7 +41,7 @@ def test_xarray_with_zarr(url):
 
 @pytest.mark.parametrize("streaming", [False, True])
 def test_datasets(parquet, tmp_path, monkeypatch, streaming):
-    monkeypatch.setenv("HF_HUB_OFFLINE", "1")
+    monkeypatch.setenv("HF_UPDATE_DOWNLOAD_COUNTS", "0")  # offline mode would reject every URL
     monkeypatch.setenv("HF_HOME", str(tmp_path))
     import datasets
 
@@ -110,7 +110,9 @@ def test_example(url, example, expected):
     assert expected in output.stdout.decode()
 
 
-def test_spark_on_a_mount(tmp_path):
+def test_spark_on_a_mount(tmp_path, monkeypatch):
+    # The default codec loads the wrong native library on a machine that has both glibc and musl.
+    monkeypatch.setenv("PYSPARK_SUBMIT_ARGS", "--conf spark.sql.parquet.compression.codec=gzip pyspark-shell")
     (tmp_path / "mount").mkdir()
     with contextlib.closing(Dev(tmp_path, "--mount", tmp_path / "mount")):
         command = [sys.executable, EXAMPLES / "spark_job.py", tmp_path / "mount/spark"]
