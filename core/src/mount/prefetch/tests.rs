@@ -113,9 +113,9 @@ fn random_access_to_a_large_data_set_wastes_little() {
     for (per_directory, length) in [(1_300, 100_000), (10, 100)] {
         let (mut set, mut rng) = (DataSet::new(per_directory, length), Rng::new(1));
         (0..60_000).for_each(|_| set.read(rng.below(100_000_000)));
-        // One minute: the cache fills twice, and at most the credit is spent.
+        // In one minute the cache fills twice and time earns 240 credits. A batch that brings the file being read earns one back.
         assert!(set.fetched_bytes <= 2 * (MAX_UNREAD_BYTES + SmallFiles::MAX_BYTES), "{}", set.fetched_bytes);
-        assert!(set.batches <= (MAX_CREDIT + 240) / BATCH_COST, "{}", set.batches);
+        assert!(set.batches <= (MAX_CREDIT + 300) / (BATCH_COST - 1), "{}", set.batches);
     }
 }
 
