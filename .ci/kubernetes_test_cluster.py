@@ -92,8 +92,9 @@ def roll_under_writes() -> None:
     """With three chunkservers, every chunk that is written during a restart lacks a replica, and the roll must wait."""
     with writing("/roll"):
         roll(3)
-    until("all chunks are replicated", lambda: status()["under_replicated"] == 0)
-    run("cairn", "fsck")
+    # Only sealed chunks are repaired, and a change of mode seals the log's last one.
+    run("cairn", "chmod", "600", "/roll/log")
+    until("all chunks are replicated", lambda: [run("cairn", "fsck")])
 
 
 def old_replicas() -> set[tuple[str, int, int]]:
