@@ -130,31 +130,44 @@ async fn interrupted_creation_is_completed_by_the_next_controller() {
     .await;
 }
 
+/// Checks that a partial copy never shows, and that the next controller makes a whole one.
+async fn interrupt_copy(world: &World, next: &Controller, request: CreateVolumeRequest) {
+    let (cluster, path) = (&world.cluster, format!("/volumes/{}/data", request.name));
+    let original = described(cluster, "/volumes/source/data").await;
+    let snapshots = next.snapshot_ids(Default::default()).await;
+    at_each_step(20, async |steps, _| {
+        let is_finished = interrupt(world, steps, "CreateVolume", &request).await;
+        if cluster.stat(&path).await.is_ok() {
+            assert_eq!(described(cluster, &path).await, original);
+        }
+        assert_eq!(next.create(&request).await.capacity_bytes, MIB);
+        assert_eq!(described(cluster, &path).await, original);
+        assert_eq!(next.snapshot_ids(Default::default()).await, snapshots);
+        next.delete(&request.name).await;
+        is_finished
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn interrupted_copy_never_shows_and_is_completed_by_the_next_controller() {
+async fn interrupted_clone_is_completed_by_the_next_controller() {
     let world = World::start().await;
-    let (cluster, next) = (&world.cluster, world.controller().await);
-    let original = source(&world, &next).await;
+    let next = world.controller().await;
+    source(&world, &next).await;
+    interrupt_copy(&world, &next, clone_of("source", "new")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_restore_into_a_reused_name_is_completed_by_the_next_controller() {
+    let world = World::start().await;
+    let next = world.controller().await;
+    source(&world, &next).await;
     next.snapshot("source", "s").await;
     // A name whose earlier volume has left a snapshot is committed in another way.
     next.create(&claim("reused")).await;
     next.snapshot("reused", "old").await;
     next.delete("reused").await;
-    for request in [clone_of("source", "new"), restore_of("source@s", "reused")] {
-        at_each_step(20, async |steps, _| {
-            let is_finished = interrupt(&world, steps, "CreateVolume", &request).await;
-            let path = format!("/volumes/{}/data", request.name);
-            if cluster.stat(&path).await.is_ok() {
-                assert_eq!(described(cluster, &path).await, original);
-            }
-            assert_eq!(next.create(&request).await.capacity_bytes, MIB);
-            assert_eq!(described(cluster, &path).await, original);
-            assert_eq!(next.snapshot_ids(Default::default()).await.0, ["reused@old", "source@s"]);
-            next.delete(&request.name).await;
-            is_finished
-        })
-        .await;
-    }
+    interrupt_copy(&world, &next, restore_of("source@s", "reused")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -35,6 +35,9 @@ pub(super) async fn world() -> Option<World> {
 impl Plugin {
     async fn start(world: &World) -> Plugin {
         let kubelet = world.home.path().canonicalize().unwrap().join("k");
+        fs::create_dir(&kubelet).unwrap();
+        // Other users pass through it to their volumes.
+        fs::set_permissions(&kubelet, fs::Permissions::from_mode(0o755)).unwrap();
         let (process, calls) = Plugin::spawn(world, &kubelet).await;
         Plugin { process, calls, kubelet }
     }
@@ -143,7 +146,7 @@ async fn pods_share_a_volume_with_its_quota_and_group() {
         shell.args(["-c", "echo shared > \"$0\"", &node.path("writer/f")]).uid(54_000).gid(group);
         shell.output().unwrap().status.success()
     };
-    assert!(!write_as(54_000) && write_as(54_321));
+    assert_eq!([54_000, 54_321].map(write_as), [false, true]);
     assert_eq!(fs::read_to_string(node.path("reader/f")).unwrap(), "shared\n");
     assert_eq!(fs::write(node.path("reader/g"), "").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     fs::write(node.path("writer/g"), "").unwrap();
