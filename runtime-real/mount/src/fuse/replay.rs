@@ -31,6 +31,9 @@ const OUT_HEADER_BYTES: usize = 16;
 /// The kernel refuses to read a request into less than 8 KiB.
 const BUFFER_BYTES: usize = 16 << 10;
 
+/// The read-ahead in a replayed `FUSE_INIT`. It has no effect, because the kernel does not get the reply.
+const READ_AHEAD: u32 = 128 << 10;
+
 /// Builds a request from its id, inode, caller and arguments.
 fn request(
     opcode: u32,
@@ -46,7 +49,7 @@ fn request(
 /// Offers only what was negotiated, so that a later release does not rely on a capability that is off.
 fn init_request(Negotiated { version, flags, .. }: Negotiated) -> Vec<u8> {
     let mut body = [0; 16];
-    body[..5].copy_from_slice(&[version.0, version.1, u32::MAX, flags as u32, (flags >> 32) as u32]);
+    body[..5].copy_from_slice(&[version.0, version.1, READ_AHEAD, flags as u32, (flags >> 32) as u32]);
     request(FUSE_INIT, (2, 0), (0, 0, 0), body.map(u32::to_ne_bytes).as_flattened())
 }
 
