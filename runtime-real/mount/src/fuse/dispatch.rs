@@ -29,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const SLOW_NOTIFICATION: Duration = Duration::from_millis(10);
 
 type Adapter = AsyncAdapter<Served>;
+/// Puts the connection in the place of the socket from which requests are [replayed](super::replay).
+type Attach = Box<dyn FnOnce() + Send>;
 
 /// The file system as one adapter sees it.
 pub(super) struct Served {
@@ -111,7 +113,7 @@ pub(super) struct Dispatcher {
     runtime: Handle,
     shared: RwLock<Option<Adapter>>,
     /// The last request that is replayed from a predecessor, and what to do once it has been read.
-    pub(super) after_replay: Mutex<Option<(u64, Box<dyn FnOnce() + Send>)>>,
+    pub(super) after_replay: Mutex<Option<(u64, Attach)>>,
 }
 
 impl Dispatcher {
