@@ -25,6 +25,12 @@ fn registered(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     unsafe { AsyncFd::register(socket) }.map_err(|failed| failed.into_parts().1)
 }
 
+/// Returns the peer's user id. The plugin is outside the keeper's PID namespace, so its process id reads as 0,
+/// which `rustix`'s `socket_peercred` cannot represent.
+fn peer_user(socket: &OwnedFd) -> io::Result<u32> {
+    Ok(tokio::net::UnixStream::from_std(socket.try_clone()?.into())?.peer_cred()?.uid())
+}
+
 #[derive(Debug)]
 pub(crate) struct Channel(AsyncFd<OwnedFd>);
 
@@ -101,9 +107,7 @@ impl Listener {
         loop {
             let accept = |listener: &OwnedFd| Ok(rustix::net::accept_with(listener, FLAGS)?);
             let socket = self.0.async_io(Interest::READABLE, accept).await?;
-            if rustix::net::sockopt::socket_peercred(&socket)
-                .is_ok_and(|peer| peer.uid == rustix::process::geteuid())
-            {
+            if peer_user(&socket).is_ok_and(|user| user == rustix::process::geteuid().as_raw()) {
                 return Ok(Channel(registered(socket)?));
             }
         }
