@@ -236,6 +236,83 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
 }
 
 #[test]
+fn publish_edit_stores_data_and_metadata_only_if_its_condition_holds() {
+    use crate::message::Replaces;
+    let mut fixture = Fixture::raised();
+    let (pack, _) = fixture.open_pack("ann");
+    let publish = |replaces, notes: &str, length| Edit::Publish {
+        path: "/a".into(),
+        replaces,
+        mode: 0o600,
+        notes: notes.into(),
+        piece: Some(piece(0, length)),
+    };
+    let stored = |fixture: &Fixture| {
+        let status = fixture.catalog.stat(&caller("ann"), "/a").unwrap();
+        (status.length, status.notes)
+    };
+    let edits = vec![publish(Replaces::Nothing, "one", 1), publish(Replaces::Nothing, "two", 2)];
+    let done = fixture.edit("ann", pack, edits);
+    let [Edited::Made(first), Edited::Refused(MasterError::AlreadyExists(_))] = &done[..] else {
+        panic!("{done:?}")
+    };
+    assert_eq!((&*first.notes, stored(&fixture)), ("", (1, "one".into())));
+
+    let only_first = Replaces::File(first.id);
+    let done =
+        fixture.edit("ann", pack, vec![publish(only_first, "three", 3), publish(only_first, "four", 4)]);
+    assert!(matches!(&done[..], [Edited::Made(_), Edited::Refused(MasterError::Changed(_))]), "{done:?}");
+    assert_eq!(stored(&fixture), (3, "three".into()));
+    fixture.edit("ann", pack, vec![publish(Replaces::Anything, "", 5)]);
+    assert_eq!(stored(&fixture), (5, String::new()));
+
+    let change = |edit| Change::Edit { identity: caller("ann"), pack, edits: vec![edit], undelete_ms: DAY };
+    let long = "x".repeat(crate::config::MAX_OBJECT_METADATA_BYTES + 1);
+    assert!(fixture.apply(change(publish(Replaces::Anything, &long, 6))).reply.is_err());
+    let valid = change(publish(Replaces::Anything, "", 6));
+    assert!(fixture.catalog.check_mount_change(&valid).is_ok());
+    assert!(Fixture::new().catalog.check_mount_change(&valid).is_err(), "an earlier release cannot read it");
+    fixture.empty_trash();
+    fixture.check_parts();
+}
+
+#[test]
+fn attributes_in_an_edit_follow_the_data_and_need_the_usual_permissions() {
+    use crate::time::UnixNs;
+    let mut fixture = Fixture::raised();
+    let (pack, _) = fixture.open_pack("ann");
+    let (file, modified) = (fixture.make("ann", "/a"), UnixNs::from_nanos(-5));
+    let set = |mode, owner: Option<&str>| Edit::SetAttributes {
+        file,
+        mode: Some(mode),
+        owner: owner.map(Into::into),
+        group: None,
+        modified: Some(modified),
+    };
+    let stored = |fixture: &Fixture| {
+        let status = fixture.catalog.stat(&caller("ann"), "/a").unwrap();
+        (status.length, status.mode, status.modified_at(), status.owner)
+    };
+    let write = |offset| Edit::Write { file, offset, piece: piece(0, 5) };
+    let done = fixture.edit("ann", pack, vec![write(0), set(0o666, None)]);
+    assert!(matches!(done[1], Edited::Done { length: 5, .. }), "{done:?}");
+    let expected = (5, 0o666, modified, String::from("ann"));
+    assert_eq!(stored(&fixture), expected);
+
+    let (other, _) = fixture.open_pack("bob");
+    assert!(refusal(&fixture.edit("bob", other, vec![set(0o600, None)])[0]).contains("ownership"));
+    assert!(refusal(&fixture.edit("ann", pack, vec![set(0o600, Some("bob"))])[0]).contains("root"));
+    assert!(
+        refusal(&fixture.edit("ann", pack, vec![write(9), set(0o600, None)])[1]).contains("earlier change")
+    );
+    let change = |edit| Change::Edit { identity: caller("ann"), pack, edits: vec![edit], undelete_ms: DAY };
+    assert!(fixture.apply(change(set(0o600, Some("")))).reply.is_err());
+    assert!(Fixture::new().catalog.check_mount_change(&change(set(0o600, None))).is_err());
+    assert_eq!(stored(&fixture), expected);
+    fixture.check_parts();
+}
+
+#[test]
 fn extent_beyond_the_sealed_length_stays_in_the_read_plan() {
     let mut fixture = Fixture::raised();
     let (pack, chunk) = fixture.open_pack("ann");
