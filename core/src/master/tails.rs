@@ -302,6 +302,7 @@ impl OpenTails {
         for (file, chunk) in tails {
             let is_over = cx.catalog.is_discarded(file)
                 || has_lost_replica(cx, cluster, chunk)
+                || cluster.could_widen(cx, chunk)
                 || cluster.must_leave_memory(cx, file, chunk)
                 || chunk < self.seals_below
                 || chunk < self.rechecks_below && cx.catalog.may_be_restricted(file);

@@ -159,3 +159,20 @@ fn append_succeeds_in_a_secure_cluster_after_a_replica_is_replaced() {
         });
     }
 }
+
+#[test]
+fn log_that_was_opened_while_a_server_was_down_is_reported_and_regains_its_replicas() {
+    let mut shape = three_servers();
+    shape.chunkserver.tail_idle_ms = 24 * 3_600_000;
+    run_scenario_on(56, shape, true, async move |stage| {
+        let away = stage.status().await.servers[0].address.0.to_string();
+        stage.world.kill(&away);
+        stage.pass(2 * stage.cluster.shape.master.dead_after_ms).await;
+        let handle = stage.open_log().await;
+        append(&stage, handle, 0, None).await.expect("two replicas are a quorum");
+        assert_eq!(stage.status().await.under_replicated, 1);
+        stage.world.restart(&away);
+        stage.until_converged().await;
+        stage.close(handle).await;
+    });
+}

@@ -1,10 +1,11 @@
 //! Which chunkservers and volumes can take a new replica. `placement.rs` chooses among them.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::Cluster;
 use super::placement::{self, Candidate};
-use crate::id::ServerId;
+use crate::id::{ChunkId, ServerId};
 use crate::master::context::Context;
 use crate::master::servers::Server;
 use crate::message::{Medium, Member, StorageClass, VolumeCondition, VolumeStatus};
@@ -90,6 +91,19 @@ impl Cluster {
         let is_memory_durable = self.locations.is_memory_durable();
         fitting(server, cx.config.min_free_bytes.saturating_add(bytes))
             .filter(move |volume| tier(volume.medium, class, is_memory_durable).is_some())
+    }
+
+    /// Returns whether an open chunk has fewer members than its target, and another server could hold a replica
+    /// now. Only sealed chunks are repaired, so the chunk must then be sealed.
+    pub(in crate::master) fn could_widen(&self, cx: &Context, chunk: ChunkId) -> bool {
+        let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.lacks_members()) else { return false };
+        let Some(open) = entry.open() else { return false };
+        let takes = |(id, server): &(ServerId, &Server)| {
+            self.stays(*id) && self.fitting_volumes(cx, server, entry.class, open.capacity).next().is_some()
+        };
+        // Counted as placement does, so that the next chunk really has more members.
+        let addresses: BTreeSet<_> = self.servers.usable().filter(takes).map(|(_, it)| &it.address).collect();
+        addresses.len() > open.members.len()
     }
 
     /// Returns whether `replicas` servers could take a chunk of `bytes` now.

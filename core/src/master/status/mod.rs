@@ -67,7 +67,16 @@ impl Report<'_> {
             let (_, goal) = expected?;
             (self.cluster.locations.good(chunk, expected) < goal.replicas).then_some(goal.replicas)
         });
+        let below = below.chain(self.narrow_tails().map(|(_, goal)| goal));
         below.max().max(self.stripes.servers_needed_by_stripes(self.cx))
+    }
+
+    /// Returns the open tails that have fewer members than their replication target, with that target.
+    fn narrow_tails(&self) -> impl Iterator<Item = (ChunkId, u8)> {
+        self.cx.catalog.tails_after(FileId(0)).filter_map(|(_, tail)| {
+            let entry = self.cx.catalog.chunk(tail).filter(|entry| entry.lacks_members())?;
+            Some((tail, entry.replicas()))
+        })
     }
 
     pub(super) fn cluster_status(&self) -> ClusterStatus {
@@ -82,11 +91,10 @@ impl Report<'_> {
         };
         let tails = self.cx.catalog.tails_after(FileId(0));
         let missing = missing + tails.filter(|(_, tail)| is_lost(*tail)).count() as u64;
-        let stuck = self
-            .seals
-            .chunks()
-            .filter(|tail| self.seals.is_stuck(self.cx, self.cluster, *tail).is_some() && !is_lost(*tail));
-        let under_replicated = under_replicated + stuck.count() as u64;
+        let is_stuck = |tail: &ChunkId| self.seals.is_stuck(self.cx, self.cluster, *tail).is_some();
+        let narrow = self.narrow_tails().map(|(tail, _)| tail).filter(|tail| !is_stuck(tail));
+        let degraded = self.seals.chunks().filter(is_stuck).chain(narrow).filter(|tail| !is_lost(*tail));
+        let under_replicated = under_replicated + degraded.count() as u64;
         let (snapshot_trouble, snapshot_trouble_since) = self.snapshots.trouble().unzip();
         ClusterStatus {
             cluster: self.cx.log.cluster(),

@@ -1,4 +1,5 @@
-//! A change of permissions seals the tail of a file, so that its appenders are checked again.
+//! The master seals the tail of a file after a change of permissions, so that its appenders are checked again,
+//! and when the tail lacks replicas.
 
 use super::*;
 
@@ -67,4 +68,14 @@ fn a_new_leader_seals_the_tail_that_the_previous_one_left_open() {
     rig.call(set_attributes(file, Some(0o600), None, None)).unwrap();
     rig.restart_with(&SERVERS);
     assert_eq!(fenced(&mut rig), [chunk]);
+}
+
+#[test]
+fn tail_with_too_few_members_is_reported_and_is_sealed_once_another_server_has_room() {
+    let (mut rig, _, grant) = Rig::with_log(2);
+    rig.pass(7_000, &[1, 2]);
+    assert_eq!((grant.members.len(), rig.status().under_replicated), (2, 1));
+    assert!(!rig.orders(1).iter().any(is_fence));
+    rig.register(3, 3);
+    assert_eq!(fenced(&mut rig), [grant.chunk]);
 }

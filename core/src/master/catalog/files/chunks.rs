@@ -85,6 +85,11 @@ impl Chunk {
         Keeping { class: self.class, replicas: self.goal }
     }
 
+    /// Whether this is an open chunk that was granted to fewer servers than its replication target.
+    pub fn lacks_members(&self) -> bool {
+        self.open().is_some_and(|open| open.members.len() < usize::from(self.replicas()))
+    }
+
     /// Whether this is a data chunk that is protected by parity instead of additional replicas.
     pub fn is_encoded(&self) -> bool {
         self.class == StorageClass::Cold && matches!(self.group, Some((_, ShardRole::Data)))
