@@ -14,6 +14,8 @@ use crate::time::{Span, Time};
 
 /// The time between the kernel's use of a cached name and the arrival of the request that results from it.
 const WALK_TIME: Span = Span::from_ms(1_000);
+/// The most routes that are tried for one missing name. Each costs a request.
+const MAX_FORMER_ROUTES: u8 = 8;
 
 /// A name that another client has removed, but through which a path walk may still arrive.
 #[derive(Clone, Debug)]
@@ -64,13 +66,33 @@ impl Nodes {
         route
     }
 
-    /// Returns the route to an inode before another client changed it, if the kernel may still be using that one.
-    pub fn former_route(&self, number: u64) -> Option<Route> {
-        let place = |at| self.former_name(at).or_else(|| Some(self.dentries.of(at).next()?.0));
-        Some(self.route_by(number, place)).filter(|route| route.is_ambiguous)
+    /// Returns the routes to an inode that the kernel may still be using, if another client has changed one of
+    /// their names. At each directory that has both a former and a current name, the kernel may have used either.
+    pub fn former_routes(&self, number: u64) -> Vec<Route> {
+        let mut routes = Vec::new();
+        // Each bit chooses the name at one such directory.
+        for mut choices in 0..MAX_FORMER_ROUTES {
+            let route = self.route_by(number, |at| {
+                match (self.former_name(at), self.dentries.of(at).next().map(|(place, _)| place)) {
+                    (Some(former), Some(current)) if former != current => {
+                        let place = if choices & 1 == 0 { former } else { current };
+                        choices >>= 1;
+                        Some(place)
+                    }
+                    (former, current) => former.or(current),
+                }
+            });
+            if !route.is_ambiguous {
+                break;
+            }
+            if !routes.contains(&route) {
+                routes.push(route);
+            }
+        }
+        routes
     }
 
-    fn route_by<'a>(&self, number: u64, place: impl Fn(u64) -> Option<&'a Place>) -> Route {
+    fn route_by<'a>(&self, number: u64, mut place: impl FnMut(u64) -> Option<&'a Place>) -> Route {
         let (mut start, mut names, mut is_ambiguous) = (number, Vec::new(), false);
         loop {
             is_ambiguous |= self.former_name(start).is_some();
@@ -159,16 +181,29 @@ mod tests {
         nodes.set_time(nodes.now + Span::from_ms(ms));
     }
 
+    fn former_paths(nodes: &Nodes, number: u64) -> Vec<String> {
+        nodes.former_routes(number).iter().map(|route| route.below(String::new())).collect()
+    }
+
+    #[test]
+    fn replaced_directory_is_sought_under_both_names_of_its_renamed_parent() {
+        let mut nodes = cached();
+        nodes.broken(2, ROOT, "run");
+        nodes.found(2, ROOT, "aside", known(true, 1));
+        nodes.broken(3, 2, "latest");
+        assert_eq!(former_paths(&nodes, 3), ["/run/latest", "/aside/latest"]);
+    }
+
     #[test]
     fn route_starts_below_a_broken_name_and_is_ambiguous_until_that_expires() {
         let mut nodes = cached();
         assert_eq!(shown(nodes.route(4)), (ROOT, "/run/latest/model".into(), false));
-        assert_eq!(nodes.former_route(3), None);
+        assert_eq!(nodes.former_routes(3), []);
         nodes.broken(3, 2, "latest");
         assert_eq!(shown(nodes.route(4)), (3, "/model".into(), true));
-        assert_eq!(nodes.former_route(3).map(shown), Some((ROOT, "/run/latest".into(), true)));
+        assert_eq!(former_paths(&nodes, 3), ["/run/latest"]);
         after(&mut nodes, 2_000);
-        assert_eq!((shown(nodes.route(4)), nodes.former_route(3)), ((3, "/model".into(), false), None));
+        assert_eq!((shown(nodes.route(4)), nodes.former_routes(3).len()), ((3, "/model".into(), false), 0));
         nodes.found(3, 2, "previous", known(true, 1));
         assert_eq!(shown(nodes.route(4)), (ROOT, "/run/previous/model".into(), false));
     }

@@ -118,9 +118,15 @@ impl Kernel {
         {
             self.find_broken_name(context, &route).await?;
         }
-        let Some(former) = self.names().former_route(parent.0) else { return Ok(()) };
-        let path = self.path_of(&former).map(|path| format!("{}/{name}", path.trim_end_matches('/')));
-        let Some(successor) = self.status_at(context, path).await? else { return Ok(()) };
+        let (routes, mut successor) = (self.names().former_routes(parent.0), None);
+        for former in routes {
+            let path = self.path_of(&former).map(|path| format!("{}/{name}", path.trim_end_matches('/')));
+            successor = self.status_at(context, path).await?;
+            if successor.is_some() {
+                break;
+            }
+        }
+        let Some(successor) = successor else { return Ok(()) };
         // The kernel does not retry such a call after its lookup, only after the next request.
         let is_final = is_creating_a_name(context.pid())
             || self.stale.misses_again(context.pid(), self.file(parent), successor.node);
