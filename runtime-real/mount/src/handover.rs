@@ -74,15 +74,19 @@ impl Mounted {
     ///
     /// This waits for the cluster, so the caller needs a timeout. Giving up amounts to a crash.
     pub async fn hand_over(mut self) -> Result<SavedMount, String> {
-        let lock_waits = tokio::select! {
-            stopped = self.kernel.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
-            _ = self.unmounted() => return self.finish().await.and(Err("the mount has ended".to_owned())),
+        let mut lock_waits = Vec::new();
+        // Every step can wait for the cluster, so all of them run under `stop`, which saves a rescue copy of the
+        // write-back queue if they take long.
+        let stopping = async {
+            lock_waits = tokio::select! {
+                stopped = self.kernel.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
+                _ = self.unmounted() => return self.flush().await.and(Err("the mount has ended".to_owned())),
+            };
+            self.kernel.flush_open_files().await;
+            // Without write-back, a failure concerns only single files, and the state marks those as lost.
+            if self.write_back.is_some() { self.flush().await } else { Ok(()) }
         };
-        self.kernel.flush_open_files().await;
-        // Without write-back, a failure concerns only single files, and the state marks those as lost.
-        if self.write_back.is_some() {
-            self.stop(self.flush()).await?;
-        }
+        self.stop(stopping).await?;
         // A keep-alive that ends the locks must not run between saving them and saving their files.
         self.tending.abort();
         let _ = (&mut self.tending).await;
