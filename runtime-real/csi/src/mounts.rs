@@ -336,7 +336,9 @@ impl Mounts {
 
     /// Returns the mount of a staged volume, which is mounted again if it is dead.
     pub async fn staged(&self, id: &str) -> Result<Staged, Error> {
-        let entry = self.0.entry(id).filter(|entry| *entry.stop.borrow() != Some(Stop::Unstage));
+        // An entry that has ended is left from a recovery that was interrupted.
+        let is_staged = |entry: &Entry| entry.has_ended() || *entry.stop.borrow() != Some(Stop::Unstage);
+        let entry = self.0.entry(id).filter(is_staged);
         self.ensure(&entry.ok_or_else(|| not_staged(id))?.volume).await
     }
 

@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::Controller;
 use super::layout::{SnapshotId, VolumeId, stored_name};
-use super::volumes::no_volume;
+use super::volumes::{Found, no_volume};
 use crate::grpc::{Answer, from_cluster, if_exists};
 use crate::parameters::{own_entries, quoted, required};
 use crate::schema::{
@@ -90,6 +90,9 @@ impl Controller {
         let _pending = self.pending.exclusive(format!("the snapshot name {}", id.name))?;
         let in_use = |_| Status::failed_precondition(format!("snapshot {id} is being restored; retry later"));
         let _unused = self.pending.exclusive(id.key()).map_err(in_use)?;
+        if matches!(self.find(&id.volume).await?, Found::Foreign) {
+            return Ok(Empty {});
+        }
         let deleted = self.cluster.delete_snapshot(self.layout.directory(&id.volume), &id.name).await;
         if if_exists(deleted)?.is_some() {
             tracing::info!("deleted snapshot {id}");

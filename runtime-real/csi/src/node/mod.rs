@@ -223,11 +223,13 @@ impl Node {
         }
         access.read_only |= request.readonly;
         let staged = self.mounts.staged(id).await.map_err(from_mounts)?;
-        if let Some(group) = access.group.filter(|_| !access.read_only) {
+        let (binder, group) = (self.binder.clone(), access.group.filter(|_| !access.read_only));
+        // The group comes last, so that a rejected request changes nothing. A retry repeats both steps.
+        blocking(move || binder.publish(&staged, &target, &access)).await?;
+        if let Some(group) = group {
             self.share_with(&volume.cluster_path, group).await?;
         }
-        let binder = self.binder.clone();
-        blocking(move || binder.publish(&staged, &target, &access)).await
+        Ok(Empty {})
     }
 
     /// Gives the top directory of a volume to a pod's `fsGroup`, from which new files inherit the group.
