@@ -184,7 +184,9 @@ fn space(files: &Files) -> io::Result<DiskOk> {
     }
     // File systems that allocate inodes on demand report a total of 0.
     let files = if about.f_files == 0 { u64::MAX } else { about.f_favail };
-    Ok(DiskOk::Space { total: about.f_blocks * about.f_frsize, free: about.f_bavail * about.f_frsize, files })
+    // Like `df`'s percentage, the capacity excludes reserved blocks, which would otherwise count as used.
+    let blocks = about.f_blocks.saturating_sub(about.f_bfree).saturating_add(about.f_bavail);
+    Ok(DiskOk::Space { total: blocks * about.f_frsize, free: about.f_bavail * about.f_frsize, files })
 }
 
 fn classify(error: &io::Error) -> DiskError {

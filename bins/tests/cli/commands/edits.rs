@@ -81,11 +81,14 @@ fn defragmentation_merges_extents_and_keeps_holes() {
     });
     let parts = || dev.json(&["stat", "/image"])["extents"].as_u64().unwrap();
     let before = parts();
-    let said = dev.json(&["clean"]);
+    // On a nearly full disk the master compacts meanwhile, and a pass skips the extents that it has moved.
+    eventually("a pass has nothing left to defragment", || {
+        let said = dev.json(&["clean"]);
+        assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
+        (said["gathered_parts"] == 0 && said["left"] == 0).then_some(())
+    });
     assert!(parts() <= before - 500, "{before} extents, then {}", parts());
-    assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
     dev.assert_has("/image", &bytes);
-    assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "a second pass has nothing to defragment");
 }
 
 #[test]
