@@ -102,7 +102,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>, units: &Unit
             let amount = |amount: u64| if index == 0 { units.size(amount) } else { amount.to_string() };
             row.extend([amount(used), limit.map_or("-".into(), amount)]);
         }
-        row.extend([format!("{}%", quota.percent_used()), quota.path.clone()]);
+        row.extend([format!("{}%", quota.percent_used()), escaped(&quota.path).into_owned()]);
         row
     });
     let header = ["USED", "LIMIT", "INODES", "LIMIT", "SNAPSHOTS", "LIMIT", "FULL", "DIRECTORY"];
