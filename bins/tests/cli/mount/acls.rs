@@ -31,6 +31,19 @@ fn set(path: &Path, name: &str, value: &[u8]) -> rustix::io::Result<()> {
 }
 
 #[test]
+fn minimal_acl_keeps_the_special_bits_of_a_file_that_is_being_unpacked() {
+    let Some((dev, mount)) = mounted() else { return };
+    // The calls of `tar --acls -xp`.
+    let mut file = File::create(mount.path("f")).unwrap();
+    file.write_all(b"text").unwrap();
+    rustix::fs::fchmod(&file, rustix::fs::Mode::from_raw_mode(0o1600)).unwrap();
+    let named = acl([6, 0, 4, 0, 4]);
+    set(&mount.path("f"), ACCESS, &[&named[..12], &named[20..28], &named[36..]].concat()).unwrap();
+    drop(file);
+    assert_contains(&dev.cairn(&["ls", "-l", "/f"]).ok(), "-rw-r--r-T");
+}
+
+#[test]
 fn acls_are_stored_inherited_and_follow_the_mode() {
     let Some(dev) = mountable() else { return };
     let there = Mount::at(&dev, "there", &["-o", "actimeo=0"]);

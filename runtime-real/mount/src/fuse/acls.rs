@@ -133,8 +133,12 @@ impl Kernel {
             None if is_plain => return Ok(()),
             // `cp -a` sets every mode in this way. As a `chmod`, it can be deferred or stay in a delegation.
             Some(acl) if is_plain && kind == AclKind::Access && acl.extended.is_none() => {
-                // Cached set-ID bits may have been cleared since.
-                let mode = if known.mode > 0o777 { self.look(context, number, None).await?.mode } else { 0 };
+                // Cached set-ID bits may have been cleared since, and the master lacks those of a deferred `chmod`.
+                let mut mode = 0;
+                if known.mode > 0o777 {
+                    self.settle_attributes(context, number).await?;
+                    mode = self.look(context, number, None).await?.mode;
+                }
                 let wanted = Changes { mode: Some(acl.apply_to(mode)), ..Changes::default() };
                 if self.set_later(context, number, &wanted).await.is_none() {
                     self.settle_attributes(context, number).await?;
