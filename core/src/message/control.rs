@@ -450,8 +450,11 @@ impl FileStatus {
 
     /// Returns the time of the last change of any kind (ctime) with full precision.
     pub fn changed_at(&self) -> UnixNs {
-        // Earlier releases do not update a directory's `changed` when its entries change.
-        let rounded = || self.modified_at().max(self.changed.into());
+        // Earlier releases do not update a directory's `changed` when its entries change, and appends to an open
+        // tail update only `modified`.
+        let may_lag = self.directory || self.growing || self.changed.0 == 0;
+        let rounded =
+            || if may_lag { self.modified_at().max(self.changed.into()) } else { self.changed.into() };
         self.changed_ns.filter(|precise| precise.to_ms() == self.changed).unwrap_or_else(rounded)
     }
 

@@ -133,7 +133,9 @@ impl Editor {
         let request = MasterRequest::Stat { path: path.to_owned() };
         let (changed, expected) =
             (status.changed_at(), must(path, perform::status(client, "Stat", request).await)?.modified_at());
-        if changed == expected {
+        // As documented, a directory's change time of whole milliseconds is never shown before its modification time.
+        let is_raised = status.directory && status.changed_ns.is_none() && changed == status.modified_at();
+        if changed == expected || is_raised && expected == status.changed.into() {
             return Ok(());
         }
         broken(&status.path, format!("it got this name at {expected:?}, but its change time is {changed:?}"))
