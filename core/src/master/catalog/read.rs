@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::files::chunks::{Chunk, OpenChunk, Owner};
 use super::files::file::{Extent, File};
-use super::names::namespace::{Namespace, ROOT};
+use super::names::namespace::{NOWHERE, Namespace, ROOT};
 use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
@@ -309,7 +309,12 @@ impl Catalog {
         if self.check_ancestors(identity, id)? && !self.is_unlinked(id) {
             return Err(missing());
         }
-        Ok(self.status_for(identity, id, &node, &self.name_for(identity, id)))
+        let mut status = self.status_for(identity, id, &node, &self.name_for(identity, id));
+        // An open file outlives the directory that was deleted with it.
+        if node.parent != NOWHERE && self.namespace.top_of(id) != Some(ROOT) {
+            status.names = 0;
+        }
+        Ok(status)
     }
 
     /// Returns an entry of the chunk table.

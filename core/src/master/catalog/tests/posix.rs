@@ -85,6 +85,13 @@ fn the_clients_clock_sets_every_timestamp() {
     fixture.at_time(15, Change::Link { identity: caller("ann"), file, to: "/h".into() });
     assert_eq!(fixture.times("/d/g"), (-1_500_000_001, 15));
     assert_eq!(fixture.times("/d"), (14, 14), "a link elsewhere does not change the first name's directory");
+    fixture.at_time(16, set(file, 1 << 62));
+    fixture.at_time(17_000_000, moved("/h", "/i"));
+    assert_eq!(
+        fixture.times("/i"),
+        (1 << 62, 17_000_000),
+        "a whole millisecond, before the modification time"
+    );
     fixture.checkpointed();
 }
 
@@ -158,6 +165,7 @@ fn a_held_file_outlives_its_tree_until_the_last_hold_ends() {
         recursive: true,
         undelete_ms: 0,
     });
+    assert_eq!(fixture.catalog.stat_file(&caller("bob"), file).unwrap().names, 0, "while in the trash");
     assert_eq!(fixture.empty_trash(), other);
     assert_eq!(["ann", "bob", "eve"].map(|user| fixture.may_read(user, file)), [true, true, false]);
     assert_eq!(fixture.catalog.stat_file(&caller("bob"), file).unwrap().names, 0);
