@@ -112,6 +112,9 @@ impl ClassScan {
     /// Marks the demands on a chunk as out of date, because compaction moved an extent out of it.
     pub(in crate::master) fn on_moved_from(&mut self, chunk: ChunkId) {
         self.demands.entry(chunk).and_modify(|demand| demand.is_stale = true);
+        // The extent may have been the last one that a snapshot had in the chunk.
+        self.older.held.remove(&chunk);
+        self.older.unchecked.remove(&chunk);
         if self.conflicts.remove(&chunk).is_some() {
             self.wake();
         }
@@ -147,10 +150,10 @@ impl ClassScan {
 
     /// Records the result of searching the snapshots for those chunks.
     pub(in crate::master) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
-        self.older.unchecked.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
         if dropped == self.older.dropped {
-            self.older.held.extend(held);
+            self.older.held.extend(held.iter().filter(|chunk| self.older.unchecked.contains_key(chunk)));
         }
+        self.older.unchecked.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
     }
 
     /// Returns whether a snapshot is known to prevent downgrading a chunk.
