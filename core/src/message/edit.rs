@@ -160,6 +160,15 @@ pub enum Edit {
 }
 
 impl Edit {
+    /// Returns a copy for logs, without object metadata.
+    pub(crate) fn redacted(&self) -> Edit {
+        let mut edit = self.clone();
+        if let Edit::Publish { notes, .. } = &mut edit {
+            *notes = "(redacted)".into();
+        }
+        edit
+    }
+
     /// The path of the file that this edit creates, if it creates one.
     pub(crate) fn created_path(&self) -> Option<&String> {
         match self {

@@ -564,7 +564,7 @@ requests! { $
         edits: Vec<Edit>,
     } => {
         rpc: Edit(EditRequest) -> EditReply, edit_reply { Edited },
-        line: ("Edit pack={} count={}{}", pack.0, edits.len(), First(edits.first())),
+        line: ("Edit pack={} count={}{}", pack.0, edits.len(), First(edits.first().map(Edit::redacted))),
         rules: Rules { pack: Some(*pack), source: Source::Edits(edits), ..CHANGE },
         paths: edits.iter().filter_map(Edit::created_path),
     }
