@@ -170,9 +170,10 @@ fn log_that_was_opened_while_a_server_was_down_is_reported_and_regains_its_repli
         stage.pass(2 * stage.cluster.shape.master.dead_after_ms).await;
         let handle = stage.open_log().await;
         append(&stage, handle, 0, None).await.expect("two replicas are a quorum");
-        assert_eq!(stage.status().await.under_replicated, 1);
+        stage.close(handle).await;
+        let status = stage.status().await;
+        assert_eq!((status.open_chunks, status.under_replicated), (1, 1));
         stage.world.restart(&away);
         stage.until_converged().await;
-        stage.close(handle).await;
     });
 }
