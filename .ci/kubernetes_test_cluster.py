@@ -92,8 +92,6 @@ def roll_under_writes() -> None:
     """With three chunkservers, every chunk that is written during a restart lacks a replica, and the roll must wait."""
     with writing("/roll"):
         roll(3)
-    # Only sealed chunks are repaired, and a change of mode seals the log's last one.
-    run("cairn", "chmod", "600", "/roll/log")
     until("all chunks are replicated", lambda: [run("cairn", "fsck")])
 
 

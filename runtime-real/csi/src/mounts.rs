@@ -396,7 +396,8 @@ impl Mounts {
         if live.is_empty() {
             return;
         }
-        if !self.0.keeper.sync(KEEPER_TIMEOUT, true).await {
+        let has_keeper = self.0.keeper.sync(KEEPER_TIMEOUT, true).await;
+        if !has_keeper {
             tracing::error!(
                 "no keeper is running; unless one starts now, the mounts end and their pods must restart"
             );
@@ -405,7 +406,8 @@ impl Mounts {
         for entry in &live {
             entry.ended().await;
         }
-        self.0.keeper.sync(Duration::from_secs(1), false).await;
+        // The keeper may have been stopped meanwhile, and its replacement needs the connections.
+        self.0.keeper.sync(KEEPER_TIMEOUT, has_keeper).await;
     }
 }
 

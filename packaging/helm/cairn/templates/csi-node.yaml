@@ -24,7 +24,7 @@ spec:
       {{- include "cairn.scheduling" (list . $csi.node) | nindent 6 }}
       # A mount reads the supplementary groups of its callers from /proc.
       hostPID: true
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 75
       containers:
         - name: node
           {{- include "cairn.image" . | nindent 10 }}
@@ -73,7 +73,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       {{- include "cairn.scheduling" (list . $csi.node) | nindent 6 }}
-      terminationGracePeriodSeconds: 60
+      # A keeper that is stopping waits two minutes for a plugin.
+      terminationGracePeriodSeconds: 130
       containers:
         - name: keeper
           {{- include "cairn.image" . | nindent 10 }}

@@ -227,7 +227,9 @@ impl Node {
         // The group comes last, so that a rejected request changes nothing. A retry repeats both steps.
         blocking(move || binder.publish(&staged, &target, &access)).await?;
         if let Some(group) = group {
-            self.share_with(&volume.cluster_path, group).await?;
+            // After a code that the kubelet considers final, it would never unpublish the target.
+            let shared = self.share_with(&volume.cluster_path, group).await;
+            shared.map_err(|status| Status::unavailable(status.message()))?;
         }
         Ok(Empty {})
     }
