@@ -1,6 +1,7 @@
-"""Compares cairnfs with the Rust library and with s3fs, on a temporary cluster: `python benchmark.py PROGRAMS`.
+"""Compares cairnfs with the Rust library and with s3fs, on a temporary cluster: `python -I benchmark.py PROGRAMS`.
 
 PROGRAMS is the directory of a release build. The Rust library is measured through `cairn put` and `cairn cat`.
+`-I` makes Python import the installed package instead of the sources beside this script.
 """
 
 import json
