@@ -192,7 +192,8 @@ fn mount_exits_cleanly_and_a_stale_mount_point_is_recovered() {
 
     let mut process = in_foreground(&dev, &at, "60");
     dev.cairn(&["mount", place]).refused(3, "mounted already");
-    let used = File::open(at.join("file")).unwrap();
+    // Not a descriptor of this process, which the children of other tests would copy while they start.
+    let used = KillOnDrop(command("sleep", dev.home()).arg("600").current_dir(&at).spawn().unwrap());
     dev.cairn(&["umount", place]).refused(3, "in use");
     drop(used);
     assert_eq!(process.end(Signal::TERM), 0);
