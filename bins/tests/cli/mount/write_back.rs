@@ -16,20 +16,12 @@ fn write_back(cluster: &impl Target, arguments: &[&str]) -> (PathBuf, PathBuf, K
 
 /// Closes `new/queued` in a write-back mount while no chunkserver can store it. `new/stored` is committed.
 fn queue_file(cluster: &mut Daemons, at: &Path) {
-    // The mount returns a delegation that has been idle for 5 seconds, so a slow attempt is undone and repeated.
-    eventually("the chunkservers die while the mount holds the delegation", || {
-        let began = Instant::now();
-        fs::create_dir(at.join("new")).unwrap();
-        File::create(at.join("new/stored")).unwrap().sync_all().unwrap();
-        cluster.kill_servers();
-        if began.elapsed() < Duration::from_secs(3) {
-            return Some(());
-        }
-        cluster.start_servers();
-        fs::remove_dir_all(at.join("new")).unwrap();
-        None
-    });
+    fs::create_dir(at.join("new")).unwrap();
+    File::create(at.join("new/stored")).unwrap().sync_all().unwrap();
+    // The master recalls the delegation once it misses the chunkservers. It notices a kill at once, but not a pause.
+    cluster.servers.iter().for_each(|server| server.signal(Signal::STOP));
     fs::write(at.join("new/queued"), b"closed").unwrap();
+    cluster.kill_servers();
 }
 
 /// The content of `new/queued` in a rescue directory.
