@@ -23,9 +23,7 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     let mut cluster = Daemons::start(7);
     let files = [("/d/kept", noise(1, 4 * MIB)), ("/d/gone", noise(2, 4 * MIB))];
     cluster.cairn(&["mkdir", "/d"]).ok();
-    for (path, bytes) in &files {
-        cluster.put(path, bytes);
-    }
+    cluster.put(files[0].0, &files[0].1);
     for (class, age, why) in
         [("hot", "1d", "not `hot`"), ("scratch", "0", "not `scratch`"), ("cold", "30", "30d")]
     {
@@ -34,12 +32,15 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     cluster.cairn(&["class", "set", "standard", "--cold-after", "30d", "--wait", "/d"]).ok();
     assert_eq!(
         cluster.cairn(&["class", "show", "/d"]).ok(),
-        "/d: cold after 30d, 3 replicas until encoded, set on this path: 0 B of 8.0 MiB encoded\n"
+        "/d: cold after 30d, 3 replicas until encoded, set on this path: 0 B of 4.0 MiB encoded\n"
     );
 
     let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
     assert_contains(&set.err, "erasure coding 4+2: it uses 1.5 times the file size");
     set.ok();
+    // The files are encoded in turn, because deleting one frees a stripe only if the other has no chunk in it.
+    cluster.put(files[1].0, &files[1].1);
+    cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]).ok();
     assert_contains(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB encoded");
     until("the files use half the space", || on_disks(&cluster, 0..7) == 12);
     assert_contains(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 available");
