@@ -63,6 +63,8 @@ pub(in crate::master) struct OpenTails {
     /// Tails below this chunk id are sealed if they are held up by a server that was found to be slow after
     /// they were opened.
     slow_below: ChunkId,
+    /// Whether the open chunks of uploads must be checked for such a server.
+    rechecks_uploads: bool,
     /// Whether a primary has reported a length since the lengths were last compared with the quotas.
     has_new_lengths: bool,
 }
@@ -89,9 +91,10 @@ impl OpenTails {
         self.known.get(&chunk).map_or(0, |known| known.committed)
     }
 
-    /// Notes that a server has become slow, so that tails below `next` stop using it.
+    /// Notes that a server has become slow, so that open chunks below `next` stop using it.
     pub(in crate::master) fn on_server_slow(&mut self, next: ChunkId) {
         self.slow_below = next;
+        self.rechecks_uploads = true;
     }
 
     /// Returns the peers that are waiting for a length.
@@ -314,6 +317,11 @@ impl OpenTails {
                 query_length(cx, cluster, chunk, 0, out);
             }
         }
+        if core::mem::take(&mut self.rechecks_uploads) {
+            // The uploads continue in new chunks, whose placement avoids the slow server.
+            let held_up = cx.catalog.open_upload_chunks().filter(|chunk| is_held_up(cx, cluster, *chunk));
+            held_up.for_each(|chunk| out.want_seal(chunk));
+        }
         if core::mem::take(&mut self.has_new_lengths) {
             // The appenders then request a new tail, which a full quota denies.
             cx.catalog
@@ -378,8 +386,8 @@ pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<Mas
     (!plan.extents.is_empty()).then_some(MasterReply::Located(plan))
 }
 
-/// Returns whether a slow server holds up this tail: it is the primary or precedes a fast server in the
-/// pipeline, or there are enough fast servers to replace it, so that the quorum need not always be the same
+/// Returns whether a slow server holds up this open chunk: it is the primary or precedes a fast server in
+/// the pipeline, or there are enough fast servers to replace it, so that the quorum need not always be the same
 /// replicas.
 fn is_held_up(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };

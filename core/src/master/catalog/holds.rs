@@ -111,11 +111,15 @@ impl Catalog {
         }
     }
 
+    /// Returns one of the files that a pack holds.
+    pub(super) fn first_hold(&self, holder: FileId) -> Option<FileId> {
+        let mut holds = self.holds.by_holder.range((holder, FileId(0))..=(holder, FileId(u64::MAX)));
+        holds.next().map(|(_, file)| *file)
+    }
+
     /// Releases the holds of a pack that has ended.
     pub(super) fn end_holds(&mut self, holder: FileId) {
-        while let Some(&(_, file)) =
-            self.holds.by_holder.range((holder, FileId(0))..=(holder, FileId(u64::MAX))).next()
-        {
+        while let Some(file) = self.first_hold(holder) {
             self.release_hold(holder, file);
         }
     }

@@ -43,6 +43,10 @@ impl Locks {
         self.0.contains_key(&file)
     }
 
+    pub(super) fn has_holder(&self, holder: FileId) -> bool {
+        self.0.values().flatten().any(|(by, _)| *by == holder)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

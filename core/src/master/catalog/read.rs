@@ -332,6 +332,12 @@ impl Catalog {
         self.chunks.granted(chunk)
     }
 
+    /// Iterates over the open chunks of uploads.
+    pub(in crate::master) fn open_upload_chunks(&self) -> impl Iterator<Item = ChunkId> {
+        let is_upload = |chunk: Chunk| matches!(chunk.owner, Owner::Upload(_));
+        self.chunks.open().filter(move |chunk| self.chunk(*chunk).is_some_and(is_upload))
+    }
+
     /// Returns the id that the next chunk will get. No id from there on was ever allocated.
     pub fn next_chunk(&self) -> ChunkId {
         self.chunks.next()

@@ -176,7 +176,7 @@ impl Master {
             self.admit_contenders(now, fx);
             self.run(fx, |m, out| m.witnesses.settle_acceptance(&m.cx, &m.group, &m.cluster, out));
             if self.run(fx, |m, out| m.cluster.servers.compare_servers(&m.cx, out)) {
-                // Move appenders off this server.
+                // Move writers off this server.
                 self.tails.on_server_slow(self.cx.catalog.next_chunk());
             }
             self.cluster.compare_media(&self.cx);

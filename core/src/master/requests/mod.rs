@@ -224,7 +224,14 @@ impl Clients {
     /// Renews the upload or pack that a request refers to.
     pub(super) fn touch_upload(&mut self, cx: &Context, identity: &Identity, body: &MasterRequest) {
         let Rules { pack, upload, .. } = body.rules();
-        if let Some(seen) = pack.and_then(|pack| self.packs.get_mut(&pack)) {
+        // `KeepUpload` names an upload or a pack, and the two kinds of ids can coincide. Sessions are renewed
+        // by other requests, so an unrelated upload must not keep a dead client's locks alive.
+        let renews = |pack: &FileId| {
+            self.packs.contains_key(pack)
+                && !(upload.is_some() && cx.catalog.is_session(*pack))
+                && (!cx.access.has_members() || cx.catalog.may_use_pack(identity, *pack))
+        };
+        if let Some(seen) = pack.filter(renews).and_then(|pack| self.packs.get_mut(&pack)) {
             *seen = cx.now;
         }
         let Some(upload) = upload else { return };

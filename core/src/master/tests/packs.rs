@@ -1,6 +1,7 @@
 //! Files that share the chunks of a pack.
 
 use super::*;
+use crate::message::{Lock, LockKind, PACK_TIMEOUT};
 
 /// Begins a pack. Returns it with the grant of its tail.
 pub(super) fn begin_pack(rig: &mut Rig) -> (FileId, Grant) {
@@ -102,4 +103,28 @@ fn small_files_are_located_together_but_only_those_that_the_caller_may_read() {
         |after| crate::master::reads::small_files::find(rig.master.catalog(), &ann, ("/", after)).unwrap();
     assert_eq!(ranges(find(None)), [(0, 20), (30, 20)]);
     assert_eq!(ranges(find(Some("b"))), [(0, 20)]);
+}
+
+#[test]
+fn upload_with_the_same_id_keeps_a_pack_alive_but_not_its_locks() {
+    for (has_lock, survives) in [(false, true), (true, false)] {
+        let mut rig = Rig::with_servers(3);
+        let pack = match rig.call(MasterRequest::BeginPack { options: three_with(2) }) {
+            Ok(MasterReply::Pack(pack)) => pack.file,
+            other => panic!("a pack, not {other:?}"),
+        };
+        let mut uploads = core::iter::repeat_with(|| rig.begin_upload("/f", false, three_with(2)).0);
+        let upload = uploads.find(|upload| upload.0 >= pack.0).unwrap();
+        assert_eq!(upload.0, pack.0);
+        if has_lock {
+            let file = rig.open_log("/log", 2).0;
+            let lock = Lock { kind: LockKind::Exclusive, ..Lock::default() };
+            rig.call(MasterRequest::SetLock { holder: pack, file, lock }).unwrap();
+        }
+        for _ in 0..PACK_TIMEOUT.as_ms() / 1_000 + 5 {
+            rig.pass(1_000, &[1, 2, 3]);
+            rig.call(MasterRequest::KeepUpload { upload }).unwrap();
+        }
+        assert_eq!(rig.master.catalog().packs().any(|other| other == pack), survives);
+    }
 }

@@ -36,6 +36,8 @@ const NAMES_PER_STEP: u64 = 100;
 #[derive(Debug, Default)]
 pub(super) struct Streak {
     since: Time,
+    /// The time of the latest change.
+    last: Time,
     changes: u32,
     doublings: u32,
     /// The next change triggers a request, regardless of the count.
@@ -50,6 +52,7 @@ impl Streak {
             (self.since, self.changes) = (now, 0);
         }
         self.changes += 1;
+        self.last = now;
         now >= self.not_before && (self.climbs || self.changes >= MIN_BURST_CHANGES << self.doublings)
     }
 
@@ -85,6 +88,8 @@ pub(super) struct DelegationRequest {
     holder: FileId,
     sent: Time,
     is_new: bool,
+    /// Whether the delegations that the mount holds have served no call since the previous change.
+    has_moved_on: bool,
 }
 
 /// Returns the directory in which a call changes a name.
@@ -115,6 +120,7 @@ impl Delegated {
             return self.pass_on(call);
         };
         let host = String::from(host);
+        let has_moved_on = self.holding.as_ref().is_some_and(|holding| holding.used < self.streak.last);
         if self.streak.count(now) {
             // Delegations never nest.
             if let Some(holding) =
@@ -125,14 +131,14 @@ impl Delegated {
                 return self.waiting.push_back((call, Wait::Change));
             }
             (self.streak.changes, self.streak.climbs) = (0, false);
-            return self.borrow(now, call, DelegatedChange::BorrowTree { directory, host });
+            return self.borrow(now, call, DelegatedChange::BorrowTree { directory, host }, has_moved_on);
         }
         match &call.request {
             ClientRequest::Master(MasterRequest::MakeNode {
                 path, mode, kind: FileKind::Regular, ..
             }) if path.ends_with('/') => {
                 let change = DelegatedChange::Borrow { path: path.clone(), mode: *mode, host };
-                self.borrow(now, call, change);
+                self.borrow(now, call, change, has_moved_on);
             }
             _ => self.pass_on(call),
         }
@@ -148,7 +154,7 @@ impl Delegated {
         self.out.push_back(Out::Call(call.id, call.identity, call.request));
     }
 
-    fn borrow(&mut self, now: Time, call: Call, change: DelegatedChange) {
+    fn borrow(&mut self, now: Time, call: Call, change: DelegatedChange, has_moved_on: bool) {
         let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
         let (is_new, options) = (matches!(change, DelegatedChange::Borrow { .. }), self.options);
         let steps =
@@ -161,7 +167,7 @@ impl Delegated {
             let request = ClientRequest::Master(MasterRequest::FeatureLevel);
             self.call(identity.clone(), request, InternalCall::FeatureLevel);
         }
-        let borrowing = DelegationRequest { call, holder, sent: now, is_new };
+        let borrowing = DelegationRequest { call, holder, sent: now, is_new, has_moved_on };
         self.call(identity, ClientRequest::Master(request), InternalCall::Borrow(Box::new(borrowing)));
     }
 
@@ -183,6 +189,12 @@ impl Delegated {
             }
             Err(ClientError::Master(_)) if !asked.is_new => {
                 reached!("loans.tree_not_lent");
+                // All delegations of a holder are under one quota, so those that it has may be the obstacle.
+                if let Some(holding) = self.holding.as_mut().filter(|_| asked.has_moved_on) {
+                    holding.leave();
+                    self.streak.climbs = true;
+                    return self.waiting.push_back((asked.call, Wait::Change));
+                }
                 self.streak.judge(false);
                 self.pass_on(asked.call);
             }

@@ -130,6 +130,15 @@ impl Catalog {
         file
     }
 
+    /// Whether `pack` is a client's session for locks, open files or delegations.
+    pub(in crate::master) fn is_session(&self, pack: FileId) -> bool {
+        self.is_holder(pack) || self.first_hold(pack).is_some() || self.locks.has_holder(pack)
+    }
+
+    pub(in crate::master) fn may_use_pack(&self, identity: &Identity, pack: FileId) -> bool {
+        self.pack_of(identity, pack).is_ok()
+    }
+
     /// Returns the node of a live pack that `identity` may use.
     pub(in crate::master::catalog) fn pack_of(
         &self,

@@ -218,3 +218,12 @@ fn upload_is_completed_with_one_log_write_only_if_all_its_chunks_are_sealed() {
     f.rig.release_disk();
     assert_eq!((status_in(f.rig.answer(request).unwrap()).length, f.table("seals")), (18, 0));
 }
+
+#[test]
+fn upload_leaves_a_chunk_whose_primary_has_become_slow() {
+    for (is_member, is_sealed) in [(true, true), (false, false)] {
+        let (mut f, _, grant) = open_chunk();
+        f.slow_down(if is_member { grant.members[0].server.0 } else { 4 });
+        assert_eq!(!f.take_after(2 * STEP, Kind::Fence).is_empty(), is_sealed);
+    }
+}

@@ -60,3 +60,24 @@ fn byte_quota_recalls_the_delegation_and_keeps_every_acknowledged_write() {
     assert_eq!(host.answers.remove(&sync), Some(Ok(ClientResponse::Done)));
     assert_eq!((host.holder(), host.rig.stat("/above/top/file").length), (None, 101));
 }
+
+#[test]
+fn mount_returns_its_delegations_to_work_under_another_quota() {
+    let limits = QuotaLimits { inodes: Some(100 * ALLOWANCE_INODES), ..QuotaLimits::default() };
+    let (mut host, above) = Host::without_delegations("ann");
+    let teams = ["a", "b"].map(|name| {
+        let team = status_in(host.master(make(above, &format!("{name}/"), 0o755))).node;
+        let path = format!("/above/{name}");
+        host.rig.call(MasterRequest::SetQuota { path, limits, merge: false }).unwrap();
+        team
+    });
+    for (round, team) in teams.into_iter().cycle().take(6).enumerate() {
+        let top = told(host.complete(make(team, &format!("{round}/"), 0o755))).node;
+        let from_memory = (0..30).filter(|name| {
+            host.rig.pass(1, SERVERS);
+            host.is_quick(make(top, &format!("{name}"), 0o644))
+        });
+        let from_memory = from_memory.count();
+        assert!(from_memory >= 25, "round {round}: {from_memory}");
+    }
+}

@@ -16,7 +16,7 @@ fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
 
 impl Host {
     /// Executes a call. Returns whether it was completed from memory.
-    fn is_quick(&mut self, request: MasterRequest) -> bool {
+    pub(super) fn is_quick(&mut self, request: MasterRequest) -> bool {
         let call = self.call(request);
         let is_quick = self.answers.contains_key(&call);
         self.send();
