@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cairn_core::message::Medium;
 use cairn_core::time::Span;
 
-/// The size of a simulated master's deduplication table, in clients. It is fewer than the clients that make
+/// The minimum size of a simulated master's deduplication table, in clients. It is fewer than the clients that make
 /// changes in many runs, but more than are active while one request can still be repeated.
 pub const REMEMBERED_CLIENTS: u32 = 6;
 

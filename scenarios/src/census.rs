@@ -13,14 +13,8 @@ use crate::cluster::Cluster;
 use crate::profile::Profile;
 
 /// The sweeps that CI runs: profile, first seed and number of seeds.
-pub const CI: &[(Profile, u64, u64)] = &[
-    (Profile::All, 1_000, 14),
-    // Seed 1014 is in docs/internals/testing/known-issues.md.
-    (Profile::All, 1_015, 10),
-    (Profile::Short, 1, 100),
-    (Profile::Kept, 1, 100),
-    (Profile::Cold, 1, 12),
-];
+pub const CI: &[(Profile, u64, u64)] =
+    &[(Profile::All, 1_000, 24), (Profile::Short, 1, 100), (Profile::Kept, 1, 100), (Profile::Cold, 1, 12)];
 
 /// Requests and log records that CI's runs need not reach, each with the reason.
 pub const UNREACHED: &[(&str, &str)] = &[

@@ -3,7 +3,7 @@
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::client::Client;
-use runtime_sim::{DamageKind, REMEMBERED_CLIENTS};
+use runtime_sim::DamageKind;
 
 use super::leaks::is_stray;
 use crate::cluster::Cluster;
@@ -36,7 +36,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
         let max = match table {
             "servers" | "witnesses" | "servers with keys" | "callers known by name" => servers + former_ids,
             "locations" | "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
-            "clients" | "clients by use" => REMEMBERED_CLIENTS as usize,
+            "clients" | "clients by use" => cluster.shape.master.remembered_clients as usize,
             "failed copies" | "delayed repairs" => chunks * servers,
             // A lost server never responds, and the master remembers a dead server for days.
             "unacknowledged drops" => given_out * (servers - cluster.server_count() + former_ids),

@@ -235,6 +235,13 @@ impl Plan {
         if profile == Profile::All && stream("step budget").chance(1, 8) {
             shape.master.step_budget = 1 + stream("tiny step budget").below(8) as u32;
         }
+        if [Feature::DefaultMounts, Feature::WriteBackMounts, Feature::Locks]
+            .iter()
+            .any(|it| choices.has(*it))
+        {
+            // These add clients. The retry of a client that the master has evicted may be executed again.
+            shape.master.remembered_clients *= 4;
+        }
         if choices.has(Feature::PosixWorkload) {
             posix::draw(seed, profile, &choices, &habits, &mut users);
         }

@@ -40,13 +40,15 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
                 borrowed.insert(*index);
             }
             let (client, request) = origin;
-            let first = executed_requests.insert(origin, *index).filter(|first| first != index);
+            // Each master's log is read in turn, so the two records may be found in either order.
+            let other = executed_requests.insert(origin, *index).filter(|other| other != index);
+            let Some((first, again)) = other.map(|other| (other.min(*index), other.max(*index))) else {
+                continue;
+            };
             // A request that was in flight when a directory was delegated is rejected, and is then retried.
-            let may_have_waited =
-                |first: &u64| borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..*first).next().is_some();
-            if let Some(first) = first.filter(|first| !may_have_waited(first)) {
+            if borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..first).next().is_none() {
                 let text =
-                    format!("{request} of {client} is in the log as record {first}, and again as {index}");
+                    format!("{request} of {client} is in the log as record {first}, and again as {again}");
                 violations.add(NAME, text);
             }
         }
