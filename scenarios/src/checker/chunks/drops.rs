@@ -14,6 +14,7 @@ use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind};
 
 use crate::cluster::{Cluster, chunk_path, lock};
+use crate::journaled::durable_bytes;
 use crate::violation::Violations;
 
 const NAME: &str = "drops";
@@ -57,8 +58,8 @@ fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
 /// Counts the good replicas on the disks whenever a server reports a drop.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory = Arc::new(Mutex::new(Memory::default()));
-    let (seen, noted) = (cluster.clone(), memory.clone());
-    cluster.world.observe_sends(move |now, _, _, _, message| {
+    let (seen, noted, violations) = (cluster.clone(), memory.clone(), violations.clone());
+    cluster.world.observe_sends(move |now, from, _, _, message| {
         let mut memory = lock(&noted);
         match message {
             Message::FromServer(FromServer::Register { process, .. }) => {
@@ -68,10 +69,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 let order = Order { at: now, goal: None, unheard: memory.unheard(&seen) };
                 memory.sent.insert((*chunk, *volume), order);
             }
+            // The report may arrive much later, after further faults.
+            Message::FromServer(FromServer::DropDone { chunk, dropped, .. }) => {
+                let order = memory.given.remove(&(from.to_owned(), *chunk)).unwrap_or_default();
+                if *dropped && let Err(text) = check(&seen, from, *chunk, &order) {
+                    violations.add(NAME, format!("{from} dropped {chunk}: {text}"));
+                }
+            }
             _ => {}
         }
     });
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
     cluster.world.observe_messages(move |_, from, to, message| {
         let mut memory = lock(&memory);
         match message {
@@ -84,12 +92,6 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 let mut order = memory.sent.remove(&(*chunk, *volume)).unwrap_or_default();
                 order.goal = seen.catalog(|catalog| Some(catalog.chunk(*chunk)?.replicas())).flatten();
                 memory.given.insert((to.to_owned(), *chunk), order);
-            }
-            Message::FromServer(FromServer::DropDone { chunk, dropped, .. }) => {
-                let order = memory.given.remove(&(from.to_owned(), *chunk)).unwrap_or_default();
-                if *dropped && let Err(text) = check(&seen, from, *chunk, &order) {
-                    violations.add(NAME, format!("{from} dropped {chunk}: {text}"));
-                }
             }
             _ => {}
         }
@@ -113,6 +115,11 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     let whole = Some((sealed.length, sealed.crc));
     let is_good = |server: &String| {
         (0..cluster.volumes(server)).any(|volume| cluster.world.file_checksum(server, volume, &path) == whole)
+            // After a power loss, a small chunk is only in the journal until recovery has replayed it.
+            || cluster.power_cut_at(server).is_some()
+                && server != dropper
+                && durable_bytes(cluster, server, chunk, &path, 0..sealed.length)
+                    .is_some_and(|bytes| crc32fast::hash(&bytes) == sealed.crc)
     };
     let servers = cluster.all_server_names();
     let good = servers.iter().filter(|server| is_good(server)).count();

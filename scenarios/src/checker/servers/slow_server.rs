@@ -56,7 +56,9 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         Candidate { name, rack, is_unsuitable: class == StorageClass::Hot && !has_ssd }
     };
     let servers: Vec<Candidate> = cluster.server_racks().into_iter().map(candidate).collect();
-    let counts = (effective.replication.into(), effective.quorum.into());
+    // A seal needs the votes of N − W + 1 replicas, which is more than W for a small write quorum.
+    let needed = effective.quorum.max(effective.replication + 1 - effective.quorum);
+    let counts = (effective.replication.into(), needed.into());
     let dispensable: Vec<&String> = servers
         .iter()
         .map(|server| &server.name)

@@ -109,7 +109,10 @@ impl Tree {
                 Action::Hold { is_writable: false } => {
                     rights.is_owned_by(caller) || rights.grants(caller, READ)
                 }
-                Action::Use { how: Use::Usage, .. } => rights.grants(caller, READ | SEARCH),
+                // As for `du`, these are two checks, which different groups may satisfy.
+                Action::Use { how: Use::Usage, .. } => {
+                    rights.grants(caller, READ) && rights.grants(caller, SEARCH)
+                }
                 // The owner may write regardless of the mode, because programs create read-only files.
                 Action::Use { how: Use::Write, .. } | Action::Hold { is_writable: true } => {
                     rights.is_owned_by(caller) || rights.grants(caller, WRITE)
