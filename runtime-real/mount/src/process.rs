@@ -45,8 +45,12 @@ pub(crate) fn groups(thread: u32) -> Option<Vec<u32>> {
 
 /// Returns whether a thread has a fatal signal pending, or is exiting because of one.
 pub(crate) fn is_dying(thread: u32) -> bool {
-    read(thread, "status").is_some_and(|status| has_deadly_signal(&status))
-        || read(thread, "stat").and_then(|stat| flags(&stat)).is_some_and(|flags| flags & KILLED_FLAG != 0)
+    let Some(status) = read(thread, "status") else { return false };
+    // Reading `stat` blocks until an `exec` has closed its files, which may need this mount. An exiting thread releases its memory first.
+    let is_exiting = field(&status, "VmSize").is_none();
+    let was_killed =
+        || read(thread, "stat").and_then(|stat| flags(&stat)).is_some_and(|flags| flags & KILLED_FLAG != 0);
+    has_deadly_signal(&status) || is_exiting && was_killed()
 }
 
 fn flags(stat: &str) -> Option<u64> {

@@ -50,6 +50,20 @@ fn killed_programs_end_although_the_mount_cannot_see_them() {
 }
 
 #[test]
+fn exec_that_waits_for_a_flush_does_not_hang_the_mount() {
+    let Some(cluster) = mountable_daemons() else { return };
+    let mount = Mount::at(&cluster, "here", &["--timeout", "3"]);
+    let mut file = File::create(mount.path("f")).unwrap();
+    cluster.master_daemon.signal(Signal::STOP);
+    file.write_all(b"buffered").unwrap();
+    // The child closes its copy of the descriptor during `exec`, and that flush runs into the timeout.
+    command("true", cluster.home()).done().ok();
+    cluster.master_daemon.signal(Signal::CONT);
+    until("the write is stored", || file.sync_all().is_ok());
+    cluster.assert_has("/f", b"buffered");
+}
+
+#[test]
 fn calls_that_queue_behind_each_other_share_one_timeout() {
     const TIMEOUT: Duration = Duration::from_secs(8);
     let Some(cluster) = mountable_daemons() else { return };
