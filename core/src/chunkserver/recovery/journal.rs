@@ -23,6 +23,9 @@ use crate::log::{FileHeader, HEADER_BYTES, LogKind, Scan, ScanEnd};
 use crate::machine::Level;
 use crate::reached;
 
+/// Giving up a journal is irreversible, so a failed read is repeated this many times in a row.
+const MAX_READ_RETRIES: u8 = 8;
+
 impl Recovery {
     /// Adds the steps that install a new journal in place of the one that was read.
     fn replace_journal(&mut self, index: u16, (pieces, end): (Vec<Bytes>, End)) {
@@ -88,11 +91,17 @@ impl Recovery {
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error @ DiskError::ReadOnly(_)) => return Err(error),
+            Err(_) if self.journal_retries < MAX_READ_RETRIES => {
+                self.journal_retries += 1;
+                self.read_journal(cx, index);
+                return Ok(());
+            }
             Err(error) => {
                 self.journal_damaged(cx, store, quarantine, index, &error.to_string());
                 return Ok(());
             }
         };
+        self.journal_retries = 0;
         let mut bytes = &payload.bytes[..];
         if self.journal_at == 0 {
             let owner = store.volumes[index].identity().volume.0;

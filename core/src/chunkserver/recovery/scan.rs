@@ -105,6 +105,8 @@ pub(in crate::chunkserver) struct Recovery {
     master_files: Vec<&'static str>,
     pub(super) scan: Option<Scan>,
     pub(super) journal_at: u64,
+    /// How many times the read at `journal_at` has been repeated.
+    pub(super) journal_retries: u8,
     /// The number and end of the journal that was read, if it is intact.
     pub(super) sound: Option<(u64, journal::End)>,
     /// The append position of the journal after recovery.

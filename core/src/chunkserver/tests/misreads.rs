@@ -53,6 +53,21 @@ fn journal_rewrite_records_no_damage_for_an_unreadable_replica() {
     }
 }
 
+#[test]
+fn one_failed_read_does_not_void_the_journal() {
+    for steps in 0.. {
+        let (mut world, _) = World::with_written(b"promised");
+        if !world.restart_by_steps(0, false, steps) || !world.has_late_answers(0) {
+            return assert!(steps > 10, "{steps} steps");
+        }
+        world.nodes[0].disk.failing = Some(("Read { path: DiskPath { volume: 0, name: \"journal-", io()));
+        world.answer_late(0);
+        world.nodes[0].disk.failing = None;
+        world.answer_all(0);
+        assert_eq!(world.state(0, 5), Some(ReplicaState::Fenced), "after {steps} steps");
+    }
+}
+
 /// Makes server 0 detect corruption in its sealed replica of chunk 5. Also returns the replica's files.
 fn known_to_be_damaged(mut world: World) -> (World, Vec<DiskPath>) {
     world.store(&[0], 5, b"rotten");
