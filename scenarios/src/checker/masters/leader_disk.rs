@@ -59,8 +59,17 @@ async fn refuses(cluster: &Cluster, number: u64) -> Option<String> {
     loop {
         let left = WITHIN.0.saturating_sub(world.now().since(since).0);
         let asked = master(cluster.clients.first()?, change.clone());
-        let is_made = world.within(Span(left.max(1)), asked).await.is_some_and(|result| result.is_ok());
-        if is_made || !is_only_fault(cluster, &leader) {
+        let mut asked = std::pin::pin!(world.within(Span(left.max(1)), asked));
+        // Another fault can begin and end while the request is pending.
+        let is_excused = loop {
+            let outcome = world.within(POLL_INTERVAL, asked.as_mut()).await;
+            match outcome {
+                _ if !is_only_fault(cluster, &leader) => break true,
+                Some(result) => break result.is_some_and(|result| result.is_ok()),
+                None => {}
+            }
+        };
+        if is_excused {
             // Test only once per occurrence of the fault. The next occurrence may affect another master.
             while is_only_fault(cluster, &leader) {
                 world.sleep(POLL_INTERVAL).await;
