@@ -63,7 +63,7 @@ pub(crate) struct ScopeArgs {
     #[arg(long, value_name = "NAME", requires = "allow")]
     pub(crate) bucket: Option<String>,
     /// Limit the key to the objects whose keys start with this text, such as `logs/`.
-    #[arg(long, value_name = "TEXT", requires = "bucket")]
+    #[arg(long, value_name = "TEXT", requires = "bucket", value_parser = super::name_text())]
     pub(crate) prefix: Option<String>,
     /// Limit the key to these rights: list, read, write, delete, purge (delete by version id), admin (bucket
     /// settings and ACLs).

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::class::Scratch;
 use super::{join, now_ms};
-use crate::args::{RmArgs, remote_path, without_slash};
+use crate::args::{RmArgs, name_text, remote_path, without_slash};
 use crate::complete::remote_completer;
 use crate::copy::results::each;
 
@@ -24,6 +24,7 @@ pub(crate) enum SnapshotCommand {
         #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// Name of the snapshot [default: the current time].
+        #[arg(value_parser = name_text())]
         name: Option<String>,
     },
     /// List snapshots, oldest first.
@@ -37,7 +38,7 @@ pub(crate) enum SnapshotCommand {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
-        #[arg(required = true)]
+        #[arg(required = true, value_parser = name_text())]
         names: Vec<String>,
         /// Estimate how much space would be freed, without deleting anything.
         #[arg(short = 'n', long)]
@@ -49,9 +50,10 @@ pub(crate) enum SnapshotCommand {
         #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// Snapshot to restore.
+        #[arg(value_parser = name_text())]
         name: String,
         /// Name for the snapshot of the current state [default: before-restore- and the time].
-        #[arg(long, value_name = "NAME")]
+        #[arg(long, value_name = "NAME", value_parser = name_text())]
         keep_as: Option<String>,
     },
     /// Rename a snapshot. A renamed scheduled snapshot no longer expires.
@@ -60,8 +62,10 @@ pub(crate) enum SnapshotCommand {
         #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// Current name.
+        #[arg(value_parser = name_text())]
         from: String,
         /// New name.
+        #[arg(value_parser = name_text())]
         to: String,
     },
     /// Show what was created, modified, moved and deleted since a snapshot.
@@ -70,8 +74,10 @@ pub(crate) enum SnapshotCommand {
         #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// The older snapshot.
+        #[arg(value_parser = name_text())]
         from: String,
         /// The newer snapshot [default: the current state].
+        #[arg(value_parser = name_text())]
         to: Option<String>,
     },
     /// Set a retention schedule that creates and expires snapshots automatically. Without counts, stop
