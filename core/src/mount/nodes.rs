@@ -268,6 +268,11 @@ impl Nodes {
             self.found(number, directory, name, seen);
             return;
         }
+        self.found_without_name(number, seen);
+    }
+
+    /// Counts a lookup by inode number.
+    pub fn found_without_name(&mut self, number: u64, seen: Known) {
         self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete)).lookups += 1;
     }
 

@@ -289,7 +289,15 @@ impl OpenFile {
     pub(crate) async fn resize(&self, thread: u32, length: u64) -> Result<()> {
         self.check()?;
         self.finish(thread).await;
-        if length == 0 { self.file.clear().await } else { self.file.set_len(length).await }
+        if length == 0 {
+            return self.file.clear().await;
+        }
+        match self.file.sync().await {
+            // Truncating must work at the limit. The rejected writes are gone, and `close` reports that.
+            Err(ClientError::Master(error)) if error.quota_violation().is_some() => {}
+            sent => sent?,
+        }
+        self.file.set_len(length).await
     }
 }
 

@@ -94,6 +94,10 @@ pub struct MountOptions {
     pub everybody: bool,
     /// Do not allow executing programs (`noexec`).
     pub no_programs: bool,
+    /// Honour the set-user-ID and set-group-ID bits of programs (`suid`).
+    pub allows_set_id: bool,
+    /// Allow device nodes to be opened (`dev`).
+    pub allows_devices: bool,
     /// Mount read-only.
     pub read_only: bool,
     /// Move deleted and replaced files to the trash, as the other interfaces do, instead of deleting them

@@ -117,3 +117,25 @@ fn quota_shows_in_statfs_and_fails_calls_with_edquot() {
     fs::remove_file(mount.path("team/half")).unwrap();
     file.write_all_at(&vec![3; MIB], 0).and_then(|()| file.sync_all()).unwrap();
 }
+
+#[test]
+fn truncation_succeeds_although_a_buffered_write_exceeds_the_quota() {
+    let Some((dev, mount)) = mounted() else { return };
+    dev.cairn(&["quota", "set", "/", "--bytes", "8"]).ok();
+    let mut file = File::create(mount.path("f")).unwrap();
+    file.write_all(b"12345678").and_then(|()| file.sync_all()).unwrap();
+    file.write_all(b"9").unwrap();
+    file.set_len(4).unwrap();
+    dev.assert_has("/f", b"1234");
+}
+
+#[test]
+fn default_acl_overrides_the_owner_bits_of_the_umask() {
+    let Some((dev, mount)) = mounted() else { return };
+    fs::create_dir(mount.path("team")).unwrap();
+    set(&mount.path("team"), DEFAULT, &acl([7, 4, 4, 4, 0])).unwrap();
+    for (name, expected) in [("team/file", 0o640), ("file", 0o044)] {
+        dev.run("/bin/sh", &["-c", "umask 722; : > \"$0\"", mount.path(name).to_str().unwrap()]).ok();
+        assert_eq!(mode(&mount.path(name)), expected, "{name}");
+    }
+}

@@ -7,6 +7,7 @@ mod classes;
 mod data_sets;
 mod directories;
 mod durability;
+mod exports;
 mod open_files;
 mod outages;
 mod processes;

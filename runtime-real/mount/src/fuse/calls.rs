@@ -23,7 +23,7 @@ use super::dispatch::Served;
 use super::errno;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
-use super::names::{creation_mode, escaped};
+use super::names::escaped;
 use super::requests::FAST_FAIL_TIMEOUT;
 use crate::locked;
 
@@ -33,6 +33,7 @@ impl AsyncFilesystem for Served {
         for wanted in [
             InitFlags::FUSE_AUTO_INVAL_DATA,
             InitFlags::FUSE_PARALLEL_DIROPS,
+            InitFlags::FUSE_EXPORT_SUPPORT,
             InitFlags::FUSE_DO_READDIRPLUS,
             InitFlags::FUSE_READDIRPLUS_AUTO,
             // A default ACL overrides the umask, so the master applies it.
@@ -55,7 +56,11 @@ impl AsyncFilesystem for Served {
     }
 
     async fn lookup(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<EntryResponse> {
-        self.find(context, (parent, &escaped(name))).await
+        match name.as_bytes() {
+            b"." => self.find_itself(context, parent).await,
+            b".." => self.find_parent(context, parent).await,
+            _ => self.find(context, (parent, &escaped(name))).await,
+        }
     }
 
     async fn getattr(
@@ -113,9 +118,8 @@ impl AsyncFilesystem for Served {
         let is_device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
         let target = if is_device { format!("{major}:{minor}") } else { String::new() };
         let name = (parent, &*escaped(name));
-        Ok(self
-            .found(name, &self.make(context, name, creation_mode(mode, umask), (kind, target)).await?)
-            .await)
+        let mode = self.creation_mode(context, parent, mode, umask).await?;
+        Ok(self.found(name, &self.make(context, name, mode, (kind, target)).await?).await)
     }
 
     async fn mkdir(
@@ -127,7 +131,8 @@ impl AsyncFilesystem for Served {
         umask: Mode,
         _owner: Owner,
     ) -> Result<EntryResponse> {
-        self.make_directory(context, (parent, &escaped(name)), creation_mode(mode, umask)).await
+        let mode = self.creation_mode(context, parent, mode, umask).await?;
+        self.make_directory(context, (parent, &escaped(name)), mode).await
     }
 
     async fn symlink(
@@ -158,7 +163,8 @@ impl AsyncFilesystem for Served {
         _kill_suid_gid: bool,
         _owner: Owner,
     ) -> Result<(EntryResponse, OpenResponse)> {
-        self.create_file(context, (parent, &escaped(name)), creation_mode(mode, umask), flags).await
+        let mode = self.creation_mode(context, parent, mode, umask).await?;
+        self.create_file(context, (parent, &escaped(name)), mode, flags).await
     }
 
     async fn tmpfile(
@@ -171,7 +177,8 @@ impl AsyncFilesystem for Served {
         _kill_suid_gid: bool,
         _owner: Owner,
     ) -> Result<(EntryResponse, OpenResponse)> {
-        self.create_unnamed(context, parent, creation_mode(mode, umask), flags).await
+        let mode = self.creation_mode(context, parent, mode, umask).await?;
+        self.create_unnamed(context, parent, mode, flags).await
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {

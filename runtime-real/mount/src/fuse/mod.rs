@@ -8,6 +8,7 @@ mod calls;
 mod directories;
 mod dispatch;
 mod errno;
+mod exports;
 mod flush_interrupts;
 mod immediate;
 mod just_opened;

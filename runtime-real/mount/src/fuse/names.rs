@@ -32,12 +32,22 @@ pub(super) fn escaped(name: &OsStr) -> Cow<'_, str> {
     name::escape(name.as_bytes())
 }
 
-/// Combines a new file's mode with the caller's umask, which does not apply under a default ACL.
-pub(super) fn creation_mode(mode: Mode, umask: Mode) -> u16 {
-    CreationMode::encode(mode.bits(), umask.bits())
-}
-
 impl Kernel {
+    /// Combines a new file's mode with the caller's umask, which does not apply under a default ACL.
+    pub(super) async fn creation_mode(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        mode: Mode,
+        umask: Mode,
+    ) -> Result<u16> {
+        let (mode, umask) = (mode.bits(), umask.bits());
+        // The master can undo the umask only for the group and others. Few umasks affect the owner.
+        let is_overridden =
+            mode & umask & 0o700 != 0 && self.look(context, parent, None).await?.has_default_acl;
+        Ok(CreationMode::encode(mode, if is_overridden { umask & 0o077 } else { umask }))
+    }
+
     /// Returns the path by which to refer to a directory in a request.
     pub(super) fn path(&self, directory: INodeNo) -> Result<String> {
         self.masters.naming().directory(&locked(&self.nodes), directory.0).ok_or(Errno::ESTALE)

@@ -46,8 +46,8 @@ pub(super) fn config(options: &MountOptions) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
         if options.read_only { MountOption::RO } else { MountOption::RW },
-        MountOption::NoSuid,
-        MountOption::NoDev,
+        if options.allows_set_id { MountOption::Suid } else { MountOption::NoSuid },
+        if options.allows_devices { MountOption::Dev } else { MountOption::NoDev },
         MountOption::FSName(format!("{SCHEME}{}", options.source)),
     ];
     if options.no_programs {
@@ -69,7 +69,9 @@ pub(super) fn config(options: &MountOptions) -> Config {
 /// connection.
 pub(crate) fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Result<OwnedFd> {
     let device = std::fs::File::options().read(true).write(true).open("/dev/fuse")?;
-    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+    let mut flags = MountFlags::empty();
+    flags.set(MountFlags::NOSUID, !options.allows_set_id);
+    flags.set(MountFlags::NODEV, !options.allows_devices);
     flags.set(MountFlags::RDONLY, options.read_only);
     flags.set(MountFlags::NOEXEC, options.no_programs);
     flags.set(MountFlags::SYNCHRONOUS, options.mode == CommitMode::Sync);

@@ -1,11 +1,9 @@
 //! Extended attributes. The cluster stores those in the `user` namespace.
 
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use cairn_client::{ClientError, Cluster, MasterError, MasterReply, MasterRequest};
 use cairn_core::message::Xattr;
-use cairn_core::name::{escape_target, unescape_target};
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
@@ -16,7 +14,7 @@ use crate::files::is_missing;
 
 /// Returns the cluster's name for an attribute, if it can store one with this name.
 fn stored_name(name: &OsStr) -> Option<String> {
-    name.as_bytes().starts_with(b"user.").then(|| escape_target(name.as_bytes()).into_owned())
+    name.to_str().filter(|name| name.starts_with("user.")).map(str::to_owned)
 }
 
 impl Kernel {
@@ -58,7 +56,7 @@ impl Kernel {
             Err(Errno::EACCES) => Vec::new(),
             stored => stored?,
         };
-        let names = stored.iter().map(|one| OsString::from_vec(unescape_target(&one.name).into_owned()));
+        let names = stored.into_iter().map(|one| OsString::from(one.name));
         Ok(names.chain(self.acl_names(number)).collect())
     }
 

@@ -9,7 +9,7 @@ pub(crate) struct MountArgs {
     /// Mount point: a local directory.
     pub(crate) at: PathBuf,
     /// Cluster directory to mount.
-    #[arg(long, value_name = "PATH", default_value = "/")]
+    #[arg(long, value_name = "PATH", default_value = "/", value_parser = super::name_text())]
     pub(crate) path: String,
     /// Allow access by all users of this machine, identified by name. In a secure cluster, this requires
     /// root's identity.
@@ -39,6 +39,8 @@ pub(crate) struct MountArgs {
     /// `trash`: move deleted files to the trash, where they can be restored.
     ///
     /// `attr_timeout=SECONDS`, `entry_timeout=SECONDS`: how long attributes and names are cached (default: 1). `actimeo=SECONDS` sets both.
+    ///
+    /// `suid`, `dev`: honour set-ID bits, and allow device nodes to be opened. They take effect only for root.
     ///
     /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the default).
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]

@@ -10,8 +10,21 @@ use cairn_mount::{CacheTimeouts, CommitMode, MountNamespace, MountOptions};
 
 use crate::args::MountArgs;
 
-const FLAGS: [&str; 9] =
-    ["allow_other", "loans", "nodeleg", "noexec", "noloans", "ro", "sync", "trash", "writeback"];
+const FLAGS: [&str; 13] = [
+    "allow_other",
+    "dev",
+    "loans",
+    "nodeleg",
+    "nodev",
+    "noexec",
+    "noloans",
+    "nosuid",
+    "ro",
+    "suid",
+    "sync",
+    "trash",
+    "writeback",
+];
 const RESCUE: &str = "rescue=";
 const ATTR_TIMEOUT: &str = "attr_timeout=";
 const ENTRY_TIMEOUT: &str = "entry_timeout=";
@@ -21,7 +34,7 @@ const MAX_CACHE_SECONDS: f64 = 86_400.0;
 
 /// Options of mount(8) that are accepted and ignored: they control when to mount, restate a default, or do
 /// not apply to this file system.
-const IGNORED_OPTIONS: [&str; 23] = [
+const IGNORED_OPTIONS: [&str; 19] = [
     "rw",
     "defaults",
     "auto",
@@ -33,10 +46,6 @@ const IGNORED_OPTIONS: [&str; 23] = [
     "group",
     "nofail",
     "_netdev",
-    "suid",
-    "nosuid",
-    "dev",
-    "nodev",
     "exec",
     "async",
     "atime",
@@ -72,6 +81,8 @@ pub(super) fn parse(
         source: cairn_mount::source(masters, &args.path),
         everybody: args.allow_other || has("allow_other"),
         no_programs: has("noexec"),
+        allows_set_id: is_enabled(&args.options, "suid"),
+        allows_devices: is_enabled(&args.options, "dev"),
         read_only: args.read_only || has("ro"),
         uses_trash: has("trash"),
         mode,
@@ -81,6 +92,12 @@ pub(super) fn parse(
         timeouts: cache_timeouts(&args.options).map_err(usage)?,
         namespace: namespace.clone(),
     })
+}
+
+/// Returns whether `name` is given, and `no` plus that name does not follow it.
+fn is_enabled(options: &[String], name: &str) -> bool {
+    let last = options.iter().rfind(|option| option.strip_prefix("no").unwrap_or(option) == name);
+    last.is_some_and(|option| option == name)
 }
 
 /// A later option overrides an earlier one.

@@ -1,0 +1,62 @@
+//! Lookups of `.` and `..`. The kernel sends them when `open_by_handle_at` names an inode that it no longer caches.
+
+use cairn_client::{FileStatus, MasterRequest};
+use cairn_core::mount::{Known, ROOT};
+use fuser::asynchronous::{EntryResponse, RequestContext, Result};
+use fuser::{Errno, INodeNo};
+
+use super::Kernel;
+use super::errno::errno;
+use crate::files::is_missing;
+use crate::locked;
+
+impl Kernel {
+    /// Looks up an inode by its number.
+    pub(super) async fn find_itself(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+    ) -> Result<EntryResponse> {
+        let status = self.status_in_mount(context, number).await?;
+        Ok(self.found_by_number(number.0, &status).await)
+    }
+
+    /// Looks up the parent of a directory.
+    pub(super) async fn find_parent(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+    ) -> Result<EntryResponse> {
+        let path = self.status_in_mount(context, number).await?.path;
+        let (above, _) = path.rsplit_once('/').filter(|_| number.0 != ROOT).ok_or(Errno::ESTALE)?;
+        let path = if above.is_empty() { "/" } else { above }.to_owned();
+        let status = self.existing(context, MasterRequest::Stat { path }).await?;
+        let parent = if status.node == self.file(INodeNo(ROOT)) { ROOT } else { status.node.0 };
+        Ok(self.found_by_number(parent, &status).await)
+    }
+
+    /// Returns the status of an inode that still has a name below the mounted directory. A handle may come from another mount.
+    async fn status_in_mount(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
+        let stat = |number| self.existing(context, MasterRequest::StatFile { file: self.file(number) });
+        let (root, status) = (stat(INodeNo(ROOT)).await?, stat(number).await?);
+        // The master gives an id instead of a path that the caller may not see.
+        let below = status.path.strip_prefix(root.path.trim_end_matches('/'));
+        let is_inside =
+            status.names > 0 && status.node != root.node && below.is_some_and(|rest| rest.starts_with('/'));
+        if is_inside || number.0 == ROOT { Ok(status) } else { Err(Errno::ESTALE) }
+    }
+
+    async fn existing(&self, context: &RequestContext, request: MasterRequest) -> Result<FileStatus> {
+        self.status(context, request)
+            .await?
+            .map_err(|error| if is_missing(&error) { Errno::ESTALE } else { errno(&error) })
+    }
+
+    async fn found_by_number(&self, number: u64, status: &FileStatus) -> EntryResponse {
+        self.acls.record(status, true);
+        let seen = Known::of(status, self.owners.of(status).await);
+        locked(&self.nodes).found_without_name(number, seen);
+        let known = self.tell(number, self.seen(number, status).await, false).await;
+        self.entry(number, &known, true)
+    }
+}
