@@ -1,6 +1,8 @@
 //! Test clusters: `cairn dev` for testing commands, and separate daemons for testing kills and restarts. Each
 //! cluster lives in a temporary directory, uses ephemeral ports, and stops when the test ends.
 
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
 use super::*;
 
 /// The default for [`Daemons`]: long enough that a stall of a busy machine does not make the master declare chunkservers dead.
@@ -243,7 +245,13 @@ impl Daemon {
 
     /// Sends a signal without waiting for the daemon to exit.
     pub(crate) fn signal(&self, signal: Signal) {
-        send_signal(&self.process.as_ref().expect("the daemon is running").0, signal);
+        let child = &self.process.as_ref().expect("the daemon is running").0;
+        send_signal(child, signal);
+        if signal == Signal::STOP {
+            // The other threads keep serving until one of them is scheduled to take the signal.
+            waitid(WaitId::Pid(Pid::from_child(child)), WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT)
+                .expect("own child");
+        }
     }
 
     /// Stops the daemon with SIGTERM and returns its exit code.

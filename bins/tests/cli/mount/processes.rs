@@ -30,7 +30,7 @@ fn only_a_fatal_signal_interrupts_a_call() {
         began.elapsed() > Duration::from_secs(3)
     });
     send_signal(&dying.0.0, Signal::TERM);
-    assert_eq!(dying.0.0.wait().unwrap().signal(), Some(libc::SIGTERM));
+    assert_eq!(code(dying.0.0.wait().unwrap()), 128 + libc::SIGTERM);
     cluster.master_daemon.signal(Signal::CONT);
     assert_eq!(io::read_to_string(&mut patient.1).unwrap(), "there\n");
 }
