@@ -92,19 +92,32 @@ impl Calls {
 
     /// Returns the no-op calls per second.
     pub(super) async fn empty_rate(&self) -> Result<f64> {
-        self.clone().rate(|calls, _, _| async move { calls.unary(EMPTY, Bytes::new()).await.map(drop) }).await
+        self.clone()
+            .rate(MEASURED, |calls, _, _| async move { calls.unary(EMPTY, Bytes::new()).await.map(drop) })
+            .await
     }
 
     /// Returns the requests per second. `request` builds each one from a unique number.
     pub(super) async fn rate_of(&self, request: fn(u64) -> MasterRequest) -> Result<f64> {
+        self.rate_during(MEASURED, 0, request).await
+    }
+
+    /// Like `rate_of`, for `duration` and with numbers from `first` on.
+    pub(super) async fn rate_during(
+        &self,
+        duration: Duration,
+        first: u64,
+        request: fn(u64) -> MasterRequest,
+    ) -> Result<f64> {
         let ask = move |calls: Calls, caller, number| async move {
-            calls.request_as(caller, request(number)).await.map(drop)
+            calls.request_as(caller, request(first + number)).await.map(drop)
         };
-        self.clone().rate(ask).await
+        self.clone().rate(duration, ask).await
     }
 
     async fn rate<F: Future<Output = Result<()>> + Send + 'static>(
         self,
+        duration: Duration,
         call: impl Fn(Calls, u64, u64) -> F + Copy + Send + 'static,
     ) -> Result<f64> {
         let numbers = Arc::new(AtomicU64::new(0));
@@ -113,7 +126,7 @@ impl Calls {
             .map(|caller| {
                 let (calls, numbers) = (self.clone(), numbers.clone());
                 tokio::spawn(async move {
-                    while started.elapsed() < MEASURED {
+                    while started.elapsed() < duration {
                         call(calls.clone(), caller, numbers.fetch_add(1, Ordering::Relaxed)).await?;
                     }
                     anyhow::Ok(())

@@ -1,13 +1,17 @@
 //! Measures directory usage: the count after an upgrade, the latency of `du`, and the cost of a quota.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cairn_core::message::{MasterReply, MasterRequest, QuotaLimits};
+use cairn_core::message::{MasterReply, MasterRequest, QuotaLimits, StorageOptions};
 
 use super::calls::Calls;
 use super::catalog_builder::TREE;
 use super::{Report, Request, TIMEOUT};
+
+/// How often and how long each rate is measured.
+const TURNS: u64 = 25;
+const TURN: Duration = Duration::from_millis(80);
 
 fn usage() -> MasterRequest {
     MasterRequest::Usage { path: TREE.into() }
@@ -38,13 +42,28 @@ pub(super) async fn measure_usage(
     report.say("usage_ms", latencies[50].as_secs_f64() * 1e3, 2, "ms    median latency of `du` of all files")
 }
 
-/// Measures `mkdir` in the root while it has a quota, for comparison with the rate without one.
+/// Measures `mkdir` and `create` in the root with and without a quota. Short turns cancel the drift of the machine's speed.
 pub(super) async fn measure_quota(calls: &Calls, report: &mut Report) -> Result<()> {
-    let set = |limits| MasterRequest::SetQuota { path: "/".into(), limits, merge: false };
     let limit = Some(QuotaLimits::MAX);
-    calls.as_root().ask(set(QuotaLimits { bytes: limit, inodes: limit, snapshots: None })).await?;
+    let limits = [QuotaLimits { bytes: limit, inodes: limit, snapshots: None }, QuotaLimits::default()];
     let mkdir: Request =
         |number| MasterRequest::Mkdir { path: format!("/limited-{number}"), parents: false, mode: 0o755 };
-    report.say("mkdir_with_quota", calls.rate_of(mkdir).await?, 0, "mkdir/s under a quota")?;
-    calls.as_root().ask(set(QuotaLimits::default())).await.map(drop)
+    let create: Request = |number| MasterRequest::CreateFile {
+        path: format!("/limited-file-{number}"),
+        mode: 0o644,
+        options: StorageOptions::default(),
+    };
+    for (name, request) in [("mkdir", mkdir), ("create", create)] {
+        let mut sums = [0.0; 2];
+        for turn in 0..2 * TURNS {
+            let side = turn as usize % 2;
+            let set = MasterRequest::SetQuota { path: "/".into(), limits: limits[side], merge: false };
+            calls.as_root().ask(set).await?;
+            sums[side] += calls.rate_during(TURN, turn << 32, request).await?;
+        }
+        let text =
+            format!("{name}/s under a quota, {:.0} % of the rate without one", sums[0] / sums[1] * 100.0);
+        report.say(&format!("{name}_with_quota"), sums[0] / TURNS as f64, 0, &text)?;
+    }
+    Ok(())
 }
