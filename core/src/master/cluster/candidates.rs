@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::Cluster;
 use super::placement::{self, Candidate};
-use crate::id::{ChunkId, ServerId};
+use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::master::context::Context;
 use crate::master::servers::Server;
 use crate::message::{Medium, Member, StorageClass, VolumeCondition, VolumeStatus};
@@ -20,6 +20,16 @@ impl Cluster {
             boot: server.boot,
             process: server.process,
         })
+    }
+
+    /// Returns the next volume of a member's server, in cyclic order, whose medium is suitable for `class`.
+    pub(in crate::master) fn next_volume(&self, member: &Member, class: StorageClass) -> Option<VolumeId> {
+        let server = self.servers.by_id(member.server)?;
+        // A server without disks was chosen while the whole cluster had none.
+        let is_memory_durable = self.locations.is_memory_durable() || !server.has_disk();
+        let next = server.volumes.iter().position(|v| v.volume == member.volume).map_or(0, |at| at + 1);
+        let mut others = server.volumes[next..].iter().chain(&server.volumes[..next]);
+        others.find(|v| tier(v.medium, class, is_memory_durable).is_some()).map(|v| v.volume)
     }
 
     /// Returns the non-draining servers that have room for `bytes` of `class`. For each, one of the

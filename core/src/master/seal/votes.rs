@@ -43,12 +43,10 @@ impl Seals {
             return self.advance_seal(cx, cluster, tails, chunk, out);
         }
         if stands && vote == Vote::OtherIncarnation && i >= task.members {
-            // A previous leader chose this server as a stand-in on a different volume. Try the next volume.
-            let volumes = cluster.servers.by_id(server).map_or(&[][..], |server| &server.volumes);
-            let had = volumes.iter().position(|v| v.volume == task.grant.members[i].volume);
-            if let Some(next) = volumes.iter().cycle().nth(had.map_or(0, |had| had + 1)) {
+            // The volume has failed, or a previous leader chose this server as a stand-in on a different one.
+            if let Some(next) = cluster.next_volume(&task.grant.members[i], class_of(cx, chunk)) {
                 reached!("seal.stand_in_elsewhere");
-                task.grant.members[i].volume = next.volume;
+                task.grant.members[i].volume = next;
             }
             return;
         }
@@ -137,8 +135,8 @@ impl Seals {
     ) {
         let Some(task) = self.tasks.get(&chunk) else { return };
         let known: Vec<ServerId> = task.grant.members.iter().map(|member| member.server).collect();
-        let class = cx.catalog.chunk(chunk).map_or(StorageClass::Standard, |entry| entry.class);
-        let candidates = cluster.candidates(cx, length, class, &known, |id| !known.contains(&id));
+        let candidates =
+            cluster.candidates(cx, length, class_of(cx, chunk), &known, |id| !known.contains(&id));
         let racks = cluster.racks_of(known.iter().copied());
         let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);
         let Some(member) = chosen.first().and_then(|candidate| cluster.member(candidate)) else { return };
@@ -221,6 +219,10 @@ impl Seals {
             out.send(peer, complete);
         }
     }
+}
+
+fn class_of(cx: &Context, chunk: ChunkId) -> StorageClass {
+    cx.catalog.chunk(chunk).map_or(StorageClass::Standard, |entry| entry.class)
 }
 
 /// Returns the current ballot of each replica.

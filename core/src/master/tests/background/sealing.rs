@@ -172,6 +172,30 @@ fn two_stand_ins_are_recruited_for_a_tail_whose_completions_fail() {
 }
 
 #[test]
+fn stand_in_whose_disk_fails_moves_to_another_disk_but_not_into_memory() {
+    let mut f = Fixture::new("aa", config());
+    f.held.extend([Kind::Fence, Kind::Complete]);
+    let (file, grant) = f.rig.open_log("/log", 2);
+    f.add_servers("a");
+    for medium in [Medium::Ram, Medium::Hdd, Medium::Ram] {
+        f.add_volume(3, medium, 0);
+    }
+    f.rig.ask(seal_tail(file, &grant));
+    f.rig.vote(&grant, 1, prefix(9));
+    f.stop(2);
+    let mut volumes = alloc::collections::BTreeSet::new();
+    for _ in 0..(SEAL_TIMEOUT + 10_000) / STEP {
+        for order in f.take(Kind::Fence).into_iter().filter(|order| order.server == 3) {
+            let ToServer::Fence { incarnation, .. } = order.body else { panic!("{:?}", order.body) };
+            volumes.insert(incarnation.volume.0);
+            f.rig.vote_as(3, &grant, incarnation, Vote::OtherIncarnation);
+        }
+        f.run(STEP);
+    }
+    assert_eq!(volumes, [30, 32].into());
+}
+
+#[test]
 fn sealed_tail_records_the_writer_sequence_of_the_prefix_that_was_sealed() {
     let mark = |number, end| WriterMark { writer: WriterId(1), number, end };
     assert_table(&[(true, Some(mark(2, 9))), (false, Some(mark(1, 5)))], |completes| {
