@@ -7,6 +7,7 @@
 //! namespace, it waits until the delegations are returned.
 
 mod acquire;
+mod backoff;
 mod blocked;
 mod clock;
 mod losses;
@@ -24,6 +25,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use self::acquire::{DelegationRequest, Streak};
+use self::backoff::Backoff;
 use self::blocked::Shortage;
 use self::clock::Reading;
 use self::losses::{Losses, lost};
@@ -51,10 +53,6 @@ const RENEWAL_TTL: Span = Span::from_ms(8_000);
 
 /// Delegations are returned after this long without a change.
 const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
-
-/// How long to request no delegation after a recall. The pause doubles with each recall.
-const RECALL_BACKOFF: Span = Span::from_ms(1_000);
-const MAX_RECALL_BACKOFF: Span = Span::from_ms(64_000);
 
 /// A mount's call about its delegations. → [`ClientResponse::Done`], except for [`DelegationCall::Poll`]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -177,22 +175,14 @@ pub struct Delegated {
     pub(crate) host_clock: Option<(UnixNs, bool)>,
     /// The log is known to be at [`levels::SAFETY`], so it accepts precise times and escaped names.
     is_upgraded: bool,
-    paused_until: Time,
-    pause: Span,
+    backoff: Backoff,
     losses: Losses,
     out: VecDeque<Out>,
 }
 
 impl Delegated {
     pub(crate) fn new(host: String, timeout: Span, options: StorageOptions) -> Delegated {
-        Delegated {
-            host: Some(host),
-            timeout,
-            last: FIRST_INTERNAL_CALL,
-            options,
-            pause: RECALL_BACKOFF,
-            ..Delegated::default()
-        }
+        Delegated { host: Some(host), timeout, last: FIRST_INTERNAL_CALL, options, ..Delegated::default() }
     }
 
     /// Returns the next action.
@@ -343,6 +333,7 @@ impl Delegated {
     /// Handles the result of a call to the client.
     pub(crate) fn on_reply(&mut self, now: Time, id: CallId, result: ClientResult) {
         let Some(own) = self.own.remove(&id) else {
+            self.backoff.on_reply(id);
             let is_open = matches!(
                 result,
                 Err(ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_)))
@@ -368,7 +359,7 @@ impl Delegated {
             (InternalCall::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
                 if holding.on_renewed(now, sent, result) {
                     reached!("loans.recalled");
-                    self.back_off(now);
+                    self.backoff.on_recall(now);
                 }
             }
             (InternalCall::Queue(holder, purpose), Some(holding)) if holding.holder == holder => {
@@ -379,7 +370,7 @@ impl Delegated {
                     // The reply has made room in the queue, but not in the allowance.
                     reached!("loans.recalled_for_quota");
                     holding.leave();
-                    self.back_off(now);
+                    self.backoff.on_recall(now);
                 }
             }
             // The master may still have the holder, whose delegations would then block this mount's own changes.
@@ -396,17 +387,12 @@ impl Delegated {
             (InternalCall::ReturnDelegation(holder), _) => {
                 if let Some(holding) = self.holding.take_if(|holding| holding.holder == holder) {
                     self.streak.ended(&holding);
+                    self.backoff.on_returned();
                 }
             }
             (InternalCall::Renew(..) | InternalCall::Queue(..), _) => {}
         }
         self.go_on(now);
-    }
-
-    /// Requests no delegation for a while after a recall.
-    fn back_off(&mut self, now: Time) {
-        self.paused_until = now + self.pause;
-        self.pause = (self.pause + self.pause).min(MAX_RECALL_BACKOFF);
     }
 
     /// Makes all progress that is currently possible.
@@ -490,7 +476,7 @@ impl Delegated {
         };
         if holding.state == State::Serving && (now >= holding.used + IDLE_TIMEOUT || holding.memory.is_full())
         {
-            self.pause = RECALL_BACKOFF;
+            self.backoff.reset();
             holding.leave();
         }
         let (holder, identity, mut own) = (holding.holder, holding.identity.clone(), None);

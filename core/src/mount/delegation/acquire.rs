@@ -5,13 +5,12 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::backoff::MAX_RECALL_BACKOFF;
 use super::blocked::Shortage;
 use super::clock::Reading;
 use super::memory::{self, Memory};
 use super::queue::Queue;
-use super::{
-    Call, Delegated, Holding, InternalCall, MAX_RECALL_BACKOFF, Out, RENEW_INTERVAL, RENEWAL_TTL, State, Wait,
-};
+use super::{Call, Delegated, Holding, InternalCall, Out, RENEW_INTERVAL, RENEWAL_TTL, State, Wait};
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::FileId;
@@ -112,7 +111,7 @@ impl Delegated {
         let takes_more =
             |holding: &Holding| holding.state == State::Serving && holding.identity == call.identity;
         let may_request_delegation = !self.uses_delegations
-            && now >= self.paused_until
+            && self.backoff.is_over(now)
             && self.holding.as_ref().is_none_or(takes_more);
         let (Some(host), Some(directory)) =
             (&self.host, changed_directory(&call.request).filter(|_| may_request_delegation))
@@ -145,6 +144,7 @@ impl Delegated {
     }
 
     pub(super) fn pass_on(&mut self, call: Call) {
+        self.backoff.on_sent(call.id, &call.request);
         if let Some(file) = memory::changed_file(&call.request) {
             self.changing.insert(call.id, file);
             self.changed_meanwhile.extend(self.uses_delegations.then_some(file));
@@ -184,7 +184,7 @@ impl Delegated {
             }
             // The masters do not support delegations.
             Err(ClientError::Master(MasterError::Protocol(_))) => {
-                self.paused_until = now + MAX_RECALL_BACKOFF;
+                self.backoff.on_unsupported(now);
                 self.pass_on(asked.call);
             }
             Err(ClientError::Master(_)) if !asked.is_new => {
