@@ -29,6 +29,13 @@ pub struct Rules<'a> {
     pub source: Source<'a>,
 }
 
+impl Rules<'_> {
+    /// Returns whether the master stores the outcome, to deduplicate retries.
+    pub fn is_deduplicated(&self) -> bool {
+        self.changes && !self.repeatable
+    }
+}
+
 /// The callers that may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AllowedCallers {

@@ -40,13 +40,6 @@ const LEGACY_REFRESH_INTERVAL: Span = Span::from_ms(60 * 60_000);
 /// The result of a request, and its recipient.
 pub(super) type Outcome = (Origin, Result<MasterReply, ClientError>);
 
-/// Returns whether the master remembers the outcome for deduplication. Opening and sealing a chunk use its
-/// chunk table instead.
-fn is_remembered(body: &MasterRequest) -> bool {
-    let rules = body.rules();
-    rules.changes && !rules.repeatable
-}
-
 fn request_timeout(cx: &Context<'_>) -> Span {
     ms(cx.config.request_timeout_ms.max(1))
 }
@@ -138,7 +131,7 @@ impl Requests {
     }
 
     fn take(&mut self, cx: &mut Context<'_>, asked: Queued) {
-        if is_remembered(&asked.body) {
+        if asked.body.rules().is_deduplicated() {
             if self.changes.len() >= MAX_CHANGES_IN_FLIGHT {
                 return self.queue.push_back(asked);
             }

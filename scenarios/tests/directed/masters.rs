@@ -52,6 +52,33 @@ fn partitioned_leader_serves_no_stale_reads() {
 }
 
 #[test]
+fn next_leader_rejects_the_delayed_duplicate_of_a_rejected_request() {
+    run_for_each_seed(62..64, async move |stage, _| {
+        let (world, cluster) = (&stage.world, &stage.cluster);
+        stage.put("/f", content(1, CHUNK)).await;
+        let leader = cluster.leader();
+        // The first attempt goes to a follower, which redirects it.
+        let mut masters = cluster.masters();
+        masters.sort_by_key(|name| *name == leader);
+        for name in ["first", "second"] {
+            let identity = Identity { user: "root".into(), groups: Vec::new() };
+            let client = world.start_client(name, cluster.shape.client.clone(), identity, &masters);
+            let rename = MasterRequest::Rename { from: "/g".into(), to: "/f".into(), replace: true };
+            let answer = master(&client, rename).await;
+            assert!(matches!(answer, Err(ClientError::Master(MasterError::NotFound(_)))), "{answer:?}");
+            masters.swap(0, 1);
+        }
+        stage.put("/g", content(2, CHUNK)).await;
+        world.kill(&leader);
+        stage.put("/h", content(3, CHUNK)).await;
+        assert!(world.repeat_requests(&cluster.leader(), 100, 100) > 0);
+        stage.pass(1_000).await;
+        stage.expect("/f", content(1, CHUNK)).await;
+        world.restart(&leader);
+    });
+}
+
+#[test]
 fn cluster_restarts_after_an_outage_without_the_master_that_lost_its_disk() {
     run_for_each_seed(70..76, async move |stage, seed| {
         let lost = 1 + seed as usize % 2;

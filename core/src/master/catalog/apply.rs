@@ -228,6 +228,7 @@ impl Catalog {
             Change::Accept { drawn } => Ok(Plan::Adopt(Some(*drawn))),
             Change::SkipChunkIds { drawn } => Ok(Plan::SkipChunkIds(*drawn)),
             Change::Tell {} => Ok(Plan::Answered(MasterReply::Done)),
+            Change::Reject { response } => super::dedup::read(response).map(Plan::Answered),
             Change::Windows {} => Ok(Plan::Windows),
             Change::Lead { term } => Ok(Plan::Lead(*term)),
             Change::Publish { identity, from, to, replaces, notes, undelete_ms } => {

@@ -5,9 +5,9 @@
 //! that has been idle for the most log records is evicted first. A request whose id is not above the client's
 //! last evicted one is rejected, because it may already have been applied.
 //!
-//! The catalog has one such table for logged requests. The master has a second, volatile one for rejections
-//! that never reached the log. That one need not survive a restart: connections end with the process, so a
-//! later master sees a rejected request again only if its client is still waiting for the response.
+//! The catalog has one such table for logged requests. A single master keeps its rejections in a second,
+//! volatile one. That one need not survive a restart: connections end with the process, so the next process
+//! sees a rejected request again only if its client is still waiting for the response.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -24,7 +24,7 @@ const MAX_OUTCOMES_PER_CLIENT: usize = 64;
 /// The result of a request.
 pub(in crate::master) type Outcome = Result<MasterReply, MasterError>;
 
-fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
+pub(in crate::master) fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
     if let Ok(MasterReply::Changed(changed)) = &mut result {
         // The listing of a delegated tree is too large to store.
         changed.loan.iter_mut().for_each(|loan| loan.below.clear());
@@ -32,7 +32,7 @@ fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
     encode_control(&Message::MasterReply { request, result }).expect("responses can be encoded").into()
 }
 
-fn read(outcome: &[u8]) -> Outcome {
+pub(super) fn read(outcome: &[u8]) -> Outcome {
     match decode_control(outcome) {
         Ok(Message::MasterReply { result, .. }) => result,
         _ => Err(MasterError::Unavailable("the stored response to this request cannot be decoded".into())),

@@ -73,6 +73,12 @@ impl Catalog {
         !self.masters.is_empty()
     }
 
+    /// Whether rejected requests go through the log. They must if another master can take over, because an
+    /// earlier attempt of the request may still be on its way to that master.
+    pub(in crate::master) fn logs_rejections(&self) -> bool {
+        self.masters.len() > 1 && self.rules.level >= crate::master::levels::SAFETY
+    }
+
     /// Returns the number of voters, which is 0 for a master that never had peers.
     pub(in crate::master) fn voters(&self) -> usize {
         self.masters.values().filter(|seat| seat.role == Role::Votes).count()

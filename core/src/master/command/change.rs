@@ -967,4 +967,9 @@ changes! {
         )],
         touches: [],
     }
+    /// Records that the leader rejected a request, so that a later leader rejects its delayed duplicate too.
+    106 = Reject {
+        /// The response, in its wire encoding.
+        response: Vec<u8>,
+    } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
 }

@@ -5,12 +5,17 @@ use alloc::string::{String, ToString};
 use crate::error::MasterError;
 use crate::id::{ClientId, Peer, RequestId};
 use crate::machine::{Effect, Level};
+use crate::master::catalog::dedup;
 use crate::master::command::{Change, Command};
 use crate::master::context::outbox::{ComponentEvent, Outbox};
 use crate::master::requests::changes::to_change;
 use crate::master::{Fx, Master};
 use crate::message::{MasterReply, Message};
+use crate::reached;
 use crate::time::Time;
+
+/// A longer error quotes an oversized request, which every leader rejects.
+const MAX_LOGGED_REJECTION_BYTES: usize = 64 << 10;
 
 impl Master {
     /// Proposes a command to the log.
@@ -31,6 +36,20 @@ impl Master {
         command.time = asked.and_then(|asked| self.clients.take_time(asked));
         self.cx.catalog.drop_unusable_times(&mut command);
         self.group.propose_command(command, asked);
+    }
+
+    /// Proposes a client's change, unless an earlier attempt of the request, which waited for a seal, already
+    /// has. Either way, `from` gets the outcome.
+    pub(super) fn propose_once(
+        &mut self,
+        now: Time,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        change: Change,
+    ) {
+        if self.clients.add_waiter(asked, from) == 1 {
+            self.propose_for(now, change, Some(asked), Some(asked));
+        }
     }
 
     /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
@@ -152,6 +171,15 @@ impl Master {
         error: MasterError,
         fx: &mut Fx,
     ) {
+        // After any other error the client retries, or reports an unknown outcome.
+        let is_final = !matches!(error, MasterError::Unavailable(_) | MasterError::Busy(_));
+        if is_final && self.cx.catalog.logs_rejections() {
+            let response = dedup::write(asked.1, Err(error.clone())).into_vec();
+            if response.len() <= MAX_LOGGED_REJECTION_BYTES {
+                reached!("requests.rejection_logged");
+                return self.propose_once(self.cx.now, from, asked, Change::Reject { response });
+            }
+        }
         self.clients.remember(asked, Err(error.clone()));
         self.reply(from, asked.1, Err(error), fx);
     }

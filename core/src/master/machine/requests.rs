@@ -386,10 +386,6 @@ impl Master {
         if let Err(error) = checked {
             return self.refuse(from, asked, error, fx);
         }
-        if self.clients.add_waiter(asked, from) > 1 {
-            // The request waited for a seal and was retried over another connection.
-            return;
-        }
-        self.propose_for(now, change, Some(asked), Some(asked));
+        self.propose_once(now, from, asked, change);
     }
 }

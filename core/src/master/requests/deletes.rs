@@ -42,10 +42,10 @@ pub(in crate::master) fn on_delete_files(
         return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
     }
     if (is_settled || !is_raised)
+        && !cx.catalog.logs_rejections()
         && cx.catalog.conflicting_holders(Some(asked.0), &change).is_empty()
         && let Some(stay) = all_stay(cx, identity, files)
     {
-        // Like any rejected change, this need not be logged.
         clients.remember(asked, Ok(stay.clone()));
         return out.reply(from, asked.1, Ok(stay));
     }

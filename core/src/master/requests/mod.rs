@@ -87,9 +87,10 @@ impl Clients {
         self.packs = catalog.packs().map(|pack| (pack, now)).collect();
     }
 
-    /// Forgets everything except the request counter when this master stops leading.
+    /// Forgets everything except the request counter and the rejections when this master stops leading.
     pub(in crate::master) fn reset(&mut self, remembered: u32) {
-        *self = Clients { requests: self.requests, ..Clients::new(remembered) };
+        let refused = core::mem::take(&mut self.refused);
+        *self = Clients { requests: self.requests, refused, ..Clients::new(remembered) };
     }
 
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {

@@ -168,7 +168,9 @@ impl Seals {
 /// has given up.
 fn fail_waiter(waiter: Waiter, error: MasterError, out: &mut Outbox) {
     match waiter.wants {
-        Wants::Next { .. } => out.push(ComponentEvent::Reject(waiter.peer, waiter.asked, error)),
-        Wants::Length | Wants::End(..) => out.reply(waiter.peer, waiter.asked.1, Err(error)),
+        Wants::Next { body, .. } if body.rules().is_deduplicated() => {
+            out.push(ComponentEvent::Reject(waiter.peer, waiter.asked, error))
+        }
+        _ => out.reply(waiter.peer, waiter.asked.1, Err(error)),
     }
 }
