@@ -22,6 +22,8 @@ const WITHIN: Span = Span::from_ms(5_000);
 const FILES: u32 = 8;
 /// The maximum slowdown factor of a disk.
 const SLOWEST: u32 = 400;
+/// The time that a disk of normal speed needs to store data.
+const WRITE_AND_SYNC_MS: u64 = 2;
 
 /// A chunkserver that could take a replica.
 struct Candidate {
@@ -67,12 +69,21 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     let Some(&slow) = rng.pick(&dispensable) else { return };
     cluster.record_injection();
     cluster.injected.record("slow-server");
-    let volumes = || 0..cluster.volumes(slow);
-    let was: Vec<DiskFaults> = volumes().map(|volume| world.disk_faults(slow, volume)).collect();
+    let disks = servers
+        .iter()
+        .flat_map(|server| (0..cluster.volumes(&server.name)).map(|volume| (&server.name, volume)));
+    let was: Vec<_> = disks.map(|(name, volume)| (name, volume, world.disk_faults(name, volume))).collect();
     let slow_factor = 20 + rng.below(u64::from(SLOWEST) - 20) as u32;
-    for (volume, faults) in volumes().zip(&was) {
-        world.set_disk_faults(slow, volume, DiskFaults { slow_factor, ..*faults });
+    // Some runs slow down every disk, which would be another fault.
+    for &(name, volume, faults) in &was {
+        let slow_factor = if name == slow { slow_factor } else { 1 };
+        world.set_disk_faults(name, volume, DiskFaults { slow_factor, ..faults });
     }
+    // Flow control lets an upload get only half a window ahead of its slowest replica.
+    let is_paced = quorum_needs(slow, &servers, (counts.0, counts.0));
+    let waits = storage.chunk_bytes / (cluster.shape.chunkserver.append_window_bytes / 2);
+    let paced_ms = if is_paced { waits * u64::from(slow_factor) * WRITE_AND_SYNC_MS } else { 0 };
+    let within = Span::from_ms(WITHIN.as_ms() + paced_ms);
     for number in 0..FILES {
         // These content numbers select a plain upload.
         let content = Content { number: u32::MAX - 2047 + 8 * number, length: storage.chunk_bytes as u32 };
@@ -81,7 +92,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         let asked = world.now();
         let stored = perform(&cluster.clients[0], &put).await;
         let took = world.now().since(asked);
-        if !matches!(stored, Outcome::Stored { .. }) || took > WITHIN {
+        if !matches!(stored, Outcome::Stored { .. }) || took > within {
             let text = format!(
                 "the disks of {slow} are {slow_factor} times slower than normal, and {path} took {} ms",
                 took.as_ms()
@@ -89,8 +100,8 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
             violations.add(NAME, format!("{text}: {}", short(&stored)));
         }
     }
-    for (volume, faults) in volumes().zip(was) {
-        world.set_disk_faults(slow, volume, faults);
+    for (name, volume, faults) in was {
+        world.set_disk_faults(name, volume, faults);
     }
 }
 
