@@ -50,13 +50,22 @@ struct ClassChange {
     /// When the change was confirmed. Without a response, it may take effect now, later or never.
     heard: Option<Time>,
     refused: bool,
+    /// When the client stopped retrying.
+    ended: Option<Time>,
 }
 
 /// Requests a storage class for a directory or file, and records the request.
 pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
-    let change = ClassChange { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
+    let change = ClassChange {
+        path: path.clone(),
+        keeping,
+        asked: world.now(),
+        heard: None,
+        refused: false,
+        ended: None,
+    };
     for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
         lock(&said.1).entry(chunk).or_insert(keeping);
     }
@@ -73,6 +82,7 @@ pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_m
         };
         let answer = master(&client, request).await;
         let change = &mut lock(&said.0)[number];
+        change.ended = Some(world.now());
         match answer {
             Ok(_) => change.heard = Some(world.now()),
             Err(ClientError::Master(error)) => change.refused = is_definite(&error),
@@ -95,7 +105,7 @@ impl RequestedClasses {
 
     /// Returns whether a class was changed so recently that replication targets may still be changing.
     pub(super) fn is_fresh(&self, now: Time) -> bool {
-        lock(&self.0).iter().any(|change| now.since(change.asked) < FRESH)
+        lock(&self.0).iter().any(|change| change.ended.is_none_or(|ended| now.since(ended) < FRESH))
     }
 
     /// Returns whether `keeping` was requested for any path that may have been renamed since.
