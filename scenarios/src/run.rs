@@ -264,6 +264,7 @@ async fn execute_plan(
     // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
     compactions.await;
+    let made = made.await;
     locks::check(&cluster, programs, &violations).await;
     let mut hosts = hosts.await;
     figures.done += hosts::found(hosts.as_ref());

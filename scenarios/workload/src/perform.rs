@@ -77,7 +77,7 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
                 _ if is_shared(operation) => put(client, file, *piece).await,
                 3 if content.length >= 16 => put_joined(client, file).await,
                 5 => put_with_metadata(client, file, *piece).await,
-                7 => put_edited(client, file).await,
+                _ if compacts(content.number) => put_edited(client, file).await,
                 _ => put(client, file, *piece).await,
             }
         }
@@ -378,6 +378,11 @@ async fn put_edited(client: &impl Caller, file: NewFile<'_>) -> Outcome {
     // Compact the overwritten bytes. That must not change any file; the amount reclaimed is not checked.
     let _ = clean(client, DEAD_PERCENT, u64::MAX, retains_compacted_chunks(content.number)).await;
     outcome
+}
+
+/// Returns whether this content is stored through edits, which compaction follows.
+pub fn compacts(number: u32) -> bool {
+    number % 8 == 7
 }
 
 /// Returns whether the compaction after storing this content keeps the old chunks that backups of the master

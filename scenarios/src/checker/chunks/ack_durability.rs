@@ -74,7 +74,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
         }
         _ => {
-            if let Some(grant) = granted(message) {
+            // A master that has just started may lack addresses that an earlier grant had.
+            let is_addressed =
+                |grant: &&Grant| grant.addresses.iter().all(|address| *address.0 != *"unknown");
+            if let Some(grant) = granted(message).filter(is_addressed) {
                 remember(&mut memory.grants, (grant.chunk, grant.version), grant);
             }
         }

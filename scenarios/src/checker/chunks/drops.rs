@@ -99,7 +99,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Result<(), String> {
-    let sealed = cluster.catalog(|catalog| {
+    let sealed = cluster.master(|master| {
+        // A master that is replaying its log still has chunks that later records remove.
+        let catalog = master.is_ready().then(|| master.catalog())?;
         Some((catalog.sealed(chunk)?, catalog.chunk(chunk)?.replicas(), catalog.cluster()))
     });
     // The order may have been in flight when the replication target was raised.

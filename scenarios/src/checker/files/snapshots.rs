@@ -34,15 +34,21 @@ type Seen = (String, Vec<(Operation, Outcome)>);
 #[derive(Clone, Default)]
 pub struct Snapshots(Arc<Mutex<Vec<Seen>>>);
 
-/// Creates the snapshots of a plan at their scheduled times, and reads the shared names in each.
-pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recorder) -> Snapshots {
-    let snapshots = Snapshots::default();
+/// Creates the snapshots of a plan at their scheduled times, and reads the shared names in each. The
+/// result is ready once those reads have ended.
+pub fn follow(
+    cluster: &Cluster,
+    plan: &Plan,
+    names: &[String],
+    recorder: &Recorder,
+) -> impl Future<Output = Snapshots> + use<> {
+    let (snapshots, mut tasks) = (Snapshots::default(), Vec::new());
     let injections = plan.injections.iter().filter(|injection| injection.fault == Fault::Snapshot);
     for (number, injection) in injections.enumerate() {
         let (world, at) = (cluster.world.clone(), Span::from_ms(injection.at_ms));
         let client = cluster.clients[number % cluster.clients.len()].clone();
         let (recorder, seen, looks) = (recorder.clone(), snapshots.clone(), looks(names));
-        cluster.world.spawn(async move {
+        tasks.push(cluster.world.spawn(async move {
             world.sleep(at).await;
             let name = format!("{number}");
             // Everything read from the snapshot reflects a time after this point.
@@ -59,9 +65,15 @@ pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recor
                 of_this.push((look, outcome));
             }
             lock(&seen.0).push((name, of_this));
-        });
+        }));
     }
-    snapshots
+    async move {
+        for task in tasks {
+            // A panic has already ended the run.
+            let _ = task.await;
+        }
+        snapshots
+    }
 }
 
 /// Redirects an operation into a snapshot of the root.

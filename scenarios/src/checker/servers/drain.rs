@@ -182,7 +182,8 @@ async fn die_together(
     loop {
         let servers = health::status(client).await?.servers;
         match servers.iter().find(|shown| shown.server == server) {
-            Some(shown) if shown.live => world.sleep(POLL_INTERVAL).await,
+            // The end of `hide_chunk` may have restarted it.
+            Some(shown) if shown.live && !world.is_up(leaver) => world.sleep(POLL_INTERVAL).await,
             Some(_) => break,
             None => {
                 return Err(format!(

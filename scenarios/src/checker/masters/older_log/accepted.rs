@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, MASTER, Place, sidecar};
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
-use crate::workload::perform::perform;
+use crate::workload::perform::{compacts, perform, retains_compacted_chunks};
 
 /// Chunkservers persist the master's log position at least this often.
 const POSITION_PERSIST_INTERVAL: Span = Span::from_ms(12_000);
@@ -21,6 +21,8 @@ const POSITION_PERSIST_INTERVAL: Span = Span::from_ms(12_000);
 const ACCEPT_TIMEOUT: Span = Span::from_ms(20_000);
 /// The first content and record number, well above those of the workload.
 const FIRST: u32 = 0x7000_0000;
+/// The scenario takes less than this.
+const LONGEST_RUN_MS: u64 = 600_000;
 
 /// A user that stores and deletes files during and after a backup.
 struct User<'a> {
@@ -114,7 +116,11 @@ impl User<'_> {
 
     fn put(&mut self, path: &str, chunks: u64) -> (Content, Operation) {
         let length = 8 + self.rng.below(self.storage.chunk_bytes.max(1) * chunks) as u32;
-        while !crate::workload::perform::retains_compacted_chunks(self.next) {
+        // The copy needs the chunks that compaction replaces, which are kept only as long as the trash.
+        let is_kept = |number| {
+            retains_compacted_chunks(number) && self.cluster.shape.master.undelete_ms > LONGEST_RUN_MS
+        };
+        while compacts(self.next) && !is_kept(self.next) {
             self.next += 1;
         }
         let content = Content { number: self.number(1), length };
