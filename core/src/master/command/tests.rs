@@ -425,7 +425,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         39..=41 => Some(4),
         42..=50 | 53..=55 | 59..=60 => Some(5),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
-        79..=83 | 100 | 102..=105 => Some(7),
+        79..=83 | 100 | 102..=106 => Some(7),
         _ => None,
     };
     for op in 0..=u8::MAX {
