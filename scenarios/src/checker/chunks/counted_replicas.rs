@@ -161,9 +161,7 @@ impl Memory {
         let server = self.registered.at(to)?;
         let ToServer::Drop { chunk, volume, reason, .. } = order else { return None };
         let wrong = match reason {
-            DropReason::Stale | DropReason::Excess => {
-                self.check_drop(look, (server, *volume), *chunk, *reason)
-            }
+            DropReason::Stale | DropReason::Excess => self.check_drop(look, (server, *volume), *chunk),
             DropReason::Reclaimed | DropReason::SpaceNeeded | DropReason::Unknown => None,
         };
         let reported = self.reported.entry(server).or_default();
@@ -178,7 +176,6 @@ impl Memory {
         (cluster, master): &Look<'_>,
         (server, volume): (ServerId, VolumeId),
         chunk: ChunkId,
-        reason: DropReason,
     ) -> Option<(&'static str, String)> {
         let wanted = cluster.inspect_master(master, |master| {
             let entry = master.catalog().chunk(chunk)?;
@@ -211,10 +208,8 @@ impl Memory {
             );
             return Some((NAME, text));
         }
-        // A replica that was selected as stale may be good by now.
-        if reason == DropReason::Stale && self.reporting(&sealed, None, true).len() == others
-            || goal == 1 && !members.is_empty()
-        {
+        // Only a good replica counts for its rack. This one may be stale, or gone after an earlier order.
+        if self.reporting(&sealed, None, true).len() == others || goal == 1 && !members.is_empty() {
             return None;
         }
         let wrong = cluster

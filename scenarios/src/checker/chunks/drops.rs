@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, ProcessId, VolumeId};
-use cairn_core::message::{FromServer, Message, ToServer};
+use cairn_core::message::{DropReason, FromServer, Message, ToServer};
 use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind};
 
@@ -26,6 +26,8 @@ struct Order {
     /// The chunk's replication target when the order arrived. A class change may have raised it since.
     goal: Option<u8>,
     unheard: BTreeSet<String>,
+    /// The master that sent the order, if its reason is that the chunk was freed.
+    freed_by: Option<String>,
 }
 
 #[derive(Default)]
@@ -65,8 +67,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             Message::FromServer(FromServer::Register { process, .. }) => {
                 memory.asked.entry(*process).or_insert(now);
             }
-            Message::ToServer(ToServer::Drop { chunk, volume, .. }) => {
-                let order = Order { at: now, goal: None, unheard: memory.unheard(&seen) };
+            Message::ToServer(ToServer::Drop { chunk, volume, reason, .. }) => {
+                let is_freed = matches!(reason, DropReason::Reclaimed | DropReason::SpaceNeeded);
+                let freed_by = is_freed.then(|| from.to_owned());
+                let order = Order { at: now, goal: None, unheard: memory.unheard(&seen), freed_by };
                 memory.sent.insert((*chunk, *volume), order);
             }
             // The report may arrive much later, after further faults.
@@ -99,6 +103,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Result<(), String> {
+    // The master that would be consulted may not have the record that freed the chunk yet.
+    if order.freed_by.as_ref().is_some_and(|master| *master != cluster.leader()) {
+        return Ok(());
+    }
     let sealed = cluster.master(|master| {
         // A master that is replaying its log still has chunks that later records remove.
         let catalog = master.is_ready().then(|| master.catalog())?;

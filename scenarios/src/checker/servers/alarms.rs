@@ -52,6 +52,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let damaged: BTreeSet<ChunkId> =
             machine.replicas().filter(|r| r.state == ReplicaState::Damaged).map(|r| r.chunk).collect();
         let before = std::mem::replace(&mut server.damaged, damaged.clone());
+        if !machine.has_recovered() {
+            // The journal remembers known damage, even if its replay has repaired the bytes.
+            server.damaged.extend(&before);
+        }
         if failed < server.failed {
             // The replicas of the failed volume are no longer listed.
             return;
