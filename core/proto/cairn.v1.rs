@@ -1204,6 +1204,9 @@ pub struct Usage {
     /// Length times replicas. It ignores shared chunks, erasure coding and hard-linked files.
     #[prost(uint64, tag = "4")]
     pub replicated_bytes: u64,
+    /// The byte counts may be too low, because the chunkservers of a file that is being appended to are lost.
+    #[prost(bool, tag = "5")]
+    pub incomplete: bool,
 }
 /// An absent field is unlimited. No limit may exceed 2^62.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -16,7 +16,7 @@ use crate::master::cluster::Cluster;
 use crate::master::context::Context;
 use crate::master::context::outbox::{ComponentEvent, Outbox, Parked};
 use crate::message::{
-    ExtentPlan, FilePlan, FileStatus, Identity, MasterReply, MasterRequest, SealedChunk, ToServer,
+    ExtentPlan, FilePlan, FileStatus, Identity, MasterReply, MasterRequest, SealedChunk, ToServer, Usage,
 };
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
@@ -195,11 +195,10 @@ impl OpenTails {
         }
     }
 
-    /// Fails the requests that need a tail's length when it cannot be determined. Listings and reads of the
-    /// sealed part still succeed.
+    /// Fails the requests that need a tail's length when it cannot be determined. Listings still succeed,
+    /// and [`partial_reply`] may replace the error.
     pub(super) fn fail_length_queries(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
-        let lists =
-            |body: &MasterRequest| matches!(body, MasterRequest::List { .. } | MasterRequest::Usage { .. });
+        let lists = |body: &MasterRequest| matches!(body, MasterRequest::List { .. });
         let asks = |question: &LengthQuery| question.awaits.contains(&chunk) && !lists(&question.body);
         let hopeless = self.questions.extract_if(.., |_, question| asks(question));
         for (_, question) in hopeless.collect::<Vec<_>>() {
@@ -372,6 +371,14 @@ pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) 
 fn is_sealed_at(cx: &Context, body: &MasterRequest, file: FileId) -> bool {
     let start = cx.catalog.tail(file).map(|(.., start)| start);
     matches!(body, MasterRequest::LocateFile { offset, .. } if start.is_some_and(|start| *offset < start))
+}
+
+/// Returns the part of a reply that holds although the length of a tail is unknown, if there is one.
+pub(super) fn partial_reply(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
+    match reply {
+        MasterReply::Usage(usage) => Some(MasterReply::Usage(Usage { incomplete: true, ..usage })),
+        reply => restrict_to_sealed(cx, reply),
+    }
 }
 
 /// Restricts a read plan to the sealed part of a file whose length is unknown. The plan reports the maximum

@@ -18,6 +18,8 @@ pub struct Usage {
     pub directories: u64,
     /// The sum of length × replicas. It ignores shared chunks, erasure coding and hard-linked files.
     pub replicated_bytes: u64,
+    /// Whether the byte counts may be too low, because the chunkservers of a file that is being appended to are lost.
+    pub incomplete: bool,
 }
 
 impl Usage {

@@ -22,7 +22,7 @@ const MAX_ENTRIES_EXAMINED: usize = 1_000;
 
 impl From<Weight> for Usage {
     fn from(Weight { files, directories, bytes, length }: Weight) -> Usage {
-        Usage { bytes: length, files, directories, replicated_bytes: bytes }
+        Usage { bytes: length, files, directories, replicated_bytes: bytes, incomplete: false }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::master::context::outbox::Parked;
 use crate::master::context::{MAX_EXTENTS, MAX_PAGE};
 use crate::master::reads::stale::{self, MAX_PLACES};
 use crate::master::reads::{self};
-use crate::master::tails::{restrict_to_sealed, tails_in};
+use crate::master::tails::{partial_reply, restrict_to_sealed, tails_in};
 use crate::master::{Fx, Master};
 use crate::message::{
     ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, SmallFiles, StorageClass,
@@ -255,7 +255,7 @@ impl Master {
         });
     }
 
-    /// Answers a read that has waited for lengths. With `length_error`, only the sealed part of a file can be located.
+    /// Answers a read that has waited for lengths. With `length_error`, only a partial reply is possible.
     pub(super) fn respond_to_parked_read(
         &mut self,
         now: Time,
@@ -265,7 +265,7 @@ impl Master {
     ) {
         let mut result = self.on_read(now, &identity, body);
         match length_error {
-            Some(error) => result = result.and_then(|reply| restrict_to_sealed(&self.cx, reply).ok_or(error)),
+            Some(error) => result = result.and_then(|reply| partial_reply(&self.cx, reply).ok_or(error)),
             None => self.tails.fill_lengths(&self.cx, &mut result),
         }
         self.reply(from, asked.1, result, fx);

@@ -138,6 +138,7 @@ fn unknown_tail_length_fails_stat_but_not_listings_or_sealed_reads() {
     let length = rig.ask(stat("/log"));
     let list = rig.ask(MasterRequest::List { path: "/".into(), after: None, limit: 10 });
     let locate = rig.ask(MasterRequest::Locate { path: "/log".into(), offset: 0, length: 100 });
+    let usage = rig.ask(MasterRequest::Usage { path: "/".into() });
     let beyond = rig.ask(MasterRequest::LocateFile { file, offset: 9, length: 100 });
     let below = rig.call(MasterRequest::LocateFile { file, offset: 0, length: 100 });
     assert!(matches!(&below, Ok(MasterReply::Located(plan)) if plan.extents.len() == 1), "{below:?}");
@@ -148,6 +149,8 @@ fn unknown_tail_length_fails_stat_but_not_listings_or_sealed_reads() {
     }
     let listed = rig.answer(list);
     assert!(matches!(&listed, Some(Ok(MasterReply::Entries { entries, .. })) if entries[0].length == 9));
+    let usage = rig.answer(usage);
+    assert!(matches!(usage, Some(Ok(MasterReply::Usage(it))) if it.bytes == 9 && it.incomplete), "{usage:?}");
     let located = rig.answer(locate);
     assert!(
         matches!(&located, Some(Ok(MasterReply::Located(plan))) if plan.extents.len() == 1 && plan.length == 9 + grant.capacity),

@@ -39,7 +39,7 @@ fn usage_includes_what_the_primary_has_committed() {
     let request = rig.ask(MasterRequest::Usage { path: "/".into() });
     assert_eq!(rig.answer(request), None);
     measure(&mut rig, &grant, 7);
-    let usage = Usage { bytes: 7, files: 1, directories: 0, replicated_bytes: 21 };
+    let usage = Usage { bytes: 7, files: 1, directories: 0, replicated_bytes: 21, incomplete: false };
     assert_eq!(rig.answer(request), Some(Ok(MasterReply::Usage(usage))));
 }
 

@@ -6,7 +6,7 @@ use crate::message::{
 };
 use crate::wire::proto;
 
-record!(Usage = proto::Usage { bytes, files, directories, replicated_bytes });
+record!(Usage = proto::Usage { bytes, files, directories, replicated_bytes, incomplete });
 record!(QuotaLimits = proto::QuotaLimits { bytes, inodes, snapshots });
 // A path has at most 2,048 ancestors.
 record!(QuotaStatus = proto::QuotaStatus { path, directory, limits, usage, snapshots } max 4_096);

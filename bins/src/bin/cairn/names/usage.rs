@@ -20,6 +20,7 @@ struct Totals {
     files: u64,
     directories: u64,
     replicated_bytes: u64,
+    incomplete: bool,
 }
 
 impl Totals {
@@ -44,15 +45,19 @@ pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<(
     let sum = async |operand: &Operand| {
         let status = operand.stat(cluster).await?;
         let counted = if status.directory && !walks { counted(cluster, &operand.path).await? } else { None };
-        let Totals { bytes, files, directories, replicated_bytes } = match counted {
+        let Totals { bytes, files, directories, replicated_bytes, incomplete } = match counted {
             Some(totals) => totals,
             None => walked(cluster, &operand.path, &status).await?,
         };
         let path = &operand.shown;
+        if incomplete {
+            let why = "the chunkservers of a file that is being appended to are lost; see `cairn fsck`";
+            out.complain(&format!("{path}: the size may be too low, because {why}"));
+        }
         let text = format!("{}  {files} files  {directories} directories  {path}", args.units.size(bytes));
         let value = json!({
             "path": path, "bytes": bytes, "files": files, "directories": directories,
-            "replicated_bytes": replicated_bytes,
+            "replicated_bytes": replicated_bytes, "incomplete": incomplete,
         });
         out.result(&text, &value)
     };
@@ -67,6 +72,7 @@ async fn counted(cluster: &Cluster, path: &str) -> Result<Option<Totals>> {
             files: usage.files,
             directories: usage.directories + 1,
             replicated_bytes: usage.replicated_bytes,
+            incomplete: usage.incomplete,
         })),
         Err(ClientError::Master(MasterError::Protocol(_))) => Ok(None),
         Err(error) if error.reason() == Some(Reason::UsageUnknown) => Ok(None),

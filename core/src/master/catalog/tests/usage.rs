@@ -75,7 +75,10 @@ fn usage_needs_read_and_search_permission_on_the_directory_only() {
     fixture.put("ann", "/d/private/f", 5_000, false);
     fixture.ok(chmod("ann", "/d/private", 0o700));
     let usage = |path| fixture.catalog.usage(&caller("eve"), path, |_| 0);
-    assert_eq!(usage("/d"), Ok(Usage { bytes: 5_000, files: 1, directories: 1, replicated_bytes: 15_000 }));
+    assert_eq!(
+        usage("/d"),
+        Ok(Usage { bytes: 5_000, files: 1, directories: 1, replicated_bytes: 15_000, incomplete: false })
+    );
     assert!(matches!(usage("/d/private"), Err(MasterError::PermissionDenied { .. })));
     assert_eq!(fixture.used("/d/private/f"), (5_000, 1));
     let largest = |user| {

@@ -34,7 +34,11 @@ impl Editor {
             },
         };
         let found = Totals { bytes: usage.bytes, files: usage.files, directories: usage.directories };
-        if let Some(expected) = self.state.totals(directory).filter(|expected| *expected != found) {
+        let differs = |expected: &Totals| {
+            let is_lower_bound = usage.incomplete && found.bytes < expected.bytes;
+            *expected != Totals { bytes: if is_lower_bound { expected.bytes } else { found.bytes }, ..found }
+        };
+        if let Some(expected) = self.state.totals(directory).filter(differs) {
             return broken(path, format!("its usage is {found:?}, expected {expected:?}"));
         }
 
