@@ -128,7 +128,10 @@ impl Master {
             });
         }
         if let Err(error) = sources::check_in_memory(&self.cx, &self.cluster, &body) {
-            return self.reply(from, asked.1, Err(error), fx);
+            return match body.rules().changes {
+                true => self.refuse(from, asked, error, fx),
+                false => self.reply(from, asked.1, Err(error), fx),
+            };
         }
         if let Err(error) = self.report().check_replicas(&body) {
             return self.refuse(from, asked, error, fx);
