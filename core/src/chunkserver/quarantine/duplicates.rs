@@ -54,6 +54,11 @@ impl Duplicates {
         self.waiting.len()
     }
 
+    /// Returns whether the files of a duplicate of `chunk` are being moved to the quarantine.
+    pub(super) fn is_moving(&self, chunk: ChunkId) -> bool {
+        self.waiting.front().is_some_and(|first| first.chunk == chunk && first.phase == Phase::Moving)
+    }
+
     pub(super) fn found(&self) -> u64 {
         self.found
     }

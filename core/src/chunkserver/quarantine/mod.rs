@@ -113,6 +113,11 @@ impl Quarantine {
         for Purge { path, bytes, .. } in due {
             let again = Purge { due: now + PURGE_RETRY_INTERVAL, path: path.clone(), bytes };
             let (volume, journal) = (&store.volumes[path.volume], &store.journals[path.volume]);
+            if names::quarantined_chunk(&path).is_some_and(|(chunk, _)| self.duplicates.is_moving(chunk)) {
+                // The removal could overtake the rename, and miss the file.
+                self.purges.push_back(again);
+                continue;
+            }
             if volume.is_starting() {
                 reached!("quarantine.volume_starts");
                 self.purges.push_back(again);

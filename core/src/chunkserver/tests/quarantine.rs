@@ -64,6 +64,22 @@ fn purge_due_before_the_move_is_retried() {
 }
 
 #[test]
+fn purge_waits_for_the_old_files_of_a_replica_that_moved_to_another_volume() {
+    let mut world = World::with_two_volumes();
+    let sealed = world.store(&[0, 1], 5, b"bytes");
+    world.pass(12_000);
+    world.nodes[0].late = &["quarantine/chunk-"];
+    world.copy_to(1, sealed, true);
+    assert!(world.has_late_answers(0), "the old sidecar is being moved");
+    world.nodes[0].late = &[];
+    world.while_failing(0, "Remove", DiskError::NotFound, |world| world.obey(0, ToServer::EmptyQuarantine));
+    world.answer_all(0);
+    world.obey(0, ToServer::EmptyQuarantine);
+    world.pass(5_000);
+    assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
+}
+
+#[test]
 fn sidecar_of_a_stalled_drop_is_kept_while_an_idle_journal_has_the_replica() {
     let config = ChunkserverConfig { quarantine_ms: 1_000, lazy_sync_ms: 60_000, ..Default::default() };
     let mut world = World::journaling(config);
