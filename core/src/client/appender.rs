@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::action::{Context, Origin};
 use super::retry::pause;
+use super::suspects::{Suspects, suspects_after_timeout};
 use super::{ClientResponse, ClientResult, joined};
 use crate::config::ms;
 use crate::error::{ChunkError, ClientError, MasterError};
@@ -88,8 +89,7 @@ pub(super) struct Appender {
     failed: Option<ClientError>,
     /// The appender has finished and its handle can be removed.
     pub(super) gone: bool,
-    /// Servers that failed, and until when to avoid them.
-    avoid: Vec<(ServerId, Time)>,
+    avoid: Suspects,
     /// When records were last committed, or the current batch was created.
     progress: Time,
     last_failure: Option<String>,
@@ -219,8 +219,7 @@ impl Appender {
         match &mut self.phase {
             Phase::Away { due, asked } if is_needed && !*asked && *due <= cx.now => {
                 *asked = true;
-                self.avoid.retain(|(_, until)| *until > cx.now);
-                let avoid = self.avoid.iter().map(|(server, _)| *server).collect();
+                let avoid = self.avoid.at(cx.now);
                 let body = MasterRequest::OpenTail { file: self.target.file, term: self.target.term, avoid };
                 cx.ask(body, Origin::Tail(self.target.handle), deadline);
             }
@@ -440,10 +439,7 @@ impl Appender {
     fn end_tail(&mut self, cx: &mut Context<'_>, culprit: Option<ServerId>, why: String) {
         let away = Phase::Away { due: cx.now, asked: false };
         let Phase::Open { grant, .. } = core::mem::replace(&mut self.phase, away) else { return };
-        if let Some(server) = culprit {
-            self.avoid.retain(|(known, until)| *known != server && *until > cx.now);
-            self.avoid.push((server, cx.now + cx.timeout()));
-        }
+        self.avoid.add(cx, culprit);
         if self.batch.is_some() {
             cx.note(Level::Debug, format!("{}: sealing tail {}: {why}", self.target.path, grant.chunk));
             self.last_failure = Some(why);
@@ -483,8 +479,8 @@ impl Appender {
             reached!("client.batch_timed_out");
             let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
             let Phase::Open { grant, .. } = &self.phase else { return };
-            let primary = grant.members.first().map(|member| member.server);
-            self.end_tail(cx, primary, text);
+            self.avoid.add(cx, suspects_after_timeout(grant));
+            self.end_tail(cx, None, text);
         }
         self.pump(cx);
     }

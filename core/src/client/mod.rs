@@ -12,6 +12,7 @@ mod machine;
 mod reader;
 mod requests;
 mod retry;
+mod suspects;
 #[cfg(test)]
 mod tests;
 mod timers;

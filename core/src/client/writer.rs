@@ -13,13 +13,13 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::buffer::SendBuffer;
 use self::chunk_stream::{Phase, Stream};
 use super::action::{Context, Origin};
 use super::retry::pause;
+use super::suspects::{Suspects, suspects_after_timeout};
 use super::{ClientResponse, ClientResult};
 use crate::config::{ClientConfig, ms};
 use crate::error::{ChunkError, ClientError, MasterError};
@@ -53,8 +53,7 @@ pub(super) struct Writer {
     failed: Option<ClientError>,
     /// The writer has finished and its handle can be removed.
     pub(super) gone: bool,
-    /// Servers that failed, and until when to avoid them.
-    avoid: Vec<(ServerId, Time)>,
+    avoid: Suspects,
     /// When bytes were last committed, or work started.
     progress: Time,
     /// The number of consecutive chunks that failed without progress.
@@ -344,6 +343,7 @@ impl Writer {
             if stuck {
                 reached!("client.append_timed_out");
                 let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
+                self.avoid.add(cx, stream.grant.iter().flat_map(suspects_after_timeout));
                 self.give_up_chunk(cx, index, None, text);
             }
         }
@@ -390,10 +390,7 @@ impl Writer {
         let Some(grant) = &stream.grant else { return };
         let culprit = culprit.or(grant.members.first().map(|m| m.server));
         cx.note(Level::Warn, format!("sealing {} early: {why}", grant.chunk));
-        if let Some(server) = culprit {
-            self.avoid.retain(|(s, until)| *s != server && *until > cx.now);
-            self.avoid.push((server, cx.now + cx.timeout()));
-        }
+        self.avoid.add(cx, culprit);
         stream.seal(cx.now);
         self.consecutive_failures += 1;
         self.recoveries += 1;

@@ -75,6 +75,7 @@ pub(super) struct Cluster {
     pub(super) edited: Vec<Edit>,
     /// The chunk size of packs.
     pub(super) capacity: u64,
+    pub(super) quorum: u8,
     /// Whether the master says that files can't share a pack.
     pub(super) alone: bool,
     /// Packs that have not ended.
@@ -105,6 +106,7 @@ impl Cluster {
             kept: BTreeMap::new(),
             edited: Vec::new(),
             capacity: CAPACITY,
+            quorum: 2,
             alone: false,
             packs: BTreeSet::new(),
             wire: VecDeque::new(),
@@ -507,7 +509,7 @@ impl Cluster {
             members: servers.iter().map(member).collect(),
             addresses: servers.iter().map(|s| place(*s).address).collect(),
             replication: 3,
-            quorum: 2,
+            quorum: self.quorum,
             durability: Durability::Sync,
             capacity: self.capacity,
             tokens: <_>::default(),

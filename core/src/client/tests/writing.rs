@@ -83,6 +83,21 @@ fn a_lost_replica_downstream_ends_the_chunk_and_is_avoided() {
 }
 
 #[test]
+fn append_timeout_avoids_every_server_that_could_have_caused_it_alone() {
+    for (quorum, suspects) in [(2, &[ServerId(1)][..]), (3, &[1, 2, 3].map(ServerId))] {
+        let mut is_sealed = false;
+        let mut cluster = Cluster::scripted(move |_, message| {
+            is_sealed |= matches!(body(message), Some(MasterRequest::SealChunk { .. }));
+            if !is_sealed && is_data(message) { Fate::Lost } else { Fate::Fine }
+        });
+        cluster.quorum = quorum;
+        closed_with(cluster.put("/a", &bytes(20), 20), 20);
+        let avoids = |m: &Message| matches!(body(m), Some(MasterRequest::OpenChunk { avoid, .. }) if avoid == suspects);
+        assert!(cluster.count(avoids) > 0, "quorum {quorum}");
+    }
+}
+
+#[test]
 fn a_silent_primary_is_given_up_after_the_append_timeout() {
     let data = bytes(60);
     let mut lost = nth(2, is_data);

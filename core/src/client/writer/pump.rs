@@ -123,8 +123,7 @@ impl Writer {
             }
             let body = match (stream.phase, &stream.grant) {
                 (Phase::Opening, _) => {
-                    self.avoid.retain(|(_, until)| *until > cx.now);
-                    let avoid = self.avoid.iter().map(|(server, _)| *server).collect();
+                    let avoid = self.avoid.at(cx.now);
                     MasterRequest::OpenChunk { upload: self.upload, ordinal: stream.ordinal, avoid }
                 }
                 (Phase::Sealing, Some(grant)) => MasterRequest::SealChunk {
