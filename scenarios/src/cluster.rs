@@ -198,14 +198,14 @@ impl Cluster {
         std::mem::take(&mut lock(&self.memory).given_up)
     }
 
-    /// Waits until the master is serving and considers all chunkservers live. Returns false on timeout.
+    /// Waits until the master is serving and all chunkservers are connected to it. Returns false on timeout.
     pub async fn until_ready(&self, within: Span) -> bool {
         let Some(client) = self.clients.first() else { return false };
         let start = self.world.now();
         while self.world.now().since(start) < within {
             if let Some(Ok(status)) = self.world.within(REQUEST_TIMEOUT, health::status(client)).await
                 && !status.starting
-                && status.servers.iter().filter(|s| s.live).count() == self.server_count()
+                && status.servers.iter().filter(|s| s.live && s.connected).count() == self.server_count()
             {
                 return true;
             }

@@ -78,6 +78,11 @@ impl Envelope {
         codec::encode(self).into()
     }
 
+    /// Returns the id of the master that sent the envelope.
+    pub fn sender(&self) -> u64 {
+        self.from
+    }
+
     /// Returns the Raft message in the envelope, if it holds one.
     pub fn agreement(&self) -> Option<&Bytes> {
         match &self.peer_message {

@@ -23,7 +23,7 @@ const NAME: &str = "drops";
 #[derive(Clone, Default)]
 struct Order {
     at: Time,
-    /// The chunk's replication target when the order arrived. A class change may have raised it since.
+    /// The chunk's replication target when the order was sent. A class change may have raised it since.
     goal: Option<u8>,
     unheard: BTreeSet<String>,
     /// The master that sent the order, if its reason is that the chunk was freed.
@@ -39,6 +39,8 @@ struct Memory {
     /// Orders in flight, and the last order that each server received.
     sent: BTreeMap<(ChunkId, VolumeId), Order>,
     given: BTreeMap<(String, ChunkId), Order>,
+    /// The orders that a master has sent during its current step.
+    just_sent: Vec<(ChunkId, VolumeId)>,
 }
 
 impl Memory {
@@ -72,6 +74,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 let freed_by = is_freed.then(|| from.to_owned());
                 let order = Order { at: now, goal: None, unheard: memory.unheard(&seen), freed_by };
                 memory.sent.insert((*chunk, *volume), order);
+                memory.just_sent.push((*chunk, *volume));
             }
             // The report may arrive much later, after further faults.
             Message::FromServer(FromServer::DropDone { chunk, dropped, .. }) => {
@@ -83,7 +86,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             _ => {}
         }
     });
-    let seen = cluster.clone();
+    let noted = memory.clone();
+    cluster.world.observe_master(move |_, master| {
+        let Memory { sent, just_sent, .. } = &mut *lock(&noted);
+        for key @ (chunk, _) in just_sent.drain(..) {
+            let goal = master.catalog().chunk(chunk).map(|chunk| chunk.replicas());
+            sent.entry(key).and_modify(|order| order.goal = goal);
+        }
+    });
     cluster.world.observe_messages(move |_, from, to, message| {
         let mut memory = lock(&memory);
         match message {
@@ -93,8 +103,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 *heard = at.max(*heard);
             }
             Message::ToServer(ToServer::Drop { chunk, volume, .. }) => {
-                let mut order = memory.sent.remove(&(*chunk, *volume)).unwrap_or_default();
-                order.goal = seen.catalog(|catalog| Some(catalog.chunk(*chunk)?.replicas())).flatten();
+                let order = memory.sent.remove(&(*chunk, *volume)).unwrap_or_default();
                 memory.given.insert((to.to_owned(), *chunk), order);
             }
             _ => {}

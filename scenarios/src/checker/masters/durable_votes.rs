@@ -27,16 +27,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
     }
-    let promised: Arc<Mutex<PerNode<u64>>> = Arc::default();
+    // Each node's latest id, and the highest term in which it has made a promise under that id.
+    let promised: Arc<Mutex<PerNode<(u64, u64)>>> = Arc::default();
     let (seen, found, told, mut peer_messages) =
         (cluster.world.clone(), violations.clone(), promised.clone(), 0_u64);
     cluster.world.observe_sends(move |_, name, _, _, message| {
         let Message::Masters(peer_message) = message else { return };
-        let envelope = Envelope::read(peer_message);
-        let Some(promise) = envelope.as_ref().and_then(Envelope::agreement).and_then(|body| promise(body))
-        else {
-            return;
-        };
+        let Some(envelope) = Envelope::read(peer_message) else { return };
+        let Some(promise) = envelope.agreement().and_then(|body| promise(body)) else { return };
         let (term, lacks) = match promise {
             // A master that has moved to a later term is no longer bound by its vote in this one.
             Promise::Vote { term, vote } => {
@@ -52,15 +50,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             found.add(NAME, format!("{name} sends {promise:?}, which is not on its disk"));
         }
         let mut promised = lock(&told);
-        let last = promised.of(name);
-        *last = term.max(*last);
+        let (id, last) = promised.of(name);
+        *last = if *id == envelope.sender() { term.max(*last) } else { term };
+        *id = envelope.sender();
     });
     let (seen, violations) = (cluster.world.clone(), violations.clone());
     cluster.world.observe(move |_, name, master: &Master| {
-        let (term, promised) = (master.standing().term, *lock(&promised).of(name));
-        // A master has no term before it has read its log. One that lost its disk starts over under a new
-        // identity, and one with a rolled-back disk cannot know its later terms.
-        if term > 0 && term < promised && !lost_disk(&seen, name) {
+        let (term, (id, promised)) = (master.standing().term, *lock(&promised).of(name));
+        // A master has no term before it has read its log, and one with a rolled-back disk cannot know its
+        // later terms.
+        if term > 0 && term < promised && !lost_disk(&seen, name) && !has_new_id(&seen, name, id) {
             violations.add(
                 NAME,
                 format!("{name} is in term {term}, but voted or acknowledged records in term {promised}"),
@@ -74,9 +73,17 @@ fn lost_disk(world: &World, master: &str) -> bool {
     world.damage_injected().iter().any(|damage| damage.node == master && replaces(damage.kind))
 }
 
+/// Returns whether a master has replaced its id `old`. The promises of an id do not bind its successor.
+fn has_new_id(world: &World, master: &str, old: u64) -> bool {
+    world.with_file(master, 0, VOTE, |bytes| number(bytes, 12)).flatten().is_some_and(|id| id != old)
+}
+
+fn number(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
 /// Returns the term and vote that would survive a power loss.
 fn durable_vote(world: &World, master: &str) -> Option<(u64, u64)> {
-    let number = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     world.with_durable(master, 0, VOTE, |bytes| Some((number(bytes, 20)?, number(bytes, 28)?)))?
 }
 
