@@ -359,7 +359,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **kwargs: Any,
     ) -> None:
         if self._intrans:
-            super().put_file(lpath, rpath, callback, mode)
+            super().put_file(lpath, rpath, callback, mode, _permissions=os.stat(lpath).st_mode)
         elif _batch is not None:
             _batch.append((absolute(rpath), os.fspath(lpath)))
         else:
@@ -392,12 +392,15 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
             file = CompressedWriter(compr[compression](writer, mode=kind), writer)
         return file if "b" in mode else TextWriter(file, writer, **text)
 
-    def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> io.BufferedIOBase:
+    def _open(
+        self, path: str, mode: str = "rb", autocommit: bool = True, _permissions: int = 0o666, **kwargs: Any
+    ) -> io.BufferedIOBase:
         path, kind = absolute(path), mode.replace("b", "")
         if kind == "r":
             return CairnReader(self, path, self._client.open(path))
         if kind in ("w", "x"):
-            return CairnWriter(self, path, kind + "b", self._client.create(path, kind == "w"), 0, autocommit)
+            native = self._client.create(path, kind == "w", _permissions)
+            return CairnWriter(self, path, kind + "b", native, 0, autocommit)
         if kind not in ("a", "r+", "w+", "x+"):
             raise ValueError(f"unsupported mode {mode!r}; use rb, wb, xb, ab, r+b, w+b or x+b")
         if not autocommit:
@@ -406,7 +409,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
             native, length = self._client.append(path)
             return CairnWriter(self, path, "ab", native, length, True)
         if kind != "r+":
-            self._client.create(path, kind == "w+").close()
+            self._client.create(path, kind == "w+", _permissions).close()
         return CairnEditor(self, path, "r+b", self._client.edit(path))
 
     def log(self, path: PathLike, exclusive: bool = False) -> Log:

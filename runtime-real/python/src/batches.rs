@@ -1,6 +1,7 @@
 //! Operations on many files, which run concurrently.
 
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use pyo3::types::PyBytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::client::{Client, prepared, through_links};
-use crate::convert::{Failure, Path, copied};
+use crate::convert::{Failure, Path, copied, creation_mode};
 
 /// The number of small operations in flight.
 const MAX_OPERATIONS: usize = 64;
@@ -164,10 +165,11 @@ pub(crate) fn upload(
         let job = async move {
             let failed = |error| Failure::Local(error, local.clone());
             let mut source = tokio::fs::File::open(local).await.map_err(failed)?;
-            if source.metadata().await.map_err(failed)?.is_dir() {
+            let metadata = source.metadata().await.map_err(failed)?;
+            if metadata.is_dir() {
                 return Ok(cluster.create_dir_all(real).await?);
             }
-            let mut file = cluster.create(real).replace(replace).await?;
+            let mut file = cluster.create(real).replace(replace).mode(creation_mode(metadata.mode())).await?;
             loop {
                 let mut block = bytes::BytesMut::with_capacity(BLOCK_BYTES);
                 if source.read_buf(&mut block).await.map_err(failed)? == 0 {

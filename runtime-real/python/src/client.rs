@@ -14,7 +14,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use crate::batches;
-use crate::convert::{Failure, Path, info, os};
+use crate::convert::{Failure, Path, creation_mode, info, os};
 use crate::logs::{Follower, Log};
 use crate::process::Process;
 use crate::reader::Reader;
@@ -236,14 +236,14 @@ impl Client {
         Ok(Reader::new(self.connect(py)?, path, reader))
     }
 
-    fn create(&self, py: Python<'_>, path: Path, replace: bool) -> PyResult<Writer> {
+    fn create(&self, py: Python<'_>, path: Path, replace: bool, permissions: u32) -> PyResult<Writer> {
         let writer = run!(self, py, path, |cluster| {
             let path = prepared(&cluster, &path).await?;
             // A small file would learn of the conflict only when it is closed.
             if !replace && cluster.stat(&path).await.is_ok() {
                 return Err(MasterError::AlreadyExists(path).into());
             }
-            cluster.create(path).replace(replace).await
+            cluster.create(path).replace(replace).mode(creation_mode(permissions)).await
         })?;
         Ok(Writer::new(Process::current(py)?, path, Sink::New(Box::new(writer))))
     }
@@ -275,22 +275,22 @@ impl Client {
         Ok(Follower::new(Process::current(py)?, path, reader.follow()))
     }
 
-    fn create_snapshot(&self, py: Python<'_>, path: Path, name: String) -> PyResult<()> {
-        run!(self, py, path, |cluster| cluster.create_snapshot(path, name).await)
+    fn create_snapshot(&self, py: Python<'_>, path: Path, name: Path) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.create_snapshot(path, name.0).await)
     }
 
-    fn delete_snapshot(&self, py: Python<'_>, path: Path, name: String) -> PyResult<()> {
-        run!(self, py, path, |cluster| cluster.delete_snapshot(path, name).await)
+    fn delete_snapshot(&self, py: Python<'_>, path: Path, name: Path) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.delete_snapshot(path, name.0).await)
     }
 
-    fn restore_snapshot(&self, py: Python<'_>, path: Path, name: String, keep_as: String) -> PyResult<()> {
-        run!(self, py, path, |cluster| cluster.restore_snapshot(path, name, keep_as).await)
+    fn restore_snapshot(&self, py: Python<'_>, path: Path, name: Path, keep_as: Path) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.restore_snapshot(path, name.0, keep_as.0).await)
     }
 
     /// Returns the name of each snapshot, and its time in milliseconds.
-    fn snapshots(&self, py: Python<'_>, path: Path) -> PyResult<Vec<(String, u64)>> {
+    fn snapshots(&self, py: Python<'_>, path: Path) -> PyResult<Vec<(OsString, u64)>> {
         let (snapshots, _) = run!(self, py, path, |cluster| cluster.snapshots(Some(path)).await)?;
-        Ok(snapshots.into_iter().map(|snapshot| (snapshot.name, snapshot.at.0)).collect())
+        Ok(snapshots.into_iter().map(|snapshot| (os(&snapshot.name), snapshot.at.0)).collect())
     }
 
     /// Returns the kind, the path and the former path of each change.
@@ -298,11 +298,12 @@ impl Client {
         &self,
         py: Python<'_>,
         path: Path,
-        old: String,
-        new: Option<String>,
+        old: Path,
+        new: Option<Path>,
     ) -> PyResult<Vec<(&'static str, OsString, Option<OsString>)>> {
         run!(self, py, path, |cluster| {
-            let (mut pages, mut all) = (cluster.diff_snapshots(path, old, new), Vec::new());
+            let (mut pages, mut all) =
+                (cluster.diff_snapshots(path, old.0, new.map(|new| new.0)), Vec::new());
             while let Some(page) = pages.next_page().await? {
                 all.extend(page.iter().map(|difference| {
                     let kind = match difference.kind {

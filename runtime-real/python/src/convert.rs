@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use bytes::Bytes;
-use cairn_client::{ClientError, FileKind, FileStatus, MasterError, name};
+use cairn_client::{ClientError, CreationMode, FileKind, FileStatus, MasterError, name};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyOSError, PyTypeError};
 use pyo3::prelude::*;
@@ -30,6 +30,11 @@ impl FromPyObject<'_, '_> for Path {
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Path> {
         Ok(Path(name::escape(object.extract::<OsString>()?.as_bytes()).into_owned()))
     }
+}
+
+/// Returns the mode with which to create a file that is open to no more users than a local file of this mode.
+pub(crate) fn creation_mode(local: u32) -> u16 {
+    CreationMode::encode((local & 0o777) as u16, 0o022)
 }
 
 /// Copies a buffer, so that the caller may reuse it as soon as the call returns.

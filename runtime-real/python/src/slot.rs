@@ -12,8 +12,8 @@ use crate::process::{Process, inherited};
 
 pub(crate) enum State<T> {
     Open(T),
-    /// A call failed or was interrupted, so it is unknown how much of it took effect.
-    Failed,
+    /// A call failed or was interrupted, so it is unknown how much of it took effect. Later calls fail with this errno.
+    Failed(i32),
     Closed,
 }
 
@@ -90,8 +90,11 @@ impl<T: Send> Slot<T> {
     ) -> PyResult<R> {
         let mut locked = self.lock(py)?;
         let result = change(locked.file()?);
-        if result.is_err() && self.process.is_current() {
-            *locked.state = State::Failed;
+        if let Err(error) = &result
+            && self.process.is_current()
+        {
+            let errno = error.value(py).getattr("errno").and_then(|errno| errno.extract());
+            *locked.state = State::Failed(errno.unwrap_or(libc::EIO));
         }
         result
     }
@@ -100,7 +103,7 @@ impl<T: Send> Slot<T> {
     pub(crate) fn take(&self, py: Python<'_>) -> PyResult<Option<T>> {
         match std::mem::replace(&mut *self.lock(py)?.state, State::Closed) {
             State::Open(file) => Ok(Some(file)),
-            State::Failed => Err(self.failed()),
+            State::Failed(errno) => Err(self.failed(errno)),
             State::Closed => Ok(None),
         }
     }
@@ -113,9 +116,9 @@ impl<T: Send> Slot<T> {
         Ok(())
     }
 
-    fn failed(&self) -> PyErr {
+    fn failed(&self, errno: i32) -> PyErr {
         PyOSError::new_err((
-            libc::EIO,
+            errno,
             "an earlier call on this file failed or was interrupted; open it again",
             self.path.os(),
         ))
@@ -126,7 +129,7 @@ impl<T: Send> Locked<'_, T> {
     pub(crate) fn file(&mut self) -> PyResult<&mut T> {
         match &mut *self.state {
             State::Open(file) => Ok(file),
-            State::Failed => Err(self.slot.failed()),
+            State::Failed(errno) => Err(self.slot.failed(*errno)),
             State::Closed => Err(PyValueError::new_err("I/O operation on closed file")),
         }
     }

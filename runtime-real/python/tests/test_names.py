@@ -51,6 +51,24 @@ def test_errors_are_those_of_local_files(dev, fs, root):
         assert (error.errno, error.filename, type(error)) == (number, path, type(OSError(number, "")))
 
 
+@pytest.mark.parametrize("mode", ["w+b", "ab"])
+def test_closing_a_failed_file_repeats_its_errno(dev, fs, root, mode):
+    fs.pipe(f"{root}/f", b"x")
+    dev.cairn("quota", "set", root, "--bytes", "1")
+    with pytest.raises(OSError) as raised, fs.open(f"{root}/f", mode) as file:
+        file.write(b"xx")
+        file.flush()
+    assert raised.value.errno == errno.EDQUOT
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_put_keeps_a_private_file_private(fs, root, tmp_path, in_transaction):
+    (tmp_path / "key").touch(0o600)
+    with fs.transaction if in_transaction else contextlib.nullcontext():
+        fs.put(str(tmp_path / "key"), f"{root}/key")
+    assert fs.info(f"{root}/key")["mode"] == 0o600
+
+
 def test_any_name_round_trips(fs, root, tmp_path):
     names = sorted(["a[1]", "a1", "line\nbreak", os.fsdecode(b"caf\xe9"), "100%41"])
     fs.pipe({f"{root}/d/{name}": os.fsencode(name) for name in names})
@@ -88,15 +106,17 @@ def test_symbolic_links_are_followed_but_not_walked(dev, fs, root, tmp_path):
     assert fs.cat(f"{root}/run-1/notes") == b"good"
 
 
-def test_a_snapshot_pins_a_directory(fs, root):
+@pytest.mark.parametrize("name", ["pinned", "not-utf8-\udcfa"])
+def test_a_snapshot_pins_a_directory(fs, root, name):
     fs.pipe(f"{root}/f", b"old")
-    url = fs.snapshots.create(root, "pinned")
+    url = fs.snapshots.create(root, name)
+    assert [snapshot.url for snapshot in fs.snapshots.list(root)] == [url]
     fs.pipe({f"{root}/f": b"new", f"{root}/g": b""})
     assert fs.cat(f"{url}/f") == b"old"
-    assert sorted(fs.snapshots.diff(root, "pinned")) == [Change("changed", "f", None), Change("created", "g", None)]
-    before = fs.snapshots.restore(root, "pinned")
+    assert sorted(fs.snapshots.diff(root, name)) == [Change("changed", "f", None), Change("created", "g", None)]
+    before = fs.snapshots.restore(root, name)
     assert (fs.cat(f"{root}/f"), fs.cat(f"{before}/f")) == (b"old", b"new")
-    fs.snapshots.delete(root, "pinned")
+    fs.snapshots.delete(root, name)
     assert [snapshot.url for snapshot in fs.snapshots.list(root)] == [before]
 
 
