@@ -97,8 +97,7 @@ pub(crate) async fn invite(
     args: InviteArgs,
 ) -> Result<()> {
     let Some(identity) = membership::identity(options).map_err(usage)? else {
-        let text =
-            "cannot invite to an insecure cluster; run `cairn-master secure` on the master's machine first";
+        let text = "inviting needs root's identity; pass --identity, or, if the cluster is insecure, first run `cairn-master secure` on the master's machine";
         return Err(Exit::Refused.because(text));
     };
     if args.name == "nobody" {
