@@ -18,8 +18,7 @@ const NAME: &str = "primaries";
 
 #[derive(Default)]
 struct Server {
-    /// All processes seen so far, because a late registration may come from an earlier one.
-    processes: BTreeSet<ProcessId>,
+    process: Option<ProcessId>,
     /// When the master received each unanswered heartbeat.
     heartbeats: BTreeMap<u64, Time>,
     lease: Time,
@@ -43,15 +42,18 @@ struct Memory {
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory = Arc::new(Mutex::new(Memory::default()));
     let seen = memory.clone();
-    cluster.world.observe_messages(move |now, from, to, message| match message {
-        Message::FromServer(FromServer::Register { process, .. }) => {
-            let mut memory = lock(&seen);
-            let server = memory.servers.of(from);
-            if server.processes.insert(*process) {
-                let open = std::mem::take(&mut server.open);
-                server.closed.extend(open);
-            }
+    // A registration may arrive long after its process has ended, so look at it when it is sent.
+    cluster.world.observe_sends(move |_, from, _, _, message| {
+        let Message::FromServer(FromServer::Register { process, .. }) = message else { return };
+        let mut memory = lock(&seen);
+        let server = memory.servers.of(from);
+        if server.process.replace(*process) != Some(*process) {
+            let open = std::mem::take(&mut server.open);
+            server.closed.extend(open);
         }
+    });
+    let seen = memory.clone();
+    cluster.world.observe_messages(move |now, from, to, message| match message {
         Message::FromServer(FromServer::Heartbeat { sequence, .. }) => {
             lock(&seen).servers.of(from).heartbeats.insert(*sequence, now);
         }

@@ -87,9 +87,12 @@ impl Orders {
             let sealed = self.sealing.extract_if(.., |chunk| !is_open(*chunk));
             self.sealed_at.extend(sealed.map(|chunk| (chunk, now)));
         }
-        // Otherwise the master may have chosen among other chunks than those that it knows now.
-        let is_queue_unchanged =
-            std::mem::replace(&mut self.was_indexed, leader.is_indexed()) && self.was_indexed && !has_applied;
+        // Otherwise the master may have chosen among other chunks or servers than those that it knows now.
+        let has_registered = sent.iter().any(|order| matches!(order, Order::Register));
+        let is_queue_unchanged = std::mem::replace(&mut self.was_indexed, leader.is_indexed())
+            && self.was_indexed
+            && !has_applied
+            && !has_registered;
         for order in sent {
             match order {
                 Order::Register => self.surplus_drops.clear(),

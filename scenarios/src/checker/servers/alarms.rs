@@ -23,6 +23,7 @@ struct Server {
     journals: u64,
     /// The number of failed volumes.
     failed: usize,
+    is_recovering: bool,
 }
 
 /// Looks for a cause whenever a chunkserver detects corruption.
@@ -38,6 +39,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         let failed = std::mem::replace(&mut server.failed, machine.failed_volumes().count());
         let count = machine.damage_found();
+        let was_recovering = std::mem::replace(&mut server.is_recovering, !machine.has_recovered());
         let last = std::mem::replace(&mut server.found, count);
         if last == count {
             // A replica that has been repaired may become corrupt again.
@@ -65,8 +67,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         // A replica that fell behind the others is marked as damaged too, but without an alarm. A new process
         // counts from zero.
         let alarms = count.checked_sub(last).unwrap_or(count) as usize;
+        // Recovery repeats the alarms of the previous process.
+        let repeated = if was_recovering { damaged.intersection(&before).count() } else { 0 };
         if let Some(chunk) = causeless.first()
-            && caused.len() < alarms
+            && caused.len() + repeated < alarms
         {
             violations.add(
                 NAME,
