@@ -307,7 +307,7 @@ impl Writer {
             ChunkError::ReplicaLost { server, .. } => *server,
             _ => server,
         };
-        self.give_up_chunk(cx, index, Some(culprit), error.to_string());
+        self.give_up_chunk(cx, index, [culprit], error.to_string());
         self.pump(cx);
     }
 
@@ -324,7 +324,8 @@ impl Writer {
                 lost = true;
             } else if stream.phase == Phase::Writing && stream.is_primary(peer) {
                 reached!("client.primary_lost");
-                self.give_up_chunk(cx, index, None, format!("connection to {peer} was lost"));
+                let primary = stream.grant.as_ref().and_then(|grant| Some(grant.members.first()?.server));
+                self.give_up_chunk(cx, index, primary, format!("connection to {peer} was lost"));
                 lost = true;
             }
         }
@@ -343,8 +344,8 @@ impl Writer {
             if stuck {
                 reached!("client.append_timed_out");
                 let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
-                self.avoid.add(cx, stream.grant.iter().flat_map(suspects_after_timeout));
-                self.give_up_chunk(cx, index, None, text);
+                let suspects = stream.grant.as_ref().map(suspects_after_timeout).unwrap_or_default();
+                self.give_up_chunk(cx, index, suspects, text);
             }
         }
         self.pump(cx);
@@ -384,13 +385,18 @@ impl Writer {
         self.last_failure = None;
     }
 
-    /// Seals a chunk before it is full. The culprit, by default the primary, is avoided for a while.
-    fn give_up_chunk(&mut self, cx: &mut Context<'_>, index: usize, culprit: Option<ServerId>, why: String) {
+    /// Seals a chunk before it is full. The next chunks avoid the `suspects` for a while.
+    fn give_up_chunk(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: usize,
+        suspects: impl IntoIterator<Item = ServerId>,
+        why: String,
+    ) {
         let stream = &mut self.streams[index];
         let Some(grant) = &stream.grant else { return };
-        let culprit = culprit.or(grant.members.first().map(|m| m.server));
         cx.note(Level::Warn, format!("sealing {} early: {why}", grant.chunk));
-        self.avoid.add(cx, culprit);
+        self.avoid.add(cx, suspects);
         stream.seal(cx.now);
         self.consecutive_failures += 1;
         self.recoveries += 1;
