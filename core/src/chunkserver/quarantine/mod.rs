@@ -113,7 +113,8 @@ impl Quarantine {
         for Purge { path, bytes, .. } in due {
             let again = Purge { due: now + PURGE_RETRY_INTERVAL, path: path.clone(), bytes };
             let (volume, journal) = (&store.volumes[path.volume], &store.journals[path.volume]);
-            if names::quarantined_chunk(&path).is_some_and(|(chunk, _)| self.duplicates.is_moving(chunk)) {
+            let file = names::quarantined_chunk(&path);
+            if file.is_some_and(|(chunk, _)| self.duplicates.is_moving(chunk)) {
                 // The removal could overtake the rename, and miss the file.
                 self.purges.push_back(again);
                 continue;
@@ -130,7 +131,7 @@ impl Quarantine {
             let needed = |chunk: ChunkId| {
                 is_moving(chunk) || !(journal.is_durable() || store.replicas.contains_key(&chunk))
             };
-            let sidecar = names::quarantined_chunk(&path).filter(|(chunk, meta)| *meta && needed(*chunk));
+            let sidecar = file.filter(|(chunk, meta)| *meta && needed(*chunk));
             if let Some((chunk, _)) = sidecar {
                 reached!("quarantine.sidecar_needed");
                 if journal.is_idle() && !journal.has_pending() && !is_moving(chunk) {

@@ -34,9 +34,10 @@ impl Editor {
             },
         };
         let found = Totals { bytes: usage.bytes, files: usage.files, directories: usage.directories };
+        // An incomplete reply may count too few bytes, but never too many.
         let differs = |expected: &Totals| {
-            let is_lower_bound = usage.incomplete && found.bytes < expected.bytes;
-            *expected != Totals { bytes: if is_lower_bound { expected.bytes } else { found.bytes }, ..found }
+            let bytes = if usage.incomplete { found.bytes.max(expected.bytes) } else { found.bytes };
+            *expected != Totals { bytes, ..found }
         };
         if let Some(expected) = self.state.totals(directory).filter(differs) {
             return broken(path, format!("its usage is {found:?}, expected {expected:?}"));
