@@ -191,7 +191,7 @@ pub async fn master(client: &impl Caller, request: MasterRequest) -> Answer<Mast
 }
 
 /// Like `master`, for a request that returns attributes. `what` names it in errors.
-pub(crate) async fn status(client: &impl Caller, what: &str, request: MasterRequest) -> Answer<FileStatus> {
+pub async fn status(client: &impl Caller, what: &str, request: MasterRequest) -> Answer<FileStatus> {
     match master(client, request).await? {
         MasterReply::Status(status) => Ok(status),
         other => Err(unexpected(what, &other)),

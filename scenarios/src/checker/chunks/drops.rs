@@ -32,10 +32,10 @@ struct Order {
 
 #[derive(Default)]
 struct Memory {
-    /// When each process first asked to register and, by server, the latest such time that the master has
-    /// seen.
+    /// When each process first asked to register.
     asked: BTreeMap<ProcessId, Time>,
-    heard: BTreeMap<String, Time>,
+    /// The latest such time that each master has seen, by server. Masters do not share registrations.
+    heard: BTreeMap<String, BTreeMap<String, Time>>,
     /// Orders in flight, and the last order that each server received.
     sent: BTreeMap<(ChunkId, VolumeId), Order>,
     given: BTreeMap<(String, ChunkId), Order>,
@@ -44,11 +44,11 @@ struct Memory {
 }
 
 impl Memory {
-    /// Returns the servers that may have lost replicas that the master still counts.
-    fn unheard(&self, cluster: &Cluster) -> BTreeSet<String> {
-        let heard = |server: &str| self.heard.get(server).copied().unwrap_or(Time::ZERO);
-        let lost = |server: &String| lost_since(cluster, server, heard(server));
-        cluster.all_server_names().into_iter().filter(lost).collect()
+    /// Returns the servers that may have lost replicas that `master` still counts.
+    fn unheard(&self, cluster: &Cluster, master: &str) -> BTreeSet<String> {
+        let heard = self.heard.get(master).into_iter().flatten();
+        let lost = heard.filter(|(server, at)| lost_since(cluster, server, **at));
+        lost.map(|(server, _)| server.clone()).collect()
     }
 }
 
@@ -72,7 +72,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             Message::ToServer(ToServer::Drop { chunk, volume, reason, .. }) => {
                 let is_freed = matches!(reason, DropReason::Reclaimed | DropReason::SpaceNeeded);
                 let freed_by = is_freed.then(|| from.to_owned());
-                let order = Order { at: now, goal: None, unheard: memory.unheard(&seen), freed_by };
+                let order = Order { at: now, goal: None, unheard: memory.unheard(&seen, from), freed_by };
                 memory.sent.insert((*chunk, *volume), order);
                 memory.just_sent.push((*chunk, *volume));
             }
@@ -99,7 +99,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         match message {
             Message::FromServer(FromServer::Register { process, .. }) => {
                 let at = memory.asked.get(process).copied().unwrap_or(Time::ZERO);
-                let heard = memory.heard.entry(from.to_owned()).or_default();
+                let heard =
+                    memory.heard.entry(to.to_owned()).or_default().entry(from.to_owned()).or_default();
                 *heard = at.max(*heard);
             }
             Message::ToServer(ToServer::Drop { chunk, volume, .. }) => {

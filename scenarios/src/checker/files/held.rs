@@ -1,25 +1,69 @@
-//! Checks that the master frees a deleted file once nobody holds it open (invariant 69). The POSIX workload
+//! Checks that the master frees a deleted file once no client holds it open (invariant 69). The POSIX workload
 //! itself checks that the file is usable until then.
 
+use cairn_core::id::FileId;
+use cairn_core::message::{FileKind, Hold, MasterRequest};
 use cairn_core::time::Span;
 
 use crate::cluster::{Cluster, root};
 use crate::violation::Violations;
-use crate::workload::posix::execute::held::Released;
+use crate::workload::perform::{Answer, master, status};
+use crate::workload::posix::execute::held::{Released, begin_lease, hold_files};
 
 const NAME: &str = "held";
 
 /// Time for the leases to expire, and for the minute that a file without a name is retained anyway.
 const WITHIN: Span = Span::from_ms(120_000);
 
+/// How long to wait for garbage collection. It is shorter than the shortest lease.
+const COLLECTION_TIMEOUT: Span = Span::from_ms(2_000);
+
 /// Waits until the released files are gone. Only a few runs wait for those that never had a name.
 pub async fn check(cluster: &Cluster, seed: u64, mut released: Vec<Released>, violations: &Violations) {
     released.retain(|released| !released.is_unnamed || seed.is_multiple_of(8));
-    let is_left = |released: &&Released| {
-        cluster.catalog(|catalog| catalog.stat_file(&root(), released.file).is_ok()) != Some(false)
-    };
-    let left = || released.iter().find(is_left);
+    if seed.is_multiple_of(4) {
+        // A request may fail legitimately, for example in a full cluster.
+        let file = hold_through_collection(cluster, violations).await.ok();
+        released.extend(file.map(|file| Released { file, is_unnamed: false }));
+    }
+    let left = || released.iter().find(|released| !is_freed(cluster, released.file));
     if !cluster.world.eventually(WITHIN, || left().is_none()).await {
         violations.add(NAME, format!("{:?} has no name and is not held, but it is not freed", left()));
     }
+}
+
+fn is_freed(cluster: &Cluster, file: FileId) -> bool {
+    cluster.catalog(|catalog| catalog.stat_file(&root(), file).is_err()) == Some(true)
+}
+
+/// Holds a deleted file until garbage collection has reached it, which the workload's short holds rarely do.
+/// Then releases the file and returns it.
+async fn hold_through_collection(cluster: &Cluster, violations: &Violations) -> Answer<FileId> {
+    let client = &cluster.clients[0];
+    let make = |path: &str| MasterRequest::MakeNode {
+        path: path.to_owned(),
+        mode: 0o644,
+        kind: FileKind::Regular,
+        target: String::new(),
+        options: cluster.shape.storage().options(),
+    };
+    let paths @ [held_path, unheld_path] = ["/held-open", "/held-by-none"];
+    let file = status(client, "MakeNode", make(held_path)).await?.node;
+    let unheld = status(client, "MakeNode", make(unheld_path)).await?.node;
+    let holder = begin_lease(client).await?;
+    hold_files(client, holder, Some(Hold { file, is_writable: true }), None).await?;
+    for path in paths {
+        master(client, MasterRequest::Unlink { path: path.to_owned(), directory: false, keep_ms: Some(0) })
+            .await?;
+    }
+    // The master collects files in the order of their deletion.
+    cluster.world.eventually(COLLECTION_TIMEOUT, || is_freed(cluster, unheld)).await;
+    let was_freed = is_freed(cluster, file);
+    // Success proves that the lease has lasted until now.
+    hold_files(client, holder, None, Some(file)).await?;
+    if was_freed {
+        violations.add(NAME, format!("{held_path} was freed while it was held"));
+    }
+    master(client, MasterRequest::EndPack { pack: holder }).await?;
+    Ok(file)
 }

@@ -48,6 +48,13 @@ impl Order {
     }
 }
 
+/// What has changed during an input, possibly after the master chose its copies.
+#[derive(Clone, Copy)]
+struct Changed {
+    chunks: bool,
+    servers: bool,
+}
+
 /// What one leader has ordered so far.
 #[derive(Default)]
 pub(super) struct Orders {
@@ -87,12 +94,11 @@ impl Orders {
             let sealed = self.sealing.extract_if(.., |chunk| !is_open(*chunk));
             self.sealed_at.extend(sealed.map(|chunk| (chunk, now)));
         }
-        // Otherwise the master may have chosen among other chunks or servers than those that it knows now.
-        let has_registered = sent.iter().any(|order| matches!(order, Order::Register));
-        let is_queue_unchanged = std::mem::replace(&mut self.was_indexed, leader.is_indexed())
-            && self.was_indexed
-            && !has_applied
-            && !has_registered;
+        let was_indexed = std::mem::replace(&mut self.was_indexed, leader.is_indexed());
+        let changed = Changed {
+            chunks: has_applied || !was_indexed || !self.was_indexed,
+            servers: sent.iter().any(|order| matches!(order, Order::Register)),
+        };
         for order in sent {
             match order {
                 Order::Register => self.surplus_drops.clear(),
@@ -105,7 +111,7 @@ impl Orders {
                 }
                 Order::Copy(chunk, to) => {
                     self.copied.insert(*chunk);
-                    self.check_copy(&View::new(leader), *chunk, to, is_queue_unchanged)?;
+                    self.check_copy(&View::new(leader), *chunk, to, changed)?;
                 }
                 Order::Parity(_) => {
                     let (count, limit) = (leader.encodings(), leader.config().repair_streams);
@@ -143,7 +149,7 @@ impl Orders {
         view: &View<'_>,
         id: ChunkId,
         to: &Peer,
-        is_queue_unchanged: bool,
+        changed: Changed,
     ) -> Result<(), String> {
         let (Some(chunk), Some(target)) = (ChunkView::of(view.leader, id), view.leader.server_at(to)) else {
             return Ok(());
@@ -159,7 +165,7 @@ impl Orders {
             true if has_cold => Ok(()),
             true => self.check_rate(view, &chunk, copy),
             false if copy.sources.len() > 1 => Ok(()),
-            false => self.check_repair(view, &chunk, is_queue_unchanged),
+            false => self.check_repair(view, &chunk, changed),
         });
         checked.map_err(|text| format!("a copy of {id} to {target} was ordered, but {text}"))
     }
@@ -184,24 +190,23 @@ impl Orders {
         Ok(())
     }
 
-    fn check_repair(
-        &self,
-        view: &View<'_>,
-        chunk: &ChunkView,
-        is_queue_unchanged: bool,
-    ) -> Result<(), String> {
+    fn check_repair(&self, view: &View<'_>, chunk: &ChunkView, changed: Changed) -> Result<(), String> {
         let (leader, config) = (view.leader, view.config);
         let age = self.sealed_at.get(&chunk.id).map(|at| leader.now().since(*at));
         if let Some(age) = age.filter(|age| *age < ms(config.repair_delay_ms)) {
             let (age, delay) = (age.as_ms(), config.repair_delay_ms);
             return Err(format!("it was sealed {age} ms ago, and `repair_delay_ms` is {delay}"));
         }
-        if !is_queue_unchanged {
+        if changed.chunks {
             return Ok(());
         }
         let holders = view.expected_holders(chunk);
         if holders > chunk.target {
             return Err(format!("it would then have {holders} replicas instead of {}", chunk.target));
+        }
+        // The new server may be the only possible target for a chunk that was passed over.
+        if changed.servers {
+            return Ok(());
         }
         // A chunk that only has to leave a draining server comes last.
         let rank = |chunk: &ChunkView| {

@@ -21,7 +21,7 @@ pub struct Released {
 }
 
 /// Starts a lease, and returns the pack that represents it.
-pub(crate) async fn begin_lease(client: &impl Caller) -> Answer<FileId> {
+pub async fn begin_lease(client: &impl Caller) -> Answer<FileId> {
     match master(client, MasterRequest::BeginPack { options: StorageOptions::default() }).await? {
         MasterReply::Pack(pack) => Ok(pack.file),
         other => Err(unexpected("BeginPack", &other)),
@@ -29,7 +29,7 @@ pub(crate) async fn begin_lease(client: &impl Caller) -> Answer<FileId> {
 }
 
 /// Renews a lease, takes and releases holds, and returns the files that could not be held.
-pub(crate) async fn hold_files(
+pub async fn hold_files(
     client: &impl Caller,
     holder: FileId,
     hold: Option<Hold>,
