@@ -50,7 +50,7 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> 
             if other masters already have one",
                 options.data.display()
             );
-            return Err(ConfigError::Value { key: "closed", what }.into());
+            return Err(ConfigError::Value { key: "secure", what }.into());
         }
         return Ok(Founder::default());
     };

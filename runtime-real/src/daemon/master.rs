@@ -177,7 +177,7 @@ fn check_ca_present(options: &MasterOptions, directory: &DataDir) -> Result<(), 
             `secure` without an invitation, and start it once with --new-cluster)",
         options.data.display()
     );
-    Err(ConfigError::Value { key: "closed", what }.into())
+    Err(ConfigError::Value { key: "secure", what }.into())
 }
 
 /// Returns the address at which other masters should connect to this one. A single master does not use it.

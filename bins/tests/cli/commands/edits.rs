@@ -19,6 +19,10 @@ fn write_and_truncate_change_files_in_place() {
     // A write beyond the end fills the gap with zeros.
     dev.cairn_with(&["write", "--at", "20", "/new"], b"end").ok();
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [&[0; 20][..], b"end"].concat());
+    dev.cairn(&["chmod", "644", "/new"]).ok();
+    dev.cairn(&["--user", "carl", "truncate", "-s", "1", "/new"]).refused(3, "/new: permission denied");
+    dev.cairn_with(&["--user", "carl", "write", "--at", "0", "/new"], b"x")
+        .refused(3, "/new: permission denied");
     dev.cairn(&["cp", "/f", "/copy"]).ok();
     dev.cairn_with(&["write", "--at", "0", "/f"], b"other").ok();
     assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy is independent of its source");

@@ -76,7 +76,6 @@ pub(crate) struct DrainArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     /// List, add or remove masters.
-    #[command(args_conflicts_with_subcommands = true)]
     Masters {
         #[command(subcommand)]
         command: Option<MastersCommand>,

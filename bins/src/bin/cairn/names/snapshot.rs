@@ -92,7 +92,7 @@ pub(crate) enum SnapshotCommand {
         /// Number of daily snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]
         daily: u8,
-        /// and weeks.
+        /// Number of weekly snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]
         weekly: u8,
     },

@@ -14,7 +14,7 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
     let Some(code) = cold.code else {
         let existing = existing.map(|text| format!("; data that is already encoded {text}"));
         return format!(
-            "no erasure coding, so it is stored as `standard`: {}{}",
+            "not erasure-coded, so it is stored as `standard`: {}{}",
             cold.why_not,
             existing.unwrap_or_default()
         );
