@@ -2,7 +2,7 @@
 //! daemon, and stay the same directory while it is in use.
 
 use cairn_core::chunkserver::VOLUME_IDENTITY;
-use std::fs::{File, TryLockError};
+use std::fs::{DirEntry, File, TryLockError};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::disk::DiskError;
+use cairn_core::master::checkpoint;
 use cairn_core::message::Medium;
 
 use crate::daemon::StartError;
@@ -45,15 +46,23 @@ impl Kind {
         }
     }
 
-    /// Whether an entry is allowed in an unformatted directory: remains of an interrupted format, or the
-    /// `lost+found` that mkfs creates.
+    /// Whether an entry is allowed in an unformatted directory: remains of an interrupted format or
+    /// checkpoint transfer, or the `lost+found` that mkfs creates.
     fn may_precede(self, name: &str) -> bool {
         let own: &[&str] = match self {
-            Kind::Master => &["cairn-master", "master-"],
+            Kind::Master => &["cairn-master", "master-", "checkpoint.copy"],
             Kind::Volume => &[VOLUME_IDENTITY, "journal-", "chunks", "staging", "quarantine"],
         };
         name == "lost+found" || own.iter().any(|own| name.starts_with(own))
     }
+}
+
+/// Whether a master has stopped while it installed a received checkpoint. It removes its identity file first,
+/// and completes the installation at its next start.
+fn is_installing(path: &Path, kind: Kind) -> bool {
+    let is_received =
+        |entry: DirEntry| checkpoint::received_index(&entry.file_name().to_string_lossy()).is_some();
+    kind == Kind::Master && std::fs::read_dir(path).is_ok_and(|entries| entries.flatten().any(is_received))
 }
 
 /// Rejects a directory of the other kind of daemon, or one that contains unrelated files.
@@ -72,7 +81,7 @@ fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
             foreign_entry = Some(name.into_owned());
         }
     }
-    match foreign_entry {
+    match foreign_entry.filter(|_| !is_installing(path, kind)) {
         Some(name) => Err(format!("contains {name:?}, which is not Cairn's; use an empty directory")),
         None => Ok(()),
     }
@@ -117,6 +126,9 @@ impl DataDir {
 
     /// Fails if the directory has no identity file, and would therefore be formatted.
     pub(crate) fn require_formatted(&self) -> Result<(), StartError> {
+        if is_installing(&self.path, self.kind) {
+            return Ok(());
+        }
         let identity = self.kind.identity();
         self.probe_identity_file().map_err(|error| {
             let what = format!(
@@ -263,6 +275,19 @@ mod tests {
         }
         assert_eq!(medium(Path::new("/proc")), None);
         assert_eq!(medium(Path::new("/nowhere")), None);
+    }
+
+    #[test]
+    fn interrupted_checkpoint_transfer_does_not_prevent_a_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_with = |name: &str| {
+            std::fs::write(directory.path().join(name), "").unwrap();
+            lock(directory.path(), Kind::Master)
+        };
+        assert!(lock_with("checkpoint.copy").unwrap().require_formatted().is_err());
+        // By itself, this is what remains of a cluster that has lost its log. It must not be formatted.
+        assert!(lock_with("checkpoint-00000000000000000005.tree").is_err());
+        lock_with("checkpoint-00000000000000000009.taken").unwrap().require_formatted().unwrap();
     }
 
     #[test]

@@ -216,8 +216,19 @@ pub(super) fn sync_errors(target: Target, sync_per_million: u32, chunks_only: bo
 }
 
 /// Moves all failing syncs of chunkservers to the victim, if it loses data. A failed sync damages an open
-/// replica, and a tail with a quorum of two that also loses a second replica can never be sealed.
+/// replica, and a tail with a quorum of two that also loses a second replica can never be sealed. Nor can a
+/// tail that loses its only replica, so no chunkserver fails syncs if some files have just one.
 pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
+    if shape.storages.iter().any(|storage| storage.replication == 1) {
+        for Injection { cue, fault, .. } in injections.iter_mut() {
+            if let Fault::DiskErrors { target, sync_per_million, .. } = fault
+                && !target.is_master()
+                && !(*target == Target::Cued && cue.is_some_and(|moment| moment.what.is_for_masters()))
+            {
+                *sync_per_million = 0;
+            }
+        }
+    }
     let Some(victim) = victim(shape, injections) else { return };
     for Injection { cue, fault, .. } in injections {
         let Fault::DiskErrors { target, sync_per_million: 1.., .. } = fault else { continue };
@@ -261,5 +272,9 @@ mod tests {
         assert_eq!(confined(2, loss()), plan(loss(), 2, Some(2)));
         assert_eq!(confined(3, loss()), plan(loss(), 2, Some(2)));
         assert_eq!(confined(2, kill()), plan(kill(), 0, None));
+        let fails_syncs =
+            |it: &Injection| matches!(it.fault, Fault::DiskErrors { sync_per_million: 1.., .. });
+        let failing: Vec<bool> = confined(1, kill()).iter().map(fails_syncs).collect();
+        assert_eq!(failing, [false, false, false, true, false], "only the master's syncs still fail");
     }
 }

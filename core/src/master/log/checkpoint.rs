@@ -57,7 +57,7 @@ pub(in crate::master) fn received_name(index: u64) -> String {
 }
 
 /// Parses the last log index from the file name of a received checkpoint.
-pub(in crate::master) fn received_index(name: &str) -> Option<u64> {
+pub fn received_index(name: &str) -> Option<u64> {
     number_in(name, "checkpoint-", ".taken")
 }
 

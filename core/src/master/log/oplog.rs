@@ -531,6 +531,10 @@ impl Oplog {
                 self.state = State::Ended;
                 outcome.blank = true;
             }
+            Step::WriteFailed(reason) => {
+                self.state = State::Ended;
+                outcome.failed = Some(reason);
+            }
             Step::Failed(reason) => {
                 self.owner = self.recovery().and_then(Recovery::owner);
                 outcome.has_copy = self.recovery().is_some_and(Recovery::has_copy);

@@ -126,7 +126,11 @@ impl Report<'_> {
                 Owner::File(_) => {
                     let live =
                         |m: &&Member| self.cluster.servers.by_id(m.server).is_some_and(|server| server.live);
-                    good = open.members.iter().filter(live).count() as u8;
+                    good = match self.seals.is_stuck(self.cx, self.cluster, chunk) {
+                        // A live server does not count if its replica is damaged.
+                        Some((_, votes)) => votes,
+                        None => open.members.iter().filter(live).count() as u8,
+                    };
                     (good < goal).then_some(Problem::UnderReplicated)?
                 }
             },

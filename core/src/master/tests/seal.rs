@@ -120,6 +120,18 @@ fn votes_of_other_incarnations_and_damaged_ones_do_not_count() {
 }
 
 #[test]
+fn fsck_lists_a_tail_that_damaged_replicas_keep_from_being_sealed() {
+    let (mut rig, file, grant) = Rig::with_log(3);
+    rig.ask(seal_tail(file, &grant));
+    for (member, vote) in grant.members.iter().zip([prefix(9), Vote::Damaged, Vote::Damaged]) {
+        rig.vote(&grant, member.server.0, vote);
+    }
+    rig.pass(120_000, &[1, 2, 3]);
+    let found: Vec<_> = rig.fsck(None, 10).0.iter().map(|it| (it.chunk, it.problem, it.good)).collect();
+    assert_eq!(found, [(grant.chunk, crate::message::Problem::UnderReplicated, 1)]);
+}
+
+#[test]
 fn replica_that_forgot_its_absent_vote_is_fenced_again() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);

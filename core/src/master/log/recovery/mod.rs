@@ -67,6 +67,9 @@ pub(in crate::master) enum Step {
     Blank,
     /// The log cannot be opened. The message names the file, the position and the remedy.
     Failed(String),
+    /// A write has failed. That does not show the log to be damaged, so the master keeps its vote, and the next
+    /// start continues as after a crash.
+    WriteFailed(String),
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -109,6 +112,12 @@ enum State {
     },
     Sync,
     SyncDir,
+}
+
+impl State {
+    fn only_reads(&self) -> bool {
+        matches!(self, State::List | State::Identity | State::Read { .. } | State::Reread { .. })
+    }
 }
 
 /// The state machine that opens the log.
@@ -192,7 +201,8 @@ impl Recovery {
             Err(error) if let State::Checkpoint { index, .. } = self.state => {
                 return self.bad_checkpoint(index, &error.to_string());
             }
-            Err(error) => return self.open_failed(&error),
+            Err(error) if self.state.only_reads() => return Step::Failed(self.describe(&error)),
+            Err(error) => return Step::WriteFailed(self.describe(&error)),
         };
         match (core::mem::replace(&mut self.state, State::Start), done) {
             (State::List, DiskOk::Entries(entries)) => self.on_list(&entries),
@@ -220,11 +230,11 @@ impl Recovery {
         }
     }
 
-    fn open_failed(&self, error: &DiskError) -> Step {
-        Step::Failed(format!(
+    fn describe(&self, error: &DiskError) -> String {
+        format!(
             "the master's directory can't be opened: {error} (while {}); check the disk and the permissions, then start again",
             self.activity()
-        ))
+        )
     }
 
     fn activity(&self) -> String {

@@ -108,7 +108,11 @@ impl Recovery {
                 self.next_of_copy(index, steps)
             }
             Ok(_) | Err(DiskError::NotFound) => self.next_of_copy(index, steps),
-            Err(error) => self.open_failed(&error),
+            // The checkpoint's header is read before any step is queued.
+            Err(error) if steps.is_empty() && error != DiskError::NoSpace => {
+                Step::Failed(self.describe(&error))
+            }
+            Err(error) => Step::WriteFailed(self.describe(&error)),
         }
     }
 
@@ -117,5 +121,25 @@ impl Recovery {
             Some(request) => self.go(State::Copy { index, old: Vec::new(), steps }, request),
             None => self.start(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::ClusterId;
+
+    #[test]
+    fn failed_write_of_an_installation_does_not_condemn_the_log() {
+        let fail = |steps: &[DiskRequest], error: DiskError| {
+            let mut recovery = Recovery::new(ClusterId(1), (0, Vec::new()), true);
+            recovery.state =
+                State::Copy { index: 5, old: Vec::new(), steps: steps.iter().cloned().collect() };
+            recovery.on_disk(Err(error))
+        };
+        let (remaining, io) = ([DiskRequest::SyncDir(path(""))], || DiskError::Io("bad sector".into()));
+        assert!(matches!(fail(&remaining, DiskError::NoSpace), Step::WriteFailed(_)));
+        assert!(matches!(fail(&remaining, io()), Step::WriteFailed(_)));
+        assert!(matches!(fail(&[], io()), Step::Failed(_)), "an unreadable checkpoint needs another copy");
     }
 }
