@@ -4,9 +4,9 @@
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex};
 
-use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::Command;
+use cairn_core::master::{Master, checkpoint};
 
 use crate::cluster::{Cluster, is_log_segment, lock};
 use crate::masters::Records;
@@ -90,7 +90,11 @@ fn applied(master: &Master) -> (u64, u64) {
 /// Checks that replaying the log yields this index and digest.
 fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Result<(), String> {
     let mut records = cluster.records(name);
-    let is_whole = records.last_key_value().is_none_or(|(last, _)| *last == records.len() as u64);
+    let is_applied_checkpoint = |(path, _): &(String, u64)| checkpoint::index(path) == Some(applied);
+    let is_whole = match records.last_key_value() {
+        Some((last, _)) => *last == records.len() as u64,
+        None => !cluster.world.files(name, 0).iter().any(is_applied_checkpoint),
+    };
     if !is_whole && cluster.shape.masters > 1 {
         // The master received a checkpoint from another and has no log before it. `one_log` compares the
         // masters with each other.
