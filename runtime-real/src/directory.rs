@@ -50,7 +50,7 @@ impl Kind {
     /// checkpoint transfer, or the `lost+found` that mkfs creates.
     fn may_precede(self, name: &str) -> bool {
         let own: &[&str] = match self {
-            Kind::Master => &["cairn-master", "master-", "checkpoint.copy"],
+            Kind::Master => &["cairn-master", "master-", checkpoint::COPY],
             Kind::Volume => &[VOLUME_IDENTITY, "journal-", "chunks", "staging", "quarantine"],
         };
         name == "lost+found" || own.iter().any(|own| name.starts_with(own))

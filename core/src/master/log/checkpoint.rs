@@ -33,6 +33,8 @@ const VERSION: u32 = 9;
 pub(in crate::master) const HEADER_BYTES: usize = 32;
 /// Temporary name of the checkpoint being written.
 const NEW: &str = "checkpoint.new";
+/// Temporary name of the checkpoint being received from another master.
+pub const COPY: &str = "checkpoint.copy";
 /// Bytes serialized and written per step. This bounds how long requests are delayed.
 pub(in crate::master) const PIECE: usize = 256 * 1024;
 /// Delay before the next attempt after an error.

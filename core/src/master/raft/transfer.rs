@@ -22,15 +22,13 @@ use crate::id::{Address, OpId};
 use crate::machine::Level;
 use crate::master::catalog::Catalog;
 use crate::master::command::begun;
-use crate::master::log::checkpoint::{self, PIECE};
+use crate::master::log::checkpoint::{self, COPY, PIECE};
 use crate::master::log::oplog::path;
 use crate::message::LogPosition;
 use crate::reached;
 use crate::time::{Span, Time};
 use crate::tree::image::ImageWriter;
 
-/// Temporary name of the checkpoint being received.
-const COPY: &str = "checkpoint.copy";
 /// A transfer is abandoned after the peer has been silent for this long.
 const TRANSFER_TIMEOUT: Span = Span::from_ms(20_000);
 /// How long the receiver has to load the complete checkpoint, which may be large.

@@ -78,10 +78,14 @@ enum State {
     Start,
     List,
     Format(Format),
+    /// Reading the header of a received checkpoint, which is to replace the files `old`.
+    CopyHeader {
+        index: u64,
+        old: Vec<DiskPath>,
+    },
     /// Installing a received checkpoint in place of the directory's contents.
     Copy {
         index: u64,
-        old: Vec<DiskPath>,
         steps: VecDeque<DiskRequest>,
     },
     /// Reading a received checkpoint, to compare it with the log.
@@ -116,7 +120,8 @@ enum State {
 
 impl State {
     fn only_reads(&self) -> bool {
-        matches!(self, State::List | State::Identity | State::Read { .. } | State::Reread { .. })
+        use State::{CopyHeader, Identity, List, Read, Reread};
+        matches!(self, List | CopyHeader { .. } | Identity | Read { .. } | Reread { .. })
     }
 }
 
@@ -131,6 +136,8 @@ pub(in crate::master) struct Recovery {
     replaces: bool,
     /// The last log index of a received checkpoint in the directory, if there is one.
     waiting: Option<u64>,
+    /// The last log index of a received checkpoint that was removed because it was damaged.
+    discarded: Option<u64>,
     /// Whether the identity file has been read.
     is_identified: bool,
     state: State,
@@ -186,11 +193,10 @@ impl Recovery {
 
     /// Handles the completion of a disk operation and returns the next step.
     pub(in crate::master) fn on_disk(&mut self, result: DiskResult) -> Step {
-        if let State::Copy { index, old, steps } = &mut self.state {
-            let (index, old, steps) = (*index, core::mem::take(old), core::mem::take(steps));
-            return self.on_copy(index, old, steps, result);
-        }
-        let missing_is_fine = matches!(self.state, State::Format(Format::RemoveSegment));
+        let missing_is_fine = matches!(
+            self.state,
+            State::Format(Format::RemoveSegment) | State::CopyHeader { .. } | State::Copy { .. }
+        );
         let done = match result {
             Ok(done) => done,
             Err(DiskError::NotFound) if missing_is_fine => DiskOk::Done,
@@ -207,6 +213,11 @@ impl Recovery {
         match (core::mem::replace(&mut self.state, State::Start), done) {
             (State::List, DiskOk::Entries(entries)) => self.on_list(&entries),
             (State::Format(step), DiskOk::Done) => self.on_format(step),
+            (State::CopyHeader { index, old }, DiskOk::Data(data)) => {
+                self.on_copy_header(index, old, &data.bytes)
+            }
+            (State::CopyHeader { .. }, DiskOk::Done) => self.start(),
+            (State::Copy { index, steps }, _) => self.next_of_copy(index, steps),
             (State::Identity, DiskOk::Data(data)) => self.on_identity(&data.bytes),
             (State::Checkpoint { index, reader, offset }, DiskOk::Data(data)) => {
                 self.on_checkpoint(reader, index, offset, &data.bytes)
@@ -240,7 +251,7 @@ impl Recovery {
     fn activity(&self) -> String {
         match &self.state {
             State::Format(_) => "formatting".to_string(),
-            State::Copy { index, .. } | State::Waiting { index, .. } => {
+            State::CopyHeader { index, .. } | State::Copy { index, .. } | State::Waiting { index, .. } => {
                 format!("installing {}", checkpoint::received_name(*index))
             }
             State::Identity => format!("reading {IDENTITY}"),
@@ -308,6 +319,13 @@ impl Recovery {
         }
         if self.joins {
             return Step::Blank;
+        }
+        if let Some(index) = self.discarded {
+            return Step::Failed(format!(
+                "{} was damaged, and the directory has no log: start this master with its peers, so that it \
+                 receives another copy, or restore a backup",
+                checkpoint::received_name(index)
+            ));
         }
         self.format(Format::WriteNew)
     }

@@ -11,9 +11,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{IDENTITY, Recovery, State, Step, segment_index};
-use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
+use crate::disk::{DiskPath, DiskRequest, Entry};
 use crate::limits::LOG_PIECE;
-use crate::log::HEADER_BYTES;
 use crate::master::catalog::Catalog;
 use crate::master::log::checkpoint::CheckpointReader;
 use crate::master::log::oplog::{path, segment_header, segment_name};
@@ -69,56 +68,38 @@ impl Recovery {
             offset: 0,
             length: checkpoint::HEADER_BYTES as u32,
         };
-        self.go(State::Copy { index, old, steps: VecDeque::new() }, request)
+        self.go(State::CopyHeader { index, old }, request)
     }
 
-    pub(super) fn on_copy(
-        &mut self,
-        index: u64,
-        old: Vec<DiskPath>,
-        mut steps: VecDeque<DiskRequest>,
-        result: DiskResult,
-    ) -> Step {
+    /// Plans the installation, or removes the checkpoint if its header is damaged.
+    pub(super) fn on_copy_header(&mut self, index: u64, old: Vec<DiskPath>, header: &[u8]) -> Step {
         let taken = path(&checkpoint::received_name(index));
-        match result {
-            Ok(DiskOk::Data(data)) => {
-                let sync_names = || DiskRequest::SyncDir(path(""));
-                let Some(cluster) = checkpoint::owner(&data.bytes, index) else {
-                    // The checkpoint is damaged. The directory's own files are still intact.
-                    steps.extend([DiskRequest::Remove(taken), sync_names()]);
-                    return self.next_of_copy(index, steps);
-                };
-                reached!("recovery.takes_copy");
-                let write = |name: &str, bytes: Bytes| {
-                    let data = alloc::vec![bytes];
-                    let write = DiskRequest::Write { path: path(name), offset: 0, data, create: true };
-                    [write, DiskRequest::Sync(path(name))]
-                };
-                let segment = segment_name(index + 1);
-                // Without the identity file, leftover segments cannot be mistaken for a valid log.
-                steps.extend([DiskRequest::Remove(path(IDENTITY)), sync_names()]);
-                steps.extend(old.into_iter().map(DiskRequest::Remove));
-                steps.push_back(sync_names());
-                steps.extend(write(&segment, segment_header(cluster, index + 1)));
-                steps.extend(write(IDENTITY, identity::encode(cluster).into()));
-                steps.push_back(sync_names());
-                steps.push_back(DiskRequest::Rename { from: taken, to: path(&checkpoint::name(index)) });
-                steps.push_back(sync_names());
-                debug_assert_eq!(HEADER_BYTES, segment_header(cluster, index + 1).len() as u64);
-                self.next_of_copy(index, steps)
-            }
-            Ok(_) | Err(DiskError::NotFound) => self.next_of_copy(index, steps),
-            // The checkpoint's header is read before any step is queued.
-            Err(error) if steps.is_empty() && error != DiskError::NoSpace => {
-                Step::Failed(self.describe(&error))
-            }
-            Err(error) => Step::WriteFailed(self.describe(&error)),
-        }
+        let sync_names = || DiskRequest::SyncDir(path(""));
+        let Some(cluster) = checkpoint::owner(header, index) else {
+            self.discarded = Some(index);
+            return self.next_of_copy(index, VecDeque::from([DiskRequest::Remove(taken), sync_names()]));
+        };
+        reached!("recovery.takes_copy");
+        let write = |name: &str, bytes: Bytes| {
+            let data = alloc::vec![bytes];
+            let write = DiskRequest::Write { path: path(name), offset: 0, data, create: true };
+            [write, DiskRequest::Sync(path(name))]
+        };
+        // Without the identity file, leftover segments cannot be mistaken for a valid log.
+        let mut steps = VecDeque::from([DiskRequest::Remove(path(IDENTITY)), sync_names()]);
+        steps.extend(old.into_iter().map(DiskRequest::Remove));
+        steps.push_back(sync_names());
+        steps.extend(write(&segment_name(index + 1), segment_header(cluster, index + 1)));
+        steps.extend(write(IDENTITY, identity::encode(cluster).into()));
+        steps.push_back(sync_names());
+        steps.push_back(DiskRequest::Rename { from: taken, to: path(&checkpoint::name(index)) });
+        steps.push_back(sync_names());
+        self.next_of_copy(index, steps)
     }
 
-    fn next_of_copy(&mut self, index: u64, mut steps: VecDeque<DiskRequest>) -> Step {
+    pub(super) fn next_of_copy(&mut self, index: u64, mut steps: VecDeque<DiskRequest>) -> Step {
         match steps.pop_front() {
-            Some(request) => self.go(State::Copy { index, old: Vec::new(), steps }, request),
+            Some(request) => self.go(State::Copy { index, steps }, request),
             None => self.start(),
         }
     }
@@ -127,19 +108,32 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::{DiskError, DiskOk};
     use crate::id::ClusterId;
 
     #[test]
     fn failed_write_of_an_installation_does_not_condemn_the_log() {
-        let fail = |steps: &[DiskRequest], error: DiskError| {
-            let mut recovery = Recovery::new(ClusterId(1), (0, Vec::new()), true);
-            recovery.state =
-                State::Copy { index: 5, old: Vec::new(), steps: steps.iter().cloned().collect() };
-            recovery.on_disk(Err(error))
+        let fail = |state: State, error: DiskError| {
+            Recovery { state, ..Recovery::new(ClusterId(1), (0, Vec::new()), true) }.on_disk(Err(error))
         };
-        let (remaining, io) = ([DiskRequest::SyncDir(path(""))], || DiskError::Io("bad sector".into()));
-        assert!(matches!(fail(&remaining, DiskError::NoSpace), Step::WriteFailed(_)));
-        assert!(matches!(fail(&remaining, io()), Step::WriteFailed(_)));
-        assert!(matches!(fail(&[], io()), Step::Failed(_)), "an unreadable checkpoint needs another copy");
+        let last_step = || State::Copy { index: 5, steps: VecDeque::new() };
+        let io = || DiskError::Io("bad sector".into());
+        assert!(matches!(fail(last_step(), DiskError::NoSpace), Step::WriteFailed(_)));
+        assert!(matches!(fail(last_step(), io()), Step::WriteFailed(_)));
+        let unreadable = fail(State::CopyHeader { index: 5, old: Vec::new() }, io());
+        assert!(matches!(unreadable, Step::Failed(_)), "an unreadable checkpoint needs another copy");
+    }
+
+    #[test]
+    fn damaged_checkpoint_in_an_otherwise_empty_directory_does_not_start_a_new_cluster() {
+        let recover = |joins: bool| {
+            let mut recovery = Recovery::new(ClusterId(1), (0, Vec::new()), joins);
+            recovery.on_copy_header(5, Vec::new(), b"damaged");
+            recovery.on_disk(Ok(DiskOk::Done)); // removed
+            recovery.on_disk(Ok(DiskOk::Done)); // synced
+            recovery.on_disk(Ok(DiskOk::Entries(Vec::new())))
+        };
+        assert!(matches!(recover(false), Step::Failed(_)));
+        assert!(matches!(recover(true), Step::Blank), "a master with peers waits for another copy");
     }
 }
