@@ -116,6 +116,7 @@ impl File {
             let text = "the masters run an earlier release that does not support editing files";
             return Err(ClientError::Master(MasterError::Protocol(text.into())));
         }
+        let path = status.path.clone();
         // The exact length of a file that is being appended to needs a request for that file.
         let status = match status.growing {
             true => cluster.file_status(MasterRequest::StatFile { file: status.node }).await?,
@@ -137,6 +138,7 @@ impl File {
         Ok(File {
             cluster,
             node: status.node,
+            path,
             storage: (status.replication, quorum.min(status.replication)),
             state: std::sync::Mutex::new(state),
             turn: Mutex::default(),
@@ -160,6 +162,8 @@ impl File {
 pub struct File {
     cluster: Cluster,
     node: FileId,
+    /// The path at the time of opening, for error messages.
+    path: String,
     /// The replication target and the write quorum.
     storage: (u8, u8),
     state: std::sync::Mutex<State>,

@@ -69,7 +69,7 @@ fn running_cluster_can_be_secured_and_then_serves_only_principals() {
     cluster.master_daemon.restart_with(&["--closed"]);
     cluster.wait_settled();
     cluster.assert_has("/before", &bytes);
-    plain(&cluster, &["cat", "/before"]).refused_all(3, &["closed", "cairn join"]);
+    plain(&cluster, &["cat", "/before"]).refused_all(3, &["client certificate", "cairn join"]);
 
     // A user has the name and groups from the invitation.
     let ann = member(&cluster, &["ann", "--groups", "staff"]);

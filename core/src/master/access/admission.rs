@@ -20,8 +20,8 @@ use crate::requests::AllowedCallers;
 use crate::time::{Time, UnixMs};
 
 /// The `needs` text of the error that a secure cluster returns to unauthenticated clients.
-const CLOSED: &str =
-    "to be a member: the cluster is closed; ask its administrator for an invitation, then run `cairn join`";
+const NEEDS_CERTIFICATE: &str = "a client certificate, because the cluster is secure; ask its administrator for \
+    an invitation, then run `cairn join`";
 
 /// Derives the id under which a client's requests are deduplicated from its own id and its owner. Knowing
 /// another user's client id is therefore not enough to plant or read that client's responses.
@@ -93,7 +93,7 @@ impl Access {
         let Some(proof) = self.caller(from) else {
             self.on_unauthenticated_peer(Role::User, &asserted.user, at);
             return match body {
-                _ if self.is_closed() => denied("this cluster", CLOSED),
+                _ if self.is_closed() => denied("this cluster", NEEDS_CERTIFICATE),
                 _ if body.rules().caller == AllowedCallers::Members => refused(
                     "only a principal that has joined can manage principals: run `cairn join` first"
                         .to_string(),

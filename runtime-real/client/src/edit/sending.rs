@@ -123,7 +123,7 @@ impl File {
             .call(ClientRequest::Edit { file: self.node, storage: self.storage, pack_key, edits })
             .await;
         append_guard.0 = None;
-        match answer? {
+        match answer.map_err(|error| self.with_path(error))? {
             ClientResponse::Edited { offset, length, content } => {
                 if let Some(edits) = written_here {
                     let user = self.cluster.identity().user;
@@ -139,6 +139,16 @@ impl File {
             }
             other => unreachable!("unexpected response to Edit: {other:?}"),
         }
+    }
+
+    /// Adds the path to a permission error. The master knows an open file only by its id.
+    fn with_path(&self, mut error: ClientError) -> ClientError {
+        if let ClientError::Master(MasterError::PermissionDenied { path, .. }) = &mut error
+            && path.is_empty()
+        {
+            path.clone_from(&self.path);
+        }
+        error
     }
 }
 

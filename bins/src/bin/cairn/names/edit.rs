@@ -15,18 +15,6 @@ use crate::copy::results::each;
 /// Read size for standard input, in bytes.
 const PIECE: usize = 1 << 20;
 
-/// Adds the path to a permission error. The master knows an open file only by its id.
-fn with_path(path: &str) -> impl Fn(ClientError) -> ClientError {
-    move |mut error| {
-        if let ClientError::Master(MasterError::PermissionDenied { path: denied, .. }) = &mut error
-            && denied.is_empty()
-        {
-            path.clone_into(denied);
-        }
-        error
-    }
-}
-
 pub(crate) async fn truncate(cluster: &Cluster, out: Output, args: TruncateArgs) -> Result<()> {
     let truncate = async |path: &String| {
         let file = match cluster.edit(path).create(!args.no_create).mode(masked(0o666)).await {
@@ -38,7 +26,7 @@ pub(crate) async fn truncate(cluster: &Cluster, out: Output, args: TruncateArgs)
             Size::More(size) => file.len().await?.saturating_add(size),
             Size::Less(size) => file.len().await?.saturating_sub(size),
         };
-        file.set_len(length).await.map_err(with_path(path))?;
+        file.set_len(length).await?;
         out.done(&json!({ "path": path, "length": length }))
     };
     each(out, &args.paths.all, "resized", truncate).await
@@ -57,9 +45,9 @@ pub(crate) async fn write(cluster: &Cluster, out: Output, args: WriteArgs) -> Re
         if read == 0 {
             break;
         }
-        file.write_at(at, piece).await.map_err(with_path(&args.path))?;
+        file.write_at(at, piece).await?;
         at += read as u64;
     }
-    file.close().await.map_err(with_path(&args.path))?;
+    file.close().await?;
     out.done(&json!({ "path": args.path, "offset": start, "bytes": at - start }))
 }
