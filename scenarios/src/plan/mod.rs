@@ -96,6 +96,11 @@ pub struct Moment {
 }
 
 impl Injection {
+    /// Returns whether the fault hits the master at which its cue occurs.
+    pub(crate) fn hits_cued_master(&self) -> bool {
+        *self.fault.target() == Target::Cued && self.cue.is_some_and(|moment| moment.what.is_for_masters())
+    }
+
     /// Returns the latest time at which the fault can end, in milliseconds after the start of the workload.
     fn ends_ms(&self) -> u64 {
         self.at_ms + self.for_ms + self.cue.map_or(0, |moment| moment.what.timeout().as_ms()) + 1

@@ -92,9 +92,7 @@ impl Plan {
             .injections
             .iter()
             // The target of a cue for masters is a master, whose log is on stable storage.
-            .filter(|s| {
-                !(*s.fault.target() == Target::Cued && s.cue.is_some_and(|c| c.what.is_for_masters()))
-            })
+            .filter(|s| !s.hits_cued_master())
             .map(|s| &s.fault)
             .filter(|fault: &&Fault| fault.loses_data(self.shape.is_relaxed()))
             .map(Fault::target)

@@ -220,10 +220,9 @@ pub(super) fn sync_errors(target: Target, sync_per_million: u32, chunks_only: bo
 /// tail that loses its only replica, so no chunkserver fails syncs if some files have just one.
 pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
     if shape.storages.iter().any(|storage| storage.replication == 1) {
-        for Injection { cue, fault, .. } in injections.iter_mut() {
-            if let Fault::DiskErrors { target, sync_per_million, .. } = fault
+        for injection in injections.iter_mut().filter(|injection| !injection.hits_cued_master()) {
+            if let Fault::DiskErrors { target, sync_per_million, .. } = &mut injection.fault
                 && !target.is_master()
-                && !(*target == Target::Cued && cue.is_some_and(|moment| moment.what.is_for_masters()))
             {
                 *sync_per_million = 0;
             }
