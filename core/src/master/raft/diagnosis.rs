@@ -118,11 +118,11 @@ impl Group {
                 false => format!("no master leads: no response from {}; {away}", list(&silent)),
             };
         }
-        if self.consensus.standing().vouched || all > 1 && (here == all || silent.is_empty()) {
+        let (servers, server_reports) = self.server_reports(view);
+        let more = (startup_report_quorum(servers as usize) as u32).saturating_sub(server_reports);
+        if more == 0 || self.consensus.standing().vouched || all > 1 && (here == all || silent.is_empty()) {
             return "the masters are electing a leader".to_string();
         }
-        let (servers, server_reports) = self.server_reports(view);
-        let more = (startup_report_quorum(servers as usize) as u32).saturating_sub(server_reports).max(1);
         format!(
             "the masters have just started: waiting for {}, or for {more} more of {servers} chunkservers",
             list(&silent)

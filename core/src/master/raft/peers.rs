@@ -3,7 +3,7 @@
 //! A message can arrive long after its sender has died: a frozen process reads minutes of backlog at once. So
 //! only a response proves that a master is alive, and only as of the time when the request was sent.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::id::Address;
@@ -12,6 +12,8 @@ use crate::time::{Span, Time, UnixMs};
 
 /// How long a status report stays valid.
 const STATUS_TTL: Span = Span::from_ms(2_500);
+/// A response is accepted for this long after its request.
+const REQUEST_TTL: Span = Span::from_ms(10_000);
 
 /// A master's status report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -58,6 +60,25 @@ struct Received {
     answer: Option<(Time, PeerStatus)>,
 }
 
+/// The times of the status requests that this process sent recently.
+///
+/// A peer that was frozen also responds to the requests of this master's earlier processes. Their clocks are
+/// unrelated to this one, so such a response could pass for recent long into the future.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct StatusRequests(VecDeque<Time>);
+
+impl StatusRequests {
+    pub(super) fn on_sent(&mut self, now: Time) {
+        while self.0.pop_front_if(|sent| now >= *sent + REQUEST_TTL).is_some() {}
+        self.0.push_back(now);
+    }
+
+    /// Turns a response to an unknown request into a plain report.
+    pub(super) fn verify(&self, status: PeerStatus) -> PeerStatus {
+        PeerStatus { answers: status.answers.filter(|asked| self.0.contains(asked)), ..status }
+    }
+}
+
 /// The latest status report of each other master.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct PeerStatuses(BTreeMap<u64, Received>);
@@ -92,6 +113,21 @@ impl PeerStatuses {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn response_to_an_earlier_process_does_not_hide_later_ones() {
+        let at = |seconds: u64| Time(seconds * 1_000_000_000);
+        let (mut requests, mut statuses) = (StatusRequests::default(), PeerStatuses::default());
+        requests.on_sent(at(1));
+        for (asked, has_leader) in [(at(86_400), true), (at(1), false)] {
+            let status = PeerStatus { answers: Some(asked), has_leader, ..PeerStatus::default() };
+            statuses.hear(at(2), 2, Address::new("m2"), requests.verify(status));
+        }
+        assert!(statuses.here(at(2)).map(|(_, status)| status.has_leader).eq([false]));
+        assert_eq!(statuses.here(at(60)).count(), 0);
+        requests.on_sent(at(60));
+        assert_eq!(requests.0, [at(60)], "expired requests are removed");
+    }
 
     #[test]
     fn only_a_response_to_a_recent_request_proves_a_master_alive() {

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 
 use super::actions::{Action, Actions};
 use super::messages::PeerMessage;
-use super::peers::{PeerStatus, PeerStatuses};
+use super::peers::{PeerStatus, PeerStatuses, StatusRequests};
 use super::{Group, View};
 use crate::config::ms;
 use crate::consensus::{Entry, Trust};
@@ -62,6 +62,7 @@ pub(super) fn startup_report_quorum(servers: usize) -> usize {
 pub(in crate::master) struct StartupQuorum {
     /// The other masters' status reports.
     pub(super) stands: PeerStatuses,
+    requests: StatusRequests,
     /// The last known leader position that each chunkserver reported while there was no leader, with the time
     /// of the report.
     server_reports: BTreeMap<ServerId, (Time, LogPosition)>,
@@ -403,6 +404,7 @@ impl Group {
     }
 
     fn send_status(&mut self, view: View<'_>, is_leaderless: bool, out: &mut Actions) {
+        self.startup.requests.on_sent(view.now);
         let stand = PeerStatus { asks: Some(view.now), ..self.own_status(view) };
         let others = view.catalog.masters().iter().filter(|(master, _)| **master != self.membership.me);
         for (master, seat) in others {
@@ -450,6 +452,7 @@ impl Group {
         if stand.term > MAX_TERM {
             return out.note(Level::Warn, "ignored a malformed message from another master");
         }
+        let stand = self.startup.requests.verify(stand);
         if stand.asks.is_some() {
             let own = PeerStatus { answers: stand.asks, ..self.own_status(view) };
             self.respond_with_status(view, (from, &address, level), own, out);
