@@ -263,7 +263,7 @@ impl Client {
         let offset = match result {
             Ok(ClientResponse::Appended { offset }) => offset,
             Ok(_) => return,
-            Err(error) => return self.on_append_failed(now, number, &error, fx),
+            Err(error) => return self.on_append_failed(now, number, error, fx),
         };
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         if let Some(job) = pack.jobs.iter_mut().find(|other| other.number == job) {
@@ -283,8 +283,15 @@ impl Client {
 
     /// Handles a failed append. The pack accepts no more jobs. Jobs with missing data fail, and the others
     /// continue.
-    fn on_append_failed(&mut self, now: Time, number: u64, error: &ClientError, fx: &mut Fx) {
+    fn on_append_failed(&mut self, now: Time, number: u64, error: ClientError, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
+        // The pack has expired. The caller would take `NotFound` to mean its own file.
+        let error = match (error, pack.open) {
+            (ClientError::Master(MasterError::NotFound(_)), Some(open)) => {
+                ClientError::Master(MasterError::UploadGone(UploadId(open.file.0)))
+            }
+            (error, _) => error,
+        };
         pack.is_full = true;
         let (whole, lacking): (VecDeque<Job>, VecDeque<Job>) =
             core::mem::take(&mut pack.jobs).into_iter().partition(|job| job.missing == Some(0));
@@ -292,7 +299,7 @@ impl Client {
         let (identity, options) = (pack.identity.clone(), pack.options);
         let is_lacking = |place: &Place| lacking.iter().any(|job| job.number == place.job);
         self.packs.pieces.retain(|_, place| !is_lacking(place));
-        self.refuse(now, (&identity, options), lacking, error, fx);
+        self.refuse(now, (&identity, options), lacking, &error, fx);
         // Other jobs may have been waiting behind the failed ones.
         self.pump_pack(now, number, fx);
     }

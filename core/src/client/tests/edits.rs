@@ -102,6 +102,18 @@ fn edit_times_out_when_the_master_is_unreachable() {
 }
 
 #[test]
+fn expired_packs_are_not_reported_as_a_missing_file() {
+    let mut cluster = Cluster::scripted(|_, message| match body(message) {
+        Some(MasterRequest::OpenTail { .. }) => Fate::Refused(MasterError::NotFound("file-7".into())),
+        _ => Fate::Fine,
+    });
+    let result = cluster.ask(write(b"data"));
+    assert!(matches!(result, Err(ClientError::Master(MasterError::UploadGone(_)))), "{result:?}");
+    let is_begin = |message: &Message| matches!(body(message), Some(MasterRequest::BeginPack { .. }));
+    assert_eq!(cluster.count(is_begin), 2, "the client tries a second pack");
+}
+
+#[test]
 fn batched_calls_get_their_own_results_when_others_are_rejected() {
     // The other calls queue behind the first one, which has to be retried.
     let mut is_first = true;
