@@ -248,10 +248,10 @@ impl User<'_> {
         let is_unknown =
             |chunk: ChunkId| self.cluster.catalog(|catalog| !catalog.has_allocated(chunk)) == Some(true);
         let left = self.sealed_files();
-        // A surplus replica may be dropped while the log still knows the chunk.
-        let goal = self.cluster.shape.storages.iter().map(|storage| usize::from(storage.replication)).max();
-        let has_enough =
-            |chunk: ChunkId| left.iter().filter(|(_, one)| *one == chunk).count() >= goal.unwrap_or(1);
+        // A surplus replica may be dropped while the log still knows the chunk. Only this user has written
+        // since the copy was made, so its replication target applies.
+        let goal = usize::from(self.storage.replication).max(1);
+        let has_enough = |chunk: ChunkId| left.iter().filter(|(_, one)| *one == chunk).count() >= goal;
         match stored.difference(&left).find(|(_, chunk)| is_unknown(*chunk) && !has_enough(*chunk)) {
             Some((server, chunk)) => {
                 Err(format!("{server} has removed {chunk}, which the accepted copy does not know"))
