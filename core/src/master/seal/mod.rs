@@ -404,10 +404,14 @@ impl Seals {
             _ if task.is_wanted && cx.now >= presumed_lost_at(cx, task) => Timeouts::Over,
             _ => Timeouts::GraceOver,
         };
-        let decision = match awaits_seal_since_backup(cx, cluster, chunk) {
+        let mut decision = match awaits_seal_since_backup(cx, cluster, chunk) {
             true => wait_for_all(task),
             false => votes::decision(cluster, task, &ballots, stage),
         };
+        // Stand-ins get one more timeout to save the longest prefix.
+        if stage == Timeouts::Over && cx.now >= presumed_lost_at(cx, task) + loss_timeout(cx) {
+            decision = votes::without_unreadable_prefix(cluster, task, &ballots, decision);
+        }
         self.request_votes(cx, cluster, chunk, &ballots, out);
         let (needed, answered) = match decision {
             Decision::Seal { length, crc, holders } => {
@@ -418,7 +422,7 @@ impl Seals {
                 reached!("seal.complete_short_voter");
                 // The length is known, but too few replicas hold the longest prefix durably.
                 self.request_completion(cx, cluster, chunk, (length, crc), &holders, &short, out);
-                if stage == Timeouts::Over && self.is_completion_failing(cluster, chunk, &ballots, &short) {
+                if stage == Timeouts::Over && self.needs_stand_in(cluster, chunk, &ballots, &short) {
                     self.add_stand_in(cx, cluster, chunk, length, out);
                 }
                 (2, holders.len() as u8)
@@ -495,5 +499,9 @@ fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot
 
 /// Returns the time after which an absent server is presumed lost.
 fn presumed_lost_at(cx: &Context, task: &SealTask) -> Time {
-    task.started + ms(cx.config.dead_after_ms.max(cx.config.seal_timeout_ms))
+    task.started + loss_timeout(cx)
+}
+
+fn loss_timeout(cx: &Context) -> Span {
+    ms(cx.config.dead_after_ms.max(cx.config.seal_timeout_ms))
 }

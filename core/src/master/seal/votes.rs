@@ -105,9 +105,8 @@ impl Seals {
         }
     }
 
-    /// Returns whether a stand-in should take over, because each of the `short` replicas is dead or has failed
-    /// to copy the missing bytes, for example to a full or failing disk.
-    pub(super) fn is_completion_failing(
+    /// Returns whether a stand-in should take over from the `short` replicas.
+    pub(super) fn needs_stand_in(
         &self,
         cluster: &Cluster,
         chunk: ChunkId,
@@ -115,12 +114,8 @@ impl Seals {
         short: &[usize],
     ) -> bool {
         let Some(task) = self.tasks.get(&chunk) else { return false };
-        let has_failed = |i: &usize| {
-            task.failed_completions.contains(i) || cluster.servers.is_dead(task.grant.members[*i].server)
-        };
         task.votes.len() < task.members + MAX_STAND_INS
-            && !ballots.contains(&Ballot::Waiting)
-            && short.iter().all(has_failed)
+            && is_completion_failing(cluster, task, ballots, short)
     }
 
     /// Adds a server outside the grant to hold the prefix that only one surviving replica has. If the seal
@@ -218,6 +213,41 @@ impl Seals {
             };
             out.send(peer, complete);
         }
+    }
+}
+
+/// Returns whether each of the `short` replicas is dead or has failed to copy the missing bytes, for example to
+/// a full or failing disk.
+fn is_completion_failing(cluster: &Cluster, task: &SealTask, ballots: &[Ballot], short: &[usize]) -> bool {
+    let has_failed = |i: &usize| {
+        task.failed_completions.contains(i) || cluster.servers.is_dead(task.grant.members[*i].server)
+    };
+    !ballots.contains(&Ballot::Waiting) && short.iter().all(has_failed)
+}
+
+/// Decides without the longest prefix if no replica can copy it, for example because of a bad sector. This
+/// takes enough other votes, which then contain all committed data.
+pub(super) fn without_unreadable_prefix(
+    cluster: &Cluster,
+    task: &SealTask,
+    ballots: &[Ballot],
+    first: Decision,
+) -> Decision {
+    let Decision::Complete { length, short, .. } = &first else { return first };
+    if !is_completion_failing(cluster, task, ballots, short) {
+        return first;
+    }
+    let without_prefix = |ballot: &Ballot| match ballot {
+        Ballot::Prefix { length: its, .. } if its >= length => Ballot::Away,
+        other => *other,
+    };
+    let others: Vec<Ballot> = ballots.iter().map(without_prefix).collect();
+    match decision(cluster, task, &others, Timeouts::Over) {
+        shorter @ (Decision::Seal { .. } | Decision::Complete { .. }) => {
+            reached!("seal.prefix_unreadable");
+            shorter
+        }
+        _ => first,
     }
 }
 

@@ -172,6 +172,25 @@ fn two_stand_ins_are_recruited_for_a_tail_whose_completions_fail() {
 }
 
 #[test]
+fn prefix_that_no_replica_can_copy_is_given_up_only_if_the_other_votes_suffice() {
+    // The third replica's vote. If it is void, the first two may have committed all nine bytes.
+    assert_table(&[(prefix(5), Some(5)), (Vote::Damaged, None)], |third| {
+        let mut f = Fixture::new("aaa", config());
+        f.held.extend([Kind::Fence, Kind::Complete]);
+        let (file, grant) = f.rig.open_log("/log", 2);
+        f.rig.ask(seal_tail(file, &grant));
+        let timeout = SEAL_TIMEOUT.max(DEAD_AFTER);
+        for step in 0..4 * timeout / STEP {
+            // A replica whose completion fails repeats its vote.
+            (1..).zip([prefix(9), prefix(5), third]).for_each(|(at, vote)| f.rig.vote(&grant, at, vote));
+            assert!(step >= 2 * timeout / STEP || sealed_length(&f, &grant).is_none(), "sealed too early");
+            f.run(STEP);
+        }
+        sealed_length(&f, &grant)
+    });
+}
+
+#[test]
 fn stand_in_whose_disk_fails_moves_to_another_disk_but_not_into_memory() {
     let mut f = Fixture::new("aa", config());
     f.held.extend([Kind::Fence, Kind::Complete]);
