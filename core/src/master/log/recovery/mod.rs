@@ -136,8 +136,6 @@ pub(in crate::master) struct Recovery {
     replaces: bool,
     /// The last log index of a received checkpoint in the directory, if there is one.
     waiting: Option<u64>,
-    /// The last log index of a received checkpoint that was removed because it was damaged.
-    discarded: Option<u64>,
     /// Whether the identity file has been read.
     is_identified: bool,
     state: State,
@@ -319,13 +317,6 @@ impl Recovery {
         }
         if self.joins {
             return Step::Blank;
-        }
-        if let Some(index) = self.discarded {
-            return Step::Failed(format!(
-                "{} was damaged, and the directory has no log: start this master with its peers, so that it \
-                 receives another copy, or restore a backup",
-                checkpoint::received_name(index)
-            ));
         }
         self.format(Format::WriteNew)
     }

@@ -7,6 +7,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -71,12 +72,19 @@ impl Recovery {
         self.go(State::CopyHeader { index, old }, request)
     }
 
-    /// Plans the installation, or removes the checkpoint if its header is damaged.
+    /// Plans the installation, unless the checkpoint's header is damaged.
     pub(super) fn on_copy_header(&mut self, index: u64, old: Vec<DiskPath>, header: &[u8]) -> Step {
         let taken = path(&checkpoint::received_name(index));
         let sync_names = || DiskRequest::SyncDir(path(""));
         let Some(cluster) = checkpoint::owner(header, index) else {
-            self.discarded = Some(index);
+            // Without the file, the directory could look empty and be formatted for a new cluster.
+            if !self.joins {
+                return Step::Failed(format!(
+                    "{} is damaged, and the directory has no usable log: start this master with its peers, so \
+                     that it receives another copy, or restore a backup. Nothing was changed",
+                    taken.name
+                ));
+            }
             return self.next_of_copy(index, VecDeque::from([DiskRequest::Remove(taken), sync_names()]));
         };
         reached!("recovery.takes_copy");
@@ -108,7 +116,7 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{DiskError, DiskOk};
+    use crate::disk::DiskError;
     use crate::id::ClusterId;
 
     #[test]
@@ -125,15 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn damaged_checkpoint_in_an_otherwise_empty_directory_does_not_start_a_new_cluster() {
+    fn damaged_checkpoint_is_removed_only_by_a_master_that_would_not_format() {
         let recover = |joins: bool| {
-            let mut recovery = Recovery::new(ClusterId(1), (0, Vec::new()), joins);
-            recovery.on_copy_header(5, Vec::new(), b"damaged");
-            recovery.on_disk(Ok(DiskOk::Done)); // removed
-            recovery.on_disk(Ok(DiskOk::Done)); // synced
-            recovery.on_disk(Ok(DiskOk::Entries(Vec::new())))
+            Recovery::new(ClusterId(1), (0, Vec::new()), joins).on_copy_header(5, Vec::new(), b"damaged")
         };
         assert!(matches!(recover(false), Step::Failed(_)));
-        assert!(matches!(recover(true), Step::Blank), "a master with peers waits for another copy");
+        assert!(matches!(recover(true), Step::Disk { request: DiskRequest::Remove(_), .. }));
     }
 }
