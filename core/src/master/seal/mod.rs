@@ -408,8 +408,10 @@ impl Seals {
             true => wait_for_all(task),
             false => votes::decision(cluster, task, &ballots, stage),
         };
-        // Stand-ins get one more timeout to save the longest prefix.
-        if stage == Timeouts::Over && cx.now >= presumed_lost_at(cx, task) + loss_timeout(cx) {
+        // Stand-ins get one more timeout to save the longest prefix. After that, both lengths are tried in
+        // turn, because either completion may become possible again.
+        let period = cx.now.since(task.started).0 / loss_timeout(cx).0.max(RESEND_INTERVAL.0);
+        if stage == Timeouts::Over && period >= 2 && period.is_multiple_of(2) {
             decision = votes::without_unreadable_prefix(cluster, task, &ballots, decision);
         }
         self.request_votes(cx, cluster, chunk, &ballots, out);

@@ -191,6 +191,25 @@ fn prefix_that_no_replica_can_copy_is_given_up_only_if_the_other_votes_suffice()
 }
 
 #[test]
+fn both_lengths_are_retried_while_all_completions_fail() {
+    let mut f = Fixture::new("aaa", config());
+    f.held.extend([Kind::Fence, Kind::Complete]);
+    let (file, grant) = f.rig.open_log("/log", 2);
+    f.rig.ask(seal_tail(file, &grant));
+    let mut lengths = Vec::new();
+    for _ in 0..4 * SEAL_TIMEOUT.max(DEAD_AFTER) / STEP - 1 {
+        (1..).zip([9, 7, 5]).for_each(|(server, length)| f.rig.vote(&grant, server, prefix(length)));
+        for order in f.take(Kind::Complete).into_iter().filter(|order| order.server == 3) {
+            let ToServer::Complete { length, .. } = order.body else { panic!("{:?}", order.body) };
+            lengths.push(length);
+        }
+        f.run(STEP);
+    }
+    lengths.dedup();
+    assert_eq!(lengths, [9, 7, 9]);
+}
+
+#[test]
 fn stand_in_whose_disk_fails_moves_to_another_disk_but_not_into_memory() {
     let mut f = Fixture::new("aa", config());
     f.held.extend([Kind::Fence, Kind::Complete]);
