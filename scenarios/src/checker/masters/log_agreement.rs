@@ -91,10 +91,11 @@ fn applied(master: &Master) -> (u64, u64) {
 fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Result<(), String> {
     let mut records = cluster.records(name);
     let is_applied_checkpoint = |(path, _): &(String, u64)| checkpoint::index(path) == Some(applied);
-    let is_whole = match records.last_key_value() {
-        Some((last, _)) => *last == records.len() as u64,
-        None => !cluster.world.files(name, 0).iter().any(is_applied_checkpoint),
-    };
+    let last = records.last_key_value().map_or(0, |(last, _)| *last);
+    // An empty log is padded with the records that any master has removed.
+    let is_empty_after_checkpoint =
+        last < applied && cluster.world.files(name, 0).iter().any(is_applied_checkpoint);
+    let is_whole = last == records.len() as u64 && !is_empty_after_checkpoint;
     if !is_whole && cluster.shape.masters > 1 {
         // The master received a checkpoint from another and has no log before it. `one_log` compares the
         // masters with each other.
