@@ -178,14 +178,26 @@ impl ReplicaDeletion {
             {
                 continue;
             }
-            let home =
-                goal.group.and_then(|group| shards::assigned_server(cx, cluster, repair, group, chunk));
             let replicas = cluster.locations.replicas(chunk, expected);
             let good: Vec<_> = replicas
                 .iter()
                 .filter(|(quality, r)| *quality == Quality::Good && cluster.counts_towards_target(r, goal))
                 .filter_map(|(_, r)| Some((r, cluster.servers.by_id(r.server)?)))
                 .collect();
+            // The source of a move goes first, even if its stripe prefers it to the other copies.
+            let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
+            let is_spare = |(r, _): &&(&Replica, &Server)| {
+                let is_surplus =
+                    |name| stripes.is_shard_copy_surplus(cx, cluster, repair, name, chunk, r.server);
+                goal.group.is_some_and(is_surplus)
+            };
+            if let Some((source, _)) = good.iter().find(was_replaced).filter(is_spare) {
+                self.queue(source.server, &source.report, DropReason::Excess);
+                self.over_replicated_chunks.insert(chunk, cx.now);
+                continue;
+            }
+            let home =
+                goal.group.and_then(|group| shards::assigned_server(cx, cluster, repair, group, chunk));
             let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
             if goal.sole_stripe().is_some() {
                 // If the stripe is complete, drop all surplus copies of the shard at once.
@@ -197,7 +209,6 @@ impl ReplicaDeletion {
             let racks = good.iter().map(|(_, server)| server.rack.as_str());
             let spread: Spread<'_> = racks.chain(home.and_then(|home| cluster.rack_of(home))).collect();
             let rack_load = |rack: &str| spread.rack_load(rack);
-            let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
             let victim = good.iter().find(was_replaced).or_else(|| {
                 good.iter().max_by_key(|(_, server)| {
                     (rack_load(&server.rack), core::cmp::Reverse(server.free_bytes()))

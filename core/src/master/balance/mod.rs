@@ -156,9 +156,10 @@ impl Balancer {
         let mut misplaced = holders.clone();
         misplaced.retain(|r| rank(cluster.locations.medium(r)) > 0);
         // Try each replica: one may have no target while the next has an SSD on its own server.
-        let found = misplaced
-            .iter()
-            .find_map(|from| Some((from, better_place(cx, cluster, sealed, goal, &holders, from)?)));
+        let found = misplaced.iter().find_map(|from| {
+            let to = better_place(cx, cluster, sealed, goal, &holders, from)?;
+            stripes.allows_move(cx, cluster, repair, chunk, (from.server, to.0)).then_some((from, to))
+        });
         if let Some((from, to)) = found {
             reached!("mover.medium");
             self.found = true;
@@ -257,6 +258,7 @@ impl Balancer {
                     && disk.use_with(sealed.length) < full.rest()
                     && disk.total.saturating_sub(disk.used) >= floor.saturating_add(sealed.length)
                     && racks_allow(cluster, &holders, full.server, disk.server)
+                    && stripes.allows_move(cx, cluster, repair, chunk, (full.server, disk.server))
             };
             found = empty.iter().find(takes).map(|disk| (sealed, from, (disk.server, disk.volume)));
             if found.is_some() {
@@ -310,11 +312,15 @@ fn move_to_rack(
     let spread: Spread<'_> = racks.iter().map(|rack| rack.as_str()).collect();
     let mut candidates = cluster.candidates(cx, sealed.length, goal.class, &[], |_| true);
     candidates.retain(|to| spread.rack_load(&to.rack) == 0 && !repair.is_throttled(cx, to.server));
-    let rack_load = |r: &&Replica| {
-        (cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)), !repair.is_throttled(cx, r.server))
+    let Some(to) = placement::choose(&candidates, 1, &racks, &mut cluster.rng).pop() else { return };
+    let preference = |r: &&Replica| {
+        (
+            cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)),
+            stripes.allows_move(cx, cluster, repair, chunk, (r.server, to.server)),
+            !repair.is_throttled(cx, r.server),
+        )
     };
-    let Some(from) = holders.iter().max_by_key(rack_load) else { return };
-    if let Some(to) = placement::choose(&candidates, 1, &racks, &mut cluster.rng).first()
+    if let Some(from) = holders.iter().max_by_key(preference)
         && repair.begin_move(cx, cluster, sealed, from, (to.server, to.volume), out)
     {
         reached!("mover.rack");

@@ -105,7 +105,8 @@ impl Stripes {
                 return;
             }
         }
-        let may_change_racks = !matches!(remedy, Remedy::DissolveAt(_))
+        // A blocked stripe cannot be spread, so a copy in another rack would be dropped again.
+        let may_change_racks = matches!(remedy, Remedy::Repair | Remedy::Dissolve)
             && (cx.config.background_bytes_per_second > 0 || problems.needs_draining_server > 0);
         let (need, per_rack) = match (problems.misplaced, problems.few_racks) {
             (1.., _) => (Need::Own, usize::MAX),

@@ -31,6 +31,32 @@ impl Stripes {
         chunk: ChunkId,
         server: ServerId,
     ) -> bool {
+        self.can_spare(cx, cluster, repair, (name, chunk), server, None)
+    }
+
+    /// Returns whether a chunk's stripe, if it has one, lets the replica on `from` be dropped once `to` has a
+    /// copy. Otherwise the new copy would be dropped instead, and the move would be repeated indefinitely.
+    pub(in crate::master) fn allows_move(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        chunk: ChunkId,
+        (from, to): (ServerId, ServerId),
+    ) -> bool {
+        let stripe = cx.catalog.chunk(chunk).and_then(|entry| entry.group).filter(|_| from != to);
+        stripe.is_none_or(|(name, _)| self.can_spare(cx, cluster, repair, (name, chunk), from, Some(to)))
+    }
+
+    fn can_spare(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        (name, chunk): (ChunkId, ChunkId),
+        server: ServerId,
+        replacement: Option<ServerId>,
+    ) -> bool {
         let Some((code, parts)) = self::parts(cx, name) else { return false };
         let Some(member) = parts.iter().position(|part| part.id() == chunk) else { return false };
         if parts[member].goal.replicas > 1 && !parts.iter().any(|part| part.is_encoded) {
@@ -41,6 +67,7 @@ impl Stripes {
             return false;
         }
         let mut places = places_of(cluster, repair, &parts, Counting::Sure);
+        places[member].extend(replacement.and_then(|id| Some((id, cluster.rack_of(id)?))));
         let (_, was_spread) = best_assignment(cluster, code, &places);
         places[member].retain(|(id, _)| *id != server);
         let (homes, is_spread) = best_assignment(cluster, code, &places);

@@ -12,6 +12,11 @@ struct Fleet {
     /// What each running server holds.
     disks: BTreeMap<u64, BTreeMap<ChunkId, SealedChunk>>,
     full: Vec<u64>,
+    /// The free space of the servers that are nearly full, in percent.
+    free: BTreeMap<u64, u64>,
+    ssds: Vec<u64>,
+    /// The number of copies and reconstructions so far.
+    copied: usize,
     files: Vec<SealedChunk>,
     sequence: u64,
     /// The most copies of chunks that were stored at one time.
@@ -36,7 +41,17 @@ impl Fleet {
         let files: Vec<SealedChunk> = (0..files).map(|n| file(&mut rig, &format!("/{n}"))).collect();
         let held: BTreeMap<_, _> = files.iter().map(|sealed| (sealed.chunk, *sealed)).collect();
         let disks = (1..=3).map(|n| (n, held.clone())).collect();
-        let mut fleet = Fleet { rig, disks, full: Vec::new(), files, sequence: 1_000, peak: 0 };
+        let mut fleet = Fleet {
+            rig,
+            disks,
+            full: Vec::new(),
+            free: BTreeMap::new(),
+            ssds: Vec::new(),
+            copied: 0,
+            files,
+            sequence: 1_000,
+            peak: 0,
+        };
         fleet.set_racks(racks);
         fleet.run(10);
         fleet.rig.set_class("/", Some(StorageClass::Cold), 0);
@@ -66,8 +81,14 @@ impl Fleet {
             self.sequence += 1;
             for &server in &servers {
                 let mut volumes = volumes(server);
+                if let Some(percent) = self.free.get(&server) {
+                    volumes[0].free_bytes = volumes[0].total_bytes / 100 * percent;
+                }
                 if self.full.contains(&server) {
                     (volumes[0].free_bytes, volumes[0].writable) = (0, false);
+                }
+                if self.ssds.contains(&server) {
+                    volumes[0].medium = Some(Medium::Ssd);
                 }
                 self.rig.message(conn(server), heartbeat(self.sequence, self.sequence - 1, volumes));
             }
@@ -88,6 +109,7 @@ impl Fleet {
             }
             ToServer::Derive { sealed, .. } | ToServer::Copy { sealed, .. } => {
                 disk.insert(sealed.chunk, sealed);
+                self.copied += 1;
                 self.rig.copied_to(server, sealed);
             }
             ToServer::Drop { chunk, version, .. } => {
@@ -143,6 +165,14 @@ impl Fleet {
             assert!(self.survives(&[a, b]), "{racks}: without {a} and {b}");
             assert!(rack.len() == servers.len() || self.survives(&rack), "{racks}: without {rack:?}");
         }
+    }
+
+    #[track_caller]
+    fn assert_copying_ends(&mut self) {
+        self.run(30);
+        let copied = self.copied;
+        self.run(40);
+        assert_eq!(self.copied, copied);
     }
 
     #[track_caller]
@@ -316,4 +346,28 @@ fn corrupt_shards_are_reported_as_corrupt_once_they_cannot_be_reconstructed() {
         let Ok(MasterReply::Located(plan)) = located else { panic!("{located:?}") };
         assert_eq!(plan.extents[0].corruption().is_some(), is_corrupt);
     }
+}
+
+#[test]
+fn a_replica_that_its_stripe_needs_is_not_moved_to_the_server_of_another_shard() {
+    let mut fleet = Fleet::new("aaaaaaa", 4, MasterConfig { repair_timeout_ms: 5_000, ..config() });
+    let chunk = fleet.files[0].chunk;
+    let [home] = fleet.holders(chunk)[..] else { panic!("the chunk is encoded") };
+    fleet.ssds = (1..=7).filter(|server| *server != home && !fleet.disks[server].is_empty()).collect();
+    fleet.rig.set_class("/0", Some(StorageClass::Hot), 0);
+    fleet.assert_copying_ends();
+    let holders = fleet.holders(chunk);
+    assert!(holders.len() == 3 && holders.contains(&home), "{holders:?}");
+    fleet.assert_guarantee("aaaaaaa");
+}
+
+#[test]
+fn shards_are_not_copied_to_another_rack_while_the_stripe_cannot_be_spread() {
+    let mut fleet = Fleet::new("aaaaaaa", 4, config());
+    fleet.free = (1..=7).map(|server| (server, 8)).chain([(8, 6)]).collect();
+    fleet.full = Vec::from([9]);
+    fleet.set_racks("aaaabbbcc");
+    fleet.assert_copying_ends();
+    assert_eq!(fleet.codes(), "4+2");
+    assert_eq!(fleet.tolerance(), Some((2, 0)));
 }
