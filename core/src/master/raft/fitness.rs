@@ -39,9 +39,34 @@ const SUSTAINED: Span = Span::from_ms(2_000);
 const SHORTAGE_SUSTAINED: Span = Span(CONTACT_TTL.0 + SUSTAINED.0);
 /// Maximum number of clients, and of chunkservers, to track.
 const MAX_CALLERS: usize = 10_000;
-/// Limits the backoff. A master's minimum time as leader doubles with each transfer that it makes, so that
-/// leadership does not keep moving when no master reaches all nodes.
+/// Limits the [`Backoff`].
 const MAX_DOUBLINGS: u32 = 8;
+/// The [`Backoff`] ends after this many minimum tenures without a transfer. That is well above the time that
+/// leadership takes to pass through five masters.
+const BACKOFF_TENURES: u64 = 16;
+
+/// A master's minimum time as leader doubles with each transfer that it makes, so that leadership does not keep
+/// moving when no master reaches all nodes.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+struct Backoff {
+    doublings: u32,
+    until: Time,
+}
+
+impl Backoff {
+    fn doublings(self, now: Time) -> u32 {
+        if now < self.until { self.doublings } else { 0 }
+    }
+
+    fn min_tenure(self, now: Time) -> Span {
+        Span(MIN_LEADER_TENURE.0 << self.doublings(now))
+    }
+
+    fn on_transfer(&mut self, now: Time) {
+        self.doublings = (self.doublings(now) + 1).min(MAX_DOUBLINGS);
+        self.until = now + Span((MIN_LEADER_TENURE.0 << self.doublings) * BACKOFF_TENURES);
+    }
+}
 
 /// A master's report of its fitness to lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -73,8 +98,8 @@ pub(in crate::master) struct Callers {
     others: BTreeMap<u64, (Time, Fitness)>,
     /// Since when another master has been the better leader.
     outdone: Option<Time>,
-    /// How often this master has transferred leadership to one that more nodes reach.
-    yielded: u32,
+    /// Counts the transfers to a master that more nodes reach.
+    backoff: Backoff,
 }
 
 impl Callers {
@@ -204,7 +229,7 @@ impl Group {
         out.note(Level::Warn, why);
         self.callers.outdone = Some(view.now);
         if !self.callers.is_slow(view.now) {
-            self.callers.yielded = (self.callers.yielded + 1).min(MAX_DOUBLINGS);
+            self.callers.backoff.on_transfer(view.now);
         }
         let others = view.catalog.masters().keys().copied();
         let unable: Vec<u64> = others.filter(|master| !better.contains(master)).collect();
@@ -234,7 +259,7 @@ impl Group {
             let why = "this master's disk takes seconds for a write: transferring leadership";
             return (why, able(&|_| true));
         }
-        if view.now < self.startup.leader_since() + Span(MIN_LEADER_TENURE.0 << self.callers.yielded) {
+        if view.now < self.startup.leader_since() + self.callers.backoff.min_tenure(view.now) {
             return ("", Vec::new());
         }
         let own = self.callers.own(view.now, true);
@@ -275,6 +300,18 @@ mod tests {
         assert_eq!(says(&callers, true), Fitness { is_quick: true, servers: 4, clients: 2, served_ms: 0 });
         callers.forget_old(at(5_500));
         assert_eq!(says(&callers, false), Fitness { is_quick: true, servers: 0, clients: 1, served_ms: 0 });
+    }
+
+    #[test]
+    fn minimum_tenure_doubles_only_while_transfers_follow_each_other() {
+        let mut backoff = Backoff::default();
+        let mut tenure_after_transfer = |ms| {
+            backoff.on_transfer(at(ms));
+            backoff.min_tenure(at(ms)).as_ms()
+        };
+        let tenures = [0, 100_000, 300_000, 3_600_000].map(&mut tenure_after_transfer);
+        assert_eq!(tenures, [10_000, 20_000, 40_000, 10_000]);
+        assert_eq!(backoff.min_tenure(at(4_000_000)), MIN_LEADER_TENURE);
     }
 
     #[test]
