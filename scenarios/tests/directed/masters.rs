@@ -143,6 +143,32 @@ fn clock_step_of_a_follower_does_not_expire_the_trash_when_it_takes_over() {
 }
 
 #[test]
+fn lagging_follower_does_not_suggest_accepting_a_backup_during_an_election() {
+    run_for_each_seed(78..79, async move |stage, _| {
+        let (world, cluster) = (&stage.world, &stage.cluster);
+        let mut masters = cluster.masters();
+        masters.sort_by_key(|name| *name == cluster.leader());
+        let [lagging, current, leader] = &masters[..] else { panic!("{masters:?}") };
+        world.partition(&[lagging.as_str()], &[current.clone(), leader.clone()]);
+        stage.put("/f", content(1, CHUNK)).await;
+        stage.pass(3_000).await;
+        // The election cannot end while the only candidate waits for its disk.
+        let healthy = world.disk_faults(current, 0);
+        world.set_disk_faults(current, 0, DiskFaults { stuck_syncs: true, ..healthy });
+        world.kill(leader);
+        world.heal_all();
+        let config = ClientConfig { operation_deadline_ms: 4_000, ..cluster.shape.client.clone() };
+        let identity = Identity { user: "root".into(), groups: Vec::new() };
+        let client = world.start_client("stranger", config, identity, &masters[..1]);
+        let error = mkdir(&client, "/d").await.expect_err("there is no leader").to_string();
+        assert!(error.contains("electing a leader"), "{error}");
+        world.kill(current);
+        world.set_disk_faults(current, 0, healthy);
+        [current, leader].into_iter().for_each(|name| world.restart(name));
+    });
+}
+
+#[test]
 fn impaired_leader_transfers_leadership() {
     for death in [Death::Disk, Death::Servers, Death::Clients] {
         let gaps = measure(3, death, 4, 1).expect("another master takes over");

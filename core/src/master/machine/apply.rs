@@ -41,7 +41,12 @@ impl Master {
         }
         if let Some(reason) = outcome.unreadable {
             if outcome.has_copy {
-                fx.note(Level::Alarm, format!("{reason}. Replacing it with another master's checkpoint"));
+                // A crash during the installation of a checkpoint also leads here.
+                let action = "installing a checkpoint from another master, so no action is needed";
+                fx.note(
+                    Level::Warn,
+                    format!("{action}. It replaces a log that could not be opened ({reason})"),
+                );
                 return self.drive(now, fx, |group, _, out| group.restart_recovery(true, out));
             }
             return self.drive(now, fx, |group, _, out| group.on_log_unreadable(reason, out));

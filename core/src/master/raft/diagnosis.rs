@@ -99,7 +99,11 @@ impl Group {
                 list(&silent)
             );
         }
-        if let Some(known) = self.newest_known(view) {
+        // A follower that merely lags catches up once the master with the whole log is elected.
+        let own_end = self.consensus.standing().end;
+        let can_catch_up =
+            here * 2 > all && self.live_voters(view).any(|(_, other)| !other.lacks && other.end > own_end);
+        if !can_catch_up && let Some(known) = self.newest_known(view) {
             let switch_on = match silent.is_empty() {
                 true => "start the master that has the rest".to_string(),
                 false => format!("start {}", list(&silent)),
