@@ -229,10 +229,12 @@ pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
         }
     }
     let Some(victim) = victim(shape, injections) else { return };
-    for Injection { cue, fault, .. } in injections {
+    for Injection { cue, fault, .. } in
+        injections.iter_mut().filter(|injection| !injection.hits_cued_master())
+    {
         let Fault::DiskErrors { target, sync_per_million: 1.., .. } = fault else { continue };
         if *target == Target::Cued {
-            let Some(moment) = cue.as_mut().filter(|moment| !moment.what.is_for_masters()) else { continue };
+            let Some(moment) = cue else { continue };
             moment.at = Some(victim);
         } else if target.is_master() {
             continue;

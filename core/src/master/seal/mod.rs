@@ -404,16 +404,10 @@ impl Seals {
             _ if task.is_wanted && cx.now >= presumed_lost_at(cx, task) => Timeouts::Over,
             _ => Timeouts::GraceOver,
         };
-        let mut decision = match awaits_seal_since_backup(cx, cluster, chunk) {
+        let decision = match awaits_seal_since_backup(cx, cluster, chunk) {
             true => wait_for_all(task),
-            false => votes::decision(cluster, task, &ballots, stage),
+            false => votes::decision(cx, cluster, task, &ballots, stage),
         };
-        // Stand-ins get one more timeout to save the longest prefix. After that, both lengths are tried in
-        // turn, because either completion may become possible again.
-        let period = cx.now.since(task.started).0 / loss_timeout(cx).0.max(RESEND_INTERVAL.0);
-        if stage == Timeouts::Over && period >= 2 && period.is_multiple_of(2) {
-            decision = votes::without_unreadable_prefix(cluster, task, &ballots, decision);
-        }
         self.request_votes(cx, cluster, chunk, &ballots, out);
         let (needed, answered) = match decision {
             Decision::Seal { length, crc, holders } => {
@@ -464,7 +458,7 @@ impl Seals {
             Ballot::Away => cluster.servers.is_dead(member.server),
         };
         let is_stuck = task.grant.members.iter().zip(&ballots).all(is_lost);
-        let votes = match votes::decision(cluster, task, &ballots, Timeouts::Over) {
+        let votes = match votes::decide_among_live(cluster, task, &ballots, Timeouts::Over) {
             Decision::Wait { needed, answered } => (needed, answered),
             Decision::StandIn { .. } => (2, 1),
             _ => return None,
@@ -482,7 +476,7 @@ fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot
     if let Some(end) = task.enough_at {
         return end;
     }
-    let decision = votes::decision(cluster, task, ballots, Timeouts::GraceOver);
+    let decision = votes::decide_among_live(cluster, task, ballots, Timeouts::GraceOver);
     if matches!(decision, Decision::Wait { .. }) || cx.now >= latest {
         return latest;
     }

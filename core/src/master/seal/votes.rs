@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::backup::was_moved_on;
 use super::ballot::{Ballot, Decision, Timeouts, decide};
-use super::{ABSENT, RESEND_INTERVAL, SealTask, Seals};
+use super::{ABSENT, RESEND_INTERVAL, SealTask, Seals, loss_timeout};
 use crate::id::{ChunkId, ChunkVersion, Incarnation, ServerId};
 use crate::master::cluster::{Cluster, placement};
 use crate::master::context::Context;
@@ -225,30 +225,27 @@ fn is_completion_failing(cluster: &Cluster, task: &SealTask, ballots: &[Ballot],
     !ballots.contains(&Ballot::Waiting) && short.iter().all(has_failed)
 }
 
-/// Decides without the longest prefix if no replica can copy it, for example because of a bad sector. This
-/// takes enough other votes, which then contain all committed data.
-pub(super) fn without_unreadable_prefix(
-    cluster: &Cluster,
-    task: &SealTask,
-    ballots: &[Ballot],
-    first: Decision,
-) -> Decision {
-    let Decision::Complete { length, short, .. } = &first else { return first };
-    if !is_completion_failing(cluster, task, ballots, short) {
-        return first;
-    }
-    let without_prefix = |ballot: &Ballot| match ballot {
-        Ballot::Prefix { length: its, .. } if its >= length => Ballot::Away,
+/// Returns whether it is the turn of a shorter prefix. Stand-ins get one more timeout to save the longest one.
+/// After that, both lengths are tried in turn, because either completion may become possible again.
+fn tries_shorter_prefix(cx: &Context, task: &SealTask, stage: Timeouts) -> bool {
+    let period = cx.now.since(task.started).0 / loss_timeout(cx).0.max(RESEND_INTERVAL.0);
+    stage == Timeouts::Over && period >= 2 && period.is_multiple_of(2)
+}
+
+/// Returns the replicas that voted for a prefix of this length.
+fn holders_of(ballots: &[Ballot], length: u64) -> impl Iterator<Item = usize> {
+    let holds = move |i: &usize| matches!(ballots[*i], Ballot::Prefix { length: its, .. } if its == length);
+    (0..ballots.len()).filter(holds)
+}
+
+/// Ignores the votes for a prefix of at least this length. That is safe: either the other votes contain all
+/// committed data, or they are too few to decide.
+fn without_prefix(ballots: &[Ballot], length: u64) -> Vec<Ballot> {
+    let ignore = |ballot: &Ballot| match ballot {
+        Ballot::Prefix { length: its, .. } if *its >= length => Ballot::Away,
         other => *other,
     };
-    let others: Vec<Ballot> = ballots.iter().map(without_prefix).collect();
-    match decision(cluster, task, &others, Timeouts::Over) {
-        shorter @ (Decision::Seal { .. } | Decision::Complete { .. }) => {
-            reached!("seal.prefix_unreadable");
-            shorter
-        }
-        _ => first,
-    }
+    ballots.iter().map(ignore).collect()
 }
 
 fn class_of(cx: &Context, chunk: ChunkId) -> StorageClass {
@@ -272,10 +269,36 @@ pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &Se
     task.grant.members.iter().zip(&task.votes).map(ballot).collect()
 }
 
+/// Decides how to seal. If no replica can copy the longest prefix, for example because of a bad sector, it
+/// decides without that prefix if enough other votes remain.
+pub(super) fn decision(
+    cx: &Context,
+    cluster: &Cluster,
+    task: &SealTask,
+    ballots: &[Ballot],
+    stage: Timeouts,
+) -> Decision {
+    let first = decide_among_live(cluster, task, ballots, stage);
+    if let Decision::Complete { length, short, .. } = &first
+        && tries_shorter_prefix(cx, task, stage)
+        && is_completion_failing(cluster, task, ballots, short)
+        && let shorter @ (Decision::Seal { .. } | Decision::Complete { .. }) =
+            decide_among_live(cluster, task, &without_prefix(ballots, *length), stage)
+    {
+        reached!("seal.prefix_unreadable");
+        return shorter;
+    }
+    first
+}
+
 /// Decides, taking dead servers into account. If all short voters are dead, a stand-in is needed. If all
-/// holders of the longest prefix are dead, their votes are ignored. That is safe: either the other votes
-/// contain all committed data, or they are too few to decide.
-pub(super) fn decision(cluster: &Cluster, task: &SealTask, ballots: &[Ballot], stage: Timeouts) -> Decision {
+/// holders of the longest prefix are dead, their votes are ignored.
+pub(super) fn decide_among_live(
+    cluster: &Cluster,
+    task: &SealTask,
+    ballots: &[Ballot],
+    stage: Timeouts,
+) -> Decision {
     let is_dead = |i: &usize| cluster.servers.is_dead(task.grant.members[*i].server);
     let mut ballots = ballots.to_vec();
     loop {
@@ -283,11 +306,9 @@ pub(super) fn decision(cluster: &Cluster, task: &SealTask, ballots: &[Ballot], s
         let (Decision::Complete { length, .. } | Decision::StandIn { length }) = decision else {
             return decision;
         };
-        let holds = |i: &usize| matches!(ballots[*i], Ballot::Prefix { length: its, .. } if its == length);
-        let holders: Vec<usize> = (0..ballots.len()).filter(holds).collect();
-        if holders.iter().all(is_dead) {
+        if holders_of(&ballots, length).all(|holder| is_dead(&holder)) {
             reached!("seal.holders_lost");
-            holders.into_iter().for_each(|holder| ballots[holder] = Ballot::Away);
+            ballots = without_prefix(&ballots, length);
             continue;
         }
         return match decision {
