@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cairn_common::exit::usage;
 use cairn_common::output::Output;
 use cairn_common::query::extents;
@@ -25,6 +25,7 @@ const CHUNKS: u64 = 4;
 /// Chunk sizes are a multiple of this.
 const UNIT: u64 = 64 * 1024;
 const PATH: &str = "/cold";
+const UPLOAD_ATTEMPTS: usize = 5;
 
 pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=2 << 30).contains(&size) {
@@ -38,7 +39,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         .await?;
     let user = join(&entry, "reader").await?;
 
-    store(root.create(PATH).chunk_bytes(chunk).mode(0o644), size).await?;
+    store_whole_chunks(&root, chunk).await?;
     root.set_class(PATH, Some(StorageClass::Cold), 0).await?;
     until(&root, "erasure coding", |status| {
         let is_encoded = status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size);
@@ -71,6 +72,20 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let figure =
         Measurement::new("degraded read by an ordinary user, 4+2, one server down", user, "B/s").beside(root);
     report(out, "ROOT", &[figure], &finish(daemons).await?)
+}
+
+/// Stores the file in exactly one stripe's chunks. A slow chunkserver makes the client seal a chunk early, and the
+/// additional chunk would never be encoded.
+async fn store_whole_chunks(root: &Cluster, chunk: u64) -> Result<()> {
+    let size = chunk * CHUNKS;
+    for _ in 0..UPLOAD_ATTEMPTS {
+        store(root.create(PATH).chunk_bytes(chunk).mode(0o644), size).await?;
+        if extents(root, PATH, size).await?.len() as u64 == CHUNKS {
+            return Ok(());
+        }
+        root.purge_trash(&[root.delete(PATH, false).await?]).await?;
+    }
+    bail!("a slow chunkserver interrupted each of {UPLOAD_ATTEMPTS} uploads; run it again on an idle machine")
 }
 
 /// Reads the whole file, and returns the bytes per second.

@@ -272,6 +272,9 @@ async fn large_files(
             Measurement::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)),
         )?;
         cluster.delete(&path, false).await?;
+        // Otherwise the writeback of an `async` upload competes with the next measurement for the disk.
+        let dir = std::fs::File::open(dir)?;
+        blocking(move || Ok(rustix::fs::syncfs(dir)?)).await?;
     }
     Ok(())
 }
