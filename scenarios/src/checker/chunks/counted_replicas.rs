@@ -208,8 +208,11 @@ impl Memory {
             );
             return Some((NAME, text));
         }
-        // Only a good replica counts for its rack. This one may be stale, or gone after an earlier order.
-        if self.reporting(&sealed, None, true).len() == others || goal == 1 && !members.is_empty() {
+        // Only a good replica counts for its rack. This one may be stale, or gone after an earlier order, even if
+        // another volume of its server has a good one.
+        let dropped = self.reported.get(&server).and_then(|reported| reported.reports.get(&(chunk, volume)));
+        let is_good = dropped.is_some_and(|latest| latest.present && latest.is_good(&sealed));
+        if !is_good || goal == 1 && !members.is_empty() {
             return None;
         }
         let wrong = cluster
