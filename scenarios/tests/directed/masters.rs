@@ -142,6 +142,10 @@ fn clock_step_of_a_follower_does_not_expire_the_trash_when_it_takes_over() {
     });
 }
 
+fn is_unavailable(message: &Message, text: &str) -> bool {
+    matches!(message, Message::MasterReply { result: Err(MasterError::Unavailable(why)), .. } if why.contains(text))
+}
+
 #[test]
 fn lagging_follower_does_not_suggest_accepting_a_backup_during_an_election() {
     run_for_each_seed(78..79, async move |stage, _| {
@@ -157,11 +161,15 @@ fn lagging_follower_does_not_suggest_accepting_a_backup_during_an_election() {
         world.set_disk_faults(current, 0, DiskFaults { stuck_syncs: true, ..healthy });
         world.kill(leader);
         world.heal_all();
+        stage.pass(2_000).await;
+        let elections = stage.count(|message| is_unavailable(message, "electing a leader"));
+        let backups = stage.count(|message| is_unavailable(message, "--accept-backup"));
         let config = ClientConfig { operation_deadline_ms: 4_000, ..cluster.shape.client.clone() };
         let identity = Identity { user: "root".into(), groups: Vec::new() };
         let client = world.start_client("stranger", config, identity, &masters[..1]);
-        let error = mkdir(&client, "/d").await.expect_err("there is no leader").to_string();
-        assert!(error.contains("electing a leader"), "{error}");
+        world.partition(&["stranger"], &[current.as_str()]);
+        mkdir(&client, "/d").await.expect_err("there is no leader");
+        assert!(elections() > 0 && backups() == 0, "{} and {} replies", elections(), backups());
         world.kill(current);
         world.set_disk_faults(current, 0, healthy);
         [current, leader].into_iter().for_each(|name| world.restart(name));
