@@ -12,7 +12,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::DiskFaults;
 
-use crate::checker::{health, trash};
+use crate::checker::{classes, health, trash};
 use crate::cluster::{Cluster, server_name};
 use crate::violation::Violations;
 use crate::workload::checker::namespace::short;
@@ -33,6 +33,7 @@ const DEAD_PERCENT: u8 = 20;
 const LEFT: u64 = 2 << 20;
 /// More files than can fit on disks this small.
 const FILES: u32 = 100;
+const FILE_CHUNKS: u64 = 2;
 /// The number of files to store after the new server has joined.
 const LATER: u32 = 4;
 
@@ -53,17 +54,17 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
         .into_iter()
         .flat_map(|server| (0..cluster.volumes(&server)).map(move |volume| (server.clone(), volume)))
         .collect();
-    let mut room = 0;
+    let mut rooms = Vec::new();
     for (server, volume) in &volumes {
         let used: u64 = world.files(server, *volume).into_iter().map(|(_, length)| length).sum();
         // Leave room for at least one file, or purging files would not make room for one.
         let chunks = 3 + rng.below(8);
-        room += chunks;
+        rooms.push(chunks);
         let capacity_bytes = used + LEFT + cluster.shape.master.chunk_bytes * chunks;
         let faults = world.disk_faults(server, *volume);
         world.set_disk_faults(server, *volume, DiskFaults { capacity_bytes, ..faults });
     }
-    violations.add_err(NAME, fill(cluster, room).await);
+    violations.add_err(NAME, fill(cluster, &rooms).await);
     for (server, volume) in &volumes {
         let faults = world.disk_faults(server, *volume);
         let capacity_bytes = DiskFaults::default().capacity_bytes;
@@ -71,8 +72,20 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     }
 }
 
-/// Fills the disks, which have `room` for that many replicas.
-async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
+/// Returns how many files may stay, so that deleting the others must make room for a new one.
+fn max_kept(cluster: &Cluster, rooms: &[u64]) -> u64 {
+    // The files that stay may be under-replicated, and their missing replicas take the freed space first.
+    // Fast writers overshoot the limit before the master learns of it, so a quarter of their files may exceed
+    // half of the room.
+    let replication = classes::effective_storage(cluster).0.replication;
+    let in_half = (rooms.iter().sum::<u64>() / 2 / (FILE_CHUNKS * u64::from(replication))).max(1);
+    // If every server gets a replica, the smallest disk must hold them all, and the new file too.
+    let smallest = rooms.iter().min().filter(|_| usize::from(replication) >= cluster.server_count());
+    smallest.map_or(in_half, |room| in_half.min(room / FILE_CHUNKS - 1))
+}
+
+/// Fills the disks, each of which has room for its number of replicas in `rooms`.
+async fn fill(cluster: &Cluster, rooms: &[u64]) -> Result<(), String> {
     let client = &cluster.clients[0];
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
     let mut stored = Vec::new();
@@ -82,11 +95,8 @@ async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     if stored.len() == FILES as usize {
         return Err(format!("{FILES} files fit on disks that have no room for them"));
     }
-    // The files that stay may be under-replicated, and their missing replicas take the freed space first.
-    // Fast writers overshoot the limit before the master learns of it, so a quarter of their files may exceed
-    // half of the room.
-    let replicas = 2 * u64::from(cluster.shape.storage().replication);
-    let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < (room / 2 / replicas).max(1);
+    let max_kept = max_kept(cluster, rooms);
+    let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < max_kept;
     let (kept, gone): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
     delete_and_purge(cluster, &gone).await?;
     put_when_space_allows(cluster, FILES).await?;
@@ -213,7 +223,10 @@ fn path(number: u32) -> String {
 
 /// No workload user has content numbers this high, and these numbers select a plain upload.
 fn content(cluster: &Cluster, number: u32) -> Content {
-    Content { number: u32::MAX - 1023 + 8 * number, length: cluster.shape.master.chunk_bytes as u32 * 2 }
+    Content {
+        number: u32::MAX - 1023 + 8 * number,
+        length: (cluster.shape.master.chunk_bytes * FILE_CHUNKS) as u32,
+    }
 }
 
 async fn put(cluster: &Cluster, number: u32) -> Result<(), String> {
