@@ -33,6 +33,8 @@ pub(in crate::master) struct ReplicaDeletion {
     queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
     /// Since when each chunk has been over-replicated.
     over_replicated_chunks: BTreeMap<ChunkId, Time>,
+    /// Since when each chunk has had an unsealed replica that it does not need.
+    unsealed_surplus: BTreeMap<ChunkId, Time>,
     /// The cursor of the scan over over-replicated chunks.
     over_replicated_cursor: ChunkId,
     /// The cursor of the scan over chunks with stale or duplicate replicas.
@@ -47,8 +49,12 @@ pub(in crate::master) struct ReplicaDeletion {
 }
 
 impl ReplicaDeletion {
-    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("queued drops", self.queue.len()), ("over-replicated chunks", self.over_replicated_chunks.len())]
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 3] {
+        [
+            ("queued drops", self.queue.len()),
+            ("over-replicated chunks", self.over_replicated_chunks.len()),
+            ("chunks with unsealed surplus replicas", self.unsealed_surplus.len()),
+        ]
     }
 
     /// Returns whether pending drops or trash reclamation will free space.
@@ -224,9 +230,10 @@ impl ReplicaDeletion {
 
     /// Queues the replicas that do not match the log. They are dropped only once the chunk meets its
     /// replication target without them. Unsealed replicas of the right version are sent the seal order again
-    /// instead.
+    /// instead, until they have been surplus for a while: a bad sector can make every attempt fail.
     fn queue_stale(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair, out: &mut Outbox) {
         let budget = cx.config.step_budget as usize;
+        self.unsealed_surplus.retain(|chunk, _| cluster.locations.index().needs_replica_cleanup(*chunk));
         let needs_cleanup: Vec<ChunkId> =
             cluster.locations.index().needing_cleanup_after(self.cursor).take(budget).collect();
         self.cursor =
@@ -245,7 +252,13 @@ impl ReplicaDeletion {
                     }
                     continue;
                 }
-                if unsealed && is_base(report.version, sealed) {
+                let is_sealable = unsealed && is_base(report.version, sealed);
+                let is_abandoned = is_sealable
+                    && is_whole
+                    && cx.now
+                        >= *self.unsealed_surplus.entry(chunk).or_insert(cx.now)
+                            + ms(cx.config.dead_after_ms);
+                if is_sealable && !is_abandoned {
                     cluster.servers.send(
                         replica.server,
                         ToServer::Seal { base: report.version, sealed },

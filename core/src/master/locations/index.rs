@@ -170,7 +170,7 @@ impl Index {
     }
 
     /// Returns whether a chunk has replicas that are not good, or two on one server.
-    pub(super) fn needs_replica_cleanup(&self, chunk: ChunkId) -> bool {
+    pub(in crate::master) fn needs_replica_cleanup(&self, chunk: ChunkId) -> bool {
         self.needs_cleanup.contains(chunk)
     }
 

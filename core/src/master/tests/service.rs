@@ -321,6 +321,19 @@ fn replica_that_missed_a_seal_is_sealed_when_it_reports() {
 }
 
 #[test]
+fn surplus_replica_that_cannot_be_sealed_is_dropped() {
+    let (mut rig, sealed) = file_on_three(4);
+    let fenced = SealedChunk { version: ChunkVersion(1), crc: 0, length: sealed.length + 1, ..sealed };
+    rig.message(conn(4), FromServer::ReplicaChanged(replica(4, fenced, ReplicaState::Fenced)));
+    rig.pass(1_000, &[1, 2, 3, 4]);
+    assert!(rig.orders(4).contains(&ToServer::Seal { base: ChunkVersion(1), sealed }));
+    for _ in 0..rig.config.dead_after_ms / 1_000 + 2 {
+        rig.pass(1_000, &[1, 2, 3, 4]);
+    }
+    assert_eq!(rig.drops(4), [(sealed.chunk, DropReason::Stale)]);
+}
+
+#[test]
 fn idle_uploads_expire_and_their_chunks_are_freed() {
     let mut rig = Rig::with_servers(3);
     rig.config.upload_expiry_ms = 5_000;
