@@ -226,7 +226,7 @@ impl Recovery {
                     }
                     let damaged = broken.is_some() || known;
                     let unread = damaged && self.unread.contains(&chunk) && !known;
-                    Replica { unread, ..fenced_by_restart(store, index, unsealed, damaged) }
+                    Replica { unread, ..fenced_by_restart(store, index, unsealed, damaged, found.meta) }
                 }
                 unsealed => {
                     let why = self.broken.get(&chunk).map(String::as_str);
@@ -267,7 +267,13 @@ impl Recovery {
     }
 }
 
-fn fenced_by_restart(store: &mut Store, volume: u16, replayed: Replayed, damaged: bool) -> Replica {
+fn fenced_by_restart(
+    store: &mut Store,
+    volume: u16,
+    replayed: Replayed,
+    damaged: bool,
+    has_sidecar: bool,
+) -> Replica {
     let state = if damaged { ReplicaState::Damaged } else { ReplicaState::Fenced };
     let version = replayed.grant.version;
     let unsealed = Unsealed {
@@ -281,6 +287,7 @@ fn fenced_by_restart(store: &mut Store, volume: u16, replayed: Replayed, damaged
         record: replayed.record,
         marks: replayed.marks,
         has_surplus: false,
+        has_sidecar,
         stream: None,
     };
     let generation = store.replicas.next_generation();
@@ -349,7 +356,9 @@ fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: 
     reached!("recovery.two_replicas");
     let is_better = rank(&replica) > rank(other);
     let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
-    let (duplicate, is_unsealed, keep) = (lost.volume, lost.unsealed.is_some(), won.is_unknown());
+    // Without its journal records, a sidecar would describe data that never reached the file.
+    let is_unsealed = lost.unsealed.as_ref().is_some_and(|unsealed| !unsealed.has_sidecar);
+    let (duplicate, keep) = (lost.volume, won.is_unknown());
     if is_better {
         store.replicas.insert(chunk, replica);
     }

@@ -103,6 +103,8 @@ pub(super) struct Unsealed {
     pub(super) marks: Marks,
     /// The file may be longer than the acknowledged length.
     pub(super) has_surplus: bool,
+    /// Recovery found a sidecar that it could not use, for example because journaled data was not written back.
+    pub(super) has_sidecar: bool,
     /// Present while appends may arrive or are still being written.
     pub(super) stream: Option<Stream>,
 }
@@ -184,6 +186,7 @@ impl Unsealed {
             record: 0,
             marks: Marks::default(),
             has_surplus: false,
+            has_sidecar: false,
             stream,
         }
     }
