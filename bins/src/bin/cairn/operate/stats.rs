@@ -132,7 +132,9 @@ fn text(state: &Value) -> String {
     let rows = RATES.iter().map(|(name, key)| {
         let values = series(&past[*key]);
         let max = values.iter().copied().max().unwrap_or(0);
-        vec![(*name).to_owned(), rate(state, key), bars(&values, max, 60), format!("{}/s", output::size(max))]
+        // The history does not include the current rate yet.
+        let peak = format!("{}/s", output::size(max.max(metric_value(state, key))));
+        vec![(*name).to_owned(), rate(state, key), bars(&values, max, 60), peak]
     });
     let past_header = format!("LAST {}", span(metric_value(past, "minutes")));
     let traffic = output::table(&["", "NOW", &past_header, "PEAK"], rows.collect(), &[1, 3]);
@@ -261,7 +263,7 @@ mod tests {
     fn status_document_renders_as_tables() {
         let state = json!({
             "cluster": "7", "headline": "fully replicated", "at_ms": 0, "files": 2, "chunks": 3, "under_replicated": 0, "repairs": 0,
-            "total_bytes": 4096, "free_bytes": 1024, "read_bytes_per_second": 0, "written_bytes_per_second": 2048,
+            "total_bytes": 4096, "free_bytes": 1024, "read_bytes_per_second": 9, "written_bytes_per_second": 2048,
             "copied_bytes_per_second": null,
             "history": { "minutes": 180, "read_bytes_per_second": [0, 0], "written_bytes_per_second": [0, 2048], "copied_bytes_per_second": [] },
             "servers": [{
