@@ -43,6 +43,11 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
         (None, None) => default_dir()?,
     };
     check_dir(&dir)?;
+    if !args.closed && dir.join(IDENTITY).exists() {
+        out.complain(
+            "warning: this cluster ran with --secure before; without it, users are not authenticated",
+        );
+    }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut cluster = None;

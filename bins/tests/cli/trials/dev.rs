@@ -31,6 +31,8 @@ fn dev_keeps_its_files_across_restarts_with_other_options() {
     ];
     for (day_number, (options, masters)) in days.into_iter().enumerate() {
         home = day(home, options, masters, day_number == 0);
+        let log = std::fs::read_to_string(home.path().join("dev.log")).unwrap();
+        assert_eq!(log.contains("users are not authenticated"), day_number == 3, "{log}");
     }
 }
 
