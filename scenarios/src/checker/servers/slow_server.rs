@@ -24,6 +24,8 @@ const FILES: u32 = 8;
 const SLOWEST: u32 = 400;
 /// The time that a disk of normal speed needs to store data.
 const WRITE_AND_SYNC_MS: u64 = 2;
+/// The longest sync of a simulated disk of normal speed.
+const LONGEST_SYNC_MS: u64 = 15;
 
 /// A chunkserver that could take a replica.
 struct Candidate {
@@ -83,7 +85,8 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     let is_paced = quorum_needs(slow, &servers, (counts.0, counts.0));
     let waits = storage.chunk_bytes / (cluster.shape.chunkserver.append_window_bytes / 2);
     let paced_ms = if is_paced { waits * u64::from(slow_factor) * WRITE_AND_SYNC_MS } else { 0 };
-    let within = Span::from_ms(WITHIN.as_ms() + paced_ms);
+    // The master detects a slow disk only by writing to it. If the quorum is all replicas, that write waits.
+    let mut detection_ms = if counts.0 == counts.1 { u64::from(slow_factor) * LONGEST_SYNC_MS } else { 0 };
     for number in 0..FILES {
         // These content numbers select a plain upload.
         let content = Content { number: u32::MAX - 2047 + 8 * number, length: storage.chunk_bytes as u32 };
@@ -92,7 +95,9 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         let asked = world.now();
         let stored = perform(&cluster.clients[0], &put).await;
         let took = world.now().since(asked);
-        if !matches!(stored, Outcome::Stored { .. }) || took > within {
+        let late_ms = took.as_ms().saturating_sub(WITHIN.as_ms() + paced_ms);
+        let is_late = late_ms > 0 && late_ms > std::mem::take(&mut detection_ms);
+        if !matches!(stored, Outcome::Stored { .. }) || is_late {
             let text = format!(
                 "the disks of {slow} are {slow_factor} times slower than normal, and {path} took {} ms",
                 took.as_ms()
