@@ -316,9 +316,9 @@ fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &Disk
         (replica.version, replica.length, replica.crc) = (sealed.version, sealed.length, sealed.crc);
         // A replica that still has journal records may be only in the page cache, or only in the journal,
         // from which the next startup restores it.
-        replica.unread = replica.logged.is_some() && sidecar.unsynced.is_some();
-        replica.stored = if replica.unread { Stored::Inherited } else { stored };
-        replica.logged = replica.logged.take().filter(|_| replica.unread);
+        replica.logged = replica.logged.take().filter(|_| sidecar.unsynced.is_some());
+        replica.unread &= replica.logged.is_some();
+        replica.stored = if replica.logged.is_some() { Stored::Inherited } else { stored };
         store.changes.touch(chunk);
     }
 }
@@ -334,6 +334,10 @@ fn reinstate_if_damaged(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> 
     if !store.volumes[replica.volume].is_ready() {
         // The volume failed during the check.
         return false;
+    }
+    if replica.stored == Stored::Logged {
+        // Reinstating makes the journal forget the replica, so its files must be durable first.
+        replica.stored = Stored::Cached;
     }
     if replica.stored.is_at_risk() {
         // A sync may have failed, so reading the page cache proves nothing about the disk. Rewrite the data

@@ -14,7 +14,7 @@ use super::job::{Job, JobContext, JobEvent, Waits, Work};
 use super::pull::{Pull, Sink, drive_pull};
 use super::reconstruct::ShardComputation;
 use crate::access::Tokens;
-use crate::chunkserver::quarantine::quarantine_steps;
+use crate::chunkserver::quarantine::{quarantine_steps, sidecar_steps};
 use crate::chunkserver::replica::blocks::read_step;
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
 use crate::chunkserver::replica::{Replica, Stored};
@@ -68,6 +68,8 @@ enum Phase {
     Describing,
     /// Waiting for the in-flight disk operations of the old replica's stream.
     AwaitingStreamIdle,
+    /// Moving the stray sidecar of an old, unsealed replica on this volume.
+    MovingSidecar { old: u16 },
     /// Waiting for the journal of an old, unsealed replica to forget it.
     Releasing,
     /// Moving the old replica to the quarantine.
@@ -226,6 +228,7 @@ impl Copying {
                 Phase::Preparing => self.pull_copy(env),
                 Phase::Syncing => self.next_read_back(env, 0),
                 Phase::Describing => self.copy_is_whole(env),
+                Phase::MovingSidecar { old } => self.release(env, old),
                 // The journal must forget the chunk exactly here. Any earlier, a crash would bring back a
                 // damaged replica as an intact one. Any later, the damage record would apply to the new
                 // replica. Such a record may exist without a replica, because dropping a sealed replica does
@@ -337,6 +340,9 @@ impl Copying {
             // durable.
             reached!("copy.moves");
             self.keeps_old = true;
+            if env.store.has_duplicate(self.job.volume, chunk) {
+                return self.clear_target(env);
+            }
             return self.name_copy(env);
         }
         let old = env.store.replicas.get(&chunk).map(|r| r.version);
@@ -351,17 +357,27 @@ impl Copying {
         let old = env.store.replicas.get_mut(&self.job.chunk).map(|replica| {
             // In-flight reads of the old files must not be mistaken for reads of the new ones.
             replica.state = ReplicaState::Damaged;
-            (replica.volume, replica.unsealed.is_some())
+            (replica.volume, replica.unsealed.is_some(), replica.may_have_stray_sidecar())
         });
-        if let Some((old, true)) = old
-            && env.store.volumes[old].is_ready()
-        {
-            // Forget first: recovery treats an acknowledged length without a file as damage, but simply
-            // quarantines a file without journal records.
-            self.phase = Phase::Releasing;
-            return self.job.forget_first(env, old);
+        match old.filter(|(old, ..)| env.store.volumes[*old].is_ready()) {
+            Some((old, _, true)) => {
+                self.phase = Phase::MovingSidecar { old };
+                self.job.script = sidecar_steps(env.cx, env.store, self.job.chunk, old);
+                self.copy_script(env, None)
+            }
+            Some((old, true, _)) => self.release(env, old),
+            _ => self.clear_names(env),
         }
-        self.clear_names(env)
+    }
+
+    /// Has the journal forget an unsealed replica before its data file is moved. Recovery treats an
+    /// acknowledged length without a file as damage, but simply quarantines a file without journal records.
+    fn release(&mut self, env: &mut JobContext, old: u16) -> Option<Waits> {
+        if !env.store.volumes[old].is_ready() {
+            return self.clear_names(env);
+        }
+        self.phase = Phase::Releasing;
+        self.job.forget_first(env, old)
     }
 
     fn clear_names(&mut self, env: &mut JobContext) -> Option<Waits> {
@@ -372,6 +388,15 @@ impl Copying {
                 reached!("copy.replaces_replica");
                 self.job.script.append(quarantine_steps(env.cx, env.store, chunk, old, false));
             }
+        }
+        self.clear_target(env)
+    }
+
+    /// Runs the queued moves, and also quarantines a duplicate that could not be moved off the target volume.
+    fn clear_target(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let Job { chunk, volume, .. } = self.job;
+        if env.store.has_duplicate(volume, chunk) {
+            self.job.script.append(quarantine_steps(env.cx, env.store, chunk, volume, false));
         }
         self.phase = Phase::Clearing;
         self.copy_script(env, None)
@@ -398,7 +423,11 @@ impl Copying {
         if let Some(old) = old.filter(|old| env.store.volumes[*old].is_ready()) {
             match self.keeps_old {
                 // Treat the old replica like a duplicate found at startup.
-                true => env.quarantine.quarantine_duplicate(env.cx, env.store, chunk, old, false, false),
+                true => {
+                    let records = env.store.replicas.get(&chunk)?.snapshot(chunk);
+                    env.store.duplicate_records.insert((old, chunk), records);
+                    env.quarantine.quarantine_duplicate(env.cx, env.store, chunk, old, false, false);
+                }
                 false => env.store.forget_in_journal(env.cx, old, chunk),
             }
         }
@@ -422,7 +451,7 @@ impl Copying {
     fn copy_failed(&mut self, env: &mut JobContext, error: String) -> Option<Waits> {
         let Job { chunk, volume, .. } = self.job;
         env.cx.out.note(Level::Warn, format!("{chunk} could not be copied: {error}"));
-        if matches!(self.phase, Phase::Clearing | Phase::Finishing) {
+        if matches!(self.phase, Phase::MovingSidecar { .. } | Phase::Clearing | Phase::Finishing) {
             reached!("copy.failed_late");
             env.store.report_replica_state(env.cx, chunk);
         }

@@ -3,7 +3,8 @@
 use alloc::format;
 
 use super::job::{Job, JobContext, JobEvent, Waits, Work};
-use crate::chunkserver::quarantine::quarantine_steps;
+use crate::chunkserver::quarantine::{quarantine_steps, sidecar_steps};
+use crate::chunkserver::replica::Replica;
 use crate::disk::DiskResult;
 use crate::id::{ChunkId, ChunkVersion, VolumeId};
 use crate::machine::Level;
@@ -24,6 +25,8 @@ pub(super) struct Dropping {
 enum Phase {
     /// Waiting for the stream's in-flight disk operations.
     AwaitingStreamIdle,
+    /// Moving the stray sidecar of an unsealed replica.
+    MovingSidecar,
     /// Waiting for the journal to forget an unsealed replica.
     Forgetting,
     /// Moving the files.
@@ -56,7 +59,7 @@ impl Work for Dropping {
     }
 
     fn is_forgotten(&self, is_unsealed: bool) -> bool {
-        self.phase != Phase::AwaitingStreamIdle && is_unsealed
+        matches!(self.phase, Phase::Forgetting | Phase::Finishing) && is_unsealed
     }
 }
 
@@ -100,6 +103,16 @@ impl Dropping {
         let (chunk, volume) = (self.job.chunk, self.job.volume);
         env.cx.out.note(Level::Info, format!("dropping {chunk}: {:?}", self.reason));
         env.store.renew(chunk);
+        if env.store.replicas.get(&chunk).is_some_and(Replica::may_have_stray_sidecar) {
+            self.phase = Phase::MovingSidecar;
+            self.job.script = sidecar_steps(env.cx, env.store, chunk, volume);
+            return self.drop_script(env, None);
+        }
+        self.drop_files(env)
+    }
+
+    fn drop_files(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
         self.job.script = quarantine_steps(env.cx, env.store, chunk, volume, false);
         if env.store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {
             // Forget first: recovery treats an acknowledged length without a file as damage.
@@ -114,6 +127,7 @@ impl Dropping {
         let (chunk, version) = (self.job.chunk, self.version);
         match self.job.run_script(env, result) {
             Ok(false) => Some(Waits),
+            Ok(true) if self.phase == Phase::MovingSidecar => self.drop_files(env),
             Ok(true) => {
                 env.store.replicas.remove(&chunk);
                 env.store.replicas.remove_open(chunk);

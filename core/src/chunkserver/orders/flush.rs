@@ -21,8 +21,6 @@ use alloc::vec::Vec;
 use super::Jobs;
 use super::job::{Job, JobContext, JobEvent, Task, Waits, Work};
 use crate::chunkserver::context::Context;
-use crate::chunkserver::event::Waiter;
-use crate::chunkserver::journal::Record;
 use crate::chunkserver::quarantine::Quarantine;
 use crate::chunkserver::replica::Stored;
 use crate::chunkserver::replica::blocks::first_bad_block;
@@ -243,13 +241,7 @@ impl Flushing {
                     was_logged = replica.logged.take().is_some();
                 }
                 if was_logged {
-                    env.store.log(
-                        env.cx,
-                        self.job.volume,
-                        alloc::vec![Record::Forget { chunk }],
-                        Waiter::None,
-                        false,
-                    );
+                    env.store.forget_journaled_data(env.cx, self.job.volume, chunk, false);
                 }
                 env.cx.counters.flushed += 1;
                 // Some file systems omit a name from a directory listing while it is being replaced.

@@ -238,6 +238,7 @@ impl Sealing {
             reached!("seal.other_bytes");
             return seal_failed(env, chunk, "its data does not match the sealed checksum");
         }
+        env.store.replicas.get_mut(&chunk)?.unsealed.as_mut()?.may_have_sidecar = true;
         let cluster = env.cx.cluster;
         let unsynced = (!is_synced).then_some(env.cx.setup.boot);
         let sidecar = Sidecar { cluster, sealed, blocks, unsynced, journaled: logged };

@@ -1,9 +1,9 @@
 //! Removes duplicate replicas. If recovery finds a chunk on two volumes, one replica stays and the other is
 //! moved to the quarantine.
 //!
-//! Duplicates are moved one at a time, in a crash-safe order: as with a drop, the journal forgets an unsealed
-//! replica before its file is moved. No duplicate is moved while a power loss could still destroy the replica
-//! that stays.
+//! Duplicates are moved one at a time, in a crash-safe order: as with a drop, the journal forgets a replica
+//! after its sidecar is moved, and an unsealed one without a sidecar before its file is moved. No duplicate is
+//! moved while a power loss could still destroy the replica that stays.
 
 use alloc::collections::VecDeque;
 use core::hash::{Hash, Hasher};
@@ -80,12 +80,12 @@ impl Quarantine {
         store: &mut Store,
         chunk: ChunkId,
         volume: u16,
-        is_unsealed: bool,
+        forgets_first: bool,
         keep: bool,
     ) {
         self.duplicates.found += 1;
         let script = quarantine_steps(cx, store, chunk, volume, keep);
-        let (forgets_first, is_needed, phase) = (is_unsealed, false, Phase::Waiting);
+        let (is_needed, phase) = (false, Phase::Waiting);
         self.duplicates.waiting.push_back(Duplicate {
             chunk,
             volume,
@@ -123,7 +123,10 @@ impl Quarantine {
         {
             // The next startup finds the duplicate again.
             reached!("duplicates.not_moved");
-            duplicate.script = Script::default();
+            if core::mem::take(&mut duplicate.script).will_rename() {
+                // The sidecar may still be in place, so the journal must not forget the replica.
+                self.duplicates.waiting.pop_front();
+            }
         }
         self.step_duplicates(cx, store);
     }

@@ -134,7 +134,8 @@ impl Quarantine {
             let sidecar = file.filter(|(chunk, meta)| *meta && needed(*chunk));
             if let Some((chunk, _)) = sidecar {
                 reached!("quarantine.sidecar_needed");
-                if journal.is_idle() && !journal.has_pending() && !is_moving(chunk) {
+                let is_gone = !is_moving(chunk) && !store.has_duplicate(path.volume, chunk);
+                if journal.is_idle() && !journal.has_pending() && is_gone {
                     store.forget_in_journal(cx, path.volume, chunk);
                 }
                 self.purges.push_back(again);
@@ -175,14 +176,28 @@ pub(super) fn quarantine_steps(
     volume: u16,
     keep: bool,
 ) -> Script {
+    move_steps(cx, store, (chunk, volume), keep, true)
+}
+
+/// Returns the steps that move only a chunk's sidecar to the quarantine.
+pub(super) fn sidecar_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
+    move_steps(cx, store, (chunk, volume), false, false)
+}
+
+fn move_steps(
+    cx: &Context,
+    store: &mut Store,
+    (chunk, volume): (ChunkId, u16),
+    keep: bool,
+    with_data: bool,
+) -> Script {
     let number = store.volumes[volume].next_quarantine_number();
     let cluster = cx.cluster;
-    let data = names::file_name(cluster, chunk);
-    let meta = format!("{data}.meta");
+    let name = names::file_name(cluster, chunk);
+    let sidecar = (names::meta(volume, cluster, chunk), format!("{name}.meta"));
+    let data = with_data.then(|| (names::data(volume, cluster, chunk), name));
     let mut script = Script::default();
-    for (from, file) in
-        [(names::meta(volume, cluster, chunk), meta), (names::data(volume, cluster, chunk), data)]
-    {
+    for (from, file) in [sidecar].into_iter().chain(data) {
         let to = names::quarantined(volume, &file, number, keep);
         script.attempt(DiskRequest::Rename { from, to });
         script.attempt(DiskRequest::SyncDir(names::dir(volume, chunk)));

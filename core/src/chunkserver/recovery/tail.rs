@@ -10,8 +10,7 @@ use core::ops::Bound;
 
 use super::scan::{Found, Recovery};
 use crate::chunkserver::context::Context;
-use crate::chunkserver::event::Waiter;
-use crate::chunkserver::journal::{Record, Replayed};
+use crate::chunkserver::journal::Replayed;
 use crate::chunkserver::out::Then;
 use crate::chunkserver::quarantine::Quarantine;
 use crate::chunkserver::replica::blocks::first_bad_block;
@@ -238,8 +237,7 @@ impl Recovery {
                         // Until the sidecar can be read, these records are all that is known, so a rewritten
                         // journal must keep them.
                         reached!("recovery.seal_unreadable");
-                        let promise = || Box::new(Logged::Sealed(unsealed.records()));
-                        replica.logged = replica.unread.then(promise);
+                        replica.logged = Some(Box::new(Logged::Sealed(unsealed.records())));
                     } else if had_journal {
                         reached!("recovery.sealed_before_forgotten");
                         forgets.push(chunk);
@@ -257,11 +255,10 @@ impl Recovery {
             }
         }
         for chunk in forgets {
-            // From now on the journal only needs to record whether the replica is damaged.
-            let replica = store.replicas.get(&chunk).filter(|replica| replica.volume == index);
-            let known = replica.into_iter().flat_map(|replica| replica.snapshot(chunk));
-            let records = [Record::Forget { chunk }].into_iter().chain(known).collect();
-            store.log(cx, index, records, Waiter::None, true);
+            // The journal forgets a duplicate once its files are moved.
+            if !store.has_duplicate(index, chunk) {
+                store.forget_journaled_data(cx, index, chunk, true);
+            }
         }
         quarantine.start_duplicates(cx, store);
     }
@@ -287,7 +284,7 @@ fn fenced_by_restart(
         record: replayed.record,
         marks: replayed.marks,
         has_surplus: false,
-        has_sidecar,
+        may_have_sidecar: has_sidecar || replayed.sealed.is_some(),
         stream: None,
     };
     let generation = store.replicas.next_generation();
@@ -356,11 +353,16 @@ fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: 
     reached!("recovery.two_replicas");
     let is_better = rank(&replica) > rank(other);
     let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
-    // Without its journal records, a sidecar would describe data that never reached the file.
-    let is_unsealed = lost.unsealed.as_ref().is_some_and(|unsealed| !unsealed.has_sidecar);
-    let (duplicate, keep) = (lost.volume, won.is_unknown());
+    let forgets_first = lost.unsealed.is_some() && !lost.may_have_stray_sidecar();
+    // A kept replica returns at the next startup, without its damage record.
+    let is_corrupt =
+        !forgets_first && lost.state == ReplicaState::Damaged && !lost.unread && !lost.is_unknown();
+    let (duplicate, keep) = (lost.volume, won.is_unknown() && !is_corrupt);
+    if !forgets_first {
+        store.duplicate_records.insert((duplicate, chunk), lost.snapshot(chunk));
+    }
     if is_better {
         store.replicas.insert(chunk, replica);
     }
-    quarantine.quarantine_duplicate(cx, store, chunk, duplicate, is_unsealed, keep);
+    quarantine.quarantine_duplicate(cx, store, chunk, duplicate, forgets_first, keep);
 }

@@ -103,8 +103,9 @@ pub(super) struct Unsealed {
     pub(super) marks: Marks,
     /// The file may be longer than the acknowledged length.
     pub(super) has_surplus: bool,
-    /// Recovery found a sidecar that it could not use, for example because journaled data was not written back.
-    pub(super) has_sidecar: bool,
+    /// A failed seal or redo may have left a sidecar. It must leave before the journal forgets the replica:
+    /// recovery would trust it, although the data may never have reached the file.
+    pub(super) may_have_sidecar: bool,
     /// Present while appends may arrive or are still being written.
     pub(super) stream: Option<Stream>,
 }
@@ -186,7 +187,7 @@ impl Unsealed {
             record: 0,
             marks: Marks::default(),
             has_surplus: false,
-            has_sidecar: false,
+            may_have_sidecar: false,
             stream,
         }
     }

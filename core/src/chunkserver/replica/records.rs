@@ -84,6 +84,11 @@ impl Replica {
         vec![unsealed.opened()]
     }
 
+    /// Returns whether the replica is unsealed and may nevertheless have a sidecar.
+    pub(in crate::chunkserver) fn may_have_stray_sidecar(&self) -> bool {
+        self.unsealed.as_ref().is_some_and(|unsealed| unsealed.may_have_sidecar)
+    }
+
     /// Returns all the records that a rewritten journal must hold for the replica.
     pub(in crate::chunkserver) fn snapshot(&self, chunk: ChunkId) -> Vec<Record> {
         let mut records = Vec::new();

@@ -24,6 +24,9 @@ impl Store {
         for (i, record) in records.into_iter().enumerate() {
             let last = i + 1 == count;
             let waiter = if last { waiter } else { Waiter::None };
+            if let Record::Forget { chunk } = record {
+                self.duplicate_records.remove(&(volume, chunk));
+            }
             self.journals[volume].push(record, waiter, sync);
         }
         self.pump_journal(cx, volume);
@@ -37,6 +40,26 @@ impl Store {
         chunk: ChunkId,
     ) {
         self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, true);
+    }
+
+    /// Logs that a volume's journal forgets the data of a sealed replica, whose files are now durable. A
+    /// damage record stays.
+    pub(in crate::chunkserver) fn forget_journaled_data(
+        &mut self,
+        cx: &mut Context,
+        volume: u16,
+        chunk: ChunkId,
+        sync: bool,
+    ) {
+        let replica = self.replicas.get(&chunk).filter(|replica| replica.volume == volume);
+        let known = replica.into_iter().flat_map(|replica| replica.snapshot(chunk));
+        let records = [Record::Forget { chunk }].into_iter().chain(known).collect();
+        self.log(cx, volume, records, Waiter::None, sync);
+    }
+
+    /// Returns whether a volume still has the files of a duplicate replica of the chunk.
+    pub(in crate::chunkserver) fn has_duplicate(&self, volume: u16, chunk: ChunkId) -> bool {
+        self.duplicate_records.contains_key(&(volume, chunk))
     }
 
     /// Starts the next batch, unless one is in flight.
@@ -62,6 +85,11 @@ impl Store {
         };
         for (chunk, replica) in self.replicas.iter().filter(kept) {
             records.extend(replica.snapshot(*chunk));
+        }
+        for ((volume, chunk), duplicate) in &self.duplicate_records {
+            if *volume == index && self.replicas.get(chunk).is_none_or(|replica| replica.volume != index) {
+                records.extend_from_slice(duplicate);
+            }
         }
         for (chunk, tombstone) in self.tombstones.iter().filter(|(_, t)| t.volume == index) {
             let (version, session) = (tombstone.version, tombstone.session);

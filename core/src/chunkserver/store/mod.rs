@@ -10,6 +10,7 @@ pub(super) mod status;
 mod streams;
 mod write_back;
 
+use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use core::hash::{Hash, Hasher};
 use self::flush_queue::Flusher;
 use super::context::Context;
 use super::journal::write_back::WriteBack;
-use super::journal::{Journal, Journals};
+use super::journal::{Journal, Journals, Record};
 use super::out::Then;
 use super::replica::changes::Changes;
 use super::replica::locks::Locks;
@@ -41,6 +42,8 @@ pub(super) struct Store {
     pub(super) write_back: PerVolume<WriteBack>,
     pub(super) flushers: PerVolume<Flusher>,
     pub(super) replicas: Replicas,
+    /// The journal records of duplicate replicas, by volume and chunk, until that journal forgets them.
+    pub(super) duplicate_records: BTreeMap<(u16, ChunkId), Vec<Record>>,
     pub(super) tables: Tables,
     pub(super) tombstones: Tombstones,
     pub(super) locks: Locks,
@@ -56,12 +59,14 @@ impl Hash for Store {
             write_back,
             flushers,
             replicas,
+            duplicate_records,
             tables,
             tombstones,
             locks: _,
             changes: _,
         } = self;
-        (volumes, journals, write_back, flushers, replicas, tables, tombstones).hash(state);
+        (volumes, journals, write_back, flushers, replicas, duplicate_records, tables, tombstones)
+            .hash(state);
     }
 }
 
@@ -73,6 +78,7 @@ impl Store {
             write_back: PerVolume::new(volumes, WriteBack::default),
             flushers: PerVolume::new(volumes, Flusher::default),
             replicas: Replicas::default(),
+            duplicate_records: BTreeMap::new(),
             tables: Tables::default(),
             tombstones: Tombstones::default(),
             locks: Locks::default(),

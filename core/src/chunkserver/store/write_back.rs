@@ -5,8 +5,6 @@ use alloc::vec::Vec;
 
 use super::Store;
 use crate::chunkserver::context::Context;
-use crate::chunkserver::event::Waiter;
-use crate::chunkserver::journal::Record;
 use crate::chunkserver::journal::write_back::Covered;
 use crate::chunkserver::out::Then;
 use crate::chunkserver::replica::Stored;
@@ -97,8 +95,25 @@ impl Store {
                 for chunk in covered.into_iter().map(|covered| covered.chunk).chain(since) {
                     self.mark_not_durable(cx, index, chunk, &error.to_string());
                 }
+                self.discard_unjournaled_writes(cx, index, &error.to_string());
             }
             Ok(_) => self.written_back(cx, index, &covered),
+        }
+    }
+
+    /// Discards the small writes that a failed volume sync may have lost before they were journaled. The next
+    /// volume sync would find no dirty pages, and the journal would then release their only copy.
+    fn discard_unjournaled_writes(&mut self, cx: &mut Context, index: u16, error: &str) {
+        let open: Vec<ChunkId> = self.replicas.open().iter().copied().collect();
+        for chunk in open {
+            let is_sync = !self.replicas.is_async(chunk);
+            let replica = self.replicas.get_mut(&chunk).filter(|r| is_sync && r.volume == index);
+            if let Some(stream) = replica.and_then(|r| r.stream())
+                && stream.queue.iter().any(|staged| staged.small.is_some() && staged.bytes.is_none())
+            {
+                stream.queue.clear();
+                self.fail_stream(cx, chunk, ChunkError::Disk { chunk, error: error.into() });
+            }
         }
     }
 
@@ -124,11 +139,8 @@ impl Store {
             } else if replica.stored == Stored::Logged {
                 replica.stored = Stored::Durable;
                 replica.logged = None;
-                // If the replica is damaged, that must stay in the journal.
-                let known = replica.snapshot(*chunk);
                 cx.counters.flushed += 1;
-                let records = [Record::Forget { chunk: *chunk }].into_iter().chain(known).collect();
-                self.log(cx, index, records, Waiter::None, false);
+                self.forget_journaled_data(cx, index, *chunk, false);
             }
         }
     }

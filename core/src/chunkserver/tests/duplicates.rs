@@ -68,3 +68,26 @@ fn journal_forgets_an_unsealed_duplicate_before_its_file_is_moved() {
     assert!(ends.len() > 20, "{} steps", ends.len());
     assert!(ends.iter().all(Vec::is_empty), "{ends:?}");
 }
+
+#[test]
+fn damaged_duplicate_that_cannot_be_moved_stays_damaged_through_a_journal_rewrite() {
+    let config = ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() };
+    let mut world = World::journaling(config.clone());
+    world.volumes = 2;
+    world.restart(0, false);
+    world.store(&[0, 1], 5, b"bytes");
+    world.pass(config.lazy_sync_ms + 200);
+    world.flip(0, "chunks/05/chunk-", 2);
+    assert!(world.read(0, 5, V2, 0, 5).is_err());
+    world.put_files_of(1, 5, 1);
+    world.while_failing(0, "quarantine/chunk-", io(), |world| world.restart(0, false));
+    let journal = world.nodes[0].disk.first("journal-");
+    (0x20..0x30).for_each(|chunk| drop(world.write(chunk, &pattern(500))));
+    assert_ne!(world.nodes[0].disk.first("journal-"), journal, "the journal was rewritten");
+    let disk = &mut world.nodes[0].disk;
+    for intact in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume == 1) {
+        disk.delete(intact);
+    }
+    world.restart(0, true);
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
+}

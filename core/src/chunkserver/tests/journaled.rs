@@ -83,6 +83,20 @@ fn failed_volume_sync_is_followed_by_a_sync_of_each_file() {
 }
 
 #[test]
+fn failed_volume_sync_discards_small_writes_that_are_not_journaled_yet() {
+    let mut world = sealed_world();
+    let grant = world.begin(5, Durability::Sync);
+    world.nodes[0].late = &["Write { path: DiskPath { volume: 0, name: \"chunks/05/"];
+    world.append(5, 1, 0, b"bytes");
+    assert!(world.has_late_answers(0), "the write is in flight");
+    let due = ChunkserverConfig::default().lazy_sync_ms + 200;
+    world.while_failing(0, "SyncAll", io(), |world| world.pass(due));
+    world.nodes[0].late = &[];
+    world.answer_all(0);
+    assert_eq!(world.fence(0, &grant), prefix(b""));
+}
+
+#[test]
 fn sealed_replica_survives_a_damaged_journal() {
     let mut world = sealed_world();
     world.flip(0, "journal-", 30);
@@ -225,6 +239,19 @@ fn damage_record_survives_write_back() {
 }
 
 #[test]
+fn replica_that_verifies_before_write_back_keeps_its_journaled_data() {
+    for wait_ms in [0, ChunkserverConfig::default().lazy_sync_ms + 200] {
+        let mut world = damaged_world();
+        world.flip(0, "chunks/09/chunk-", 2);
+        world.obey(0, ToServer::Verify { chunk: ChunkId(9), version: V2 });
+        world.pass(wait_ms);
+        world.restart(0, true);
+        world.pass(60_000);
+        assert_eq!(world.read(0, 9, V2, 0, 5).unwrap().bytes, &b"bytes"[..], "after {wait_ms} ms");
+    }
+}
+
+#[test]
 fn damaged_replica_without_a_sidecar_is_repaired_from_the_journal() {
     let mut world = damaged_world();
     world.delete(0, ".meta");
@@ -250,4 +277,45 @@ fn journal_of_a_small_volume_stays_far_below_the_configured_size() {
     assert!((bytes.len()..3 << 19).contains(&largest), "{largest}");
     world.restart(0, true);
     assert!((1..=80).all(|chunk| world.state(0, chunk) == Some(ReplicaState::Sealed)));
+}
+
+/// Gives server 0 an unsealed replica with a sidecar, whose data is durable only in the journal. Then starts
+/// `discard`, and cuts the power after `steps` disk operations. Returns `None` if there are fewer.
+fn interrupted_discard(discard: fn(&mut World), steps: usize) -> Option<World> {
+    let mut world = sealed_world();
+    world.seal(&[1], 9, b"bytes");
+    world.while_failing(0, "SyncAll", io(), |world| world.restart(0, false));
+    assert_eq!(world.state(0, 9), Some(ReplicaState::Fenced));
+    let disk = &mut world.nodes[0].disk;
+    disk.keep(|name| name.ends_with(".meta"));
+    disk.fail_sync();
+    disk.keep(|name| name.starts_with("chunks/"));
+    world.nodes[0].late = &[""];
+    discard(&mut world);
+    for _ in 0..steps {
+        world.has_late_answers(0).then(|| world.answer_late(0))?;
+    }
+    world.restart(0, true);
+    Some(world)
+}
+
+#[test]
+fn interrupted_drop_or_copy_does_not_turn_unwritten_data_into_a_sealed_replica() {
+    let discards: [fn(&mut World); 2] = [
+        |world| world.drop_replica(9, V2, DropReason::Stale),
+        |world| world.copy(0, sealed(9, b"bytes"), &["cs1"]),
+    ];
+    for (kind, discard) in discards.into_iter().enumerate() {
+        let mut states = Vec::new();
+        while let Some(mut world) = interrupted_discard(discard, states.len()) {
+            let state = world.state(0, 9);
+            if state.is_some() {
+                let read = world.read(0, 9, V2, 0, 5).map(|payload| payload.bytes);
+                assert_eq!(read, Ok(b"bytes"[..].into()), "kind {kind}, step {}", states.len());
+            }
+            assert_eq!(world.nodes[0].alarms, [""; 0], "kind {kind}, step {}", states.len());
+            states.push(state);
+        }
+        assert!(states.len() > 5 && states.contains(&None), "kind {kind}: {states:?}");
+    }
 }
