@@ -153,11 +153,13 @@ pub(crate) fn read_segments(world: &World, master: &str, segments: &[(String, u6
 }
 
 /// Adds a segment's records, which replace all existing records from the segment's first index on.
-pub(crate) fn read_records(segment: &[u8], records: &mut Records) {
-    // A segment that is still being created has no records. A corrupt one shows up as missing records.
-    let Some(mut scan) = scan(segment) else { return };
+/// Returns false if the segment is corrupt.
+pub(crate) fn read_records(segment: &[u8], records: &mut Records) -> bool {
+    // A segment that is still being created has no records.
+    let Some(mut scan) = scan(segment) else { return true };
     while let Some((index, op, payload)) = scan.next_record() {
         records.split_off(&index);
         records.insert(index, (op, payload));
     }
+    scan.finish().is_ok()
 }

@@ -75,7 +75,12 @@ impl Decided {
             if of != known.cluster || seen == applied {
                 continue;
             }
-            for (index, record) in log_after(&cluster.world, &name, seen).range(..=applied) {
+            let (log, is_corrupt) = log_after(&cluster.world, &name, seen);
+            if is_corrupt {
+                // The unreadable part may replace readable records, which the master then never applied.
+                continue;
+            }
+            for (index, record) in log.range(..=applied) {
                 let first = known.records.entry(*index).or_insert_with(|| record.clone());
                 if first != record {
                     return Err(format!("{name} applied a different record {index} than another master"));
@@ -89,7 +94,7 @@ impl Decided {
     pub(crate) fn is_on(&self, world: &World, master: &str) -> bool {
         let known = lock(&self.0);
         let Some((last, record)) = known.records.last_key_value() else { return true };
-        let log = log_after(world, master, last - 1);
+        let (log, _) = log_after(world, master, last - 1);
         match log.get(last) {
             Some(found) => found == record,
             // A checkpoint received from another master has no log before it.
@@ -101,17 +106,17 @@ impl Decided {
     }
 }
 
-/// Returns the records of a master's durable log after index `after`.
-fn log_after(world: &World, master: &str, after: u64) -> Records {
+/// Returns the records of a master's durable log after index `after`, and whether that part is corrupt.
+fn log_after(world: &World, master: &str, after: u64) -> (Records, bool) {
     let segments = log_segments(world, master);
-    let mut records = Records::new();
+    let (mut records, mut is_corrupt) = (Records::new(), false);
     for (i, (path, _)) in segments.iter().enumerate() {
         let next = segments.get(i + 1).and_then(|(path, _)| segment_index(path)).unwrap_or(u64::MAX);
         if next > after + 1 {
-            world.with_durable(master, 0, path, |segment| read_records(segment, &mut records));
+            world.with_durable(master, 0, path, |segment| is_corrupt |= !read_records(segment, &mut records));
         }
     }
-    records.split_off(&(after + 1))
+    (records.split_off(&(after + 1)), is_corrupt)
 }
 
 /// Checks the masters' logs periodically.
