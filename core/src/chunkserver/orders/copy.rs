@@ -68,7 +68,7 @@ enum Phase {
     Describing,
     /// Waiting for the in-flight disk operations of the old replica's stream.
     AwaitingStreamIdle,
-    /// Moving the stray sidecar of an old, unsealed replica on this volume.
+    /// Moving the stray sidecar of an old, unsealed replica, which is on volume `old`.
     MovingSidecar { old: u16 },
     /// Waiting for the journal of an old, unsealed replica to forget it.
     Releasing,

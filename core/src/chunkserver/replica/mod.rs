@@ -103,8 +103,8 @@ pub(super) struct Unsealed {
     pub(super) marks: Marks,
     /// The file may be longer than the acknowledged length.
     pub(super) has_surplus: bool,
-    /// A failed seal or redo may have left a sidecar. It must leave before the journal forgets the replica:
-    /// recovery would trust it, although the data may never have reached the file.
+    /// A failed seal or redo may have left a sidecar. The chunkserver must quarantine it before the journal
+    /// forgets the replica: recovery would trust it, although the data may never have reached the file.
     pub(super) may_have_sidecar: bool,
     /// Present while appends may arrive or are still being written.
     pub(super) stream: Option<Stream>,
