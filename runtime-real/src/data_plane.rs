@@ -24,7 +24,14 @@ pub(crate) async fn accept(
     budget: Budget,
     max: u32,
 ) {
-    let mut arrivals = entrance::open(listener, door, "the data plane");
+    let (arrivals, accepting) = entrance::open(listener, door, "the data plane");
+    tokio::select! {
+        () = serve(arrivals, mailbox, budget, max) => {}
+        never = accepting => match never {},
+    }
+}
+
+async fn serve(mut arrivals: entrance::Arrivals, mailbox: Mailbox<Chunkserver>, budget: Budget, max: u32) {
     let places = Arc::new(Semaphore::new(max.max(1) as usize));
     let mut connections = tokio::task::JoinSet::new();
     let (crowded, nonsense) = (FailureThrottle::default(), Arc::new(FailureThrottle::default()));

@@ -87,7 +87,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> io::Result<()> {
     let Port { listener, door, registrar } = port;
-    let mut arrivals = entrance::open(listener, door, "gRPC");
+    let (arrivals, accepting) = entrance::open(listener, door, "gRPC");
     let (health, health_service) = tonic_health::server::health_reporter();
     let serves = *ready.borrow();
     set_health(&health, serves).await;
@@ -106,8 +106,7 @@ pub(crate) async fn serve(
         max: unauthenticated::REQUEST_BYTES,
     };
     let for_unauthenticated = for_unauthenticated.add_to(Routes::new(health_service.clone()), &SERVICES);
-    let strangers =
-        unauthenticated::serve(entrants(&mut arrivals.strangers), for_unauthenticated, stop.clone());
+    let strangers = unauthenticated::serve(entrants(arrivals.strangers), for_unauthenticated, stop.clone());
     let services = Services { calls, stop: stop.clone(), max: MAX_CONTROL_BYTES };
     let routes = services.add_to(Routes::default().into_axum_router().merge(pages).into(), &SERVICES);
     let served = Server::builder()
@@ -119,13 +118,15 @@ pub(crate) async fn serve(
         .add_service(reflection().build_v1().map_err(io::Error::other)?)
         // Older tools use this version.
         .add_service(reflection().build_v1alpha().map_err(io::Error::other)?)
-        .serve_with_incoming_shutdown(entrants(&mut arrivals.served), stop.cancelled_owned());
-    tokio::try_join!(served, strangers).map(drop).map_err(io::Error::other)
+        .serve_with_incoming_shutdown(entrants(arrivals.served), stop.cancelled_owned());
+    tokio::select! {
+        ended = async { tokio::try_join!(served, strangers) } => ended.map(drop).map_err(io::Error::other),
+        never = accepting => match never {},
+    }
 }
 
 /// Adapts the queue of admitted connections for tonic.
-fn entrants(arrivals: &mut mpsc::Receiver<Admitted>) -> impl Stream<Item = io::Result<Admitted>> {
-    let arrivals = std::mem::replace(arrivals, mpsc::channel(1).1);
+fn entrants(arrivals: mpsc::Receiver<Admitted>) -> impl Stream<Item = io::Result<Admitted>> {
     ReceiverStream::new(arrivals).map(|entrant| Ok(entrant.into_served()))
 }
 

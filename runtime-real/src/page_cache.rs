@@ -133,7 +133,12 @@ impl PageCache {
             for (place, file) in self.marked {
                 let told = told.clone();
                 // Use a plain thread: on a hung disk, a runtime task would keep the process from exiting.
-                std::thread::spawn(move || told.blocking_send(write_all(place.as_fd(), &file)));
+                std::thread::spawn(move || {
+                    let written = write_all(place.as_fd(), &file);
+                    // `place` shares the directory's lock, which must be free when the shutdown returns.
+                    drop(place);
+                    told.blocking_send(written)
+                });
             }
             drop(told);
             while let Some(written) = hears.recv().await {

@@ -5,6 +5,7 @@
 
 mod acceptor;
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -74,21 +75,20 @@ impl Admitted {
 pub(crate) struct Arrivals {
     pub(crate) served: mpsc::Receiver<Admitted>,
     pub(crate) strangers: mpsc::Receiver<Admitted>,
-    /// Aborts the task that accepts connections.
-    pub(crate) accepts: tokio::task::AbortHandle,
 }
 
-impl Drop for Arrivals {
-    fn drop(&mut self) {
-        self.accepts.abort();
-    }
-}
-
-/// Accepts connections on `listener` until the result is dropped. `serves` names the port in log messages.
-pub(crate) fn open(listener: TcpListener, door: Option<PortAuth>, serves: &'static str) -> Arrivals {
+/// Returns a port's queues and the future that fills them. `serves` names the port in log messages.
+///
+/// The future owns the listener. The caller polls it in its own task, so the port is free once that task has
+/// ended.
+pub(crate) fn open(
+    listener: TcpListener,
+    door: Option<PortAuth>,
+    serves: &'static str,
+) -> (Arrivals, impl Future<Output = Infallible>) {
     let (let_in, served) = mpsc::channel(WAITING);
     let (turned_away, strangers) = mpsc::channel(WAITING);
-    let accepts = tokio::spawn(async move {
+    let accepting = async move {
         let acceptor = Acceptor::new(listener, serves);
         let (crowd, crowded) = (ConnectionLimiter::new(UNAUTHENTICATED_LIMITS), FailureThrottle::default());
         let unproven = Arc::new(FailureThrottle::default());
@@ -98,9 +98,8 @@ pub(crate) fn open(listener: TcpListener, door: Option<PortAuth>, serves: &'stat
             let Some(door) = &door else {
                 let caller = Caller { proof: None, from: Some(from) };
                 let entrant = Admitted { stream: Stream::Plain(stream), caller, place: None, stay: None };
-                if let_in.send(entrant).await.is_err() {
-                    return;
-                }
+                // The port may be closing.
+                let _ = let_in.send(entrant).await;
                 continue;
             };
             while handshakes.try_join_next().is_some() {}
@@ -115,13 +114,12 @@ pub(crate) fn open(listener: TcpListener, door: Option<PortAuth>, serves: &'stat
             handshakes.spawn(async move {
                 if let Some(entrant) = authenticate(&door, stream, from, place, &unproven).await {
                     let to = if entrant.stay.is_some() { turned_away } else { let_in };
-                    // The port may be closing.
                     let _ = to.send(entrant).await;
                 }
             });
         }
-    });
-    Arrivals { served, strangers, accepts: accepts.abort_handle() }
+    };
+    (Arrivals { served, strangers }, accepting)
 }
 
 /// Performs the handshake and classifies the peer. Returns `None` on failure, timeout or eviction.

@@ -9,6 +9,7 @@ use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, MasterDaemon, StartError};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
+use tokio::net::TcpSocket;
 
 use crate::rig::{self, LIMIT, await_ready, eventually, fetch, store};
 
@@ -17,6 +18,8 @@ struct Fixture {
     master_options: MasterOptions,
     servers: Vec<Handle>,
     directory: TempDir,
+    /// Keeps the kernel from assigning the master's port to another socket while the master restarts.
+    _port: TcpSocket,
 }
 
 impl Fixture {
@@ -26,11 +29,18 @@ impl Fixture {
         options.tuning.heartbeat_ms = 200;
         options.tuning.block_report_ms = 500;
         options.tuning.startup_grace_ms = 500;
+        let port = TcpSocket::new_v4().unwrap();
+        port.set_reuseaddr(true).unwrap();
+        port.bind(options.listen.parse().unwrap()).unwrap();
+        options.listen = port.local_addr().unwrap().to_string();
         let master = MasterDaemon::start(options.clone()).await.unwrap();
-        // A restarted master must listen on the same address.
-        options.listen = master.address().to_string();
-        let mut fixture =
-            Fixture { master: Some(master), master_options: options, servers: Vec::new(), directory };
+        let mut fixture = Fixture {
+            master: Some(master),
+            master_options: options,
+            servers: Vec::new(),
+            directory,
+            _port: port,
+        };
         for number in 0..servers {
             let server = fixture.server(number).await;
             fixture.servers.push(server);
@@ -353,9 +363,13 @@ async fn start_errors_name_their_cause() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_and_a_directory_are_free_again_after_a_stop() {
     let mut fixture = Fixture::start(0).await;
-    fixture.master.take().expect("running").kill().await;
-    let again = MasterDaemon::start(fixture.master_options.clone()).await.unwrap();
-    assert_eq!(again.address().to_string(), fixture.master_options.listen);
+    // Repeated, because a listener that outlives its daemon does so only briefly.
+    for _ in 0..20 {
+        fixture.master.take().expect("running").kill().await;
+        let again = MasterDaemon::start(fixture.master_options.clone()).await.unwrap();
+        assert_eq!(again.address().to_string(), fixture.master_options.listen);
+        fixture.master = Some(again);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
