@@ -102,6 +102,7 @@ impl Chunkserver {
             self.jobs.expire_pulls(&mut self.cx, &mut self.store, &mut self.quarantine);
             self.decodes.expire_decodes(&mut self.cx, &mut self.store, &mut self.reads);
             self.quarantine.purge(&mut self.cx, &mut self.store);
+            self.quarantine.release_fallbacks(&mut self.cx, &mut self.store);
             self.quarantine.start_duplicates(&mut self.cx, &mut self.store);
             self.store.journals.write_end_markers(&mut self.cx, &self.store.volumes);
             pipeline::gate_housekeeping(&mut self.cx, &mut self.store);

@@ -233,6 +233,11 @@ impl Journal {
         self.is_quiet() && (self.durable_end == self.end || self.marked)
     }
 
+    /// Makes a rewrite due, whatever the size of the file.
+    pub(super) fn request_rewrite(&mut self) {
+        self.rewrite_at = 0;
+    }
+
     /// Returns whether the file should be rewritten now. `cap` is the reduced size limit that applies on a
     /// small volume.
     pub(super) fn wants_rewrite(&self, cap: Option<u64>) -> bool {

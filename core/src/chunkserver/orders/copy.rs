@@ -386,17 +386,18 @@ impl Copying {
             env.store.renew(chunk);
             if env.store.volumes[old].is_ready() {
                 reached!("copy.replaces_replica");
-                self.job.script.append(quarantine_steps(env.cx, env.store, chunk, old, false));
+                self.job.script.append(quarantine_steps(env.cx, env.store, chunk, old));
             }
         }
         self.clear_target(env)
     }
 
-    /// Runs the queued moves, and also quarantines a duplicate that could not be moved off the target volume.
+    /// Runs the queued moves, and also quarantines a duplicate that was left on the target volume.
     fn clear_target(&mut self, env: &mut JobContext) -> Option<Waits> {
         let Job { chunk, volume, .. } = self.job;
-        if env.store.has_duplicate(volume, chunk) {
-            self.job.script.append(quarantine_steps(env.cx, env.store, chunk, volume, false));
+        // The copy overwrites the file of a duplicate that the journal must forget first.
+        if env.store.duplicate_records.get(&(volume, chunk)).is_some_and(|left| !left.forgets_first) {
+            self.job.script.append(quarantine_steps(env.cx, env.store, chunk, volume));
         }
         self.phase = Phase::Clearing;
         self.copy_script(env, None)
@@ -424,9 +425,8 @@ impl Copying {
             match self.keeps_old {
                 // Treat the old replica like a duplicate found at startup.
                 true => {
-                    let records = env.store.replicas.get(&chunk)?.snapshot(chunk);
-                    env.store.duplicate_records.insert((old, chunk), records);
-                    env.quarantine.quarantine_duplicate(env.cx, env.store, chunk, old, false, false);
+                    let duplicate = env.store.replicas.get(&chunk)?.clone();
+                    env.quarantine.add_duplicate(env.cx, env.store, chunk, &duplicate, false);
                 }
                 false => env.store.forget_in_journal(env.cx, old, chunk),
             }
@@ -441,7 +441,7 @@ impl Copying {
             core::mem::take(&mut self.table),
             Stored::Durable,
         );
-        env.quarantine.start_duplicates(env.cx, env.store);
+        env.quarantine.release_duplicates(env.cx, env.store, chunk);
         copy_done(env, &self.sealed, None);
         None
     }

@@ -113,7 +113,7 @@ impl Dropping {
 
     fn drop_files(&mut self, env: &mut JobContext) -> Option<Waits> {
         let (chunk, volume) = (self.job.chunk, self.job.volume);
-        self.job.script = quarantine_steps(env.cx, env.store, chunk, volume, false);
+        self.job.script = quarantine_steps(env.cx, env.store, chunk, volume);
         if env.store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {
             // Forget first: recovery treats an acknowledged length without a file as damage.
             self.phase = Phase::Forgetting;
@@ -137,6 +137,7 @@ impl Dropping {
                 if self.reason == DropReason::SpaceNeeded {
                     env.quarantine.purge_now(env.cx, chunk);
                 }
+                env.quarantine.release_duplicates(env.cx, env.store, chunk);
                 drop_done(env, chunk, version, true)
             }
             Err(error) => {

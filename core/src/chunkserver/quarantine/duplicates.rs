@@ -4,8 +4,13 @@
 //! Duplicates are moved one at a time, in a crash-safe order: as with a drop, the journal forgets a replica
 //! after its sidecar is moved, and an unsealed one without a sidecar before its file is moved. No duplicate is
 //! moved while a power loss could still destroy the replica that stays.
+//!
+//! If the preferred replica is damaged or unsealed, the duplicate may be the only good one. Such a fallback stays
+//! in place with its journal records, where the next startup finds it, until the preferred replica is sealed and
+//! intact, or is dropped.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 use super::{Quarantine, quarantine_steps};
@@ -13,7 +18,8 @@ use crate::chunkserver::context::Context;
 use crate::chunkserver::event::Waiter;
 use crate::chunkserver::journal::Record;
 use crate::chunkserver::out::Then;
-use crate::chunkserver::store::Store;
+use crate::chunkserver::replica::Replica;
+use crate::chunkserver::store::{DuplicateRecords, Store};
 use crate::chunkserver::volume::script::Script;
 use crate::disk::DiskResult;
 use crate::id::ChunkId;
@@ -25,7 +31,7 @@ use crate::reached;
 struct Duplicate {
     chunk: ChunkId,
     volume: u16,
-    /// Whether the journal must forget the replica before its files are moved, instead of afterwards.
+    /// See [`DuplicateRecords::forgets_first`].
     forgets_first: bool,
     /// The replica that stays is not durable yet.
     is_needed: bool,
@@ -72,19 +78,62 @@ impl Hash for Duplicates {
 }
 
 impl Quarantine {
+    /// Queues the move of a duplicate, unless it `is_fallback`.
+    ///
     /// Nothing happens until [`Quarantine::start_duplicates`], because logging may trigger a journal rewrite,
     /// which needs all replicas to be installed.
-    pub(in crate::chunkserver) fn quarantine_duplicate(
+    pub(in crate::chunkserver) fn add_duplicate(
         &mut self,
         cx: &Context,
         store: &mut Store,
         chunk: ChunkId,
-        volume: u16,
-        forgets_first: bool,
-        keep: bool,
+        replica: &Replica,
+        is_fallback: bool,
     ) {
         self.duplicates.found += 1;
-        let script = quarantine_steps(cx, store, chunk, volume, keep);
+        let forgets_first = replica.unsealed.is_some() && !replica.may_have_stray_sidecar();
+        let records = DuplicateRecords { records: replica.snapshot(chunk), forgets_first, is_fallback };
+        store.duplicate_records.insert((replica.volume, chunk), records);
+        if !is_fallback {
+            self.queue_duplicate(cx, store, chunk, replica.volume);
+        }
+    }
+
+    /// Starts to move the fallbacks whose preferred replica is now sealed and intact.
+    pub(in crate::chunkserver) fn release_fallbacks(&mut self, cx: &mut Context, store: &mut Store) {
+        let is_settled = |chunk: &ChunkId| {
+            let replica = store.replicas.get(chunk);
+            replica.is_some_and(|r| r.state == ReplicaState::Sealed) && !store.locks.is_locked(*chunk)
+        };
+        let fallbacks = store.duplicate_records.iter().filter(|(_, duplicate)| duplicate.is_fallback);
+        let chunks: Vec<ChunkId> = fallbacks.map(|((_, chunk), _)| *chunk).filter(is_settled).collect();
+        for chunk in chunks {
+            self.release_duplicates(cx, store, chunk);
+        }
+    }
+
+    /// Starts to move all duplicates of a chunk that are still in place.
+    pub(in crate::chunkserver) fn release_duplicates(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+    ) {
+        for volume in 0..cx.setup.volumes {
+            if !self.duplicates.waiting.iter().any(|queued| (queued.chunk, queued.volume) == (chunk, volume))
+            {
+                self.queue_duplicate(cx, store, chunk, volume);
+            }
+        }
+        self.start_duplicates(cx, store);
+    }
+
+    /// Queues the move of the chunk's duplicate on `volume`, if there is one.
+    fn queue_duplicate(&mut self, cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) {
+        let Some(duplicate) = store.duplicate_records.get_mut(&(volume, chunk)) else { return };
+        duplicate.is_fallback = false;
+        let forgets_first = duplicate.forgets_first;
+        let script = quarantine_steps(cx, store, chunk, volume);
         let (is_needed, phase) = (false, Phase::Waiting);
         self.duplicates.waiting.push_back(Duplicate {
             chunk,

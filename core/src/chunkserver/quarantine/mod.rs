@@ -169,28 +169,16 @@ impl Quarantine {
 }
 
 /// Returns the steps that move a chunk's files on `volume` to the quarantine.
-pub(super) fn quarantine_steps(
-    cx: &Context,
-    store: &mut Store,
-    chunk: ChunkId,
-    volume: u16,
-    keep: bool,
-) -> Script {
-    move_steps(cx, store, (chunk, volume), keep, true)
+pub(super) fn quarantine_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
+    move_steps(cx, store, (chunk, volume), true)
 }
 
 /// Returns the steps that move only a chunk's sidecar to the quarantine.
 pub(super) fn sidecar_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
-    move_steps(cx, store, (chunk, volume), false, false)
+    move_steps(cx, store, (chunk, volume), false)
 }
 
-fn move_steps(
-    cx: &Context,
-    store: &mut Store,
-    (chunk, volume): (ChunkId, u16),
-    keep: bool,
-    with_data: bool,
-) -> Script {
+fn move_steps(cx: &Context, store: &mut Store, (chunk, volume): (ChunkId, u16), with_data: bool) -> Script {
     let number = store.volumes[volume].next_quarantine_number();
     let cluster = cx.cluster;
     let name = names::file_name(cluster, chunk);
@@ -198,7 +186,7 @@ fn move_steps(
     let data = with_data.then(|| (names::data(volume, cluster, chunk), name));
     let mut script = Script::default();
     for (from, file) in [sidecar].into_iter().chain(data) {
-        let to = names::quarantined(volume, &file, number, keep);
+        let to = names::quarantined(volume, &file, number, false);
         script.attempt(DiskRequest::Rename { from, to });
         script.attempt(DiskRequest::SyncDir(names::dir(volume, chunk)));
     }

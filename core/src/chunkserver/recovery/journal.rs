@@ -17,7 +17,7 @@ use crate::chunkserver::volume::identity::Identity;
 use crate::chunkserver::volume::script::Script;
 use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
-use crate::id::{ChunkId, VolumeId};
+use crate::id::{ChunkId, ChunkVersion, VolumeId};
 use crate::limits::LOG_PIECE;
 use crate::log::{FileHeader, HEADER_BYTES, LogKind, Scan, ScanEnd};
 use crate::machine::Level;
@@ -223,6 +223,10 @@ impl Recovery {
                 self.broken.insert(*chunk, "the journal is damaged".into());
                 damaged.insert(*chunk, replayed.grant.version);
             }
+        }
+        // `distrust_journaled` cannot mark an unreadable sidecar, so the scrubber must verify its replica.
+        for (chunk, _) in self.files.iter().filter(|(_, found)| found.unreadable) {
+            damaged.entry(*chunk).or_insert(ChunkVersion(0));
         }
         let records = Replay { replicas, damaged, ..Replay::default() }.records();
         // Write the identity first: the new journal, which lacks the lost records, must never be read under

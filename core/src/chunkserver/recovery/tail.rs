@@ -353,16 +353,9 @@ fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: 
     reached!("recovery.two_replicas");
     let is_better = rank(&replica) > rank(other);
     let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
-    let forgets_first = lost.unsealed.is_some() && !lost.may_have_stray_sidecar();
-    // A kept replica returns at the next startup, without its damage record.
-    let is_corrupt =
-        !forgets_first && lost.state == ReplicaState::Damaged && !lost.unread && !lost.is_unknown();
-    let (duplicate, keep) = (lost.volume, won.is_unknown() && !is_corrupt);
-    if !forgets_first {
-        store.duplicate_records.insert((duplicate, chunk), lost.snapshot(chunk));
-    }
+    let (duplicate, is_fallback) = (lost.clone(), won.state != ReplicaState::Sealed);
     if is_better {
         store.replicas.insert(chunk, replica);
     }
-    quarantine.quarantine_duplicate(cx, store, chunk, duplicate, forgets_first, keep);
+    quarantine.add_duplicate(cx, store, chunk, &duplicate, is_fallback);
 }

@@ -42,8 +42,8 @@ impl Store {
         self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, true);
     }
 
-    /// Logs that a volume's journal forgets the data of a sealed replica, whose files are now durable. A
-    /// damage record stays.
+    /// Has a volume's journal forget the data of a sealed replica, whose files are now durable. A damage
+    /// record stays.
     pub(in crate::chunkserver) fn forget_journaled_data(
         &mut self,
         cx: &mut Context,
@@ -52,9 +52,12 @@ impl Store {
         sync: bool,
     ) {
         let replica = self.replicas.get(&chunk).filter(|replica| replica.volume == volume);
-        let known = replica.into_iter().flat_map(|replica| replica.snapshot(chunk));
-        let records = [Record::Forget { chunk }].into_iter().chain(known).collect();
-        self.log(cx, volume, records, Waiter::None, sync);
+        if replica.is_some_and(|replica| !replica.snapshot(chunk).is_empty()) {
+            // A power loss could keep a `Forget` and lose a damage record after it, but a rewrite is atomic.
+            self.journals[volume].request_rewrite();
+            return self.pump_journal(cx, volume);
+        }
+        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, sync);
     }
 
     /// Returns whether a volume still has the files of a duplicate replica of the chunk.
@@ -88,7 +91,7 @@ impl Store {
         }
         for ((volume, chunk), duplicate) in &self.duplicate_records {
             if *volume == index && self.replicas.get(chunk).is_none_or(|replica| replica.volume != index) {
-                records.extend_from_slice(duplicate);
+                records.extend_from_slice(&duplicate.records);
             }
         }
         for (chunk, tombstone) in self.tombstones.iter().filter(|(_, t)| t.volume == index) {

@@ -43,11 +43,21 @@ pub(super) struct Store {
     pub(super) flushers: PerVolume<Flusher>,
     pub(super) replicas: Replicas,
     /// The journal records of duplicate replicas, by volume and chunk, until that journal forgets them.
-    pub(super) duplicate_records: BTreeMap<(u16, ChunkId), Vec<Record>>,
+    pub(super) duplicate_records: BTreeMap<(u16, ChunkId), DuplicateRecords>,
     pub(super) tables: Tables,
     pub(super) tombstones: Tombstones,
     pub(super) locks: Locks,
     pub(super) changes: Changes,
+}
+
+/// What a volume's journal holds for a duplicate replica.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct DuplicateRecords {
+    pub(super) records: Vec<Record>,
+    /// Whether the journal must forget the replica before its files are moved, instead of afterwards.
+    pub(super) forgets_first: bool,
+    /// Whether the replica stays in place because it may be the only good one.
+    pub(super) is_fallback: bool,
 }
 
 /// The locks repeat the state of the jobs, and the changes matter only to a block report, which hashes them.

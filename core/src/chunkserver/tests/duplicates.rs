@@ -91,3 +91,97 @@ fn damaged_duplicate_that_cannot_be_moved_stays_damaged_through_a_journal_rewrit
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
 }
+
+/// Returns a world in which server 0 has two replicas of chunk 5. Only the journal has the data of the one on
+/// volume 0, whose write-back has failed, and the sidecar of the one on volume 1 was unreadable at startup.
+fn unwritten_fallback() -> World {
+    let mut world = World::journaling(ChunkserverConfig::default());
+    world.volumes = 2;
+    world.restart(0, false);
+    let grant = world.write(5, b"bytes");
+    world.fence(0, &grant);
+    world.seal(&[0, 1], 5, b"bytes");
+    world.config.journal_bytes = 4_096;
+    assert_eq!(world.view(0, 5).unwrap().volume_index, 0);
+    world.put_files_of(1, 5, 1);
+    let second_volume = &["List(DiskPath { volume: 1, name: \"chunks/05"];
+    world.while_failing(0, "SyncAll", io(), |world| world.restart_late(0, false, second_volume));
+    world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
+    world.nodes[0].disk.fail_sync_unreported("chunks/05/");
+    world.nodes[0].late = &[];
+    world.while_failing(0, reads_of_5(1), io(), |world| world.answer_all(0));
+    assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, 1)));
+    world
+}
+
+#[test]
+fn unwritten_duplicate_of_an_unreadable_replica_keeps_its_journaled_data() {
+    let mut world = unwritten_fallback();
+    let journal = world.nodes[0].disk.first("journal-");
+    (0x20..0x40).for_each(|chunk| drop(world.write(chunk, &pattern(500))));
+    let disk = &mut world.nodes[0].disk;
+    assert_ne!(disk.first("journal-"), journal, "the journal was rewritten");
+    for unreadable in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume == 1) {
+        disk.delete(unreadable);
+    }
+    world.restart(0, true);
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
+    assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"bytes"[..]);
+}
+
+/// Returns a world in which server 0 has a fenced replica of chunk 5 on volume 0, and a sealed one on volume 1
+/// that it knows to be corrupt.
+fn fenced_fallback() -> World {
+    let mut world = World::with_two_volumes();
+    world.store(&[1], 5, b"bytes");
+    assert_eq!(world.view(0, 5).unwrap().volume_index, 0);
+    world.put_files_of(1, 5, 1);
+    let disk = &mut world.nodes[0].disk;
+    let data = disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == 1).unwrap();
+    disk.perform(&DiskRequest::Truncate { path: data.clone(), length: 2 }).unwrap();
+    disk.perform(&DiskRequest::Sync(data)).unwrap();
+    world.restart(0, false);
+    assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, 1)));
+    world
+}
+
+#[test]
+fn corrupt_sealed_replica_does_not_evict_an_intact_unsealed_one() {
+    let mut world = fenced_fallback();
+    let disk = &mut world.nodes[0].disk;
+    for corrupt in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume == 1) {
+        disk.delete(corrupt);
+    }
+    world.restart(0, true);
+    assert_eq!(world.view(0, 5).map(|r| (r.state, r.ready)), Some((ReplicaState::Fenced, 5)));
+}
+
+#[test]
+fn copy_or_drop_removes_a_duplicate_that_stayed_in_place() {
+    for (kind, start) in [unwritten_fallback, fenced_fallback].into_iter().enumerate() {
+        for target in [Some(0), Some(1), None] {
+            let mut world = start();
+            let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[1]);
+            match target {
+                Some(target) => world.copy_to(target, sealed(5, b"bytes"), false),
+                None => {
+                    world.obey(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Stale })
+                }
+            }
+            let left = world.nodes[0].disk.find("chunks/05/chunk-");
+            let volumes: Vec<u16> = left.iter().map(|path| path.volume).collect();
+            assert_eq!(volumes, target.map_or(Vec::new(), |it| alloc::vec![it, it]), "{kind} {target:?}");
+            world.restart(0, true);
+            assert_eq!(world.state(0, 5), target.map(|_| ReplicaState::Sealed), "{kind} {target:?}");
+        }
+    }
+}
+
+#[test]
+fn duplicate_is_quarantined_once_the_unreadable_replica_is_verified() {
+    let mut world = unwritten_fallback();
+    world.pass(60_000);
+    assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, 1)));
+    let left = world.nodes[0].disk.find("chunks/05/chunk-");
+    assert!(left.len() == 2 && left.iter().all(|path| path.volume == 1), "{left:?}");
+}

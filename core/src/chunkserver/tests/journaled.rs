@@ -106,6 +106,24 @@ fn sealed_replica_survives_a_damaged_journal() {
 }
 
 #[test]
+fn sidecar_that_was_unreadable_while_the_journal_was_corrupt_is_not_trusted_later() {
+    for is_lost in [false, true] {
+        let mut world = sealed_world();
+        world.nodes[0].disk.keep(|name| name.starts_with("chunks/"));
+        if is_lost {
+            let data = world.nodes[0].disk.first("chunks/09/chunk-");
+            world.nodes[0].disk.zero(&data, 0..5);
+        }
+        world.flip(0, "journal-", 30);
+        world.while_failing(0, READS_OF_9, io(), |world| world.restart(0, true));
+        world.restart(0, false);
+        assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged), "data lost: {is_lost}");
+        world.pass(60_000);
+        assert_eq!(world.state(0, 9) == Some(ReplicaState::Damaged), is_lost);
+    }
+}
+
+#[test]
 fn a_file_that_was_removed_does_not_come_back_with_a_hole() {
     for is_sealed in [false, true] {
         let mut world = world();
@@ -236,6 +254,24 @@ fn damage_record_survives_write_back() {
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 200);
     world.restart(0, false);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged));
+}
+
+#[test]
+fn damage_record_survives_a_torn_journal_write_after_write_back() {
+    for kept in (0..200).step_by(4) {
+        let mut world = damaged_world();
+        let journal = world.nodes[0].disk.first("journal-");
+        let length = (world.contents(0, "journal-").len() + kept) as u64;
+        world.pass(ChunkserverConfig::default().lazy_sync_ms + 200);
+        // Tear whatever was appended since. A rewritten journal is a new file, which cannot be torn.
+        let disk = &mut world.nodes[0].disk;
+        if disk.first("journal-") == journal && disk.contents(&journal).len() as u64 > length {
+            disk.perform(&DiskRequest::Truncate { path: journal.clone(), length }).unwrap();
+            disk.perform(&DiskRequest::Sync(journal)).unwrap();
+        }
+        world.restart(0, true);
+        assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged), "{kept} bytes kept");
+    }
 }
 
 #[test]

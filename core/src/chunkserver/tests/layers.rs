@@ -14,7 +14,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("replica", &["journal", "stream", "volume"]),
     ("store", &["journal", "replica", "volume"]),
     ("read", &["replica", "store", "volume"]),
-    ("quarantine", &["journal", "store", "volume"]),
+    ("quarantine", &["journal", "replica", "store", "volume"]),
     ("maintenance", &["replica", "store", "volume"]),
     ("master", &["journal", "store", "volume"]),
     ("pipeline", &["read", "replica", "store", "stream", "volume"]),

@@ -119,8 +119,8 @@ fn replica_with_an_unreadable_sidecar_is_preferred_to_an_unsealed_one() {
     world.put_files_of(1, 6, copied);
     world.while_failing(0, SIDECAR_READ, io(), |world| world.restart(0, false));
     assert_eq!(world.view(0, 6).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, copied)));
-    let kept = world.nodes[0].disk.find("quarantine/chunk-");
-    assert!(kept.len() == 1 && kept[0].volume == open && kept[0].name.ends_with(".keep"), "{kept:?}");
+    let files = world.nodes[0].disk.find("chunks/06/chunk-");
+    assert!(files.iter().any(|path| path.volume == open), "the unsealed replica stays: {files:?}");
     world.restart(0, true);
     assert_eq!(world.read(0, 6, V2, 0, 10_000).unwrap().bytes, bytes);
 }
@@ -139,7 +139,6 @@ fn replica_with_an_unreadable_sidecar_is_preferred_to_a_corrupt_one() {
         world.nodes[0].disk.flip(sidecar, 20);
         world.nodes[0].disk.failing = Some((reads_of_5(1 - broken), io()));
         world.restart(0, false);
-        // Check now, because the next startup would restore a permanently quarantined replica.
         assert_eq!(world.view(0, 5).map(|r| r.volume_index), Some(1 - broken));
         world.nodes[0].disk.failing = None;
         world.restart(0, false);

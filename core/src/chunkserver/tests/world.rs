@@ -45,7 +45,7 @@ pub(super) struct World {
     conns: BTreeMap<(usize, usize), ConnId>,
     next_conn: u64,
     next_session: u64,
-    config: ChunkserverConfig,
+    pub(super) config: ChunkserverConfig,
     /// The number of data directories that a server has after its next restart.
     pub(super) volumes: u16,
     /// The server id in the certificate that a server has after its next restart.
