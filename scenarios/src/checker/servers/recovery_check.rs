@@ -183,7 +183,12 @@ fn check(
             || now.is_some_and(|now| !now.is_moving || is_damaged(&now) || is_torn(&now) || is_forgiven);
         // The worse of two replicas may be on another volume, and only in the page cache.
         let is_kept_there = now.is_some_and(|now| is_kept(&now) && now.volume_index == then.volume_index);
-        let unsynced = unsynced && !is_kept_there;
+        // A corrupt journal leaves a sealed replica in the page cache too, until it is flushed.
+        let is_cached_there = now.is_some_and(|now| {
+            now.state == ReplicaState::Sealed && !now.is_durable && now.volume_index == then.volume_index
+        });
+        let unsynced =
+            unsynced && !is_kept_there || power && is_cached_there && machine.damaged_journals() > 0;
         if then.state == ReplicaState::Damaged && !is_told && !unsynced {
             let (chunk, volume) = (then.chunk, then.volume_index);
             return complain(format!("would newly find {chunk} on volume {volume} corrupt: {alarms}"));
