@@ -355,7 +355,9 @@ impl Copying {
 
     fn adopt_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
         let old = env.store.replicas.get_mut(&self.job.chunk).map(|replica| {
-            // In-flight reads of the old files must not be mistaken for reads of the new ones.
+            // In-flight reads of the old files must not be mistaken for reads of the new ones. A journal
+            // rewrite must not record this as damage, because a crash may still undo the copy.
+            replica.unread |= replica.state != ReplicaState::Damaged;
             replica.state = ReplicaState::Damaged;
             (replica.volume, replica.unsealed.is_some(), replica.may_have_stray_sidecar())
         });

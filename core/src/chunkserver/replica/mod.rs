@@ -37,8 +37,8 @@ pub(super) struct Replica {
     /// Changes whenever the replica's files may have changed, which invalidates the results of earlier disk
     /// operations.
     pub(super) generation: u64,
-    /// The replica is marked as damaged only because of a read error at startup. This is not journaled, so
-    /// the next startup checks it again.
+    /// The replica is marked as damaged only because it cannot be read: a read failed at startup, or a copy
+    /// is replacing its files. This is not journaled, so the next startup checks it again.
     pub(super) unread: bool,
     /// State that is durable in the journal but possibly not in the files.
     pub(super) logged: Option<Box<Logged>>,

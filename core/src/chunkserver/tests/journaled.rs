@@ -355,3 +355,17 @@ fn interrupted_drop_or_copy_does_not_turn_unwritten_data_into_a_sealed_replica()
         assert!(states.len() > 5 && states.contains(&None), "kind {kind}: {states:?}");
     }
 }
+
+#[test]
+fn journal_rewrite_during_a_copy_does_not_mark_the_old_replica_as_damaged() {
+    let mut world = World::journaling(ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() });
+    let grant = world.write(9, b"bytes");
+    world.fence(0, &grant);
+    world.while_failing(0, "staging/", DiskError::NoSpace, |world| world.seal(&[0, 1], 9, b"bytes"));
+    world.nodes[0].late = &["quarantine/chunk-"];
+    world.copy(0, sealed(9, b"bytes"), &["cs1"]);
+    assert!(world.has_late_answers(0), "the copy is moving the sidecar that the seal may have left");
+    world.outgrow_journal(0x20..0x30, 500);
+    world.restart(0, true);
+    assert_eq!(world.view(0, 9).map(|view| (view.state, view.ready)), Some((ReplicaState::Fenced, 5)));
+}
