@@ -13,7 +13,7 @@ use super::edits::Packs;
 use super::edits::small_files::Draft;
 use super::follower::{Follower, Tail};
 use super::reader::sources::Sources;
-use super::reader::{LOCATE_BYTES, ReadCall};
+use super::reader::{LOCATE_BYTES, ReadCall, unknown_length};
 use super::requests::{Outcome, Requests};
 use super::timers::{Sleeper, Timers};
 use super::writer::Writer;
@@ -61,6 +61,8 @@ pub(super) struct Reader {
     pub(super) path: Arc<str>,
     pub(super) file: FileId,
     length: u64,
+    /// Whether `length` is only an upper bound.
+    is_length_unknown: bool,
     /// The last known tail, for followers.
     pub(super) tail: Option<Tail>,
 }
@@ -381,12 +383,15 @@ impl Client {
     ) -> bool {
         let Some(reader) = self.readers.get(&handle) else { return false };
         let end = offset.saturating_add(u64::from(length)).min(reader.length);
+        let reaches_bound = reader.is_length_unknown && end == reader.length;
         if offset >= end {
-            fx.reply(call, Ok(ClientResponse::Data(Vec::new())));
+            let nothing = ClientResponse::Data(Vec::new());
+            fx.reply(call, if reaches_bound { Err(unknown_length(&reader.path)) } else { Ok(nothing) });
             return true;
         }
         let (identity, path) = (reader.identity.clone(), reader.path.clone());
-        let read = ReadCall::new(call, identity, path, reader.file, offset..end, now);
+        let mut read = ReadCall::new(call, identity, path, reader.file, offset..end, now);
+        read.reaches_bound = reaches_bound;
         self.reads.insert(call, read);
         self.with_read(now, call, fx, |read, cx, sources| read.pump(cx, sources));
         true
@@ -551,7 +556,9 @@ impl Client {
             Ok(MasterReply::Located(plan)) => {
                 let handle = self.next_handle();
                 let (length, file) = (plan.length, plan.file);
-                self.readers.insert(handle, Reader { identity, path, file, length, tail: None });
+                let is_length_unknown = plan.is_length_unknown();
+                self.readers
+                    .insert(handle, Reader { identity, path, file, length, is_length_unknown, tail: None });
                 self.sources.cache.insert(plan);
                 Ok(ClientResponse::Opened { handle, length, file })
             }

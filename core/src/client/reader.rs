@@ -60,8 +60,16 @@ pub(super) struct ReadCall {
     by_path: bool,
     /// The extents to read, if they belong to no single file. They are neither cached nor located again.
     pub(super) fixed: Option<Vec<Arc<ExtentPlan>>>,
+    /// The read ends at the upper bound of an unknown length. It fails even if the file has grown that far
+    /// since, because the caller would take the bound for the end of the file, and could get half a record.
+    pub(super) reaches_bound: bool,
     /// The call has completed and can be removed.
     pub(super) gone: bool,
+}
+
+/// Returns the error for a read to the end of a file that was opened while its length was unknown.
+pub(super) fn unknown_length(path: &str) -> ClientError {
+    ClientError::Timeout(format!("the length of {path} was unknown when it was opened; read it again"))
 }
 
 impl ReadCall {
@@ -153,8 +161,7 @@ impl ReadCall {
         }
         if wanted >= plan.length {
             reached!("client.end_was_unknown");
-            let text = format!("the length of {} was unknown when it was opened; read it again", self.path);
-            return self.fail(cx, sources, ClientError::Timeout(text));
+            return self.fail(cx, sources, unknown_length(&self.path));
         }
         let covers = |e: &ExtentPlan| (e.file_offset..e.file_offset + e.length).contains(&wanted);
         if !plan.extents.iter().any(covers) {
@@ -555,7 +562,8 @@ impl ReadCall {
     fn finish(&mut self, cx: &mut Context<'_>) {
         if self.cursor == self.end && self.pieces.is_empty() {
             let parts = core::mem::take(&mut self.done).into_values().collect();
-            cx.reply(self.call, Ok(ClientResponse::Data(parts)));
+            let data = ClientResponse::Data(parts);
+            cx.reply(self.call, if self.reaches_bound { Err(unknown_length(&self.path)) } else { Ok(data) });
             self.gone = true;
         }
     }

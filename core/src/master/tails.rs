@@ -239,20 +239,11 @@ impl OpenTails {
 
     /// Adds the open tail to a file's read plan. `wanted` is the offset from which the client reads.
     pub(super) fn fill_plan(&self, cx: &Context, cluster: &Cluster, plan: &mut FilePlan, wanted: u64) {
-        let Some((chunk, version, file_offset)) = cx.catalog.tail(plan.file) else { return };
+        let Some(mut tail) = empty_tail(cx, plan.file) else { return };
+        let (chunk, file_offset) = (tail.chunk.chunk, tail.file_offset);
         let length = self.known.get(&chunk).map_or(0, |known| known.committed);
-        let tail = ExtentPlan {
-            index: cx.catalog.extents_of(plan.file),
-            file_offset,
-            chunk_offset: 0,
-            length,
-            chunk: SealedChunk { chunk, version, length, crc: 0 },
-            replicas: cluster.open_chunk_places(cx, chunk),
-            group: None,
-            corrupt: 0,
-            is_hole: false,
-            decode: None,
-        };
+        (tail.length, tail.chunk.length) = (length, length);
+        tail.replicas = cluster.open_chunk_places(cx, chunk);
         plan.length = file_offset + length;
         let reaches = plan
             .extents
@@ -381,15 +372,32 @@ pub(super) fn partial_reply(cx: &Context, reply: MasterReply) -> Option<MasterRe
     }
 }
 
+/// Returns a file's open tail as an extent without bytes or replicas.
+fn empty_tail(cx: &Context, file: FileId) -> Option<ExtentPlan> {
+    let (chunk, version, file_offset) = cx.catalog.tail(file)?;
+    Some(ExtentPlan {
+        index: cx.catalog.extents_of(file),
+        file_offset,
+        chunk_offset: 0,
+        length: 0,
+        chunk: SealedChunk { chunk, version, length: 0, crc: 0 },
+        replicas: Vec::new(),
+        group: None,
+        corrupt: 0,
+        is_hole: false,
+        decode: None,
+    })
+}
+
 /// Restricts a read plan to the sealed part of a file whose length is unknown. The plan reports the maximum
-/// possible length. A reader that reaches the tail therefore gets an error that explains why, or, if the
-/// length is known by then, learns that its plan was incomplete.
+/// possible length, and an empty tail ([`FilePlan::is_length_unknown`]). A reader that reaches the tail therefore
+/// gets an error that explains why, or, if the length is known by then, learns that its plan was incomplete.
 pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
     let MasterReply::Located(mut plan) = reply else { return None };
     let (chunk, _, start) = cx.catalog.tail(plan.file)?;
     plan.extents.retain(|extent| extent.file_offset < start);
     plan.length = start + cx.catalog.chunk(chunk)?.open()?.capacity;
-    plan.tail = None;
+    plan.tail = empty_tail(cx, plan.file);
     (!plan.extents.is_empty()).then_some(MasterReply::Located(plan))
 }
 

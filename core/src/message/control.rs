@@ -656,6 +656,13 @@ pub struct FilePlan {
     pub tail: Option<ExtentPlan>,
 }
 
+impl FilePlan {
+    /// Returns whether `length` is only an upper bound, because the master could not measure the open tail.
+    pub(crate) fn is_length_unknown(&self) -> bool {
+        self.tail.as_ref().is_some_and(|tail| tail.file_offset.saturating_add(tail.length) < self.length)
+    }
+}
+
 /// One extent of a file and the replicas that can serve it.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub struct ExtentPlan {

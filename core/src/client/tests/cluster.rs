@@ -75,6 +75,8 @@ pub(super) struct Cluster {
     pub(super) edited: Vec<Edit>,
     /// The chunk size of packs.
     pub(super) capacity: u64,
+    /// If set, read plans report this upper bound, as if the length of a tail were unknown.
+    pub(super) length_bound: Option<u64>,
     pub(super) quorum: u8,
     /// Whether the master says that files can't share a pack.
     pub(super) alone: bool,
@@ -106,6 +108,7 @@ impl Cluster {
             kept: BTreeMap::new(),
             edited: Vec::new(),
             capacity: CAPACITY,
+            length_bound: None,
             quorum: 2,
             alone: false,
             packs: BTreeSet::new(),
@@ -564,7 +567,9 @@ impl Cluster {
             }
             at += sealed.length;
         }
-        Ok(MasterReply::Located(FilePlan { file, length: at, extents, tail: None }))
+        let tail =
+            self.length_bound.and(extents.first()).map(|first| ExtentPlan { length: 0, ..first.clone() });
+        Ok(MasterReply::Located(FilePlan { file, length: self.length_bound.unwrap_or(at), extents, tail }))
     }
 
     /// Returns whether an upload was aborted.

@@ -22,6 +22,20 @@ fn any_range_is_read_across_chunk_boundaries() {
 }
 
 #[test]
+fn upper_bound_is_not_taken_for_the_end_of_a_file_that_has_outgrown_it() {
+    let mut cluster = stored(450);
+    cluster.length_bound = Some(350);
+    let (handle, length) = cluster.open("/a");
+    assert_eq!(length, 350);
+    cluster.length_bound = None;
+    assert_eq!(cluster.read(handle, 0, 349).unwrap(), bytes(450)[..349]);
+    for (offset, count) in [(0, 350), (300, 100), (350, 1)] {
+        let read = cluster.read(handle, offset, count);
+        assert!(matches!(read, Err(ClientError::Timeout(_))), "{offset}+{count}: {read:?}");
+    }
+}
+
+#[test]
 fn reads_are_bounded_and_spread() {
     let mut cluster = stored(90);
     let before = cluster.sent.len();

@@ -156,6 +156,7 @@ fn unknown_tail_length_fails_stat_but_not_listings_or_sealed_reads() {
         matches!(&located, Some(Ok(MasterReply::Located(plan))) if plan.extents.len() == 1 && plan.length == 9 + grant.capacity),
         "{located:?}"
     );
+    assert!(matches!(&located, Some(Ok(MasterReply::Located(plan))) if plan.is_length_unknown()));
 }
 
 /// Restarts the master and registers all of the tail's servers except the primary. Returns those servers.
