@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
+use cairn_core::error::ClientError;
 
 use super::{FileReader, Result};
 
@@ -15,12 +16,19 @@ const STEP_BYTES: u32 = 1024 * 1024;
 pub struct FileFollower {
     reader: FileReader,
     position: u64,
+    /// Bytes below this offset come from `reader`, which reads ahead.
+    read_ahead_end: u64,
     ready: VecDeque<Bytes>,
 }
 
 impl FileFollower {
     pub(super) fn new(reader: FileReader) -> FileFollower {
-        FileFollower { position: reader.position, reader, ready: VecDeque::new() }
+        FileFollower {
+            position: reader.position,
+            read_ahead_end: reader.len(),
+            reader,
+            ready: VecDeque::new(),
+        }
     }
 
     /// Returns the file offset of the next byte.
@@ -32,11 +40,16 @@ impl FileFollower {
     ///
     /// This method is cancel safe: if the future is dropped, the next call returns the bytes.
     pub async fn next_bytes(&mut self) -> Result<Bytes> {
-        if self.position < self.reader.len()
-            && let Some(bytes) = self.reader.next_bytes().await?
-        {
-            self.position += bytes.len() as u64;
-            return Ok(bytes);
+        if self.position < self.read_ahead_end {
+            match self.reader.next_bytes().await {
+                Ok(Some(bytes)) => {
+                    self.position += bytes.len() as u64;
+                    return Ok(bytes);
+                }
+                // The reader's length may be only an upper bound, at which it fails. Following does not depend on it.
+                Ok(None) | Err(ClientError::Timeout(_)) => self.read_ahead_end = 0,
+                Err(error) => return Err(error),
+            }
         }
         while self.ready.is_empty() {
             let (handle, offset) = (self.reader.handle, self.position);

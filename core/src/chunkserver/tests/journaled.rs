@@ -361,7 +361,7 @@ fn journal_rewrite_during_a_copy_does_not_mark_the_old_replica_as_damaged() {
     let mut world = World::journaling(ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() });
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
-    world.while_failing(0, "staging/", DiskError::NoSpace, |world| world.seal(&[0, 1], 9, b"bytes"));
+    world.while_failing(0, ".meta", DiskError::NoSpace, |world| world.seal(&[0, 1], 9, b"bytes"));
     world.nodes[0].late = &["quarantine/chunk-"];
     world.copy(0, sealed(9, b"bytes"), &["cs1"]);
     assert!(world.has_late_answers(0), "the copy is moving the sidecar that the seal may have left");

@@ -31,7 +31,7 @@ fn upper_bound_is_not_taken_for_the_end_of_a_file_that_has_outgrown_it() {
     assert_eq!(cluster.read(handle, 0, 349).unwrap(), bytes(450)[..349]);
     for (offset, count) in [(0, 350), (300, 100), (350, 1)] {
         let read = cluster.read(handle, offset, count);
-        assert!(matches!(read, Err(ClientError::Timeout(_))), "{offset}+{count}: {read:?}");
+        assert!(read.as_ref().is_err_and(|why| why.contains("unknown")), "{offset}+{count}: {read:?}");
     }
 }
 
