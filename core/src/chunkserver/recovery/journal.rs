@@ -212,6 +212,10 @@ impl Recovery {
             identity.volume
         );
         cx.out.note(Level::Alarm, text);
+        // `distrust_journaled` cannot mark an unreadable sidecar, so the scrubber must verify its replica.
+        for (chunk, _) in self.files.iter().filter(|(_, found)| found.unreadable) {
+            self.replay.damaged.entry(*chunk).or_insert(ChunkVersion(0));
+        }
         let (replicas, mut damaged) = (self.replay.replicas.clone(), self.replay.damaged.clone());
         for (chunk, replayed) in &replicas {
             // A sealed replica is described by its sidecar, which a damage record for the unsealed version
@@ -223,10 +227,6 @@ impl Recovery {
                 self.broken.insert(*chunk, "the journal is damaged".into());
                 damaged.insert(*chunk, replayed.grant.version);
             }
-        }
-        // `distrust_journaled` cannot mark an unreadable sidecar, so the scrubber must verify its replica.
-        for (chunk, _) in self.files.iter().filter(|(_, found)| found.unreadable) {
-            damaged.entry(*chunk).or_insert(ChunkVersion(0));
         }
         let records = Replay { replicas, damaged, ..Replay::default() }.records();
         // Write the identity first: the new journal, which lacks the lost records, must never be read under

@@ -21,7 +21,7 @@ use super::store::Store;
 use super::volume::identity::Identity;
 use super::volume::{Volume, names};
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
-use crate::id::ServerId;
+use crate::id::{ChunkId, ServerId};
 use crate::reached;
 
 /// The volumes that are still being recovered.
@@ -87,12 +87,30 @@ impl Recoveries {
         }
     }
 
-    /// Continues once every volume's identity is known. Checks that all volumes belong to the same server,
-    /// and formats the blank ones.
+    /// Continues if all volumes have reached a phase in which they wait for each other.
     pub(super) fn pass_barrier(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
-        if self.volumes.is_empty() || self.volumes.values().any(|r| r.phase != Phase::Waiting) {
-            return;
+        let have_reached =
+            |phase| !self.volumes.is_empty() && self.volumes.values().all(|r| r.phase == phase);
+        if have_reached(Phase::Waiting) {
+            self.compare_identities(cx, store, quarantine);
+        } else if have_reached(Phase::Listed) {
+            self.find_duplicates(cx, store, quarantine);
         }
+    }
+
+    /// Tells each volume which of its chunks another volume has too, and continues with the sidecars.
+    fn find_duplicates(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
+        let mut chunks: Vec<ChunkId> = self.volumes.values().flat_map(|r| r.files.keys().copied()).collect();
+        chunks.sort_unstable();
+        let repeated: Vec<ChunkId> = chunks.windows(2).filter(|it| it[0] == it[1]).map(|it| it[0]).collect();
+        for (index, r) in &mut self.volumes {
+            r.duplicated = repeated.iter().copied().filter(|chunk| r.files.contains_key(chunk)).collect();
+            r.read_sidecars(cx, store, quarantine, *index);
+        }
+    }
+
+    /// Checks that all volumes belong to the same server, and formats the blank ones.
+    fn compare_identities(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
         let known: Vec<(u16, Identity)> =
             self.volumes.iter().filter_map(|(index, r)| Some((*index, r.identity?))).collect();
         for (i, (index, identity)) in known.iter().enumerate() {

@@ -55,6 +55,8 @@ pub(super) enum Phase {
     Dirs,
     /// Restoring replicas that were quarantined permanently.
     Returning,
+    /// Waiting for the other volumes' directory listings, which reveal duplicate replicas.
+    Listed,
     Sidecars,
     Journal,
     /// Writing journaled data back to the chunk files.
@@ -124,6 +126,8 @@ pub(in crate::chunkserver) struct Recovery {
     pub(super) tail: Option<super::tail::Tail>,
     /// Replicas that were sealed only in the page cache of an earlier boot. Their data must be verified.
     pub(super) unverified: BTreeSet<ChunkId>,
+    /// Chunks that another volume has too. Their data must be verified before one replica is given up.
+    pub(super) duplicated: BTreeSet<ChunkId>,
     /// Replicas that do not hold their acknowledged data, each with the reason.
     pub(super) broken: BTreeMap<ChunkId, String>,
     /// Replicas that could not be checked or restored because of a disk error.
@@ -166,7 +170,7 @@ impl Recovery {
                 }
                 self.phase = Phase::Waiting;
             }
-            Phase::Waiting => {}
+            Phase::Waiting | Phase::Listed => {}
             Phase::Formatting | Phase::Returning | Phase::Installing | Phase::Repairs => {
                 match self.script.check(&result) {
                     Err(DiskError::NoSpace) if self.may_keep_journal() => self.keep_journal(cx, index),
@@ -311,7 +315,7 @@ impl Recovery {
                 recovery_disk(cx, index, 0, request);
             }
             None if self.phase == Phase::Formatting => self.read_root(cx, index),
-            None if self.phase == Phase::Returning => self.read_sidecars(cx, store, quarantine, index),
+            None if self.phase == Phase::Returning => self.phase = Phase::Listed,
             None if self.phase == Phase::Installing => self.repair(cx, store, quarantine, index),
             None => {
                 self.phase = Phase::Space;
@@ -335,7 +339,7 @@ impl Recovery {
         recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "staging")));
     }
 
-    fn read_sidecars(
+    pub(super) fn read_sidecars(
         &mut self,
         cx: &mut Context,
         store: &mut Store,

@@ -1,6 +1,6 @@
-//! The last phase of recovery: verifies unsealed replicas against the journal, verifies replicas that were
-//! sealed in the page cache of an earlier boot against their sidecars, and determines the state of each
-//! replica.
+//! The last phase of recovery: verifies unsealed replicas against the journal, verifies duplicates and
+//! replicas that were sealed in the page cache of an earlier boot against their sidecars, and determines the
+//! state of each replica.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -47,7 +47,8 @@ impl Recovery {
         let replayed = self.replay.replicas.get(&chunk);
         match self.files.get(&chunk) {
             Some(found) if is_sealed(found, replayed) => {
-                let sidecar = found.sidecar.as_ref().filter(|_| self.unverified.contains(&chunk));
+                let is_wanted = self.unverified.contains(&chunk) || self.duplicated.contains(&chunk);
+                let sidecar = found.sidecar.as_ref().filter(|_| is_wanted);
                 sidecar.map(|s| (s.sealed.length, &s.blocks[..]))
             }
             _ => replayed.map(|r| (r.length, &r.crcs[..])),
@@ -58,8 +59,8 @@ impl Recovery {
     fn next_to_verify(&self, chunk: Option<ChunkId>) -> Option<ChunkId> {
         let from = (chunk.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let unsealed = self.replay.replicas.range(from).next().map(|(chunk, _)| *chunk);
-        let unverified = self.unverified.range(from).next().copied();
-        unsealed.into_iter().chain(unverified).min()
+        let sealed = [&self.unverified, &self.duplicated].map(|chunks| chunks.range(from).next().copied());
+        sealed.into_iter().flatten().chain(unsealed).min()
     }
 
     /// Starts verifying the next replica, or starts the repairs if none is left.
@@ -230,9 +231,10 @@ impl Recovery {
                 unsealed => {
                     let why = self.broken.get(&chunk).map(String::as_str);
                     let mut replica = recovered_sealed(cx, store, index, chunk, &found, marked, why);
-                    // The sidecar stays provisional, so the next startup verifies the data again.
-                    let is_unverified = replica.stored == Stored::Recovered && self.unread.contains(&chunk);
+                    // A failed read proves nothing, so the scrubber or the next startup verifies the data again.
+                    let is_unverified = why.is_some() && self.unread.contains(&chunk);
                     replica.unread |= is_unverified && marked.is_none();
+                    replica.may_be_intact |= is_unverified;
                     if let Some(unsealed) = unsealed.filter(|_| found.unreadable) {
                         // Until the sidecar can be read, these records are all that is known, so a rewritten
                         // journal must keep them.
@@ -296,7 +298,19 @@ fn fenced_by_restart(
     };
     let (length, unsealed) = (replayed.length, Some(Box::new(unsealed)));
     let logged = (!replayed.pieces.is_empty()).then(|| Box::new(Logged::Pieces(replayed.pieces)));
-    Replica { volume, version, state, length, crc: 0, stored, generation, unread: false, logged, unsealed }
+    Replica {
+        volume,
+        version,
+        state,
+        length,
+        crc: 0,
+        stored,
+        generation,
+        unread: false,
+        may_be_intact: false,
+        logged,
+        unsealed,
+    }
 }
 
 fn recovered_sealed(
@@ -318,6 +332,9 @@ fn recovered_sealed(
     let mut replica = Replica { unread, ..Replica::sealed(index, generation, &sealed, stored) };
     // The file may be longer, because its truncation may have been lost.
     let fits = found.data.is_some_and(|data| data >= sealed.length);
+    // A mark with version 0 records only that the sidecar was unreadable.
+    let is_unchecked = found.unreadable && marked.is_none_or(|version| version == unknown.version);
+    replica.may_be_intact = is_unchecked || (found.sidecar.is_some() && fits && broken.is_none());
     if stored == Stored::Recovered && (broken.is_some() || !fits) {
         // This is the accepted risk of `async` durability, so it raises no alarm.
         reached!("recovery.unsynced_seal_lost");
@@ -325,9 +342,14 @@ fn recovered_sealed(
         let text = format!("volume {index}: {chunk} was not synced when the power failed: {why}");
         cx.out.note(Level::Warn, text);
         replica.state = ReplicaState::Damaged;
-    } else if found.sidecar.is_none() || !fits || marked.is_some_and(|v| v <= sealed.version) {
+    } else if found.sidecar.is_none()
+        || !fits
+        || broken.is_some()
+        || marked.is_some_and(|v| v <= sealed.version)
+    {
         reached!("recovery.sealed_damaged");
-        let text = format!("volume {index}: {chunk} {} is damaged", sealed.version);
+        let why = broken.map_or(String::new(), |why| format!(": {why}"));
+        let text = format!("volume {index}: {chunk} {} is damaged{why}", sealed.version);
         cx.out.note(Level::Alarm, text);
         cx.counters.damage_found += 1;
         replica.state = ReplicaState::Damaged;
@@ -337,14 +359,13 @@ fn recovered_sealed(
 
 /// Installs a recovered replica. A server keeps one replica per chunk, so of two, as left by an interrupted
 /// copy, the better one stays. Between equals, the durable one is preferred, and then the one that is not on
-/// a memory volume. (Equals arise if a volume was out of service while the chunk was copied.) A replica with
-/// an unreadable sidecar may be intact, so only one that is known to be intact ranks above it.
+/// a memory volume. (Equals arise if a volume was out of service while the chunk was copied.) A damaged
+/// replica that may be intact ranks below only one that is known to be intact.
 fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: ChunkId, replica: Replica) {
     let rank = |r: &Replica| {
         let is_safe = !r.stored.is_at_risk();
-        let may_be_sound = r.is_unknown() && r.unread;
         let lasts = !cx.is_memory(r.volume);
-        (r.state == ReplicaState::Sealed, may_be_sound, r.version, r.length, is_safe, lasts)
+        (r.state == ReplicaState::Sealed, r.may_be_intact, r.version, r.length, is_safe, lasts)
     };
     let Some(other) = store.replicas.get(&chunk) else {
         store.replicas.insert(chunk, replica);

@@ -40,6 +40,8 @@ pub(super) struct Replica {
     /// The replica is marked as damaged only because it cannot be read: a read failed at startup, or a copy
     /// is replacing its files. This is not journaled, so the next startup checks it again.
     pub(super) unread: bool,
+    /// Recovery found no corruption in this sealed replica, so the scrubber may clear its damage mark.
+    pub(super) may_be_intact: bool,
     /// State that is durable in the journal but possibly not in the files.
     pub(super) logged: Option<Box<Logged>>,
     /// `None` once the replica is sealed.
@@ -122,6 +124,7 @@ impl Replica {
             stored: Stored::Durable,
             generation,
             unread: false,
+            may_be_intact: false,
             logged: None,
             unsealed: Some(Box::new(unsealed)),
         }
@@ -141,6 +144,7 @@ impl Replica {
             stored,
             generation,
             unread: false,
+            may_be_intact: false,
             logged: None,
             unsealed: None,
         }

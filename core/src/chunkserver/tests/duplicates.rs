@@ -27,6 +27,53 @@ fn one_of_two_duplicate_replicas_is_quarantined() {
 }
 
 #[test]
+fn intact_duplicate_is_kept_whichever_of_the_two_is_corrupt_or_unreadable() {
+    let bytes = pattern(10_000);
+    for (bad, is_corrupt) in [(0, true), (1, true), (0, false), (1, false)] {
+        let mut world = World::with_two_volumes();
+        world.store(&[0, 1, 2], 5, &bytes);
+        world.put_files_of(0, 5, 1);
+        let disk = &mut world.nodes[0].disk;
+        let data = disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == bad).unwrap();
+        if is_corrupt {
+            disk.flip(&data, 9_000);
+        } else {
+            let read = alloc::format!("Read {{ path: {data:?}");
+            disk.failing = Some((read.leak(), io()));
+        }
+        world.restart(0, true);
+        let kept = world.view(0, 5).map(|r| (r.state, r.volume_index));
+        assert_eq!(kept, Some((ReplicaState::Sealed, 1 - bad)), "corrupt: {is_corrupt}");
+        assert_eq!(world.read(0, 5, V2, 0, 10_000).unwrap().bytes, bytes);
+        assert_eq!(world.nodes[0].disk.find("chunks/05/chunk-").len(), 2);
+    }
+}
+
+#[test]
+fn intact_replica_that_is_marked_as_damaged_is_preferred_to_a_corrupt_duplicate() {
+    for is_journal_corrupt in [false, true] {
+        let mut world = World::with_two_volumes();
+        world.store(&[0, 1, 2], 5, b"bytes");
+        world.put_files_of(0, 5, 1);
+        let disk = &mut world.nodes[0].disk;
+        let data = disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == 1).unwrap();
+        disk.flip(&data, 2);
+        world.while_failing(0, reads_of_5(0), io(), |world| {
+            if is_journal_corrupt {
+                world.flip(0, "journal-", 30);
+                world.restart(0, true);
+                assert_eq!(world.view(0, 5).map(|r| r.volume_index), Some(0));
+            } else {
+                assert!(world.read(0, 5, V2, 0, 5).is_err());
+            }
+        });
+        world.restart(0, true);
+        world.pass(60_000);
+        assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, 0)));
+    }
+}
+
+#[test]
 fn copy_is_rejected_until_the_duplicate_is_quarantined() {
     let bytes = pattern(10_000);
     let (mut world, duplicate) = two_replicas(&bytes);
@@ -104,12 +151,12 @@ fn unwritten_fallback() -> World {
     world.config.journal_bytes = 4_096;
     assert_eq!(world.view(0, 5).unwrap().volume_index, 0);
     world.put_files_of(1, 5, 1);
-    let second_volume = &["List(DiskPath { volume: 1, name: \"chunks/05"];
-    world.while_failing(0, "SyncAll", io(), |world| world.restart_late(0, false, second_volume));
+    let first_journal = &["Read { path: DiskPath { volume: 0, name: \"journal-"];
+    world.while_failing(0, reads_of_5(1), io(), |world| world.restart_late(0, false, first_journal));
+    world.nodes[0].late = &[];
+    world.while_failing(0, "SyncAll", io(), |world| world.answer_all(0));
     world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
     world.nodes[0].disk.fail_sync_unreported("chunks/05/");
-    world.nodes[0].late = &[];
-    world.while_failing(0, reads_of_5(1), io(), |world| world.answer_all(0));
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, 1)));
     world
 }

@@ -115,7 +115,11 @@ fn sidecar_that_was_unreadable_while_the_journal_was_corrupt_is_not_trusted_late
             world.nodes[0].disk.zero(&data, 0..5);
         }
         world.flip(0, "journal-", 30);
-        world.while_failing(0, READS_OF_9, io(), |world| world.restart(0, true));
+        world.config.journal_bytes = 4_096;
+        world.while_failing(0, READS_OF_9, io(), |world| {
+            world.restart(0, true);
+            world.outgrow_journal(0x20..0x30, 500);
+        });
         world.restart(0, false);
         assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged), "data lost: {is_lost}");
         world.pass(60_000);
