@@ -233,7 +233,7 @@ impl Cluster {
     /// renamed, replaced or deleted, for as long as the trash retains it.
     pub async fn open(&self, path: impl Into<String>) -> Result<FileReader> {
         let open = |mut paths: Vec<String>| self.call(ClientRequest::Open { path: paths.remove(0) });
-        Ok(FileReader::new(self.clone(), self.through_links(vec![path.into()], open).await?))
+        FileReader::new(self.clone(), self.through_links(vec![path.into()], open).await?).await
     }
 
     /// Defragments files that consist of many small extents, to restore their read speed. File contents do

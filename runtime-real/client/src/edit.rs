@@ -413,11 +413,15 @@ impl File {
             }
         }
         let (content, length) = self.state().stored;
-        if let Some(reader) = last.as_ref().filter(|reader| reader.id() == content && reader.len() >= length)
+        // An upper bound does not show that the reader covers `length`, and its reads at the end always fail.
+        if let Some(reader) = last.as_ref()
+            && reader.id() == content
+            && !reader.is_length_unknown()
+            && reader.len() >= length
         {
             return Ok(reader.clone());
         }
         let opened = self.cluster.call(ClientRequest::OpenFile { file: content }).await?;
-        Ok(last.insert(Arc::new(FileReader::new(self.cluster.clone(), opened))).clone())
+        Ok(last.insert(Arc::new(FileReader::new(self.cluster.clone(), opened).await?)).clone())
     }
 }

@@ -46,8 +46,9 @@ impl FileFollower {
                     self.position += bytes.len() as u64;
                     return Ok(bytes);
                 }
-                // The reader's length may be only an upper bound, at which it fails. Following does not depend on it.
-                Ok(None) | Err(ClientError::Timeout(_)) => self.read_ahead_end = 0,
+                Ok(None) => self.read_ahead_end = 0,
+                // The reader fails before it reaches an upper bound. Following does not depend on the length.
+                Err(ClientError::Timeout(_)) if self.reader.is_length_unknown() => self.read_ahead_end = 0,
                 Err(error) => return Err(error),
             }
         }

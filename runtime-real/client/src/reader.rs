@@ -42,16 +42,22 @@ fn merged(ranges: &[Range<u64>]) -> Vec<Range<u64>> {
 }
 
 impl Cluster {
-    /// Opens the contents that another [`FileReader`] had, given its [`id`](FileReader::id) and [`len`](FileReader::len). Fails with
-    /// [`ClientError::Stale`] if they no longer exist.
+    /// Opens the contents that another [`FileReader`] had, given its [`id`](FileReader::id) and
+    /// [`exact_len`](FileReader::exact_len). Fails with [`ClientError::Stale`] if they no longer exist.
+    ///
+    /// `length` becomes the end of the file, so it must not be an [upper bound](FileReader::is_length_unknown).
+    /// Once the file has outgrown a bound, nothing distinguishes it from a length that the file had.
     pub async fn reopen(&self, id: FileId, length: u64) -> Result<FileReader> {
         let stale = || ClientError::Stale(id.to_string());
         let mut reader = match self.call(ClientRequest::OpenFile { file: id }).await {
             Err(ClientError::Master(MasterError::NotFound(_))) => return Err(stale()),
-            opened => FileReader::new(self.clone(), opened?),
+            opened => FileReader::new(self.clone(), opened?).await?,
         };
         if reader.length < length {
             return Err(stale());
+        }
+        if length < reader.length {
+            reader.bound_error = None;
         }
         reader.length = length;
         Ok(reader)
@@ -72,6 +78,8 @@ pub struct FileReader {
     pub(super) cluster: Cluster,
     pub(super) handle: HandleId,
     length: u64,
+    /// If `length` is only an upper bound, the error for an operation that depends on the end of the file.
+    bound_error: Option<ClientError>,
     id: FileId,
     /// The offset of the next byte to return.
     pub(super) position: u64,
@@ -88,25 +96,55 @@ impl std::fmt::Debug for FileReader {
 }
 
 impl FileReader {
-    pub(super) fn new(cluster: Cluster, opened: ClientResponse) -> FileReader {
+    pub(super) async fn new(cluster: Cluster, opened: ClientResponse) -> Result<FileReader> {
         let ClientResponse::Opened { handle, length, file: id } = opened else {
             unreachable!("unexpected response to Open: {opened:?}")
         };
-        FileReader {
+        // The reader exists before the first await, so that cancellation releases the handle.
+        let mut reader = FileReader {
             cluster,
             handle,
             length,
+            bound_error: None,
             id,
             position: 0,
             ready: VecDeque::new(),
             ahead: VecDeque::new(),
             step: FIRST_BYTES,
+        };
+        // `Opened` is released API and cannot gain a flag. The state machine answers an empty read at the end
+        // without network traffic, and fails it if the length is only a bound.
+        match data(reader.start(length, 0).answer.await) {
+            Ok(_) => {}
+            Err(error @ ClientError::Timeout(_)) => reader.bound_error = Some(error),
+            Err(error) => return Err(error),
         }
+        Ok(reader)
     }
 
-    /// Returns the file's length in bytes at the time it was opened.
+    /// Returns the file's length in bytes at the time it was opened, or an upper bound if
+    /// [the length was unknown](FileReader::is_length_unknown).
     pub fn len(&self) -> u64 {
         self.length
+    }
+
+    /// Returns whether [`FileReader::len`] is only an upper bound, because the file is an append log whose last
+    /// chunk was unavailable when it was opened. Reads that reach the bound or start beyond it then fail, and so
+    /// do seeks from the end. Open the file again to learn its length.
+    pub fn is_length_unknown(&self) -> bool {
+        self.bound_error.is_some()
+    }
+
+    /// Like [`FileReader::len`], but fails with [`ClientError::Timeout`] instead of returning an upper bound.
+    /// Use it to compute offsets from the end of the file.
+    pub fn exact_len(&self) -> Result<u64> {
+        self.bound_error.clone().map_or(Ok(self.length), Err)
+    }
+
+    /// Fails if a read at `offset` would report an upper bound as the end of the file. The state machine fails
+    /// the reads that start below the bound and reach it, but never sees the ones that start later.
+    fn check_start(&self, offset: u64) -> Result<()> {
+        if offset < self.length { Ok(()) } else { self.exact_len().map(drop) }
     }
 
     /// Returns the content id, as in [`FileStatus::id`](crate::FileStatus::id). The bytes stored under one id
@@ -155,6 +193,7 @@ impl FileReader {
 
     /// Passes the bytes from `at` to `end` to `take`, in order.
     async fn read_parts(&self, mut at: u64, end: u64, mut take: impl FnMut(Bytes)) -> Result<()> {
+        self.check_start(at)?;
         let mut reads = VecDeque::new();
         loop {
             while at < end && (reads.len() as u64) < MAX_BYTES_IN_FLIGHT / AHEAD_BYTES {
@@ -169,6 +208,7 @@ impl FileReader {
 
     /// Reads several ranges concurrently, and returns their bytes in the same order. Ranges that are close together are read with one request.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
+        ranges.iter().try_for_each(|range| self.check_start(range.start))?;
         let ranges: Vec<Range<u64>> =
             ranges.iter().map(|range| range.start..range.end.min(self.length)).collect();
         let spans = merged(&ranges);
@@ -276,6 +316,7 @@ impl FileReader {
 
     /// Ready when data is buffered or the end of the file is reached.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        self.check_start(self.position)?;
         while self.ready.is_empty() && self.position < self.length {
             self.read_ahead();
             let Some(first) = self.ahead.front_mut() else { break };
@@ -341,7 +382,7 @@ impl AsyncSeek for FileReader {
     fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
         let target = match to {
             SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::End(by) => self.length.checked_add_signed(by),
+            SeekFrom::End(by) => self.exact_len()?.checked_add_signed(by),
             SeekFrom::Current(by) => self.position.checked_add_signed(by),
         };
         let target = target.ok_or_else(|| {

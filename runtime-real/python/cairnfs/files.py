@@ -49,13 +49,13 @@ class CairnReader(_File):
         return reader
 
     def __reduce__(self) -> tuple[Callable[..., "CairnReader"], tuple[Any, ...]]:
-        return self._reopen, (self.fs, self.path, self._native.content_id, self.size, self.tell())
+        return self._reopen, (self.fs, self.path, self._native.content_id, self._native.exact_size(), self.tell())
 
     @property
     def _file(self) -> _native.Reader:
         old = self._native
         if old.is_inherited and not self.closed:
-            new = self.fs._client.reopen(self.path, old.content_id, old.size)
+            new = self.fs._client.reopen(self.path, old.content_id, old.exact_size())
             new.seek(old.tell(), io.SEEK_SET)
             # Another thread may have been faster.
             if self._native is old:

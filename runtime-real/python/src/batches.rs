@@ -84,6 +84,10 @@ async fn read_slices(
     slices: Vec<(Option<i64>, Option<i64>)>,
 ) -> cairn_client::Result<Vec<Bytes>> {
     let reader = through_links(cluster, &path.0, false, |path| cluster.open(path)).await?;
+    if slices.iter().flat_map(|(start, end)| [*start, *end]).flatten().any(i64::is_negative) {
+        // A negative index counts from the end of the file, which must be known.
+        reader.exact_len()?;
+    }
     let offset = |index: i64| u64::try_from(index).unwrap_or(reader.len().saturating_add_signed(index));
     let ranges: Vec<_> = slices
         .into_iter()

@@ -11,7 +11,7 @@ use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::convert::{Path, with_writable};
+use crate::convert::{Failure, Path, with_writable};
 use crate::process::Process;
 use crate::slot::Slot;
 
@@ -56,6 +56,8 @@ pub(crate) struct Reader {
     position: AtomicU64,
     #[pyo3(get)]
     size: u64,
+    /// An error if `size` is only an upper bound.
+    exact_len: Result<u64>,
     #[pyo3(get)]
     content_id: u64,
 }
@@ -74,13 +76,15 @@ impl Reader {
         sequential: FileReader,
     ) -> Reader {
         let (size, content_id) = (sequential.len(), sequential.id().0);
+        let exact_len = sequential.exact_len();
         let slot = Slot::new(process, path, Open { cluster, sequential, end: 0, shared: None });
-        Reader { slot, position: AtomicU64::new(0), size, content_id }
+        Reader { slot, position: AtomicU64::new(0), size, exact_len, content_id }
     }
 
     /// Returns how many of `wanted` bytes the file has at `at`. A negative number means all.
-    fn available(&self, at: u64, wanted: i64) -> usize {
-        self.size.saturating_sub(at).min(u64::try_from(wanted).unwrap_or(u64::MAX)) as usize
+    fn available(&self, py: Python<'_>, at: u64, wanted: i64) -> PyResult<usize> {
+        let size = if at < self.size { self.size } else { self.exact_size(py)? };
+        Ok(size.saturating_sub(at).min(u64::try_from(wanted).unwrap_or(u64::MAX)) as usize)
     }
 
     /// Runs `read` with the position and the number of bytes to read, and advances by the number that it returns.
@@ -92,7 +96,7 @@ impl Reader {
     ) -> PyResult<T> {
         let mut locked = self.slot.lock(py)?;
         let at = self.tell();
-        let (result, count) = read(locked.file()?, at, self.available(at, wanted))?;
+        let (result, count) = read(locked.file()?, at, self.available(py, at, wanted)?)?;
         self.position.store(at + count as u64, Ordering::Relaxed);
         Ok(result)
     }
@@ -105,13 +109,19 @@ impl Reader {
         !self.slot.process.is_current()
     }
 
+    /// Returns `size`, or raises an error if that is only an upper bound.
+    fn exact_size(&self, py: Python<'_>) -> PyResult<u64> {
+        self.exact_len.clone().map_err(|error| Failure::from(error).raised(py, &self.slot.path))
+    }
+
     fn tell(&self) -> u64 {
         self.position.load(Ordering::Relaxed)
     }
 
     fn seek(&self, py: Python<'_>, offset: i64, whence: u8) -> PyResult<u64> {
         self.slot.lock(py)?.file().and_then(|_| {
-            let position = sought(offset, whence, self.tell(), self.size)?;
+            let size = if c_int::from(whence) == libc::SEEK_END { self.exact_size(py)? } else { self.size };
+            let position = sought(offset, whence, self.tell(), size)?;
             self.position.store(position, Ordering::Relaxed);
             Ok(position)
         })
@@ -165,9 +175,16 @@ impl Reader {
     }
 
     fn read_at<'py>(&self, py: Python<'py>, offset: u64, size: i64) -> PyResult<Bound<'py, PyBytes>> {
+        let count = self.available(py, offset, size)?;
         let shared = {
             let mut locked = self.slot.lock(py)?;
             let open = locked.file()?;
+            if open.sequential.is_length_unknown() {
+                // A reopened reader would take the upper bound for the end of the file.
+                return PyBytes::new_with(py, count, |buffer| {
+                    self.slot.wait(py, open.sequential.read_into(offset, buffer)).map(drop)
+                });
+            }
             match &open.shared {
                 Some(shared) => shared.clone(),
                 None => {
@@ -177,9 +194,7 @@ impl Reader {
                 }
             }
         };
-        PyBytes::new_with(py, self.available(offset, size), |buffer| {
-            self.slot.wait(py, shared.read_into(offset, buffer)).map(drop)
-        })
+        PyBytes::new_with(py, count, |buffer| self.slot.wait(py, shared.read_into(offset, buffer)).map(drop))
     }
 
     fn close(&self, py: Python<'_>) -> PyResult<()> {

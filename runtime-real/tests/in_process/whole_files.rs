@@ -98,6 +98,42 @@ async fn dropped_appender_stores_its_buffered_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn upper_bound_of_an_unknown_length_is_not_the_end_of_the_file() {
+    let directory = TempDir::new().unwrap();
+    let mut options = rig::master_options(directory.path());
+    options.tuning.startup_grace_ms = 500;
+    options.tuning.replication = 1;
+    // The master reports a bound only after it has given up on the last chunk.
+    options.tuning.heartbeat_ms = 200;
+    options.tuning.dead_after_ms = 2_000;
+    options.tuning.lease_ms = 2_000;
+    options.tuning.seal_timeout_ms = 2_000;
+    let [master, server] = rig::start_pair(options).await;
+    let cluster = Cluster::connect([master.address().to_string()]);
+    cluster.write("/log", "sealed\n").await.unwrap();
+    let log = cluster.append("/log").await.unwrap();
+    log.append("open\n").await.unwrap();
+
+    let known = cluster.open("/log").await.unwrap();
+    assert!(!known.is_length_unknown());
+    assert_eq!(known.exact_len().unwrap(), 12);
+    assert_eq!(known.read_at(13, 1).await.unwrap(), "");
+
+    assert!(server.shutdown().await);
+    let mut reader = cluster.open("/log").await.unwrap();
+    assert!(reader.is_length_unknown());
+    let error = reader.exact_len().unwrap_err();
+    for offset in [reader.len(), reader.len() + 1] {
+        assert_eq!(reader.read_at(offset, 1).await.unwrap_err(), error);
+        assert_eq!(reader.read_into(offset, &mut [0]).await.unwrap_err(), error);
+        assert_eq!(reader.read_ranges(&[0..0, offset..offset + 1]).await.unwrap_err(), error);
+        reader.seek_to(offset);
+        assert_eq!(reader.next_bytes().await.unwrap_err(), error);
+    }
+    assert_eq!(reader.seek(SeekFrom::End(-1)).await.unwrap_err().kind(), error.kind());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn invalid_or_unreachable_master_fails_quickly() {
     rig::watchdog::start();
     let wrong = Cluster::connect(["http://127.0.0.1:7400"]);

@@ -36,7 +36,9 @@ pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Resu
         opened => opened?,
     };
     let start = match (args.bytes, args.lines) {
-        (Some(Place::Last(bytes)), _) => reader.len().saturating_sub(bytes),
+        (Some(Place::Last(bytes)), _) => {
+            reader.exact_len().with_context(|| format!("reading {path}"))?.saturating_sub(bytes)
+        }
         (Some(Place::From(byte)), _) => byte.saturating_sub(1),
         (None, Place::Last(lines)) => {
             last_lines(&reader, lines).await.with_context(|| format!("reading {path}"))?
@@ -106,17 +108,18 @@ async fn successor(cluster: &Cluster, path: &str, known: Option<FileId>) -> File
 
 /// Returns the offset of the last `lines` lines. Text after the final newline counts as a line.
 async fn last_lines(reader: &FileReader, lines: u64) -> Result<u64> {
+    let length = reader.exact_len()?;
     if lines == 0 {
-        return Ok(reader.len());
+        return Ok(length);
     }
-    let (mut end, mut left) = (reader.len(), lines);
+    let (mut end, mut left) = (length, lines);
     while end > 0 {
         let start = end.saturating_sub(STEP);
         let bytes = reader.read_at(start, (end - start) as usize).await?;
         for (at, byte) in bytes.iter().enumerate().rev() {
             let after = start + at as u64 + 1;
             // A newline at the end of the file starts no further line.
-            if *byte == b'\n' && after < reader.len() {
+            if *byte == b'\n' && after < length {
                 left -= 1;
                 if left == 0 {
                     return Ok(after);
