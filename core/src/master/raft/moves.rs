@@ -14,6 +14,11 @@ use crate::id::Address;
 use crate::machine::Level;
 use crate::master::command::{Change, master_address};
 use crate::reached;
+use crate::time::{Span, Time};
+
+/// A clone is told to stop only this soon (two heartbeats) after a message from the original. Otherwise the original
+/// may have stopped, and the process at the clone's address may be its replacement.
+const RECENT_CONTACT: Span = Span::from_ms(200);
 
 impl Group {
     /// Records that `entry` is now the last record in the log, in which `applied` records have been applied.
@@ -83,9 +88,12 @@ impl Group {
     }
 
     /// Handles a second process with a master's id, which was started on a clone of its disk. The process at
-    /// the logged address keeps the identity. The clone would vote a second time, so it is told to stop once
+    /// the logged address keeps the identity. The clone would vote a second time, so the leader tells it to stop once
     /// both are certain to be running.
     pub(super) fn on_clone(&mut self, view: View<'_>, master: u64, address: Address, out: &mut Actions) {
+        if self.leader_term.is_none() {
+            return;
+        }
         let clones = &mut self.membership.clones;
         clones.retain(|_, (.., last)| view.now < *last + PEER_TIMEOUT);
         let (known, since, last) = clones.entry(master).or_insert((address.clone(), view.now, view.now));
@@ -96,17 +104,16 @@ impl Group {
         }
         let since = *since;
         let heard = self.membership.heard.get(&master).map(|heard| (heard.at, heard.address.clone()));
-        let Some((_, home)) = heard.filter(|(at, _)| *at > since + PEER_TIMEOUT) else { return };
-        if self.leader_term.is_some() {
-            reached!("group.double_turned_away");
-            self.membership.clones.remove(&master);
-            let text = format!(
-                "the processes at {home} and {address} say that they are the same master: one of them was \
+        let is_running = |at: Time| at > since + PEER_TIMEOUT && view.now < at + RECENT_CONTACT;
+        let Some((_, home)) = heard.filter(|(at, _)| is_running(*at)) else { return };
+        reached!("group.double_turned_away");
+        self.membership.clones.remove(&master);
+        let text = format!(
+            "the processes at {home} and {address} say that they are the same master: one of them was \
             started on a copy of the other's directory. Keeping the one at {home} and telling the other \
             to stop"
-            );
-            out.note(Level::Alarm, text);
-            self.dismiss(view, (master, 0), address, out);
-        }
+        );
+        out.note(Level::Alarm, text);
+        self.dismiss(view, (master, 0), address, out);
     }
 }
