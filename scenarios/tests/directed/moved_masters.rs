@@ -11,12 +11,18 @@ fn start_copy(stage: &Stage, original: &str, number: usize) -> String {
     let name = master_name(shape.masters + number);
     let every_address: Vec<String> = (0..2 * shape.masters).map(master_name).collect();
     world.start_master_knowing(&name, shape.master.clone(), &every_address);
-    world.kill_and_wipe(&name, 0);
-    for (path, _) in world.files(original, 0) {
-        world.write_file(&name, 0, &path, &world.read_file(original, 0, &path).expect("the file is listed"));
-    }
-    world.restart(&name);
+    restart_on_copy(stage, original, &name);
     name
+}
+
+/// Restarts the master `name` on a copy of the disk of `original`.
+fn restart_on_copy(stage: &Stage, original: &str, name: &str) {
+    let world = &stage.world;
+    world.kill_and_wipe(name, 0);
+    for (path, _) in world.files(original, 0) {
+        world.write_file(name, 0, &path, &world.read_file(original, 0, &path).expect("the file is listed"));
+    }
+    world.restart(name);
 }
 
 fn start_client(stage: &Stage, name: &str, masters: &[String]) -> ClientHandle {
@@ -88,6 +94,45 @@ fn clone_and_original_never_both_form_a_majority() {
     for (seed, cut) in (0..).zip(cuts.into_iter().chain([Cut::AfterFirstApply; 3])) {
         expect_one_history(seed, false, cut);
         expect_one_history(seed, true, cut);
+    }
+}
+
+/// Replaces a frozen follower with a clone, and resumes the original. Returns the names of the original and the clone.
+async fn run_beside_clone(stage: &Stage) -> (String, String) {
+    stage.pass(1_500).await;
+    let leader = stage.cluster.leader();
+    let original = stage.cluster.masters().into_iter().find(|name| *name != leader).expect("a follower");
+    stage.world.pause(&original);
+    stage.pass(2_100).await;
+    let clone = start_copy(stage, &original, 0);
+    stage.until("the move is logged", || has_logged(stage, &clone, &clone)).await;
+    stage.world.resume(&original);
+    (original, clone)
+}
+
+#[test]
+fn process_that_is_not_at_the_logged_address_is_told_to_stop() {
+    run_scenario_on(9, Shape { masters: 3, ..shape() }, false, async move |stage| {
+        let (original, clone) = run_beside_clone(&stage).await;
+        stage.until("the original exits", || !stage.world.is_up(&original)).await;
+        assert!(stage.world.is_up(&clone));
+    });
+}
+
+#[test]
+fn master_that_replaces_its_stopped_clone_keeps_running() {
+    for overlap_ms in [1_300, 1_600, 1_900] {
+        run_scenario_on(10, Shape { masters: 3, ..shape() }, false, async move |stage| {
+            let (original, clone) = run_beside_clone(&stage).await;
+            stage.pass(overlap_ms).await;
+            stage.world.kill(&original);
+            stage.pass(2_400 - overlap_ms).await;
+            stage.world.kill(&clone);
+            stage.pass(300).await;
+            restart_on_copy(&stage, &clone, &original);
+            stage.until("the move back is logged", || has_logged(&stage, &original, &original)).await;
+            assert!(stage.world.is_up(&original));
+        });
     }
 }
 
