@@ -25,6 +25,9 @@ const NEW_CLUSTER: &str = "--new-cluster";
 /// Timeout of the status request that identifies the leader.
 const LEADER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// A chunkserver with a heartbeat this recent knows a log position from after an `old-disk` fault began.
+const RECENT_HEARTBEAT_MS: u64 = 1_000;
+
 /// Time allowed for followers to catch up with the committed log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -170,6 +173,21 @@ impl Processes {
         let client = self.client();
         let status = tokio::time::timeout(LEADER_QUERY_TIMEOUT, client.status()).await.ok()?.ok()?;
         self.leader_in(&status)
+    }
+
+    /// Returns whether `leader` still leads, and so many chunkservers know its recent log position that they
+    /// outvote the others in any startup quorum.
+    pub(super) async fn has_witnesses(&self, leader: Participant) -> bool {
+        let Participant::Master(index) = leader else { return false };
+        // Ask the leader alone, because another master may be stopped.
+        let client =
+            client(&Entry { masters: vec![self.masters[index].address.to_string()], ..self.entry() });
+        let Ok(Ok(status)) = tokio::time::timeout(LEADER_QUERY_TIMEOUT, client.status()).await else {
+            return false;
+        };
+        let servers = status.servers.iter();
+        let outdated = servers.filter(|one| !one.connected || one.last_heartbeat_ms > RECENT_HEARTBEAT_MS);
+        self.leader_in(&status) == Some(leader) && outdated.count() * 4 < status.servers.len()
     }
 
     fn leader_in(&self, status: &ClusterStatus) -> Option<Participant> {

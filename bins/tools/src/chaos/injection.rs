@@ -442,6 +442,11 @@ impl Injector {
             Undo::StartOld { master, age } => self.start_old(cluster, (master, age), log).await?,
             Undo::SwapOld { master, age, leader, behind } => {
                 let name = Participant::Master(master);
+                // Without witnesses, no running node would know that the other two masters are outdated.
+                if !cluster.has_witnesses(leader).await {
+                    log.note(&format!("    {name} keeps its disk: too few chunkservers reach {leader}"))?;
+                    return cluster.signal(behind, Signal::CONT);
+                }
                 // The changes acknowledged meanwhile remain on the leader's disk.
                 cluster.signal(leader, Signal::STOP)?;
                 self.active.push((Instant::now() + FROZEN, Undo::Continue(leader)));
