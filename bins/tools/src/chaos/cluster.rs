@@ -175,8 +175,8 @@ impl Processes {
         self.leader_in(&status)
     }
 
-    /// Returns whether `leader` still leads, and so many chunkservers know its recent log position that they
-    /// outvote the others in any startup quorum.
+    /// Returns whether `leader` still leads, and more than three quarters of the chunkservers know its recent
+    /// log position. Those chunkservers are then a majority of any startup quorum.
     pub(super) async fn has_witnesses(&self, leader: Participant) -> bool {
         let Participant::Master(index) = leader else { return false };
         // Ask the leader alone, because another master may be stopped.

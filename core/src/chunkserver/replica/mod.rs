@@ -40,7 +40,7 @@ pub(super) struct Replica {
     /// The replica is marked as damaged only because it cannot be read: a read failed at startup, or a copy
     /// is replacing its files. This is not journaled, so the next startup checks it again.
     pub(super) unread: bool,
-    /// Recovery found no corruption in this sealed replica, so the scrubber may clear its damage mark.
+    /// Recovery found no corruption in this sealed replica. Used only to rank duplicates at startup.
     pub(super) may_be_intact: bool,
     /// State that is durable in the journal but possibly not in the files.
     pub(super) logged: Option<Box<Logged>>,
