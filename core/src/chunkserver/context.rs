@@ -140,6 +140,11 @@ impl Context {
     pub(super) fn is_memory(&self, index: u16) -> bool {
         self.setup.media.get(usize::from(index)) == Some(&Some(Medium::Ram))
     }
+
+    /// Returns whether volume `index` survives a reboot and volume `other` does not.
+    pub(super) fn outlasts(&self, index: u16, other: u16) -> bool {
+        !self.is_memory(index) && self.is_memory(other)
+    }
 }
 
 /// Random state, counters and the numbers still to be allocated are left out: see `fingerprint.rs`.

@@ -69,7 +69,7 @@ pub(super) struct ReadCall {
 
 /// Returns the error for a read to the end of a file that was opened while its length was unknown.
 pub(super) fn unknown_length(path: &str) -> ClientError {
-    ClientError::Timeout(format!("the length of {path} was unknown when it was opened; read it again"))
+    ClientError::Timeout(format!("the length of {path} was unknown when it was opened; open it again"))
 }
 
 impl ReadCall {

@@ -7,7 +7,7 @@
 //!
 //! If the preferred replica is damaged or unsealed, the duplicate may be the only good one. Such a fallback stays
 //! in place with its journal records, where the next startup finds it, until the preferred replica is sealed and
-//! intact, or is dropped.
+//! intact, or is dropped. A replica in memory never releases a fallback on a disk, because a reboot destroys it.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -101,12 +101,13 @@ impl Quarantine {
 
     /// Starts to move the fallbacks whose preferred replica is now sealed and intact.
     pub(in crate::chunkserver) fn release_fallbacks(&mut self, cx: &mut Context, store: &mut Store) {
-        let is_settled = |chunk: &ChunkId| {
-            let replica = store.replicas.get(chunk);
-            replica.is_some_and(|r| r.state == ReplicaState::Sealed) && !store.locks.is_locked(*chunk)
+        let is_settled = |&(volume, chunk): &(u16, ChunkId)| {
+            let replaces = |r: &Replica| r.state == ReplicaState::Sealed && !cx.outlasts(volume, r.volume);
+            store.replicas.get(&chunk).is_some_and(replaces) && !store.locks.is_locked(chunk)
         };
         let fallbacks = store.duplicate_records.iter().filter(|(_, duplicate)| duplicate.is_fallback);
-        let chunks: Vec<ChunkId> = fallbacks.map(|((_, chunk), _)| *chunk).filter(is_settled).collect();
+        let chunks: Vec<ChunkId> =
+            fallbacks.filter(|(key, _)| is_settled(key)).map(|((_, chunk), _)| *chunk).collect();
         for chunk in chunks {
             self.release_duplicates(cx, store, chunk);
         }

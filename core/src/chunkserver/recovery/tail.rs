@@ -358,14 +358,14 @@ fn recovered_sealed(
 }
 
 /// Installs a recovered replica. A server keeps one replica per chunk, so of two, as left by an interrupted
-/// copy, the better one stays. Between equals, the durable one is preferred, and then the one that is not on
-/// a memory volume. (Equals arise if a volume was out of service while the chunk was copied.) A damaged
-/// replica that may be intact ranks below only one that is known to be intact.
+/// copy or by a volume that was out of service during a copy, the better one stays. A damaged replica that
+/// may be intact outranks an older version, but not an intact replica of its own version. Between equals, the
+/// one that is not in memory is preferred, and then the durable one.
 fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: ChunkId, replica: Replica) {
     let rank = |r: &Replica| {
         let is_safe = !r.stored.is_at_risk();
         let lasts = !cx.is_memory(r.volume);
-        (r.state == ReplicaState::Sealed, r.may_be_intact, r.version, r.length, is_safe, lasts)
+        (r.may_be_intact, r.version, r.length, r.state == ReplicaState::Sealed, lasts, is_safe)
     };
     let Some(other) = store.replicas.get(&chunk) else {
         store.replicas.insert(chunk, replica);
@@ -374,7 +374,9 @@ fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: 
     reached!("recovery.two_replicas");
     let is_better = rank(&replica) > rank(other);
     let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
-    let (duplicate, is_fallback) = (lost.clone(), won.state != ReplicaState::Sealed);
+    let is_fallback =
+        won.state != ReplicaState::Sealed || (lost.may_be_intact && cx.outlasts(lost.volume, won.volume));
+    let duplicate = lost.clone();
     if is_better {
         store.replicas.insert(chunk, replica);
     }

@@ -50,6 +50,43 @@ fn intact_duplicate_is_kept_whichever_of_the_two_is_corrupt_or_unreadable() {
 }
 
 #[test]
+fn replica_in_memory_does_not_evict_an_unreadable_one_on_disk() {
+    for on_disk in [0, 1] {
+        let mut world = World::with_two_volumes();
+        world.store(&[0, 1, 2], 5, b"bytes");
+        world.put_files_of(0, 5, 1);
+        world.media = (0..2).map(|volume| (volume != on_disk).then_some(Medium::Ram)).collect();
+        world.while_failing(0, reads_of_5(on_disk), io(), |world| world.restart(0, false));
+        world.pass(60_000);
+        assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"bytes"[..]);
+        let disk = &mut world.nodes[0].disk;
+        for in_memory in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume != on_disk) {
+            disk.delete(in_memory);
+        }
+        world.restart(0, true);
+        let kept = world.view(0, 5).map(|r| (r.state, r.volume_index));
+        assert_eq!(kept, Some((ReplicaState::Sealed, on_disk)));
+    }
+}
+
+#[test]
+fn stale_replica_does_not_evict_an_unreadable_newer_one() {
+    let mut world = World::with_two_volumes();
+    let grant = world.write(5, b"bytes");
+    world.fence(0, &grant);
+    world.fence(1, &grant);
+    world.seal(&[0], 5, b"bytes");
+    let newer = SealedChunk { version: ChunkVersion(V2.0 + 1), ..sealed(5, b"bytes") };
+    world.obey(1, ToServer::Seal { base: V1, sealed: newer });
+    world.put_files_of(1, 5, 1);
+    let data = world.nodes[0].disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == 1);
+    let read = alloc::format!("Read {{ path: {:?}", data.unwrap()).leak();
+    world.while_failing(0, read, io(), |world| world.restart(0, false));
+    world.pass(60_000);
+    assert_eq!(world.view(0, 5).map(|r| (r.state, r.version)), Some((ReplicaState::Sealed, newer.version)));
+}
+
+#[test]
 fn intact_replica_that_is_marked_as_damaged_is_preferred_to_a_corrupt_duplicate() {
     for is_journal_corrupt in [false, true] {
         let mut world = World::with_two_volumes();

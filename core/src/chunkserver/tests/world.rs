@@ -48,6 +48,8 @@ pub(super) struct World {
     pub(super) config: ChunkserverConfig,
     /// The number of data directories that a server has after its next restart.
     pub(super) volumes: u16,
+    /// The media of those directories.
+    pub(super) media: Vec<Option<Medium>>,
     /// The server id in the certificate that a server has after its next restart.
     pub(super) certified: Option<ServerId>,
     pub(super) to_master: Vec<(usize, FromServer)>,
@@ -145,6 +147,7 @@ impl World {
             next_session: 1,
             config,
             volumes: 1,
+            media: Vec::new(),
             certified: None,
             to_master: Vec::new(),
             to_client: Vec::new(),
@@ -373,7 +376,7 @@ impl World {
         }
         let (volumes, certified) = (self.volumes, self.certified);
         let setup = setup(node, n.boot, n.process, &self.config);
-        let setup = ChunkserverSetup { volumes, certified, ..setup };
+        let setup = ChunkserverSetup { volumes, certified, media: self.media.clone(), ..setup };
         n.machine = Chunkserver::new(setup);
         self.queue.push_back((node, Input::Wake));
         self.run();
