@@ -16,7 +16,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use cairn_core::client::{Caller, ClientRequest, FileEdit};
+use cairn_core::client::FileEdit;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileKind, FileStatus, MasterRequest, PackKey};
@@ -421,7 +421,6 @@ impl File {
         {
             return Ok(reader.clone());
         }
-        let opened = self.cluster.call(ClientRequest::OpenFile { file: content }).await?;
-        Ok(last.insert(Arc::new(FileReader::new(self.cluster.clone(), opened).await?)).clone())
+        Ok(last.insert(Arc::new(self.cluster.open_content(content, length).await?)).clone())
     }
 }

@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{FileId, HandleId};
+use cairn_core::message::MasterRequest;
 use tokio::io::{AsyncRead, AsyncSeek, ReadBuf};
 use tokio::sync::oneshot;
 
@@ -49,9 +50,9 @@ impl Cluster {
     /// Once the file has outgrown a bound, nothing distinguishes it from a length that the file had.
     pub async fn reopen(&self, id: FileId, length: u64) -> Result<FileReader> {
         let stale = || ClientError::Stale(id.to_string());
-        let mut reader = match self.call(ClientRequest::OpenFile { file: id }).await {
+        let mut reader = match self.open_content(id, length).await {
             Err(ClientError::Master(MasterError::NotFound(_))) => return Err(stale()),
-            opened => FileReader::new(self.clone(), opened?).await?,
+            opened => opened?,
         };
         if reader.length < length {
             return Err(stale());
@@ -61,6 +62,21 @@ impl Cluster {
         }
         reader.length = length;
         Ok(reader)
+    }
+
+    /// Opens contents by id, which are expected to have at least `length` bytes.
+    pub(super) async fn open_content(&self, file: FileId, length: u64) -> Result<FileReader> {
+        let open = || async {
+            FileReader::new(self.clone(), self.call(ClientRequest::OpenFile { file }).await?).await
+        };
+        let reader = open().await?;
+        if reader.length >= length {
+            return Ok(reader);
+        }
+        // A restarted master does not know the length of an append log's last chunk, and queries the primary
+        // only for a request that starts in that chunk.
+        self.master(MasterRequest::LocateFile { file, offset: reader.length, length: 1 }).await?;
+        open().await
     }
 }
 

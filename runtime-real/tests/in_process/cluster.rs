@@ -109,6 +109,21 @@ async fn file_reads_back_unchanged_before_and_after_a_master_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn append_log_reopens_at_its_full_length_after_a_master_restart() {
+    let mut fixture = Fixture::start(3).await;
+    let cluster = fixture.client();
+    cluster.write("/log", "sealed\n").await.unwrap();
+    let log = cluster.append("/log").await.unwrap();
+    log.append("open\n").await.unwrap();
+    let id = cluster.open("/log").await.unwrap().id();
+
+    fixture.restart_master().await;
+    let reader = fixture.client().reopen(id, 12).await.unwrap();
+    assert_eq!(reader.read_at(0, 100).await.unwrap(), "sealed\nopen\n");
+    assert!(matches!(cluster.reopen(id, 13).await, Err(ClientError::Stale(_))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_range_of_an_async_durability_file_can_be_read() {
     let fixture = Fixture::start(3).await;
     let cluster = fixture.client();
