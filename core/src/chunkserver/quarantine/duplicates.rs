@@ -7,7 +7,8 @@
 //!
 //! If the preferred replica is damaged or unsealed, the duplicate may be the only good one. Such a fallback stays
 //! in place with its journal records, where the next startup finds it, until the preferred replica is sealed and
-//! intact, or is dropped. A replica in memory never releases a fallback on a disk, because a reboot destroys it.
+//! intact, or is dropped. A fallback on a disk while the preferred replica is in memory, and one whose version is unknown, stay
+//! until the master orders a drop or a copy of the chunk.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -92,24 +93,25 @@ impl Quarantine {
     ) {
         self.duplicates.found += 1;
         let forgets_first = replica.unsealed.is_some() && !replica.may_have_stray_sidecar();
-        let records = DuplicateRecords { records: replica.snapshot(chunk), forgets_first, is_fallback };
+        let (records, may_be_newer) = (replica.snapshot(chunk), replica.has_unknown_version());
+        let records = DuplicateRecords { records, forgets_first, is_fallback, may_be_newer };
         store.duplicate_records.insert((replica.volume, chunk), records);
         if !is_fallback {
             self.queue_duplicate(cx, store, chunk, replica.volume);
         }
     }
 
-    /// Starts to move the fallbacks whose preferred replica is now sealed and intact.
+    /// Starts to move the fallbacks whose preferred replica is now sealed, intact and known to be no worse.
     pub(in crate::chunkserver) fn release_fallbacks(&mut self, cx: &mut Context, store: &mut Store) {
         let is_settled = |&(volume, chunk): &(u16, ChunkId)| {
             let replaces = |r: &Replica| r.state == ReplicaState::Sealed && !cx.outlasts(volume, r.volume);
             store.replicas.get(&chunk).is_some_and(replaces) && !store.locks.is_locked(chunk)
         };
-        let fallbacks = store.duplicate_records.iter().filter(|(_, duplicate)| duplicate.is_fallback);
-        let chunks: Vec<ChunkId> =
-            fallbacks.filter(|(key, _)| is_settled(key)).map(|((_, chunk), _)| *chunk).collect();
-        for chunk in chunks {
-            self.release_duplicates(cx, store, chunk);
+        let fallbacks = store.duplicate_records.iter().filter(|(_, it)| it.is_fallback && !it.may_be_newer);
+        let settled: Vec<(u16, ChunkId)> = fallbacks.map(|(key, _)| *key).filter(is_settled).collect();
+        for (volume, chunk) in settled {
+            self.queue_duplicate(cx, store, chunk, volume);
+            self.start_duplicates(cx, store);
         }
     }
 

@@ -374,8 +374,10 @@ fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: 
     reached!("recovery.two_replicas");
     let is_better = rank(&replica) > rank(other);
     let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
-    let is_fallback =
-        won.state != ReplicaState::Sealed || (lost.may_be_intact && cx.outlasts(lost.volume, won.volume));
+    let may_have_data = lost.may_be_intact || lost.state == ReplicaState::Fenced;
+    let is_fallback = won.state != ReplicaState::Sealed
+        || lost.has_unknown_version()
+        || (may_have_data && cx.outlasts(lost.volume, won.volume));
     let duplicate = lost.clone();
     if is_better {
         store.replicas.insert(chunk, replica);

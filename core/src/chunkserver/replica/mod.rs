@@ -113,6 +113,11 @@ pub(super) struct Unsealed {
 }
 
 impl Replica {
+    /// Returns whether recovery could not read the sidecar of this replica, which may be intact.
+    pub(super) fn has_unknown_version(&self) -> bool {
+        self.may_be_intact && self.version == ChunkVersion(0)
+    }
+
     /// Creates an empty, open replica.
     pub(super) fn open(volume: u16, generation: u64, unsealed: Unsealed) -> Replica {
         Replica {

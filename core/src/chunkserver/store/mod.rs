@@ -58,6 +58,8 @@ pub(super) struct DuplicateRecords {
     pub(super) forgets_first: bool,
     /// Whether the replica stays in place because it may be the only good one.
     pub(super) is_fallback: bool,
+    /// Whether its sidecar could not be read, so that its version may exceed that of the preferred replica.
+    pub(super) may_be_newer: bool,
 }
 
 /// The locks repeat the state of the jobs, and the changes matter only to a block report, which hashes them.

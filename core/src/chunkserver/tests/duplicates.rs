@@ -15,6 +15,14 @@ fn two_replicas(bytes: &[u8]) -> (World, u16) {
     (world, duplicate)
 }
 
+/// Deletes server 0's files of chunk 5 on one volume.
+fn delete_replica(world: &mut World, volume: u16) {
+    let disk = &mut world.nodes[0].disk;
+    for path in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume == volume) {
+        disk.delete(path);
+    }
+}
+
 #[test]
 fn one_of_two_duplicate_replicas_is_quarantined() {
     let bytes = pattern(10_000);
@@ -59,10 +67,7 @@ fn replica_in_memory_does_not_evict_an_unreadable_one_on_disk() {
         world.while_failing(0, reads_of_5(on_disk), io(), |world| world.restart(0, false));
         world.pass(60_000);
         assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"bytes"[..]);
-        let disk = &mut world.nodes[0].disk;
-        for in_memory in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume != on_disk) {
-            disk.delete(in_memory);
-        }
+        delete_replica(&mut world, 1 - on_disk);
         world.restart(0, true);
         let kept = world.view(0, 5).map(|r| (r.state, r.volume_index));
         assert_eq!(kept, Some((ReplicaState::Sealed, on_disk)));
@@ -70,20 +75,40 @@ fn replica_in_memory_does_not_evict_an_unreadable_one_on_disk() {
 }
 
 #[test]
-fn stale_replica_does_not_evict_an_unreadable_newer_one() {
+fn sealed_replica_in_memory_does_not_evict_an_unsealed_one_on_disk() {
     let mut world = World::with_two_volumes();
-    let grant = world.write(5, b"bytes");
-    world.fence(0, &grant);
-    world.fence(1, &grant);
-    world.seal(&[0], 5, b"bytes");
-    let newer = SealedChunk { version: ChunkVersion(V2.0 + 1), ..sealed(5, b"bytes") };
-    world.obey(1, ToServer::Seal { base: V1, sealed: newer });
+    world.store(&[1], 5, b"bytes");
     world.put_files_of(1, 5, 1);
-    let data = world.nodes[0].disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == 1);
-    let read = alloc::format!("Read {{ path: {:?}", data.unwrap()).leak();
-    world.while_failing(0, read, io(), |world| world.restart(0, false));
+    world.media = alloc::vec![None, Some(Medium::Ram)];
+    world.restart(0, false);
     world.pass(60_000);
-    assert_eq!(world.view(0, 5).map(|r| (r.state, r.version)), Some((ReplicaState::Sealed, newer.version)));
+    assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, 1)));
+    delete_replica(&mut world, 1);
+    world.restart(0, true);
+    assert_eq!(world.view(0, 5).map(|r| (r.state, r.ready)), Some((ReplicaState::Fenced, 5)));
+}
+
+#[test]
+fn stale_replica_does_not_evict_an_unreadable_newer_one() {
+    for is_sidecar_readable in [true, false] {
+        let mut world = World::with_two_volumes();
+        let grant = world.write(5, b"bytes");
+        world.fence(0, &grant);
+        world.fence(1, &grant);
+        world.seal(&[0], 5, b"bytes");
+        let newer = SealedChunk { version: ChunkVersion(V2.0 + 1), ..sealed(5, b"bytes") };
+        world.obey(1, ToServer::Seal { base: V1, sealed: newer });
+        world.put_files_of(1, 5, 1);
+        let data = world.nodes[0].disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == 1);
+        let data_reads = alloc::format!("Read {{ path: {:?}", data.unwrap()).leak();
+        let failing = if is_sidecar_readable { data_reads } else { reads_of_5(1) };
+        world.while_failing(0, failing, io(), |world| world.restart(0, false));
+        world.pass(60_000);
+        world.restart(0, true);
+        let kept = world.view(0, 5).map(|r| (r.state, r.version));
+        assert_eq!(kept, Some((ReplicaState::Sealed, newer.version)));
+        assert_eq!(world.nodes[0].disk.find("chunks/05/chunk-").len(), 2);
+    }
 }
 
 #[test]
@@ -168,10 +193,7 @@ fn damaged_duplicate_that_cannot_be_moved_stays_damaged_through_a_journal_rewrit
     let journal = world.nodes[0].disk.first("journal-");
     (0x20..0x30).for_each(|chunk| drop(world.write(chunk, &pattern(500))));
     assert_ne!(world.nodes[0].disk.first("journal-"), journal, "the journal was rewritten");
-    let disk = &mut world.nodes[0].disk;
-    for intact in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume == 1) {
-        disk.delete(intact);
-    }
+    delete_replica(&mut world, 1);
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
 }
@@ -232,10 +254,7 @@ fn fenced_fallback() -> World {
 #[test]
 fn corrupt_sealed_replica_does_not_evict_an_intact_unsealed_one() {
     let mut world = fenced_fallback();
-    let disk = &mut world.nodes[0].disk;
-    for corrupt in disk.find("chunks/05/chunk-").iter().filter(|path| path.volume == 1) {
-        disk.delete(corrupt);
-    }
+    delete_replica(&mut world, 1);
     world.restart(0, true);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.ready)), Some((ReplicaState::Fenced, 5)));
 }
