@@ -46,8 +46,7 @@ fn intact_duplicate_is_kept_whichever_of_the_two_is_corrupt_or_unreadable() {
         if is_corrupt {
             disk.flip(&data, 9_000);
         } else {
-            let read = alloc::format!("Read {{ path: {data:?}");
-            disk.failing = Some((read.leak(), io()));
+            world.nodes[0].disk.failing = Some((data_reads_of_5(&world, bad), io()));
         }
         world.restart(0, true);
         let kept = world.view(0, 5).map(|r| (r.state, r.volume_index));
@@ -99,9 +98,7 @@ fn stale_replica_does_not_evict_an_unreadable_newer_one() {
         let newer = SealedChunk { version: ChunkVersion(V2.0 + 1), ..sealed(5, b"bytes") };
         world.obey(1, ToServer::Seal { base: V1, sealed: newer });
         world.put_files_of(1, 5, 1);
-        let data = world.nodes[0].disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == 1);
-        let data_reads = alloc::format!("Read {{ path: {:?}", data.unwrap()).leak();
-        let failing = if is_sidecar_readable { data_reads } else { reads_of_5(1) };
+        let failing = if is_sidecar_readable { data_reads_of_5(&world, 1) } else { reads_of_5(1) };
         world.while_failing(0, failing, io(), |world| world.restart(0, false));
         world.pass(60_000);
         world.restart(0, true);

@@ -362,7 +362,7 @@ fn about_to_find_two() -> (World, u16) {
 /// Restarts server 0 with both replicas. Unless `readable`, the durable one cannot be read during recovery.
 fn cached_and_durable(readable: bool) -> (World, u16) {
     let (mut world, cached) = about_to_find_two();
-    world.nodes[0].disk.failing = (!readable).then(|| (reads_of_5(1 - cached), io()));
+    world.nodes[0].disk.failing = (!readable).then(|| (data_reads_of_5(&world, 1 - cached), io()));
     world.restart(0, false);
     world.nodes[0].disk.failing = None;
     (world, cached)

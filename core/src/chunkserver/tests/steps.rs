@@ -269,6 +269,12 @@ pub(super) fn reads_of_5(volume: u16) -> &'static str {
     }
 }
 
+/// Like [`reads_of_5`], but only for server 0's data file, so that the sidecar stays readable.
+pub(super) fn data_reads_of_5(world: &World, volume: u16) -> &'static str {
+    let data = world.nodes[0].disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == volume);
+    alloc::format!("Read {{ path: {:?}", data.unwrap()).leak()
+}
+
 /// Returns a transient disk error.
 pub(super) fn io() -> DiskError {
     DiskError::Io("for a while".into())
