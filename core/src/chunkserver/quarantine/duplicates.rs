@@ -7,8 +7,8 @@
 //!
 //! If the preferred replica is damaged or unsealed, the duplicate may be the only good one. Such a fallback stays
 //! in place with its journal records, where the next startup finds it, until the preferred replica is sealed and
-//! intact, or is dropped. A fallback on a disk while the preferred replica is in memory, and one whose version is unknown, stay
-//! until the master orders a drop or a copy of the chunk.
+//! intact, or is dropped. If the preferred replica is in memory and the fallback is on a disk, or the fallback's
+//! version is unknown, the fallback stays until the master orders a drop or a copy of the chunk.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
