@@ -93,7 +93,7 @@ impl Quarantine {
     ) {
         self.duplicates.found += 1;
         let forgets_first = replica.unsealed.is_some() && !replica.may_have_stray_sidecar();
-        let (records, may_be_newer) = (replica.snapshot(chunk), replica.has_unknown_version());
+        let (records, may_be_newer) = (replica.snapshot(chunk), replica.may_be_newer());
         let records = DuplicateRecords { records, forgets_first, is_fallback, may_be_newer };
         store.duplicate_records.insert((replica.volume, chunk), records);
         if !is_fallback {

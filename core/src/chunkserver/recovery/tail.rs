@@ -376,7 +376,7 @@ fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: 
     let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
     let may_have_data = lost.may_be_intact || lost.state == ReplicaState::Fenced;
     let is_fallback = won.state != ReplicaState::Sealed
-        || lost.has_unknown_version()
+        || lost.may_be_newer()
         || (may_have_data && cx.outlasts(lost.volume, won.volume));
     let duplicate = lost.clone();
     if is_better {

@@ -113,11 +113,6 @@ pub(super) struct Unsealed {
 }
 
 impl Replica {
-    /// Returns whether recovery could not read the sidecar of this replica, which may be intact.
-    pub(super) fn has_unknown_version(&self) -> bool {
-        self.may_be_intact && self.version == ChunkVersion(0)
-    }
-
     /// Creates an empty, open replica.
     pub(super) fn open(volume: u16, generation: u64, unsealed: Unsealed) -> Replica {
         Replica {
@@ -159,6 +154,11 @@ impl Replica {
     /// next startup checks it again.
     pub(super) fn is_unknown(&self) -> bool {
         self.version == ChunkVersion(0) && self.unsealed.is_none()
+    }
+
+    /// Returns whether this replica may be intact and newer than a duplicate, because its version is unknown.
+    pub(super) fn may_be_newer(&self) -> bool {
+        self.may_be_intact && self.is_unknown()
     }
 
     /// Returns whether a sidecar matches this sealed replica.
