@@ -312,7 +312,7 @@ async fn execute_plan(
     }
     let released = all_files.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
     held::check(&cluster, plan.seed, released, &violations).await;
-    let mut judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
+    linearizability::read_all(&cluster, &shared_names, &recorder).await;
     if !violations.any() {
         // Everything acknowledged must also survive a simultaneous outage of all nodes.
         let unprivileged = cluster.start_unprivileged_client(permissions::unprivileged());
@@ -344,7 +344,8 @@ async fn execute_plan(
             one_log::check(&cluster, &violations).await;
         }
         log_agreement::check(&cluster, &violations);
-        judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
+        let judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
+        (figures.ordered, figures.undecided) = (judgement.calls as u64, judgement.undecided as u64);
         if alone && drain::check(&cluster, plan.seed, &violations).await {
             settle(&cluster, &mut all_files, &violations).await;
         } else if let Some(older) = older {
@@ -363,7 +364,6 @@ async fn execute_plan(
         identical::check(&cluster, &violations);
         halts::check(&cluster, &violations);
     }
-    (figures.ordered, figures.undecided) = (judgement.calls as u64, judgement.undecided as u64);
     figures
 }
 

@@ -163,6 +163,10 @@ fn draw_shape(seed: u64, choices: &Choices) -> Shape {
     if !choices.is_bulky && Rng::stream(seed, "reports").chance(3, 4) {
         shape.master.block_report_ms *= 3;
     }
+    if !choices.is_bulky && Rng::stream(seed, "read limit").chance(2, 3) {
+        // Below this limit, rejected reads and their retries can outnumber all other messages.
+        shape.chunkserver.reads_per_connection = shape.chunkserver.reads_per_connection.max(16);
+    }
     shape
 }
 

@@ -13,23 +13,25 @@ const NAME: &str = "linearizability";
 /// The name of the user that makes the final reads.
 const JUDGE: &str = "judge";
 
-/// Reads every shared name as a final user, and checks the whole history.
+/// Reads every shared name as a final user, which extends the history.
+pub async fn read_all(cluster: &Cluster, names: &[String], recorder: &Recorder) {
+    // Without a history, no user accessed shared names, so the directory does not exist.
+    let Some(client) = cluster.clients.first().filter(|_| !recorder.history().is_empty()) else { return };
+    for operation in looks(names) {
+        let asked = recorder.ask(JUDGE, &operation, cluster.world.now());
+        let outcome = perform(client, &operation).await;
+        recorder.answer(asked, &outcome);
+    }
+}
+
+/// Reads every shared name, and checks the whole history.
 pub async fn check(
     cluster: &Cluster,
     names: &[String],
     recorder: &Recorder,
     violations: &Violations,
 ) -> HistoryVerdict {
-    let Some(client) = cluster.clients.first() else { return HistoryVerdict::default() };
-    if recorder.history().is_empty() {
-        // No user accessed shared names, so the directory does not exist.
-        return HistoryVerdict::default();
-    }
-    for operation in looks(names) {
-        let asked = recorder.ask(JUDGE, &operation, cluster.world.now());
-        let outcome = perform(client, &operation).await;
-        recorder.answer(asked, &outcome);
-    }
+    read_all(cluster, names, recorder).await;
     let judgement = judge(&recorder.history(), ROOT, MAX_SEARCH_STEPS);
     for text in &judgement.contradictions {
         violations.add(NAME, text);

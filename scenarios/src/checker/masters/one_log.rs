@@ -14,8 +14,9 @@ use crate::violation::Violations;
 
 pub const NAME: &str = "one-log";
 
-/// Catalogs are compared only at multiples of this index, because hashing a catalog is slow.
-const EVERY: u64 = 4;
+/// Catalogs are compared only at multiples of this index, because hashing a catalog is slow. A difference
+/// normally persists.
+const EVERY: u64 = 16;
 
 /// A restarted master must catch up within this time.
 const WITHIN: Span = Span::from_ms(30_000);

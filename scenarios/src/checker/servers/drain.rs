@@ -236,9 +236,15 @@ async fn wait_until_drained(
 
 /// Replays the log and checks that no grant names a draining server.
 fn check_log(cluster: &Cluster, violations: &Violations) {
+    let records = cluster.records(&cluster.leader()).into_iter();
+    let commands: Vec<(u64, Command)> = records
+        .filter_map(|(index, (op, payload))| Some((index, Command::decode(op, &payload).ok()?)))
+        .collect();
+    if !commands.iter().any(|(_, command)| matches!(command.change, Change::Drain { .. })) {
+        return;
+    }
     let mut catalog = Catalog::default();
-    for (index, (op, payload)) in cluster.records(&cluster.leader()) {
-        let Ok(command) = Command::decode(op, &payload) else { continue };
+    for (index, command) in commands {
         let applied = catalog.apply(&command);
         let Change::GrantChunk { members, .. } = &command.change else { continue };
         let leaver = members.iter().map(|member| member.server).find(|server| catalog.is_draining(*server));
