@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use cairn_core::client::Client;
+use cairn_core::message::MasterRequest;
 use cairn_core::time::{Span, Time};
 use runtime_sim::World;
 
@@ -12,6 +13,7 @@ use super::Hosts;
 use super::mount::Mount;
 use super::program::Host;
 use crate::cluster::lock;
+use crate::workload::perform::master;
 
 /// A host that is silent for this long loses its delegations and locks.
 const OUTLASTS_DELEGATIONS_MS: u64 = 11_000;
@@ -95,6 +97,24 @@ impl Hosts {
             world.resume(&name);
             world.heal(&[&name], &others);
         });
+        Ok(())
+    }
+
+    /// Once per run, stalls the masters for longer than a holder may be silent, while `host` has queued changes
+    /// and another client needs its directories.
+    pub(super) async fn stall_during_recall(&mut self, host: usize) -> Result<(), String> {
+        let (world, lasts) = (self.cluster.world.clone(), Span::from_ms(OUTLASTS_DELEGATIONS_MS));
+        // The host must stay healthy until the master has worked off its backlog.
+        let ends = world.now() + lasts + Span::from_ms(500);
+        if !self.is_stall_due || ends > self.until || !self.update_delegation_state(host)? {
+            return Ok(());
+        }
+        self.is_stall_due = false;
+        self.disturbed_until = self.disturbed_until.max(Some(ends));
+        self.stall_masters(lasts);
+        // This conflicts with every delegation, and usually reaches the master before the next renewal.
+        let _ = master(&self.cluster.clients[0], MasterRequest::ListTrash { after: None, limit: 1 }).await;
+        world.sleep(ends.since(world.now())).await;
         Ok(())
     }
 

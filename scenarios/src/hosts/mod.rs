@@ -34,6 +34,7 @@ use self::revocations::Revocations;
 use crate::cluster::Cluster;
 use crate::nemesis::Fault;
 use crate::plan::{Injection, Plan};
+use crate::profile::Profile;
 use crate::violation::Violations;
 use crate::workload::perform::{Answer, master};
 
@@ -61,6 +62,10 @@ pub struct Hosts {
     revocations: Revocations,
     /// The plan has no faults besides those of the hosts.
     is_calm: bool,
+    /// The plan has nothing but the hosts, so no other load can make their calls time out.
+    is_alone: bool,
+    /// The masters have yet to stall during a recall.
+    is_stall_due: bool,
     /// Whether files that are deleted while open must stay readable, even if the disks fill up.
     keeps: bool,
     /// For each host, whether its mount uses directory delegations.
@@ -93,7 +98,12 @@ pub fn follow(
     let task = injection.map(|injection| {
         let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
         let (at, lasts) = (Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
-        let (allows_write_back, is_calm) = (plan.allows_write_back(), plan.injections.iter().all(is_mounts));
+        let allows_write_back = plan.allows_write_back();
+        let others = || plan.injections.iter().filter(|injection| !is_mounts(injection));
+        let is_calm = others().all(|injection| is_harmless(&injection.fault));
+        let is_alone = others().next().is_none() && plan.users.iter().all(Vec::is_empty);
+        // Few runs of this profile are calm, so they cannot leave that stall to chance.
+        let is_stall_due = is_calm && plan.profile == Profile::All;
         let revocations = Revocations::watch(&cluster, &violations, is_calm);
         let mut rng = Rng::stream(plan.seed, "programs of hosts");
         let user = if rng.chance(1, 2) { "root" } else { "worker" };
@@ -114,6 +124,7 @@ pub fn follow(
             let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
             hosts.write_back = modes.into_iter().map(|mode| mode && allows_write_back).collect();
             (hosts.revocations, hosts.is_calm) = (revocations, is_calm);
+            (hosts.is_alone, hosts.is_stall_due) = (is_alone, is_stall_due);
             let operating = operator.map(|operator| {
                 let clients = hosts.clients.iter().map(|client| client.name().to_owned()).collect();
                 hosts.cluster.world.spawn(operator.work(hosts.cluster.clone(), clients, hosts.names, until))
@@ -126,6 +137,18 @@ pub fn follow(
         })
     });
     async move { task?.await.ok()? }
+}
+
+/// Returns whether a scheduled action leaves every mount able to renew and return its delegations.
+fn is_harmless(action: &Fault) -> bool {
+    matches!(
+        action,
+        Fault::Snapshot
+            | Fault::KeepSnapshots { .. }
+            | Fault::Compact { .. }
+            | Fault::SetClass { .. }
+            | Fault::Locks
+    )
 }
 
 /// Returns the number of files and directories that the programs have seen.
@@ -208,6 +231,8 @@ impl Hosts {
             keeps,
             revocations: Revocations::default(),
             is_calm: false,
+            is_alone: false,
+            is_stall_due: false,
             write_back: Vec::new(),
             stops_mounts: false,
             disturbed_until: None,
@@ -236,6 +261,7 @@ impl Hosts {
                     break;
                 }
             }
+            self.stall_during_recall(host).await?;
             if self.is_stop_due(host)? {
                 self.stop(host).await.map_err(|text| format!("on host{host}, {text}"))?;
             } else {

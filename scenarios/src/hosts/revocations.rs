@@ -1,14 +1,16 @@
 //! Watches the masters' catalogs for revoked delegations and for replays, which the hosts themselves cannot always tell.
 //!
 //! In a run without other faults, the delegation of a healthy mount must never be revoked, however long the master stalls.
+//! In every run, a revocation must keep the holder, because its mount cannot replay its queue otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use cairn_core::error::{MasterError, Reason};
-use cairn_core::id::FileId;
+use cairn_core::id::{ClusterId, FileId};
+use cairn_core::master::{Master, levels};
 use cairn_core::message::{MasterReply, MasterRequest, Message};
-use cairn_core::time::Time;
+use cairn_core::time::{Time, UnixMs};
 
 use crate::cluster::{Cluster, lock};
 use crate::violation::Violations;
@@ -21,6 +23,8 @@ struct Seen {
     holders: BTreeMap<FileId, Holder>,
     /// Holders whose mounts know of them. A mount that missed the master's response never renews its holder.
     renewed: BTreeSet<FileId>,
+    /// Packs, including holders, that a client has asked to end.
+    returned: BTreeSet<FileId>,
     /// For each host, until when it was last dead, frozen or cut off.
     faulty_until: BTreeMap<String, Time>,
     /// The number of the judge's next call.
@@ -35,6 +39,16 @@ struct Holder {
     since: Time,
     done: u64,
     revoked_at: Option<usize>,
+    /// Whether the log's feature level has allowed a replay since the holder began.
+    may_replay: bool,
+}
+
+/// The holders in a serving master's catalog after its previous input.
+#[derive(Default)]
+struct Listed {
+    /// The cluster, and when its log was last accepted with `--accept-backup`.
+    history: Option<(ClusterId, Option<UnixMs>)>,
+    holders: Vec<FileId>,
 }
 
 impl Revocations {
@@ -43,9 +57,15 @@ impl Revocations {
         let revocations = Revocations::default();
         let (seen, found) = (revocations.0.clone(), violations.clone());
         cluster.world.observe_master(move |now, master| {
-            let Seen { holders, renewed, faulty_until, call, replays } = &mut *lock(&seen);
+            let Seen { holders, renewed, faulty_until, call, replays, .. } = &mut *lock(&seen);
             for status in master.catalog().holders() {
-                let new = || Holder { host: status.host.to_owned(), since: now, done: 0, revoked_at: None };
+                let new = || Holder {
+                    host: status.host.to_owned(),
+                    since: now,
+                    done: 0,
+                    revoked_at: None,
+                    may_replay: master.catalog().rules().level >= levels::SAFETY,
+                };
                 let holder = holders.entry(status.holder).or_insert_with(new);
                 if status.is_revoked && holder.revoked_at.is_none() {
                     holder.revoked_at = Some(*call);
@@ -71,6 +91,9 @@ impl Revocations {
             Message::MasterRequest { body: MasterRequest::Renew { holder }, .. } => {
                 lock(&seen).renewed.insert(*holder);
             }
+            Message::MasterRequest { body: MasterRequest::EndPack { pack }, .. } => {
+                lock(&seen).returned.insert(*pack);
+            }
             // Only a revocation, or the end of the pack with its data, can make an acknowledged change fail. A quota never can.
             Message::MasterReply { result: Ok(MasterReply::Changed(changed)), .. } => {
                 let Some(refusal) =
@@ -87,7 +110,39 @@ impl Revocations {
             }
             _ => {}
         });
+        revocations.watch_ends(cluster, violations);
         revocations
+    }
+
+    /// Checks that a holder ends only at a client's request, or with an accepted backup. No run reaches the
+    /// other two causes: a day of silence, and thousands of revoked directories.
+    fn watch_ends(&self, cluster: &Cluster, violations: &Violations) {
+        let (seen, found) = (self.0.clone(), violations.clone());
+        let mut masters: BTreeMap<String, Listed> = BTreeMap::new();
+        cluster.world.observe::<Master>(move |_, name, master| {
+            let catalog = master.catalog();
+            let Some(listed) = masters.get_mut(name) else {
+                masters.insert(name.to_owned(), Listed::default());
+                return;
+            };
+            // A master that recovers its log passes through older states.
+            let history = master.is_ready().then(|| (catalog.cluster(), catalog.adopted()));
+            if history.is_some() && history == listed.history {
+                for id in listed.holders.iter().filter(|id| !catalog.is_holder(**id)) {
+                    let seen = lock(&seen);
+                    if let Some(Holder { host, may_replay: true, .. }) = seen.holders.get(id)
+                        && !seen.returned.contains(id)
+                    {
+                        let text =
+                            format!("{name} ended the holder of {host}, which now cannot replay its queue");
+                        found.add(super::NAME, text);
+                    }
+                }
+            }
+            listed.history = history;
+            listed.holders.clear();
+            listed.holders.extend(catalog.holders().map(|status| status.holder));
+        });
     }
 
     pub(super) fn note_fault(&self, host: &str, until: Time) {

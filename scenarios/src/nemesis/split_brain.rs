@@ -1,7 +1,10 @@
 //! An operator runs `--accept-backup` on the minority side of a partition, and users on that side delete
-//! everything. The majority must keep serving, overrule the accepted master when the partition heals, and
-//! lose nothing. The caller verifies the users' files afterwards.
+//! everything. In half of the runs, blank masters join the accepted one. The majority must keep serving,
+//! overrule the accepted side when the partition heals, and lose nothing. The caller verifies the users' files
+//! afterwards.
 
+use cairn_core::id::Address;
+use cairn_core::master::Master;
 use cairn_core::message::{MasterReply, MasterRequest};
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
@@ -9,12 +12,12 @@ use runtime_sim::{ClientHandle, NodeState};
 
 use crate::checker::{classes, committed, namespace};
 use crate::cluster::{Cluster, root};
-use crate::masters::readd_abandoned_masters;
+use crate::masters::{master_name, readd_abandoned_masters};
 use crate::violation::Violations;
 use crate::workload::checker::logs;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{PAGE, list, master, perform};
+use crate::workload::perform::{Answer, PAGE, list, master, perform};
 use crate::workload::posix;
 
 /// The checkers that judge what the majority stores and returns. The others follow a single log across all
@@ -45,10 +48,11 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64, violations: &Violations) {
     violations.add_err(committed::NAME, cluster.decided.learn(cluster));
     cluster.decided.close();
     cluster.record_injection();
-    violations.add_err(committed::NAME, play(cluster, &mut Rng::stream(seed, "split brain")).await);
+    let blanks = [0, 0, 1, 2][Rng::stream(seed, "blank masters").below(4) as usize];
+    violations.add_err(committed::NAME, play(cluster, &mut Rng::stream(seed, "split brain"), blanks).await);
 }
 
-async fn play(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
+async fn play(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Result<(), String> {
     let (world, near) = (&cluster.world, &cluster.clients[0]);
     let (mut majority, mut servers) = (cluster.masters(), cluster.server_names());
     let (storage, _) = classes::effective_storage(cluster);
@@ -74,6 +78,8 @@ async fn play(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
     cluster.injected.record("accept-backup");
     world.restart(accepted);
     delete_everything(&far).await;
+    // An accepted master that does not serve adds none.
+    let (blanks, _) = cluster.add_blank_masters(&far, blanks, &near_side).await;
     world.sleep(Span::from_ms(rng.below(5_000))).await;
 
     // A change after the acceptance is what entitles the majority to win.
@@ -90,10 +96,15 @@ async fn play(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
             world.kill_and_restart(name);
         }
     }
+    let joined: Vec<&String> = blanks.iter().filter(|name| has_joined(cluster, name)).collect();
     world.heal_all();
-    if !world.eventually(WITHIN, || !world.is_up(accepted)).await {
-        return Err(format!("the majority served after the acceptance, but {accepted} keeps running"));
+    for name in [accepted].into_iter().chain(joined) {
+        if !world.eventually(WITHIN, || !world.is_up(name)).await {
+            return Err(format!("the majority served after the acceptance, but {name} keeps running"));
+        }
     }
+    // A master that had not joined yet may never hear of the verdict.
+    blanks.iter().filter(|name| world.is_up(name)).for_each(|name| world.kill(name));
     if rng.chance(1, 2) {
         cluster.record_abandoned_masters(std::slice::from_ref(accepted));
         readd_abandoned_masters(cluster).await;
@@ -112,6 +123,38 @@ async fn play(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
         Outcome::Read { content: Some(CONTENT), .. } => Ok(()),
         other => Err(format!("the majority stored {PATH}, which now reads as {}", other.brief())),
     }
+}
+
+impl Cluster {
+    /// Starts up to `count` blank masters that reach none of `hidden`, and has `client` add them. Returns the
+    /// masters that were started, and the error if the last one could not be added.
+    pub async fn add_blank_masters(
+        &self,
+        client: &ClientHandle,
+        count: usize,
+        hidden: &[String],
+    ) -> (Vec<String>, Answer<()>) {
+        let mut started = Vec::new();
+        for name in (self.shape.masters..).take(count).map(master_name) {
+            self.world.start_joining_master(&name, self.shape.master.clone());
+            self.world.partition(&[&name], hidden);
+            let add = MasterRequest::AddMaster { address: Address::new(&name), votes: true };
+            started.push(name);
+            if let Err(error) = master(client, add).await {
+                return (started, Err(error));
+            }
+            // It needs a moment to catch up and become a voter.
+            self.world.sleep(Span::from_ms(1_000)).await;
+        }
+        (started, Ok(()))
+    }
+}
+
+/// Returns whether a master's own catalog lists it as a member.
+fn has_joined(cluster: &Cluster, name: &str) -> bool {
+    let address = Address::new(name);
+    let is_listed = |master: &Master| master.catalog().masters().values().any(|seat| seat.address == address);
+    cluster.inspect_master(name, is_listed) == Some(true)
 }
 
 /// Deletes and purges whatever the accepted master allows. Without chunkservers, it may not serve at all.

@@ -5,6 +5,25 @@ use cairn_core::rng::Rng;
 use super::weights::Choices;
 use super::{Feature, Injection, insert};
 use crate::nemesis::Fault;
+use crate::profile::Profile;
+
+/// Decides whether a run has no faults besides those that the hosts inject. Only then can a checker tell that
+/// a mount was healthy.
+pub(super) fn fail_alone(rng: &mut Rng, profile: Profile, choices: &Choices) -> bool {
+    match profile {
+        Profile::Hosts => rng.chance(1, 3),
+        Profile::All => {
+            let bring_faults = [Feature::Upgrade, Feature::NearlyFullDisks, Feature::SnapshotSchedules];
+            // The run must have time for a long stall, and no election may restart the holders' timeouts.
+            let suits_stall = choices.masters == 1 && !choices.loses_two_servers();
+            choices.has(Feature::WriteBackMounts)
+                && suits_stall
+                && !bring_faults.into_iter().any(|feature| choices.has(feature))
+                && rng.chance(2, 5)
+        }
+        _ => false,
+    }
+}
 
 /// Adds two or three hosts if the seed has drawn a mount mode. With both modes, they work side by side.
 pub(super) fn draw(rng: &mut Rng, choices: &Choices, injections: &mut Vec<Injection>, chaos_ms: u64) {

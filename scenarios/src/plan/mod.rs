@@ -226,9 +226,8 @@ impl Plan {
         if profile == Profile::Hosts {
             users.iter_mut().for_each(Vec::clear);
         }
-        // Only without other faults can a checker tell that a mount was healthy.
         let is_calm =
-            profile == Profile::Calm || profile == Profile::Hosts && stream("only hosts fail").chance(1, 3);
+            profile == Profile::Calm || hosts::fail_alone(&mut stream("only hosts fail"), profile, &choices);
         let mut injections = Vec::new();
         if !is_calm {
             injections = profile.injections(&mut stream("faults"), &shape, chaos_ms);

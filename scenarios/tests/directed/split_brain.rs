@@ -1,7 +1,5 @@
 //! `--accept-backup` on one of several masters: by mistake, while the others serve behind a partition, and rightly, when they are down.
 
-use scenarios::masters::master_name;
-
 use super::masters::mkdir;
 use super::*;
 
@@ -77,14 +75,8 @@ async fn accept_backup(stage: &Stage, name: &str) {
 
 /// Starts blank masters that reach none of `hidden`, and has client 1 add them.
 async fn add_blanks(stage: &Stage, count: usize, hidden: &[String]) -> Vec<String> {
-    let names: Vec<String> = (0..count).map(|i| master_name(stage.cluster.shape.masters + i)).collect();
-    for name in &names {
-        stage.world.start_joining_master(name, stage.cluster.shape.master.clone());
-        stage.world.partition(&[name], hidden);
-        let add = MasterRequest::AddMaster { address: Address::new(name), votes: true };
-        master(&stage.cluster.clients[1], add).await.expect("the accepted master adds a blank one");
-        stage.pass(1_000).await;
-    }
+    let (names, added) = stage.cluster.add_blank_masters(&stage.cluster.clients[1], count, hidden).await;
+    added.expect("the accepted master adds a blank one");
     names
 }
 

@@ -9,18 +9,25 @@ use std::sync::{Arc, Mutex};
 use cairn_core::error::ClientError;
 use cairn_core::id::ChunkId;
 use cairn_core::master::catalog::Catalog;
-use cairn_core::message::{ClusterStatus, Keeping, MasterRequest, Medium, StorageClass};
+use cairn_core::master::levels;
+use cairn_core::message::{ClusterStatus, Keeping, MasterReply, MasterRequest, Medium, StorageClass};
 use cairn_core::time::{Span, Time, UnixMs};
 
 use crate::checker::stored;
 use crate::cluster::{Cluster, lock};
-use crate::workload::operation::{Storage, is_definite};
-use crate::workload::perform::master;
+use crate::workload::content::Content;
+use crate::workload::operation::{Operation, Storage, is_definite};
+use crate::workload::perform::{master, perform};
 
 pub const NAME: &str = "classes";
 
 /// Most replication targets follow a class change within this time.
 const FRESH: Span = Span::from_ms(3_000);
+
+/// A file without a class of its own, and the directory of its second name. The number selects a plain upload.
+const LINKED_FILE: &str = "/linked-file";
+const LINK_DIRECTORY: &str = "/one-replica";
+const LINKED_CONTENT: Content = Content { number: u32::MAX - 8_191, length: 5_000 };
 
 /// The class changes that operators have requested, in order.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +63,20 @@ struct ClassChange {
 
 /// Requests a storage class for a directory or file, and records the request.
 pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
-    let Some(client) = cluster.clients.first().cloned() else { return };
+    for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
+        lock(&cluster.said.1).entry(chunk).or_insert(keeping);
+    }
+    cluster.world.spawn(request_class(cluster, path, keeping, cold_after_ms));
+}
+
+/// Records a class change at once, and returns the future that requests it.
+fn request_class(
+    cluster: &Cluster,
+    path: &str,
+    keeping: Option<Keeping>,
+    cold_after_ms: Option<u64>,
+) -> impl Future<Output = ()> + use<> {
+    let client = cluster.clients[0].clone();
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
     let change = ClassChange {
         path: path.clone(),
@@ -66,16 +86,13 @@ pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_m
         refused: false,
         ended: None,
     };
-    for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
-        lock(&said.1).entry(chunk).or_insert(keeping);
-    }
     let number = {
         let mut changes = lock(&said.0);
         changes.push(change);
         changes.len() - 1
     };
     let (class, replicas) = (keeping.map(|keeping| keeping.class), keeping.map_or(0, |k| k.replicas));
-    cluster.world.spawn(async move {
+    async move {
         let request = match cold_after_ms {
             Some(after_ms) => MasterRequest::SetColdAfter { path, replicas, after_ms },
             None => MasterRequest::SetClass { path, class, replicas },
@@ -88,7 +105,28 @@ pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_m
             Err(ClientError::Master(error)) => change.refused = is_definite(&error),
             Err(_) => {}
         }
-    });
+    }
+}
+
+/// Hard-links a new file into a directory whose class is higher but has fewer replicas. [`check`] then requires
+/// the file to keep its replicas. A step that fails only leaves less to check.
+pub async fn link_into_fewer_replicas(cluster: &Cluster) {
+    let (client, (storage, class)) = (&cluster.clients[0], effective_storage(cluster));
+    // Earlier feature levels follow one name only, and a cold file would delay the run until it is encoded.
+    let combines_names = cluster.catalog(|catalog| catalog.rules().level >= levels::SAFETY) == Some(true);
+    if !combines_names || class == StorageClass::Cold || storage.replication < 2 {
+        return;
+    }
+    perform(client, &Operation::put(LINKED_FILE, LINKED_CONTENT, false, 65_536, cluster.shape.storage()))
+        .await;
+    let stat = MasterRequest::Stat { path: LINKED_FILE.to_owned() };
+    let Ok(MasterReply::Status(file)) = master(client, stat).await else { return };
+    perform(client, &Operation::Mkdir { path: LINK_DIRECTORY.to_owned(), parents: true }).await;
+    // Most runs set a class on the root, which only a higher class could displace.
+    let keeping = Keeping { class: StorageClass::Hot, replicas: 1 };
+    request_class(cluster, LINK_DIRECTORY, Some(keeping), None).await;
+    let _ =
+        master(client, MasterRequest::Link { file: file.node, to: format!("{LINK_DIRECTORY}/link") }).await;
 }
 
 impl RequestedClasses {

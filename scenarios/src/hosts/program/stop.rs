@@ -53,7 +53,7 @@ impl Hosts {
     }
 
     fn is_undisturbed(&self) -> bool {
-        self.is_calm
+        self.is_alone
             && self.disturbed_until.is_none_or(|until| self.cluster.world.now() > until + RECOVERY_TIME)
     }
 }
