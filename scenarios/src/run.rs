@@ -16,10 +16,10 @@ use serde::Serialize;
 use crate::checker::liveness;
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
-    ack_durability, alarms, batch_headers, bounds, claims, commits, committed, compaction, convergence,
-    counted_replicas, drain, drops, durable_votes, end_marker, full, half_freed, halts, held, identical,
-    journals, known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace, older_log,
-    once, one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges,
+    ack_durability, alarms, batch_headers, bounds, claims, classes, commits, committed, compaction,
+    convergence, counted_replicas, drain, drops, durable_votes, end_marker, full, half_freed, halts, held,
+    identical, journals, known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace,
+    older_log, once, one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges,
     quarantine, quotas, recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer,
     snapshots, stale_leader, stripes, tokens, trash, usage, versions, votes,
 };
@@ -285,6 +285,7 @@ async fn execute_plan(
     }
     snapshots::check(&cluster, &plan, &made, are_dropped, &violations).await;
     if cluster.master(|master| master.catalog().has_classes()) == Some(true) {
+        classes::link_into_fewer_replicas(&cluster).await;
         // Data that was in those snapshots follows its storage class only now.
         convergence::check(&cluster, &violations).await;
     }
