@@ -80,7 +80,7 @@ fn directory() -> PathBuf {
 fn cargo(copy: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments);
-    if !cfg!(debug_assertions) {
+    if !cfg!(debug_assertions) && !arguments.contains(&"--profile") {
         command.arg("--release");
     }
     command.current_dir(directory().join(copy)).env("CARGO_TARGET_DIR", directory().join("build"));

@@ -16,6 +16,9 @@ pub fn workspace() -> &'static Path {
 /// the copy.
 const EXCLUDED_PATHS: &[&str] = &["target", ".git", ".cargo"];
 
+/// With this number instead of a mutant's, each thread prints the mutants whose functions it enters.
+pub const REPORT_ENTRIES: u32 = u32::MAX;
+
 /// Path and source of the module that tells mutated functions which mutant is enabled.
 const SWITCH: (&str, &str) = (
     "core/src/planted.rs",
@@ -34,7 +37,23 @@ fn named() -> u32 {
 /// Whether it is `number`.
 #[inline]
 pub fn is(number: u32) -> bool {
-    ON.get() == number
+    let on = ON.get();
+    if on == u32::MAX {
+        report_entry(number);
+    }
+    on == number
+}
+
+/// Prints that this thread has entered the function of a mutant, the first time that it does.
+#[cold]
+fn report_entry(number: u32) {
+    std::thread_local! {
+        static ENTERED: std::cell::RefCell<std::collections::BTreeSet<u32>> = Default::default();
+    }
+    if ENTERED.try_with(|entered| entered.borrow_mut().insert(number)) == Ok(true) {
+        let line = std::format!(\"entered {number} {}\\n\", std::thread::current().name().unwrap_or_default());
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
+    }
 }
 
 /// Switches `number` on and every other one off.

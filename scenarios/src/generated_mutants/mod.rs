@@ -1,7 +1,8 @@
 //! Generated mutants: one-line changes, derived by rule wherever the source allows (`rules`) and compiled in
 //! bulk like the hand-written mutants. A unit test or a simulation run should detect each one that changes
-//! behavior (`trial`).
+//! behavior (`runner`).
 
+mod programs;
 mod rules;
 mod runner;
 
@@ -162,7 +163,8 @@ impl Copy {
 
 /// Builds `cairn-sim` and the state machines' tests, stopping at the first step that fails.
 fn build_all(sources: &BTreeMap<&str, Planted>, only_check: bool) -> anyhow::Result<Built> {
-    let machines = ["--package", "cairn-core", "--package", "cairn-consensus"];
+    // Optimizing the tests would take longer than it saves.
+    let machines = ["--package", "cairn-core", "--package", "cairn-consensus", "--profile", "dev"];
     let steps = [
         // The fastest way to find what does not compile.
         [&["check"], &machines[..]].concat(),
