@@ -80,6 +80,11 @@ pub fn all() -> BTreeMap<String, u64> {
     counts.chain(marks).collect()
 }
 
+/// Returns why runs need not use a request or a log record.
+pub fn reason_for_missing(name: &str) -> Option<&'static str> {
+    UNREACHED.iter().find(|(excused, _)| *excused == name).map(|(_, why)| *why)
+}
+
 /// Returns the names in `all` that were never used and have no directed test.
 pub fn missed(all: &BTreeMap<String, u64>) -> Vec<&str> {
     let is_missed =

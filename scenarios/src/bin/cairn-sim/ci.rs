@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use scenarios::census::{self, CI, UNREACHED};
+use scenarios::census::{self, CI, reason_for_missing};
 use scenarios::sweep::Sweep;
 
 use crate::{shared, sweep};
@@ -26,7 +26,6 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let missed = census::missed(&used);
     let (kinds, marks): (Vec<&str>, Vec<&str>) =
         missed.iter().partition(|name| name.starts_with("request.") || name.starts_with("record."));
-    let reason = |name: &str| UNREACHED.iter().find(|(excused, _)| *excused == name).map(|(_, why)| *why);
     let mut out = std::io::stdout().lock();
     writeln!(
         out,
@@ -35,14 +34,14 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         used.len()
     )?;
     for name in &kinds {
-        writeln!(out, "  not reached: {name}: {}", reason(name).unwrap_or("no reason given"))?;
+        writeln!(out, "  not reached: {name}: {}", reason_for_missing(name).unwrap_or("no reason given"))?;
     }
     writeln!(
         out,
-        "  coverage marks not reached here (a sweep of 2,000 seeds must reach them): {}",
+        "  coverage marks not reached by these few runs: {}",
         marks.join(", ")
     )?;
-    let unknown: Vec<&str> = kinds.into_iter().filter(|name| reason(name).is_none()).collect();
+    let unknown: Vec<&str> = kinds.into_iter().filter(|name| reason_for_missing(name).is_none()).collect();
     if !unknown.is_empty() {
         anyhow::bail!(
             "no run uses {}: add it to the workload, or give a reason in scenarios/src/census.rs",

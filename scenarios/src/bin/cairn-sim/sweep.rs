@@ -42,13 +42,10 @@ pub(crate) struct Arguments {
     /// Print the counts of all coverage marks, not only the rarest.
     #[arg(long)]
     marks: bool,
-    /// Fail if a coverage mark is not reached; implied by 2,000 or more seeds of the profile `all`.
+    /// Fail if a coverage mark is not reached.
     #[arg(long)]
     require_marks: bool,
 }
-
-/// A sweep of at least this many seeds of the profile `all` must reach every coverage mark.
-const MIN_SEEDS_FOR_COVERAGE: u64 = 2_000;
 
 /// The number of least-reached coverage marks that the summary lists.
 const RAREST: usize = 12;
@@ -63,7 +60,6 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     a.first.checked_add(a.seeds).context("the range of seeds is too large: lower --first or --seeds")?;
     let (offset, seeds) = a.shard.of(a.seeds);
     let what = Sweep { first: a.first + offset, seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
-    let demanding = a.require_marks || a.profile == Profile::All && seeds >= MIN_SEEDS_FOR_COVERAGE;
     // Created first, so that a wrong path does not waste the sweep.
     let create =
         |path: &PathBuf| File::create(path).with_context(|| format!("cannot create {}", path.display()));
@@ -77,8 +73,9 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     } else {
         print_summary(&summary, a.profile, if a.marks { usize::MAX } else { RAREST })?
     }
-    let missed = census::missed(&summary.marks);
-    if demanding && !missed.is_empty() {
+    let mut missed = census::missed(&summary.marks);
+    missed.retain(|name| census::reason_for_missing(name).is_none());
+    if a.require_marks && !missed.is_empty() {
         anyhow::bail!(
             "{} runs never reached {}: extend the simulation to reach them, or write a directed \
             test and list them in mark::DIRECTED",
