@@ -350,28 +350,29 @@ impl Volume {
         if !self.changed.contains(name) {
             return Ok(DiskOk::Done);
         }
-        let (durable, mut over, mut left) = (Arc::make_mut(&mut self.durable), Vec::new(), false);
         let bit = names::bit(name);
+        let mut covered = Vec::new();
         self.unsynced.retain(|change| {
-            let touched = change.touches(name, bit);
-            let covered = touched && change.order <= mark;
-            left |= touched && !covered;
-            if covered {
-                change.what.apply(durable);
-                let taken = change.what.taken();
-                over.extend(taken.map(|taken| (change.order, taken.clone(), change.what.node())));
-            }
-            !covered
+            let is_covered = change.order <= mark && change.touches(name, bit);
+            covered.extend(is_covered.then(|| change.clone()));
+            !is_covered
         });
-        if !left {
-            self.changed.remove(name);
+        let durable = Arc::make_mut(&mut self.durable);
+        for change in covered {
+            // Earlier changes that gave one of its names to any file may still be unsynced. Neutralize them, so
+            // that a later sync does not bring such a file back.
+            for earlier in self.unsynced.iter_mut().take_while(|earlier| earlier.order < change.order) {
+                let is_superseded = |given: &&Arc<str>| change.what.concerns(given);
+                if let Some(given) = earlier.what.given().filter(is_superseded) {
+                    // The earlier change replaced whatever durably has that name.
+                    durable.remove(given);
+                    earlier.what.give_nothing();
+                }
+            }
+            change.what.apply(durable);
         }
-        // The change that created a removed name may still be unsynced. Neutralize it, so that a later sync
-        // does not restore the name.
-        for (order, taken, node) in over {
-            let is_over =
-                |earlier: &&mut NameChange| earlier.order < order && earlier.what.gives(&taken, node);
-            self.unsynced.iter_mut().filter(is_over).for_each(|earlier| earlier.what.give_nothing());
+        if !self.unsynced.iter().any(|change| change.touches(name, bit)) {
+            self.changed.remove(name);
         }
         Ok(DiskOk::Done)
     }

@@ -194,13 +194,14 @@ impl NameOp {
         self.taken().into_iter().chain([self.name()]).map(|name| parent(name))
     }
 
-    pub(super) fn gives(&self, given: &Arc<str>, to: Node) -> bool {
-        match self {
-            NameOp::Make { name, node } | NameOp::Rename { to: name, node, .. } => {
-                name == given && *node == to
-            }
-            NameOp::Remove { .. } => false,
-        }
+    /// Returns the name that the change creates, if any.
+    pub(super) fn given(&self) -> Option<&Arc<str>> {
+        (!matches!(self, NameOp::Remove { .. })).then(|| self.name())
+    }
+
+    /// Returns whether the change creates or removes `name`.
+    pub(super) fn concerns(&self, name: &Arc<str>) -> bool {
+        self.name() == name || self.taken() == Some(name)
     }
 
     pub(super) fn give_nothing(&mut self) {

@@ -104,6 +104,41 @@ fn syncing_intermediate_directory_does_not_restore_renamed_file() {
     }
 }
 
+/// Files replace each other and move onward, as from staging to the quarantine. Directories are synced in any order.
+#[test]
+fn power_cut_changes_no_name_once_every_directory_is_synced() {
+    const DIRECTORIES: [&str; 3] = ["a", "b", "c"];
+    for seed in 0..500 {
+        let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(seed));
+        for directory in DIRECTORIES {
+            volume.put_durable_file(&format!("{directory}/f"), b"old");
+        }
+        for length in 4..16 {
+            let [one, other] = [(); 2].map(|()| DIRECTORIES[rng.below(3) as usize]);
+            let (from, to) = (one.min(other), one.max(other));
+            let file = format!("{from}/f");
+            let request = match rng.below(6) {
+                0 => DiskRequest::SyncDir(path(one)),
+                1 => DiskRequest::Remove(path(&file)),
+                // The length identifies the file.
+                2 | 3 => write(&file, &[0; 16][..length]),
+                _ => DiskRequest::Rename { from: path(&file), to: path(&format!("{to}/f")) },
+            };
+            // The file may not exist.
+            let _ = perform(&mut volume, &mut rng, request);
+            let _ = perform(&mut volume, &mut rng, DiskRequest::Sync(path(&file)));
+        }
+        let mut directories = DIRECTORIES;
+        rng.shuffle(&mut directories);
+        for directory in directories {
+            perform(&mut volume, &mut rng, DiskRequest::SyncDir(path(directory))).unwrap();
+        }
+        let before = volume.list_all();
+        volume.cut_power(&mut rng, &mut FaultCounts::default());
+        assert_eq!(volume.list_all(), before, "seed {seed}");
+    }
+}
+
 /// A change that completes later stays unsynced until the next sync.
 #[test]
 fn a_sync_of_a_directory_covers_what_was_completed_when_it_was_issued() {
