@@ -214,6 +214,10 @@ impl Plan {
             return regressions::draw(seed);
         }
         let stream = |name: &str| Rng::stream(seed, name);
+        if profile == Profile::All && stream("outdated disks").chance(1, 32) {
+            // Such a scenario tolerates no other faults of the masters, so it gets a run of its own.
+            return Plan::draw(seed, Profile::OldDisks);
+        }
         let choices = Choices::draw(seed, profile);
         let mut shape = draw_shape(seed, &choices);
         let (mut users, habits) = draw_users(seed, &choices, &shape);
