@@ -46,6 +46,11 @@ impl Catalog {
         self.holds.of(file).next().is_some()
     }
 
+    /// Whether a deleted file is retained only until its last hold ends.
+    pub fn is_orphan(&self, file: FileId) -> bool {
+        self.trash.of_node(file).is_some_and(|(_, deleted)| deleted.expires == NEVER)
+    }
+
     /// Whether `identity` has a hold on a file with the permission bits `needs`. Root may use every hold.
     pub(super) fn holds_file(&self, identity: &Identity, file: FileId, needs: u16) -> bool {
         self.holds.of(file).any(|(holder, bits)| {

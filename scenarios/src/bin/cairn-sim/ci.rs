@@ -36,11 +36,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     for name in &kinds {
         writeln!(out, "  not reached: {name}: {}", reason_for_missing(name).unwrap_or("no reason given"))?;
     }
-    writeln!(
-        out,
-        "  coverage marks not reached by these few runs: {}",
-        marks.join(", ")
-    )?;
+    writeln!(out, "  coverage marks not reached by these few runs: {}", marks.join(", "))?;
     let unknown: Vec<&str> = kinds.into_iter().filter(|name| reason_for_missing(name).is_none()).collect();
     if !unknown.is_empty() {
         anyhow::bail!(

@@ -33,7 +33,9 @@ pub async fn check(cluster: &Cluster, seed: u64, mut released: Vec<Released>, vi
 }
 
 fn is_freed(cluster: &Cluster, file: FileId) -> bool {
-    cluster.catalog(|catalog| catalog.stat_file(&root(), file).is_err()) == Some(true)
+    // Without a hold, not even root can stat an orphan, but it still takes up space.
+    cluster.catalog(|catalog| catalog.stat_file(&root(), file).is_err() && !catalog.is_orphan(file))
+        == Some(true)
 }
 
 /// Holds a deleted file until garbage collection has reached it, which the workload's short holds rarely do.
