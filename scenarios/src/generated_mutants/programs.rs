@@ -119,6 +119,8 @@ fn command(program: &Path, number: u32, seconds: u32) -> Command {
     command.args(["-c", &limited]).arg(program).current_dir(workspace().join("target/planted/mistakes/core"));
     command.envs([
         ("CAIRN_PLANTED", number.to_string().as_str()),
+        // Pending snapshots in the sources would cause a rebuild.
+        ("INSTA_UPDATE", "no"),
         ("PROPTEST_CASES", "64"),
         ("PROPTEST_MAX_SHRINK_ITERS", "0"),
         ("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "true"),
