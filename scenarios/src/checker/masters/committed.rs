@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::id::ClusterId;
 use cairn_core::master::{Master, checkpoint, segment_index};
-use cairn_core::time::Span;
+use cairn_core::time::{Span, UnixMs};
 use runtime_sim::World;
 
 use crate::checker::health;
@@ -29,6 +29,8 @@ pub(crate) struct Decided(Arc<Mutex<Known>>);
 struct Known {
     /// The cluster that the log belongs to. A blank master may start another cluster.
     cluster: Option<ClusterId>,
+    /// When the log was last accepted with `--accept-backup`.
+    accepted: Option<UnixMs>,
     records: Records,
     /// The last record examined on each master.
     seen: BTreeMap<String, u64>,
@@ -66,13 +68,16 @@ impl Decided {
         if known.cluster.is_none() {
             known.cluster = cluster.catalog(|catalog| catalog.cluster());
         }
+        let accepted = |name: &String| cluster.inspect_master(name, |master| master.catalog().adopted())?;
+        known.accepted = known.accepted.max(cluster.masters().iter().filter_map(accepted).max());
         for name in cluster.masters() {
             let look = |master: &Master| (master.applied_index(), Some(master.catalog().cluster()));
             let Some((applied, of)) = cluster.inspect_master(&name, look) else { continue };
             // A restarted master has applied less than before, and may have a different disk.
             let seen = known.seen.get(&name).copied().unwrap_or(0).min(applied);
             known.seen.insert(name.clone(), applied);
-            if of != known.cluster || seen == applied {
+            // Abandoned masters may still elect a leader, whose first records form a history of their own.
+            if of != known.cluster || seen == applied || accepted(&name) < known.accepted {
                 continue;
             }
             let (log, is_corrupt) = log_after(&cluster.world, &name, seen);

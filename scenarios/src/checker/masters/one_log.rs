@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::id::ClusterId;
 use cairn_core::master::Master;
-use cairn_core::time::Span;
+use cairn_core::time::{Span, UnixMs};
 
 use crate::cluster::Cluster;
 use crate::masters::Records;
@@ -28,14 +28,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     }
     let violations = violations.clone();
     let mut applied: PerNode<u64> = PerNode::default();
-    let mut first: BTreeMap<(ClusterId, u64), (u64, String)> = BTreeMap::new();
+    // `--accept-backup` starts another history of the same cluster.
+    let mut first: BTreeMap<(ClusterId, Option<UnixMs>, u64), (u64, String)> = BTreeMap::new();
     cluster.world.observe(move |_, name, master: &Master| {
         let index = master.applied_index();
         if std::mem::replace(applied.of(name), index) == index || !index.is_multiple_of(EVERY) {
             return;
         }
         let digest = master.catalog().digest();
-        let (known, other) = first.entry((master.catalog().cluster(), index)).or_insert_with(|| (digest, name.to_owned()));
+        let position = (master.catalog().cluster(), master.catalog().adopted(), index);
+        let (known, other) = first.entry(position).or_insert_with(|| (digest, name.to_owned()));
         if *known != digest {
             violations.add(
                 NAME,

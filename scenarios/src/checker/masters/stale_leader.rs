@@ -9,6 +9,7 @@ use cairn_core::error::MasterError;
 use cairn_core::id::{ClientId, Peer, RequestId};
 use cairn_core::master::Master;
 use cairn_core::message::Message;
+use cairn_core::time::UnixMs;
 
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
@@ -16,15 +17,22 @@ use crate::violation::Violations;
 
 const NAME: &str = "old-news";
 
+/// A history, identified by its last `--accept-backup`, and a term in it. Each history counts its own terms.
+type Term = (Option<UnixMs>, u64);
+
+fn term_of(master: &Master) -> Term {
+    (master.catalog().adopted(), master.standing().term)
+}
+
 #[derive(Debug, Default)]
 struct Memory {
     /// The latest term in which a master has begun to serve.
-    serves_in: u64,
+    serves_in: Term,
     /// The value of `serves_in` when each request arrived, by the master that received it.
-    asked: BTreeMap<(String, Peer, RequestId), u64>,
+    asked: BTreeMap<(String, Peer, RequestId), Term>,
     /// The value of `serves_in` when a change first reached a master. A change has one outcome however often
     /// it is retried, which is sent on every connection that it arrived on.
-    first: BTreeMap<(String, ClientId, RequestId), u64>,
+    first: BTreeMap<(String, ClientId, RequestId), Term>,
 }
 
 /// Compares each response with the term that was being served when its request arrived.
@@ -35,10 +43,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory: Arc<Mutex<Memory>> = Arc::default();
     let noted = memory.clone();
     cluster.world.observe(move |_, _, master: &Master| {
-        let standing = master.standing();
-        if master.is_ready() && standing.leads {
+        if master.is_ready() && master.standing().leads {
             let memory = &mut *lock(&noted);
-            memory.serves_in = standing.term.max(memory.serves_in);
+            memory.serves_in = term_of(master).max(memory.serves_in);
         }
     });
     let noted = memory.clone();
@@ -63,10 +70,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if matches!(result, Err(MasterError::Unavailable(_) | MasterError::Busy(_))) {
             return;
         }
-        let term = seen.inspect_master(from, |master| master.standing().term);
-        // A master that an operator forced to continue alone has no term, and the other masters no longer
-        // count.
-        if let (Some(asked), Some(term)) = (asked, term)
+        let term = seen.inspect_master(from, term_of);
+        // A master that an operator forced to continue alone has no term.
+        if let (Some((newest, asked)), Some((history, term))) = (asked, term)
+            && history == newest
             && (1..asked).contains(&term)
         {
             violations.add(
