@@ -52,8 +52,8 @@ pub(super) fn run(copy: &Copy, number: u32, (profile, seed): (Profile, u64)) -> 
 pub(super) struct UnitTests<'a>(Vec<(&'a Path, BTreeMap<u32, Vec<String>>)>);
 
 impl<'a> UnitTests<'a> {
-    /// Runs all tests without a mutant.
-    pub(super) fn survey(copy: &'a Copy) -> anyhow::Result<UnitTests<'a>> {
+    /// Runs all tests without a mutant, and records which mutated functions each executes.
+    pub(super) fn with_coverage(copy: &'a Copy) -> anyhow::Result<UnitTests<'a>> {
         let mut programs = Vec::new();
         for (name, program) in copy.built.executables.iter().filter(|(name, _)| name != SIMULATOR) {
             // With more than one thread, each test runs on a thread that has its name.

@@ -57,7 +57,7 @@ impl MutantTestSettings {
     /// # Errors
     /// A test or run fails without any mutant, or cannot be started.
     pub fn of(self, copy: &Copy, progress: impl Fn(&Verdict) + Sync) -> anyhow::Result<Vec<Verdict>> {
-        let tests = UnitTests::survey(copy)?;
+        let tests = UnitTests::with_coverage(copy)?;
         let mut profiles: Vec<Profile> =
             copy.mistakes.iter().map(|mistake| self.profile_of(mistake)).collect();
         profiles.sort_unstable();
