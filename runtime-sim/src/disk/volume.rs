@@ -369,6 +369,12 @@ impl Volume {
                     earlier.what.give_nothing();
                 }
             }
+            // Likewise, an earlier change must not take away the name that this one gives.
+            self.unsynced.retain_mut(|earlier| {
+                let is_superseded = earlier.order < change.order
+                    && earlier.what.taken().is_some_and(|taken| change.what.given() == Some(taken));
+                !is_superseded || earlier.what.take_nothing()
+            });
             change.what.apply(durable);
         }
         if !self.unsynced.iter().any(|change| change.touches(name, bit)) {

@@ -211,6 +211,14 @@ impl NameOp {
         *self = NameOp::Remove { name: name.clone(), node: *node };
     }
 
+    /// Drops the removal of a name from the change. Returns whether anything is left of the change.
+    pub(super) fn take_nothing(&mut self) -> bool {
+        if let NameOp::Rename { to, node, .. } = self {
+            *self = NameOp::Make { name: to.clone(), node: *node };
+        }
+        self.given().is_some()
+    }
+
     pub(super) fn apply(&self, names: &mut Names) {
         let remove = |names: &mut Names, name: &Arc<str>, node: &Node| {
             if names.get(name) == Some(*node) {

@@ -104,21 +104,20 @@ fn syncing_intermediate_directory_does_not_restore_renamed_file() {
     }
 }
 
-/// Files replace each other and move onward, as from staging to the quarantine. Directories are synced in any order.
+/// Files replace each other and move between directories, also in circles. Directories are synced in any order.
 #[test]
 fn power_cut_changes_no_name_once_every_directory_is_synced() {
-    const DIRECTORIES: [&str; 3] = ["a", "b", "c"];
-    for seed in 0..500 {
+    const DIRECTORIES: [&str; 4] = ["a", "b", "c", "d"];
+    for seed in 0..5000 {
         let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(seed));
         for directory in DIRECTORIES {
             volume.put_durable_file(&format!("{directory}/f"), b"old");
         }
         for length in 4..16 {
-            let [one, other] = [(); 2].map(|()| DIRECTORIES[rng.below(3) as usize]);
-            let (from, to) = (one.min(other), one.max(other));
+            let [from, to] = [(); 2].map(|()| DIRECTORIES[rng.below(4) as usize]);
             let file = format!("{from}/f");
-            let request = match rng.below(6) {
-                0 => DiskRequest::SyncDir(path(one)),
+            let request = match rng.below(12) {
+                0 => DiskRequest::SyncDir(path(from)),
                 1 => DiskRequest::Remove(path(&file)),
                 // The length identifies the file.
                 2 | 3 => write(&file, &[0; 16][..length]),
