@@ -193,6 +193,10 @@ impl Cluster {
         lock(&self.memory).given_up.extend(masters.iter().cloned());
     }
 
+    pub(crate) fn is_abandoned(&self, master: &str) -> bool {
+        lock(&self.memory).given_up.contains(master)
+    }
+
     /// Returns the masters that were abandoned since the last call.
     pub(crate) fn take_abandoned_masters(&self) -> BTreeSet<String> {
         std::mem::take(&mut lock(&self.memory).given_up)

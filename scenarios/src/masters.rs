@@ -7,7 +7,7 @@ use cairn_core::id::Address;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::{Master, segment_index};
 use cairn_core::message::{ClusterStatus, MasterRequest};
-use cairn_core::time::Span;
+use cairn_core::time::{Span, UnixMs};
 use runtime_sim::World;
 
 use crate::checker::health;
@@ -22,6 +22,13 @@ const TRIES: usize = 20;
 
 /// Records of a log by their index: op and payload.
 pub(crate) type Records = BTreeMap<u64, (u8, Vec<u8>)>;
+
+/// A history, identified by its last `--accept-backup`, and a term in it. Each history counts its own terms.
+pub(crate) type Term = (Option<UnixMs>, u64);
+
+pub(crate) fn term_of(master: &Master) -> Term {
+    (master.catalog().adopted(), master.standing().term)
+}
 
 /// The name of master `i`.
 pub fn master_name(i: usize) -> String {
@@ -96,7 +103,8 @@ impl Cluster {
         self.leads().unwrap_or_else(|| MASTER.to_owned())
     }
 
-    /// Returns the current leader, ignoring a deposed leader that has not noticed yet.
+    /// Returns the current leader, ignoring a deposed leader that has not noticed yet. Abandoned masters may still
+    /// elect a leader, which serves no request once it hears of the accepted one.
     fn leads(&self) -> Option<String> {
         if self.shape.masters == 1 {
             return Some(MASTER.to_owned());
@@ -104,7 +112,8 @@ impl Cluster {
         let term =
             |master: &Master| (master.is_ready() && master.standing().leads).then(|| master.standing().term);
         let all = self.masters().into_iter();
-        let leads = all.filter_map(|name| Some((self.inspect_master(&name, term)??, name))).max();
+        let rank = |name: String| Some((self.inspect_master(&name, term)??, name));
+        let leads = all.filter_map(rank).max_by_key(|(term, name)| (!self.is_abandoned(name), *term));
         leads.map(|(_, name)| name)
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use cairn_core::id::ClusterId;
+use cairn_core::master::catalog::Catalog;
 use cairn_core::master::{Master, checkpoint, segment_index};
 use cairn_core::time::{Span, UnixMs};
 use runtime_sim::World;
@@ -45,9 +46,11 @@ impl Decided {
         lock(&self.0).records.last_key_value().map_or(0, |(last, _)| *last)
     }
 
-    /// Returns whether a log belongs to this cluster.
-    pub(crate) fn is_of(&self, cluster: ClusterId) -> bool {
-        lock(&self.0).cluster.is_none_or(|known| known == cluster)
+    /// Returns whether a catalog belongs to this cluster, and to its latest history.
+    pub(crate) fn is_of(&self, catalog: &Catalog) -> bool {
+        let known = lock(&self.0);
+        known.cluster.is_none_or(|cluster| cluster == catalog.cluster())
+            && catalog.adopted() >= known.accepted
     }
 
     /// Stops recording, because no running node may remember the committed records. They must still remain on

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use cairn_core::master::Master;
-use cairn_core::time::UnixMs;
 
 use crate::cluster::Cluster;
+use crate::masters::{Term, term_of};
 use crate::violation::Violations;
 
 const NAME: &str = "one-leader";
@@ -16,16 +16,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         return;
     }
     let violations = violations.clone();
-    // `--accept-backup` starts another history, which counts its own terms.
-    let mut leaders: BTreeMap<(Option<UnixMs>, u64), String> = BTreeMap::new();
+    let mut leaders: BTreeMap<Term, String> = BTreeMap::new();
     cluster.world.observe(move |_, name, master: &Master| {
         let standing = master.standing();
         // A single master needs no votes.
         if !standing.leads || standing.term == 0 {
             return;
         }
-        let leader =
-            leaders.entry((master.catalog().adopted(), standing.term)).or_insert_with(|| name.to_owned());
+        let leader = leaders.entry(term_of(master)).or_insert_with(|| name.to_owned());
         if leader != name {
             violations.add(
                 NAME,

@@ -29,7 +29,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         latest = term.max(latest);
         // As the leader, it will commit the records that it has but has not committed yet.
         let (applied, last) = (master.applied_index().max(master.standing().end.1), decided.last());
-        if applied < last && is_present && decided.is_of(master.catalog().cluster()) {
+        if applied < last && is_present && decided.is_of(master.catalog()) {
             violations.add(
                 NAME,
                 format!("{name} starts serving with {applied} records, but {last} were committed"),

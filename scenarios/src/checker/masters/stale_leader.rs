@@ -9,20 +9,12 @@ use cairn_core::error::MasterError;
 use cairn_core::id::{ClientId, Peer, RequestId};
 use cairn_core::master::Master;
 use cairn_core::message::Message;
-use cairn_core::time::UnixMs;
 
 use crate::cluster::{Cluster, lock};
-use crate::masters::is_master;
+use crate::masters::{Term, is_master, term_of};
 use crate::violation::Violations;
 
 const NAME: &str = "old-news";
-
-/// A history, identified by its last `--accept-backup`, and a term in it. Each history counts its own terms.
-type Term = (Option<UnixMs>, u64);
-
-fn term_of(master: &Master) -> Term {
-    (master.catalog().adopted(), master.standing().term)
-}
 
 #[derive(Debug, Default)]
 struct Memory {

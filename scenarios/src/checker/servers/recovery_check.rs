@@ -100,12 +100,9 @@ fn check(
         return complain(format!("would halt: {reason}"));
     }
     // A power loss erases a memory volume, and a blank volume cannot be formatted while it is full.
-    let is_unformatted = |volume: u16, why: &str| {
-        power
-            && is_full(volume)
-            && cluster.medium(node, volume) == Medium::Ram
-            && why.contains("no space left")
-    };
+    let is_erased = |volume: u16| power && cluster.medium(node, volume) == Medium::Ram;
+    let is_unformatted =
+        |volume: u16, why: &str| is_erased(volume) && is_full(volume) && why.contains("no space left");
     let is_excused = |volume: u16, why: &str| failed.contains(&volume) || is_unformatted(volume, why);
     if let Some((_, why)) = back.machine.failed_volumes().find(|(volume, why)| !is_excused(*volume, why)) {
         return complain(format!("would have {why}"));
@@ -137,7 +134,7 @@ fn check(
             && then.is_some_and(|then| then.state == ReplicaState::Damaged)
             && !knows.server.copies.is_copy(now.chunk)
             && !machine.is_journaled();
-        let survives = !forgiven && (!power || now.is_durable);
+        let survives = !forgiven && (!power || now.is_durable) && !is_erased(now.volume_index);
         let was_ordered_to_seal = knows.server.ordered_to_seal.contains(&now.chunk);
         let promised = if was_ordered_to_seal { voted } else { now.promised.max(voted) };
         if let Some(text) = breach(&now, (promised, voted), then, survives)
