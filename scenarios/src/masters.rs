@@ -73,10 +73,11 @@ pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
 
 /// Restarts abandoned masters on blank disks and adds them to the cluster again.
 pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
+    let is_needed = cluster.masters().iter().any(|name| cluster.is_abandoned(name));
+    let Some(client) = cluster.clients.first().filter(|_| is_needed) else { return };
+    // They discover that they were abandoned, or elect a leader in time to make `--accept-backup` fail.
+    cluster.world.sleep(ABANDONED_RUN_TIME).await;
     let (world, given_up) = (&cluster.world, cluster.take_abandoned_masters());
-    let Some(client) = cluster.clients.first().filter(|_| !given_up.is_empty()) else { return };
-    // Give them time to discover that they were abandoned.
-    world.sleep(ABANDONED_RUN_TIME).await;
     for name in &given_up {
         world.kill_and_wipe(name, 0);
         world.restart(name);

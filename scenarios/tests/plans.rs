@@ -92,3 +92,19 @@ fn majority_overrules_a_master_that_accepted_a_backup_behind_a_partition() {
     assert_eq!(report.violations, []);
     assert!(report.injected.contains("accept-backup"));
 }
+
+/// The other masters return just as the survivor stops waiting for them. Either `--accept-backup` fails, or they
+/// elect a leader that must not serve.
+#[test]
+fn abandoned_masters_may_return_while_the_backup_is_being_accepted() {
+    for seed in 0..12 {
+        let mut plan = Plan::tiny(seed);
+        (plan.shape.masters, plan.shape.disk_slow_factor) = (3, 40);
+        plan.shape.master.accept_backup_hold_ms = 2_000;
+        plan.users[0].truncate(1);
+        let for_ms = 1_920 + seed * 25;
+        plan.injections = vec![Injection { at_ms: 700, cue: None, for_ms, fault: Fault::GivenUp }];
+        plan.chaos_ms = 700 + for_ms;
+        assert_eq!(run(&plan, None, TraceMode::Off).violations, [], "seed {seed}");
+    }
+}
