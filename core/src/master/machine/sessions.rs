@@ -175,6 +175,10 @@ impl Master {
     }
 
     pub(super) fn on_register(&mut self, now: Time, asked: Registration, fx: &mut Fx) {
+        if self.cx.phase == Phase::Closing {
+            // After `--accept-backup`, this process has no epoch that would make a session id unique.
+            return self.hang_up(asked.peer, fx);
+        }
         self.group.callers.on_server(now, asked.server);
         if self.cx.phase == Phase::Starting
             && self.group.leader_term.is_none()

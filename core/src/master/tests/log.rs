@@ -391,6 +391,17 @@ fn restart_makes_records_of_a_failed_sync_durable() {
 }
 
 #[test]
+fn master_that_is_closing_its_log_admits_no_chunkserver() {
+    let mut rig = Rig::new();
+    rig.disk_held = true;
+    rig.ask(mkdir("/a"));
+    rig.shutdown();
+    assert!(rig.halted.is_none());
+    rig.register(1, 1);
+    assert!(rig.closed.contains(&conn(1)) && rig.mail_of(1).is_empty());
+}
+
+#[test]
 fn shutdown_completes_writes_in_flight() {
     let mut rig = Rig::new();
     // The first change starts a new segment, whose batches carry the commit index.
