@@ -497,6 +497,17 @@ impl Locations {
             || self.media.get(&volume) != Some(&Medium::Ram)
     }
 
+    /// Returns whether a replica keeps its server from being the target of a copy. A server with the chunk on a
+    /// read-only disk would report that it already has it. A replica in memory can be copied to a disk of the
+    /// same server once it is sealed.
+    pub(in crate::master) fn blocks_copy(&self, found: &(Quality, Replica), goal: StorageTarget) -> bool {
+        match found.0 {
+            Quality::Good => self.lasts(&found.1, goal),
+            Quality::Readable => true,
+            Quality::Bad => false,
+        }
+    }
+
     /// Returns whether replicas in memory count as durable.
     pub(in crate::master) fn is_memory_durable(&self) -> bool {
         self.is_memory_durable

@@ -21,7 +21,7 @@ use crate::master::cluster::placement::{self, Candidate};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::locations::small_sort::sort_few;
-use crate::master::locations::{Locations, Quality, Replica, StorageTarget};
+use crate::master::locations::{Locations, Quality, StorageTarget};
 use crate::master::servers::Server;
 use crate::message::{SealedChunk, ToServer};
 use crate::reached;
@@ -201,14 +201,8 @@ impl Repair {
         if wanted == 0 {
             return;
         }
-        // A server with the chunk on a read-only disk is no target: it would report that it already has it. A
-        // replica in memory can be copied to a disk of the same server once it is sealed.
-        let locations = &cluster.locations;
         let has = |id: &ServerId| {
-            let here = |(quality, r): &(Quality, Replica)| *quality != Quality::Bad && r.server == *id;
-            let stays =
-                |found: &(Quality, Replica)| found.0 == Quality::Readable || locations.lasts(&found.1, goal);
-            replicas.iter().any(|found| here(found) && stays(found))
+            replicas.iter().any(|found| found.1.server == *id && cluster.locations.blocks_copy(found, goal))
         };
         let has_any =
             |id: ServerId| replicas.iter().any(|(quality, r)| *quality != Quality::Bad && r.server == id);

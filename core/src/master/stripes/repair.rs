@@ -195,7 +195,9 @@ fn choose_target(
         return None;
     }
     let avoid: Vec<ServerId> = repair.failed_for(chunk).collect();
-    let has: Vec<ServerId> = shards::readable(cluster, part).map(|(_, replica)| replica.server).collect();
+    let blocking =
+        shards::readable(cluster, part).filter(|found| cluster.locations.blocks_copy(found, part.goal));
+    let has: Vec<ServerId> = blocking.map(|(_, replica)| replica.server).collect();
     let mut candidates =
         cluster.candidates(cx, part.sealed.length, StorageClass::Standard, &avoid, |id| !has.contains(&id));
     let (taken, per_rack) =
