@@ -319,6 +319,11 @@ impl Cluster {
         server.and_then(|server| server.media.get(usize::from(volume)).copied()).unwrap_or(Medium::Hdd)
     }
 
+    /// Returns a node's volumes that survive a power loss.
+    pub(crate) fn disks(&self, node: &str) -> impl Iterator<Item = u16> {
+        (0..self.volumes(node)).filter(move |volume| self.medium(node, *volume) != Medium::Ram)
+    }
+
     /// Returns the number of a node's volumes.
     pub fn volumes(&self, node: &str) -> u16 {
         match server_number(node) {

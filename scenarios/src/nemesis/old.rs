@@ -19,6 +19,8 @@ const BUSY: &str = "/busy";
 const CONCURRENT_CHANGES: usize = 8;
 /// A master that is forced to continue with its own log has recorded that within this time.
 const ACCEPT_BACKUP_TIMEOUT: Span = Span::from_ms(12_000);
+/// Masters that were already serving when it restarted have overruled it within this time.
+const OVERRULE_TIMEOUT: Span = Span::from_ms(4_000);
 
 pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
@@ -116,7 +118,7 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
     let survivor = masters.remove(survivor);
     cluster.record_abandoned_masters(&masters);
     world.accept_backup(&survivor);
-    let seen = cluster.clone();
+    let (seen, shared) = (cluster.clone(), cluster.decided.last());
     cluster.world.spawn(async move {
         let has_ended = || !matches!(world.state(&survivor), NodeState::Up | NodeState::Paused);
         world.eventually(ACCEPT_BACKUP_TIMEOUT, has_ended).await;
@@ -124,8 +126,16 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
         if world.failures().last().is_some_and(is_refusal) {
             // The others restarted in time, so no master was abandoned.
             seen.take_abandoned_masters();
+            return world.restart(&survivor);
         }
         world.restart(&survivor);
+        // The others may serve clients before the survivor is back. They overrule it as soon as they meet it.
+        let is_overruled = || matches!(world.state(&survivor), NodeState::Halted { failed: false, .. });
+        if world.eventually(OVERRULE_TIMEOUT, is_overruled).await {
+            seen.decided.overrule(shared);
+            seen.take_abandoned_masters();
+            seen.record_abandoned_masters(&[survivor]);
+        }
     });
     restart_on_end(masters)
 }

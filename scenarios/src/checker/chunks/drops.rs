@@ -134,7 +134,7 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     let path = chunk_path(id, chunk);
     let whole = Some((sealed.length, sealed.crc));
     let is_good = |server: &String| {
-        (0..cluster.volumes(server)).any(|volume| cluster.world.file_checksum(server, volume, &path) == whole)
+        cluster.disks(server).any(|volume| cluster.world.file_checksum(server, volume, &path) == whole)
             // After a power loss, a small chunk is only in the journal until recovery has replayed it.
             || cluster.power_cut_at(server).is_some()
                 && server != dropper

@@ -7,6 +7,7 @@ use cairn_core::master::Master;
 use cairn_core::message::{MasterReply, Message, SealedChunk, ToServer};
 
 use crate::cluster::Cluster;
+use crate::masters::{Term, term_of};
 use crate::violation::Violations;
 
 const NAME: &str = "versions";
@@ -59,15 +60,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         _ => {}
     });
     let found = violations.clone();
-    let (mut applied, mut term) = (0, 0);
+    let (mut applied, mut term) = (0, Term::default());
     let mut was_ready = false;
     cluster.world.observe_master(move |_, master: &Master| {
-        let standing = master.standing();
-        let ready = master.is_ready() && standing.leads && standing.term >= term;
+        let ready = master.is_ready() && master.standing().leads && term_of(master) >= term;
         // A recovering or deposed master has applied less. Once a master serves, it must have applied
         // everything that was ever applied.
         if ready {
-            term = standing.term;
+            // The leader of abandoned masters may have applied records that the accepted history lacks.
+            if std::mem::replace(&mut term, term_of(master)).0 != term.0 {
+                applied = 0;
+            }
             let now = master.applied_index();
             if now < applied {
                 found.add(

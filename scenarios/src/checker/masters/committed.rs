@@ -59,6 +59,14 @@ impl Decided {
         lock(&self.0).is_closed = true;
     }
 
+    /// Stops recording, and forgets the records after `last`, with which `--accept-backup` began a history that
+    /// has lost.
+    pub(crate) fn overrule(&self, last: u64) {
+        let known = &mut *lock(&self.0);
+        known.records.retain(|index, _| *index <= last);
+        (known.accepted, known.is_closed) = (None, true);
+    }
+
     /// Records what the masters have applied since the last call.
     ///
     /// # Errors
@@ -80,7 +88,8 @@ impl Decided {
             let seen = known.seen.get(&name).copied().unwrap_or(0).min(applied);
             known.seen.insert(name.clone(), applied);
             // Abandoned masters may still elect a leader, whose first records form a history of their own.
-            if of != known.cluster || seen == applied || accepted(&name) < known.accepted {
+            let is_abandoned = cluster.is_abandoned(&name) || accepted(&name) < known.accepted;
+            if of != known.cluster || seen == applied || is_abandoned {
                 continue;
             }
             let (log, is_corrupt) = log_after(&cluster.world, &name, seen);

@@ -5,6 +5,7 @@
 use cairn_core::master::Master;
 
 use crate::cluster::Cluster;
+use crate::masters::{Term, term_of};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -17,14 +18,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     }
     let (decided, violations) = (cluster.decided.clone(), violations.clone());
     let mut serves: PerNode<bool> = PerNode::default();
-    let mut latest = 0;
+    let mut latest = Term::default();
     cluster.world.observe(move |_, name, master: &Master| {
         let is_serving = master.is_ready() && master.standing().leads;
         if std::mem::replace(serves.of(name), is_serving) || !is_serving {
             return;
         }
         // A deposed leader that has not noticed yet answers no requests.
-        let term = master.standing().term;
+        let term = term_of(master);
         let is_present = term >= latest;
         latest = term.max(latest);
         // As the leader, it will commit the records that it has but has not committed yet.

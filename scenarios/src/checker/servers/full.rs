@@ -59,7 +59,9 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
         let used: u64 = world.files(server, *volume).into_iter().map(|(_, length)| length).sum();
         // Leave room for at least one file, or purging files would not make room for one.
         let chunks = 3 + rng.below(8);
-        rooms.push(chunks);
+        if cluster.disks(server).any(|disk| disk == *volume) {
+            rooms.push(chunks);
+        }
         let capacity_bytes = used + LEFT + cluster.shape.master.chunk_bytes * chunks;
         let faults = world.disk_faults(server, *volume);
         world.set_disk_faults(server, *volume, DiskFaults { capacity_bytes, ..faults });
