@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, ServerId, VolumeId};
 use cairn_core::master::{CopyPlaces, Master};
-use cairn_core::message::{FromServer, Grant, MasterReply, MasterRequest, Message, ToServer};
+use cairn_core::message::{FromServer, Grant, MasterReply, MasterRequest, Medium, Message, ToServer};
 
 use super::classes;
 use super::registered::Registered;
@@ -24,11 +24,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     watch_orders(cluster, violations.clone());
     let (seen, violations) = (cluster.clone(), violations.clone());
     let (mut wary, mut shuns) = (BTreeSet::new(), false);
-    // A server registers before it has formatted its volumes, and cannot take a chunk until then.
+    // A server registers before it has formatted its disks, and cannot take a chunk until then.
     let mut formatting: BTreeSet<String> = cluster.server_names().into_iter().collect();
     cluster.world.observe_messages(move |_, from, to, message| match message {
         Message::FromServer(FromServer::Heartbeat { volumes, .. })
-            if volumes.iter().any(|volume| volume.writable) =>
+            if volumes.iter().any(|volume| volume.writable && volume.medium != Some(Medium::Ram)) =>
         {
             formatting.remove(from);
         }
