@@ -19,7 +19,7 @@ const BUSY: &str = "/busy";
 const CONCURRENT_CHANGES: usize = 8;
 /// A master that is forced to continue with its own log has recorded that within this time.
 const ACCEPT_BACKUP_TIMEOUT: Span = Span::from_ms(12_000);
-/// Masters that were already serving when it restarted have overruled it within this time.
+/// If the other masters serve before the accepted master restarts, they overrule it within this time.
 const OVERRULE_TIMEOUT: Span = Span::from_ms(4_000);
 
 pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
