@@ -9,7 +9,7 @@ use super::ballot::Decision;
 use super::{SealTask, Seals};
 use crate::config::ms;
 use crate::id::ChunkId;
-use crate::master::catalog::Chunk;
+use crate::master::catalog::Owner;
 use crate::master::cluster::Cluster;
 use crate::master::context::outbox::Outbox;
 use crate::master::context::{Context, Phase};
@@ -66,12 +66,22 @@ pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkI
     sealed.max_by_key(|report| report.length)
 }
 
-/// Returns whether granted servers that report no data must have had some: files have extents in the chunk,
-/// and each extent was on two replicas. The longer log has then moved the replicas, possibly to a server that
-/// this log does not know and that registers late.
-pub(super) fn was_moved_on(cx: &Context, chunk: ChunkId) -> bool {
-    let has_parts = |chunk: Chunk| chunk.in_parts && chunk.refs > 0;
-    is_accepted(cx, chunk) && cx.catalog.chunk(chunk).is_some_and(has_parts)
+/// Returns whether a granted server that has no data may have had some, which the longer log moved to another
+/// server. Its vote then says nothing about the chunk's length.
+pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+    let Some(entry) = cx.catalog.chunk(chunk).filter(|_| is_accepted(cx, chunk)) else { return false };
+    // Extents prove that the chunk had data, even if it is now on a server that this log does not know.
+    let has_extents = entry.in_parts && entry.refs > 0;
+    has_extents || (matches!(entry.owner, Owner::File(_)) && has_unreported_disk(cx, cluster))
+}
+
+/// Returns whether the replicas on any disk are unknown. One disk can hold the only replica of an
+/// erasure-coded chunk. An operator gives up a server's disks by draining it.
+fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
+    cx.catalog.places().any(|(id, _)| {
+        let is_readable = cluster.servers.by_id(id).is_some_and(|server| !server.has_disk_out());
+        cluster.stays(id) && !(is_readable && cluster.locations.has_reported_all(id))
+    })
 }
 
 /// Returns whether a server may yet report a sealed replica of such a chunk.

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::backup::was_moved_on;
+use super::backup::may_have_moved;
 use super::ballot::{Ballot, Decision, Timeouts, decide};
 use super::{ABSENT, RESEND_INTERVAL, SealTask, Seals, loss_timeout};
 use crate::id::{ChunkId, ChunkVersion, Incarnation, ServerId};
@@ -254,10 +254,12 @@ fn class_of(cx: &Context, chunk: ChunkId) -> StorageClass {
 
 /// Returns the current ballot of each replica.
 pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &SealTask) -> Vec<Ballot> {
-    let was_moved = was_moved_on(cx, chunk);
-    let ballot = |(member, vote): (&Member, &Option<Ballot>)| {
-        if let Some(ballot) = vote {
-            return if was_moved && *ballot == ABSENT { Ballot::Void } else { *ballot };
+    let may_have_moved = may_have_moved(cx, cluster, chunk);
+    let ballot = |(i, member): (usize, &Member)| {
+        if let Some(ballot) = task.votes[i] {
+            // A stand-in always starts without data, and must be able to copy it.
+            let is_void = may_have_moved && ballot == ABSENT && i < task.members;
+            return if is_void { Ballot::Void } else { ballot };
         }
         match cluster.servers.by_id(member.server) {
             Some(server) if !server.is_usable() => Ballot::Away,
@@ -266,7 +268,7 @@ pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &Se
             None => Ballot::Away,
         }
     };
-    task.grant.members.iter().zip(&task.votes).map(ballot).collect()
+    task.grant.members.iter().enumerate().map(ballot).collect()
 }
 
 /// Decides how to seal. If no replica can copy the longest prefix, for example because of a bad sector, it

@@ -159,6 +159,49 @@ fn tail_without_replicas_is_sealed_empty_once_all_servers_have_reported() {
     assert!(strays(&mut restored).contains(&tail.chunk));
 }
 
+/// Restores a backup with an open tail while server 4 is down, and waits until that server counts as dead.
+fn restored_without_fourth_server(vote: impl Fn(u64) -> Vote) -> (Rig, FileId, Grant) {
+    let (mut rig, file, tail) = Rig::with_log(3);
+    rig.comes_back(4, position(&rig));
+    let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
+    restored.three_report(&[]);
+    restored.ask(seal_tail(file, &tail));
+    for _ in 0..60 {
+        restored.pass(1_000, &[1, 2, 3]);
+        (1..=3).for_each(|server| restored.vote(&tail, server, vote(server)));
+    }
+    (restored, file, tail)
+}
+
+/// Since the backup, the tail was sealed and erasure-coded, and its only replica is on server 4.
+#[test]
+fn tail_without_replicas_waits_for_a_dead_server() {
+    let (mut restored, file, tail) = restored_without_fourth_server(|_| Vote::Absent);
+    assert!(restored.master.catalog().open_chunk(tail.chunk).is_some());
+    assert_eq!(restored.status().missing, 1);
+    restored.comes_back(4, None);
+    restored.report(4, 1, &[sealed(&tail, 9)]);
+    assert_eq!(restored.open_tail(file).1, 9);
+}
+
+/// Server 1 lagged behind, and the replicas of servers 2 and 3 were moved after the seal.
+#[test]
+fn short_replica_does_not_decide_the_length_of_a_moved_tail() {
+    let vote = |server| if server == 1 { Vote::Prefix { length: 5, crc: 5 } } else { Vote::Absent };
+    let (mut restored, _, tail) = restored_without_fourth_server(vote);
+    assert!(restored.master.catalog().open_chunk(tail.chunk).is_some());
+    assert!(!restored.orders(2).iter().any(|order| matches!(order, ToServer::Complete { .. })));
+}
+
+#[test]
+fn tail_without_replicas_is_sealed_empty_once_the_dead_server_is_drained() {
+    let (mut restored, file, _) = restored_without_fourth_server(|_| Vote::Absent);
+    restored.call(MasterRequest::Drain { server: ServerId(4), draining: true }).unwrap();
+    restored.pass(3_000, &[1, 2, 3]);
+    assert_eq!(restored.status().missing, 0);
+    assert_eq!(restored.open_tail(file).1, 0);
+}
+
 /// Since the backup the pack was sealed, and its replicas moved to servers that the backup does not know.
 #[test]
 fn referenced_pack_chunk_stays_open_until_its_replicas_report() {
