@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::config::{ClientConfig, MasterConfig};
-use cairn_core::id::Address;
+use cairn_core::id::{Address, FileId};
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::{Master, segment_index};
 use cairn_core::message::{ClusterStatus, MasterRequest};
@@ -17,6 +17,7 @@ use crate::workload::perform::master;
 
 /// How long abandoned masters keep running next to the cluster before they are wiped.
 const ABANDONED_RUN_TIME: Span = Span::from_ms(5_000);
+const OPERATOR_POLL_INTERVAL: Span = Span::from_ms(500);
 /// Attempts to add a master. The leader may not be ready for that at first.
 const TRIES: usize = 20;
 
@@ -89,6 +90,24 @@ pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
                 break;
             }
             world.sleep(Span::from_ms(500)).await;
+        }
+    }
+}
+
+/// Drains a lost server whenever an append log may be waiting for it after `--accept-backup`, as the manual
+/// tells operators to do.
+pub(crate) async fn drain_after_restore(cluster: Cluster, lost: String) {
+    let awaited = |catalog: &Catalog| {
+        catalog.tails_after(FileId(0)).find(|(_, tail)| catalog.predates_accepted_backup(*tail))?;
+        let mut ids = catalog.places().filter(|(_, place)| *place.address.0 == *lost).map(|(id, _)| id);
+        ids.find(|id| !catalog.is_draining(*id))
+    };
+    loop {
+        cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
+        if let Some(server) = cluster.catalog(awaited).flatten() {
+            // The next poll repeats a request that failed.
+            let drain = master(&cluster.clients[0], MasterRequest::Drain { server, draining: true });
+            cluster.world.within(OPERATOR_POLL_INTERVAL, drain).await;
         }
     }
 }

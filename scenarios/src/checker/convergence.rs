@@ -73,9 +73,14 @@ async fn short(cluster: &Cluster) -> u64 {
     status.and_then(Result::ok).map_or(0, |status| status.under_replicated)
 }
 
-/// Cancels a drain that is still in progress, as an operator would.
-async fn cancel_drains(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
-    let Some(leaver) = status.servers.iter().find(|server| server.draining) else { return Ok(()) };
+/// Cancels the unfinished drain of a server that is not lost, as an operator would.
+async fn cancel_drains(
+    cluster: &Cluster,
+    client: &ClientHandle,
+    status: &ClusterStatus,
+) -> Result<(), String> {
+    let mut draining = status.servers.iter().filter(|server| server.draining);
+    let Some(leaver) = draining.find(|server| !cluster.is_lost(&server.address.0)) else { return Ok(()) };
     let (server, draining) = (leaver.server, false);
     let kept = master(client, MasterRequest::Drain { server, draining }).await;
     Err(format!("{} was still draining; cancelling the drain returned {kept:?}", leaver.address))
@@ -93,7 +98,7 @@ async fn whole(cluster: &Cluster, suspect: Option<&str>) -> Result<(), (&'static
     let of = |checker: &'static str| move |text: String| (checker, text);
     let client = cluster.clients.first().ok_or((NAME, "no client".to_owned()))?;
     let status = health::status(client).await.map_err(of(NAME))?;
-    cancel_drains(client, &status).await.map_err(of(NAME))?;
+    cancel_drains(cluster, client, &status).await.map_err(of(NAME))?;
     health::check_healthy(&status, cluster.server_count()).map_err(of(health::NAME))?;
     match suspect {
         Some(replication::NAME) => replication::check(cluster).map_err(of(replication::NAME))?,

@@ -95,7 +95,7 @@ impl User<'_> {
         if !world.eventually(ACCEPT_TIMEOUT, || !world.is_up(MASTER)).await {
             return Err("a master started with --accept-backup does not exit".to_owned());
         }
-        nodes.iter().for_each(|node| world.restart(node));
+        self.restart_after_restore().await;
         if !cluster.until_ready(ready_within).await {
             return Err("an older copy was accepted, and the cluster is not ready in time".to_owned());
         }
@@ -107,6 +107,21 @@ impl User<'_> {
         let master = &cluster.shape.master;
         world.sleep(Span::from_ms(master.upload_expiry_ms + master.dead_after_ms + 2_000)).await;
         self.check_strays(&stored)
+    }
+
+    /// Starts all nodes. In half of the runs, some chunkservers start only after the master counts them as dead.
+    async fn restart_after_restore(&self) {
+        let (cluster, world) = (self.cluster, &self.cluster.world);
+        let mut rng = Rng::stream(world.seed(), "late servers");
+        let are_some_late = rng.chance(1, 2);
+        let (late, early): (Vec<_>, Vec<_>) =
+            cluster.server_names().into_iter().partition(|_| are_some_late && rng.chance(1, 3));
+        early.iter().for_each(|server| world.restart(server));
+        world.restart(MASTER);
+        if !late.is_empty() {
+            world.sleep(Span::from_ms(cluster.shape.master.dead_after_ms + rng.below(8_000))).await;
+            late.iter().for_each(|server| world.restart(server));
+        }
     }
 
     fn number(&mut self, count: u32) -> u32 {
