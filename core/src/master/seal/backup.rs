@@ -78,19 +78,25 @@ pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) ->
 /// Returns whether the replicas on any disk are unknown. One disk can hold the only replica of an
 /// erasure-coded chunk. An operator gives up a server's disks by draining it.
 fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
-    cx.catalog.places().any(|(id, _)| {
+    let has_reported = |id| {
         let is_readable = cluster.servers.by_id(id).is_some_and(|server| !server.has_disk_out());
-        cluster.stays(id) && !(is_readable && cluster.locations.has_reported_all(id))
-    })
+        is_readable && cluster.locations.has_reported_all(id)
+    };
+    // Servers that joined after the backup are not in the catalog, so only a timeout can cover them.
+    are_servers_registering(cx)
+        || cx.catalog.places().any(|(id, _)| !cx.catalog.is_draining(id) && !has_reported(id))
+}
+
+fn are_servers_registering(cx: &Context) -> bool {
+    matches!(cx.phase, Phase::Ready { since } if cx.now < since + ms(cx.config.dead_after_ms))
 }
 
 /// Returns whether a server may yet report a sealed replica of such a chunk.
 pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
-    let Phase::Ready { since } = cx.phase else { return false };
-    if !is_accepted(cx, chunk) {
+    if !cx.is_ready() || !is_accepted(cx, chunk) {
         return false;
     }
-    let is_away = cx.now < since + ms(cx.config.dead_after_ms) && cluster.absent(cx).next().is_some();
+    let is_away = are_servers_registering(cx) && cluster.absent(cx).next().is_some();
     is_away
         || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_reported_all(id))
 }

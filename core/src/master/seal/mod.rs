@@ -457,7 +457,8 @@ impl Seals {
             Ballot::Waiting => false,
             Ballot::Away => cluster.servers.is_dead(member.server),
         };
-        let is_stuck = task.grant.members.iter().zip(&ballots).all(is_lost);
+        let is_stuck = task.grant.members.iter().zip(&ballots).all(is_lost)
+            && !awaits_seal_since_backup(cx, cluster, chunk);
         let votes = match votes::decide_among_live(cluster, task, &ballots, Timeouts::Over) {
             Decision::Wait { needed, answered } => (needed, answered),
             Decision::StandIn { .. } => (2, 1),

@@ -37,6 +37,10 @@ fn position(rig: &Rig) -> Option<LogPosition> {
     rig.master.catalog().position()
 }
 
+fn is_open(rig: &Rig, tail: &Grant) -> bool {
+    rig.master.catalog().open_chunk(tail.chunk).is_some()
+}
+
 fn strays(rig: &mut Rig) -> Vec<ChunkId> {
     match rig.call(MasterRequest::ListStrays { after: None, limit: 100 }) {
         Ok(MasterReply::Strays { strays, .. }) => strays.iter().map(|stray| stray.chunk).collect(),
@@ -145,13 +149,15 @@ fn absent_votes_do_not_seal_a_tail_until_all_servers_have_reported() {
 fn tail_without_replicas_is_sealed_empty_once_all_servers_have_reported() {
     let (rig, file, tail) = Rig::with_log(3);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
-    let request = restored.ask(seal_tail(file, &tail));
+    restored.ask(seal_tail(file, &tail));
     for server in 1..=3 {
         restored.vote(&tail, server, Vote::Absent);
         restored.report(server, 1, &[]);
     }
     restored.pass(3_000, &[1, 2, 3]);
-    assert!(matches!(restored.answer(request), Some(Ok(MasterReply::TailEnd { .. }))));
+    assert!(is_open(&restored, &tail), "a server that joined after the backup may still register");
+    restored.pass(restored.config.dead_after_ms, &[1, 2, 3]);
+    assert!(!is_open(&restored, &tail));
     // A server that has the chunk reports late. This log must not drop the replica.
     restored.sealed_on(2, sealed(&tail, 9));
     restored.pass(30_000, &[1, 2, 3]);
@@ -177,7 +183,7 @@ fn restored_without_fourth_server(vote: impl Fn(u64) -> Vote) -> (Rig, FileId, G
 #[test]
 fn tail_without_replicas_waits_for_a_dead_server() {
     let (mut restored, file, tail) = restored_without_fourth_server(|_| Vote::Absent);
-    assert!(restored.master.catalog().open_chunk(tail.chunk).is_some());
+    assert!(is_open(&restored, &tail));
     assert_eq!(restored.status().missing, 1);
     restored.comes_back(4, None);
     restored.report(4, 1, &[sealed(&tail, 9)]);
@@ -189,7 +195,7 @@ fn tail_without_replicas_waits_for_a_dead_server() {
 fn short_replica_does_not_decide_the_length_of_a_moved_tail() {
     let vote = |server| if server == 1 { Vote::Prefix { length: 5, crc: 5 } } else { Vote::Absent };
     let (mut restored, _, tail) = restored_without_fourth_server(vote);
-    assert!(restored.master.catalog().open_chunk(tail.chunk).is_some());
+    assert!(is_open(&restored, &tail));
     assert!(!restored.orders(2).iter().any(|order| matches!(order, ToServer::Complete { .. })));
 }
 
@@ -200,6 +206,24 @@ fn tail_without_replicas_is_sealed_empty_once_the_dead_server_is_drained() {
     restored.pass(3_000, &[1, 2, 3]);
     assert_eq!(restored.status().missing, 0);
     assert_eq!(restored.open_tail(file).1, 0);
+}
+
+#[test]
+fn server_that_was_draining_in_the_backup_is_not_awaited() {
+    let (mut rig, file, tail) = Rig::with_log(3);
+    rig.comes_back(4, position(&rig));
+    rig.call(MasterRequest::Drain { server: ServerId(4), draining: true }).unwrap();
+    // A chunk without replicas keeps the master from removing the drained server.
+    let (upload, missing) = rig.open_chunk("/f", 2);
+    rig.ask(seal(upload, &missing));
+    rig.three_vote(&missing, Vote::Prefix { length: 5, crc: 5 });
+    let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
+    restored.three_report(&[]);
+    restored.ask(seal_tail(file, &tail));
+    restored.three_vote(&tail, Vote::Absent);
+    restored.pass(restored.config.dead_after_ms + 3_000, &[1, 2, 3]);
+    assert!(restored.master.catalog().place(ServerId(4)).is_some());
+    assert!(!is_open(&restored, &tail));
 }
 
 /// Since the backup the pack was sealed, and its replicas moved to servers that the backup does not know.
