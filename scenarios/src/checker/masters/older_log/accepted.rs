@@ -5,10 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::id::ChunkId;
+use cairn_core::message::ClusterStatus;
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
-use super::{Copy, NAME, refuses_to_serve};
+use super::{Copy, NAME, POLL_INTERVAL, refuses_to_serve};
+use crate::checker::health;
 use crate::cluster::{Cluster, MASTER, Place, sidecar};
 use crate::violation::Violations;
 use crate::workload::content::Content;
@@ -99,7 +101,10 @@ impl User<'_> {
         if !cluster.until_ready(ready_within).await {
             return Err("an older copy was accepted, and the cluster is not ready in time".to_owned());
         }
+        self.await_block_reports(ready_within).await?;
         self.check_files(&kept).await?;
+        // A tail without replicas is sealed only after this timeout.
+        world.sleep(Span::from_ms(cluster.shape.master.dead_after_ms)).await;
         for path in &logs {
             self.check_log(path, &before[path], after.get(path)).await?;
         }
@@ -122,6 +127,18 @@ impl User<'_> {
             world.sleep(Span::from_ms(cluster.shape.master.dead_after_ms + rng.below(8_000))).await;
             late.iter().for_each(|server| world.restart(server));
         }
+    }
+
+    /// Waits for the block reports of late chunkservers, which may hold the only replica of a chunk.
+    async fn await_block_reports(&self, within: Span) -> Result<(), String> {
+        let world = &self.cluster.world;
+        let have_reported = |status: ClusterStatus| status.servers.iter().all(|s| s.reported || !s.live);
+        let reports = async {
+            while !health::status(&self.cluster.clients[0]).await.is_ok_and(have_reported) {
+                world.sleep(POLL_INTERVAL).await;
+            }
+        };
+        world.within(within, reports).await.ok_or("block reports are missing after a restore".to_owned())
     }
 
     fn number(&mut self, count: u32) -> u32 {
