@@ -32,8 +32,9 @@ struct CastVote {
     length: u64,
 }
 
-#[derive(Default)]
 struct Member {
+    /// The earliest journal damage that can affect this replica.
+    exposed_since: Time,
     ready: u64,
     vote: Option<CastVote>,
 }
@@ -51,11 +52,24 @@ struct Memory {
 }
 
 impl Memory {
-    /// Returns whether the server's journal may have lost data undetectably. Corruption in a journal's last
-    /// batch is indistinguishable from a torn write, which is a documented limit. The journal is rewritten at
-    /// each start, so only damage during the last two processes counts.
+    /// Returns what is known about a replica. The journal is rewritten at each start, so damage from before
+    /// the last two processes cannot affect a new one.
+    fn member(&mut self, chunk: ChunkId, server: &str) -> &mut Member {
+        let exposed_since = self.starts.get(server).map_or(Time::ZERO, |start| start.1);
+        self.members.entry((chunk, server.to_owned())).or_insert(Member {
+            exposed_since,
+            ready: 0,
+            vote: None,
+        })
+    }
+}
+
+impl Member {
+    /// Returns whether the server's journal may have lost data of this replica undetectably. Corruption in a
+    /// journal's last batch is indistinguishable from a torn write, which is a documented limit. The loss may
+    /// show only in a vote that is several restarts later.
     fn lost_journal(&self, cluster: &Cluster, server: &str) -> bool {
-        let since = self.starts.get(server).map_or(Time::ZERO, |start| start.1);
+        let since = self.exposed_since;
         let misled = |d: &Damage| d.at >= since && d.kind != DamageKind::BitFlip && is_journal(&d.path);
         cluster.is_journal_torn(server, since) || cluster.was_damaged(server, misled)
     }
@@ -113,11 +127,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             Message::Append(AppendMessage::Ready { chunk, version, ends }) => {
                 let Some(own) = ends.first() else { return };
-                let member = memory.members.entry((*chunk, from.to_owned())).or_default();
+                let member = memory.member(*chunk, from);
                 member.ready = member.ready.max(*own);
                 let short = member.vote.filter(|v| v.length < *own && v.version == *version);
                 if let Some(vote) = short
-                    && !memory.lost_journal(&cluster, from)
+                    && !member.lost_journal(&cluster, from)
                 {
                     violations.add(
                         NAME,
@@ -140,18 +154,18 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     // and is then no longer bound by its acknowledgements.
                     return;
                 }
-                let member = memory.members.entry((*chunk, from.to_owned())).or_default();
-                let ready = member.ready;
                 let durability = grant.map_or(Durability::Async, |grant| grant.durability);
+                let member = memory.member(*chunk, from);
+                let ready = member.ready;
                 let (version, incarnation) = (*version, *incarnation);
                 let weightier =
                     |v: CastVote| v.length > length && v.incarnation.stands(v.durability, incarnation);
                 if !member.vote.is_some_and(weightier) {
                     member.vote = Some(CastVote { version, incarnation, durability, length });
                 }
-                if length < ready && memory.lost_journal(&cluster, from) {
+                if length < ready && member.lost_journal(&cluster, from) {
                     // Undetectable corruption destroyed the rest, so the vote is the new baseline.
-                    memory.members.entry((*chunk, from.to_owned())).or_default().ready = length;
+                    member.ready = length;
                 } else if length < ready {
                     violations.add(
                         NAME,
@@ -214,10 +228,10 @@ fn retracted_votes(
             }
         };
         // A sealed chunk is not voted on again, and bytes beyond the seal may be truncated.
-        (is_less && !memory.settled.contains(chunk)).then_some((*chunk, vote))
+        let is_retracted = is_less && !memory.settled.contains(chunk);
+        (is_retracted && !member.lost_journal(cluster, server)).then_some((*chunk, vote))
     });
-    let fallen: Vec<_> = fallen.collect();
-    if fallen.is_empty() || memory.lost_journal(cluster, server) { Vec::new() } else { fallen }
+    fallen.collect()
 }
 
 fn on_disk(cluster: &Cluster, server: &str, grant: &Grant, end: u64) -> bool {
