@@ -26,6 +26,9 @@ use crate::reached;
 
 /// The tolerated difference in utilization between disks of one medium, in thousandths.
 const IMBALANCE_THRESHOLD: u64 = 100;
+/// How far moves may fill a disk, in thousandths, with `min_free_bytes` counted as used. A small disk stops
+/// accepting writes at a low utilization, so moves could otherwise leave too few servers for a write quorum.
+const MAX_TARGET_UTILIZATION: u64 = 900;
 /// After this many fruitless passes, the remaining imbalance is assumed to be permanent: every chunk that
 /// could move is already on all emptier servers.
 const MAX_IDLE_PASSES: u32 = 50;
@@ -256,7 +259,7 @@ impl Balancer {
                 is_elsewhere
                     && (disk.server == full.server || !is_barred(disk.server))
                     && disk.use_with(sealed.length) < full.rest()
-                    && disk.total.saturating_sub(disk.used) >= floor.saturating_add(sealed.length)
+                    && disk.use_with(floor.saturating_add(sealed.length)) <= MAX_TARGET_UTILIZATION
                     && racks_allow(cluster, &holders, full.server, disk.server)
                     && stripes.allows_move(cx, cluster, repair, chunk, (full.server, disk.server))
             };

@@ -97,7 +97,7 @@ pub(super) fn balancing_move(view: &View<'_>, chunk: &ChunkView) -> Option<(Duty
             && to.usage(chunk.length) < from.usage(0)
             && to.is_balanced_with(from)
             && to.status.writable
-            && to.status.total_bytes - to.used() >= config.min_free_bytes + chunk.length
+            && to.usage(config.min_free_bytes + chunk.length) + IMBALANCE <= 1_000
             && (to.server == from.server
                 || !chunk.is_on(to.server) && may_leave(view, chunk, from.server, Some(to.server)))
             && is_considered(from, u64::ge)

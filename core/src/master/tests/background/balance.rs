@@ -26,6 +26,14 @@ fn chunks_move_until_the_disks_differ_by_ten_percentage_points() {
 }
 
 #[test]
+fn moves_leave_a_tenth_of_the_target_disk_for_new_writes() {
+    assert_table(&[(590, 1), (591, 0)], |used| {
+        let config = MasterConfig { min_free_bytes: 300 * MIB, ..config() };
+        unbalanced(&[900, used], &ON_FIRST[..4], config).take_after(3_000, Kind::Copy).len()
+    });
+}
+
+#[test]
 fn space_that_a_move_freed_is_counted_before_the_disk_reports_it() {
     let mut f = unbalanced(&[305, 200], &ON_FIRST[..3], config());
     f.held.push(Kind::Drop);
