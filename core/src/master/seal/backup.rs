@@ -11,8 +11,8 @@ use crate::config::ms;
 use crate::id::ChunkId;
 use crate::master::catalog::Owner;
 use crate::master::cluster::Cluster;
+use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
-use crate::master::context::{Context, Phase};
 use crate::master::tails::OpenTails;
 use crate::message::{ReplicaReport, ReplicaState};
 use crate::reached;
@@ -83,12 +83,8 @@ fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
         is_readable && cluster.locations.has_reported_all(id)
     };
     // Servers that joined after the backup are not in the catalog, so only a timeout can cover them.
-    are_servers_registering(cx)
+    cx.is_new(ms(cx.config.dead_after_ms))
         || cx.catalog.places().any(|(id, _)| !cx.catalog.is_draining(id) && !has_reported(id))
-}
-
-fn are_servers_registering(cx: &Context) -> bool {
-    matches!(cx.phase, Phase::Ready { since } if cx.now < since + ms(cx.config.dead_after_ms))
 }
 
 /// Returns whether a server may yet report a sealed replica of such a chunk.
@@ -96,7 +92,7 @@ pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: C
     if !cx.is_ready() || !is_accepted(cx, chunk) {
         return false;
     }
-    let is_away = are_servers_registering(cx) && cluster.absent(cx).next().is_some();
+    let is_away = cx.is_new(ms(cx.config.dead_after_ms)) && cluster.absent(cx).next().is_some();
     is_away
         || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_reported_all(id))
 }

@@ -158,6 +158,7 @@ fn tail_without_replicas_is_sealed_empty_once_all_servers_have_reported() {
     assert!(is_open(&restored, &tail), "a server that joined after the backup may still register");
     restored.pass(restored.config.dead_after_ms, &[1, 2, 3]);
     assert!(!is_open(&restored, &tail));
+    assert!(matches!(restored.call(seal_tail(file, &tail)), Ok(MasterReply::TailEnd { .. })));
     // A server that has the chunk reports late. This log must not drop the replica.
     restored.sealed_on(2, sealed(&tail, 9));
     restored.pass(30_000, &[1, 2, 3]);
