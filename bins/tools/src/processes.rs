@@ -1,6 +1,6 @@
 //! Runs daemons as child processes, for `cairn chaos` and `cairn bench`.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use cairn_core::id::Address;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
 
 /// One daemon, started from the current executable.
@@ -21,14 +22,19 @@ pub(crate) struct Daemon {
     log: PathBuf,
     ports: PathBuf,
     child: Option<Child>,
+    /// Keeps the kernel from assigning the daemon's port to another socket while the daemon is not running.
+    _reservation: Option<TcpSocket>,
 }
 
 impl Daemon {
     /// Configures a master with the directory `dir/name`, on a free port that it keeps across restarts.
     pub(crate) fn master(dir: &Path, name: &str, config: Option<&Path>) -> Result<Daemon> {
-        let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        Daemon::new(dir, name, &["master", "--listen", &format!("127.0.0.1:{port}")], config)?
-            .in_directory(dir)
+        // Two sockets with SO_REUSEADDR can share a port, provided that only one of them listens.
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        let arguments = ["master", "--listen", &socket.local_addr()?.to_string()];
+        Daemon { _reservation: Some(socket), ..Daemon::new(dir, name, &arguments, config)? }.in_directory(dir)
     }
 
     /// Configures chunkserver number `index`, with the directory `dir/cs<index>`.
@@ -53,7 +59,7 @@ impl Daemon {
             arguments.extend(["--config".into(), path(config)?]);
         }
         let log = dir.join(format!("{name}.log"));
-        Ok(Daemon { name: name.into(), launcher: Vec::new(), arguments, log, ports, child: None })
+        Ok(Daemon { name: name.into(), launcher: Vec::new(), arguments, log, ports, child: None, _reservation: None })
     }
 
     /// Creates a data directory in `dir`, named after the daemon.
@@ -156,7 +162,8 @@ impl Daemon {
         let deadline = Instant::now() + Duration::from_secs(60);
         while !self.ports.exists() {
             if !self.is_running() {
-                bail!("{} exited during startup; its log is {}", self.name, self.log.display());
+                let (name, log) = (&self.name, self.log.display());
+                bail!("{name} exited during startup; its log is {log}, which ends: {}", self.last_log_line()?);
             }
             if Instant::now() > deadline {
                 bail!("{} did not start within 60 s; its log is {}", self.name, self.log.display());
