@@ -44,7 +44,8 @@ impl Copied {
             cairn-master --data {dir}{closed} --accept-backup\n  \
             cairn-master --data {dir}{closed}\n\
             The first gives up all changes made since the backup, and exits. `cairn fsck` then lists incomplete \
-            files, and `cairn fsck --strays` lists chunks that the backup does not know."
+            files, and `cairn fsck --strays` lists chunks that the backup does not know. Once every chunkserver \
+            has connected, run `cairn admin finish-restore`."
         );
         if self.has_members {
             text += "\nThis cluster has joined users: omit --secure only if it also allowed unauthenticated access.";

@@ -1648,6 +1648,11 @@ pub struct ReportBadReplicaRequest {
     pub server: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishRestoreRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
@@ -3540,6 +3545,9 @@ pub struct ClusterStatus {
     pub mixed_chunks: u64,
     #[prost(message, optional, tag = "180")]
     pub usage: ::core::option::Option<UsageSummary>,
+    /// Some append logs wait for `FinishRestore`. Their tails are counted in `missing`.
+    #[prost(bool, tag = "220")]
+    pub awaits_finish_restore: bool,
 }
 /// The cluster's authentication status.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4291,7 +4299,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -4469,6 +4477,8 @@ pub mod master_request {
         SetAcl(super::SetAclRequest),
         #[prost(message, tag = "185")]
         PublishNew(super::PublishNewRequest),
+        #[prost(message, tag = "221")]
+        FinishRestore(super::FinishRestoreRequest),
     }
 }
 /// Any successful reply.

@@ -94,21 +94,25 @@ pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
     }
 }
 
-/// Drains a lost server whenever an append log may be waiting for it after `--accept-backup`, as the manual
-/// tells operators to do.
-pub(crate) async fn drain_after_restore(cluster: Cluster, lost: String) {
-    let awaited = |catalog: &Catalog| {
+/// Acts as the manual tells operators to while an append log may be waiting after `--accept-backup`: drains the
+/// lost servers and finishes the restore. All chunkservers that the accepted log does not know must have connected.
+pub(crate) async fn finish_restore(cluster: Cluster) {
+    let requests = |leader: &Master| {
+        let catalog = leader.catalog();
         catalog.tails_after(FileId(0)).find(|(_, tail)| catalog.predates_accepted_backup(*tail))?;
-        let mut ids = catalog.places().filter(|(_, place)| *place.address.0 == *lost).map(|(id, _)| id);
-        ids.find(|id| !catalog.is_draining(*id))
+        let lost = catalog
+            .places()
+            .filter(|(id, place)| cluster.is_lost(&place.address.0) && !catalog.is_draining(*id));
+        let drains = lost.map(|(server, _)| MasterRequest::Drain { server, draining: true });
+        let finish = (!leader.is_restore_finished()).then_some(MasterRequest::FinishRestore);
+        Some(drains.chain(finish).collect::<Vec<_>>())
     };
     loop {
-        cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
-        if let Some(server) = cluster.catalog(awaited).flatten() {
-            // The next poll repeats a request that failed.
-            let drain = master(&cluster.clients[0], MasterRequest::Drain { server, draining: true });
-            cluster.world.within(OPERATOR_POLL_INTERVAL, drain).await;
+        // The next poll repeats the requests that failed, and confirms to a new leader.
+        for request in cluster.master(requests).flatten().unwrap_or_default() {
+            cluster.world.within(OPERATOR_POLL_INTERVAL, master(&cluster.clients[0], request)).await;
         }
+        cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
     }
 }
 

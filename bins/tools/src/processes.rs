@@ -59,7 +59,15 @@ impl Daemon {
             arguments.extend(["--config".into(), path(config)?]);
         }
         let log = dir.join(format!("{name}.log"));
-        Ok(Daemon { name: name.into(), launcher: Vec::new(), arguments, log, ports, child: None, _reservation: None })
+        Ok(Daemon {
+            name: name.into(),
+            launcher: Vec::new(),
+            arguments,
+            log,
+            ports,
+            child: None,
+            _reservation: None,
+        })
     }
 
     /// Creates a data directory in `dir`, named after the daemon.
@@ -163,7 +171,10 @@ impl Daemon {
         while !self.ports.exists() {
             if !self.is_running() {
                 let (name, log) = (&self.name, self.log.display());
-                bail!("{name} exited during startup; its log is {log}, which ends: {}", self.last_log_line()?);
+                bail!(
+                    "{name} exited during startup; its log is {log}, which ends: {}",
+                    self.last_log_line()?
+                );
             }
             if Instant::now() > deadline {
                 bail!("{} did not start within 60 s; its log is {}", self.name, self.log.display());

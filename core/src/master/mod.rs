@@ -238,6 +238,11 @@ impl Master {
         self.cx.catalog.applied()
     }
 
+    /// Returns whether this leader has received [`crate::message::MasterRequest::FinishRestore`].
+    pub fn is_restore_finished(&self) -> bool {
+        self.cluster.is_restore_finished
+    }
+
     /// Returns the number of servers with a replica that matches a sealed chunk's log entry.
     pub fn good_replicas(&self, chunk: ChunkId) -> u8 {
         self.cluster.good_replicas(&self.cx, chunk)

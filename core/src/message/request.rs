@@ -1190,6 +1190,15 @@ requests! { $
         rules: READ,
         paths: [path],
     }
+    /// Confirms that every chunkserver that joined after a restored backup has connected or is permanently
+    /// lost (root only). The leader may then seal the tails of append logs for which it finds no replica. A
+    /// later leader does not inherit the confirmation. → [`MasterReply::Done`]
+    FinishRestore => {
+        rpc: FinishRestore(FinishRestoreRequest) -> DrainReply, drain_reply { Done },
+        line: ("FinishRestore"),
+        rules: Rules { caller: AllowedCallers::Root, ..READ },
+        paths: [],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -114,6 +114,8 @@ pub struct ClusterStatus {
     pub next_repair_ms: Option<u64>,
     /// The largest directories and the fullest quotas, or `None` if the master does not report them.
     pub usage: Option<Box<super::UsageSummary>>,
+    /// Whether any append log waits for [`MasterRequest::FinishRestore`]. Its tail is counted in `missing`.
+    pub awaits_finish_restore: bool,
 }
 
 impl ClusterStatus {

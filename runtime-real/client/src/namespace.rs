@@ -329,6 +329,12 @@ impl Cluster {
         self.done(MasterRequest::Drain { server, draining }).await
     }
 
+    /// Confirms that every chunkserver that joined after a restored backup has connected or is permanently
+    /// lost. Append logs whose last chunk is on none of the connected ones then continue without its records.
+    pub async fn finish_restore(&self) -> Result<()> {
+        self.done(MasterRequest::FinishRestore).await
+    }
+
     /// Adds the master that is waiting at `address` (`host:port`) with an empty data directory. It becomes a
     /// voter once it has caught up, or stays a learner if `votes` is false. [`Cluster::status`] shows its
     /// progress.

@@ -60,6 +60,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "uptime_ms": status.uptime_ms, "dead_after_ms": status.dead_after_ms, "outdated": status.outdated,
         "moves": status.moves, "bytes_to_move": status.bytes_to_move, "move_rate": status.move_rate,
         "lost_scratch": status.lost_scratch, "classes_pending": status.classes_pending,
+        "awaits_finish_restore": status.awaits_finish_restore,
         "cold": cold_json(status), "usage": usage_json(status),
         "snapshots": status.snapshots, "snapshot_bytes": status.snapshot_bytes,
         "snapshot_trouble": status.snapshot_trouble,

@@ -77,7 +77,9 @@ pub(super) fn missing(status: &ClusterStatus) -> String {
             "{missing} chunks have no live replica, and {corrupt} of them are corrupt (damaged on disk)"
         ),
     };
-    let advice = if away.is_empty() && disks.is_empty() {
+    let advice = if away.is_empty() && disks.is_empty() && status.awaits_finish_restore {
+        "they may be on chunkservers that joined after the restored backup".to_owned()
+    } else if away.is_empty() && disks.is_empty() {
         "all chunkservers are connected, so restore the files that `cairn fsck` lists from a backup"
             .to_owned()
     } else if away.is_empty() {
@@ -87,7 +89,13 @@ pub(super) fn missing(status: &ClusterStatus) -> String {
     } else {
         format!("bring their chunkservers back: {away}")
     };
-    format!("{what}; {advice}")
+    let restore = if status.awaits_finish_restore {
+        ". Append logs wait for `cairn admin finish-restore`: run it once every chunkserver has connected or is \
+        permanently lost"
+    } else {
+        ""
+    };
+    format!("{what}; {advice}{restore}")
 }
 
 #[cfg(test)]

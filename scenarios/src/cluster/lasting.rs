@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cluster, lock};
-use crate::masters::drain_after_restore;
 
 #[derive(Default)]
 pub(super) struct Lasting {
@@ -20,7 +19,6 @@ pub(super) struct Lasting {
 impl Cluster {
     pub(crate) fn record_lost_server(&self, server: &str) {
         lock(&self.memory).lasting.lost.insert(server.to_owned());
-        self.world.spawn(drain_after_restore(self.clone(), server.to_owned()));
     }
 
     pub(crate) fn is_lost(&self, node: &str) -> bool {

@@ -12,6 +12,7 @@ use super::{Fault, Undo, on_end, restart_on_end};
 use crate::checker::halts::ADOPTION_REFUSED;
 use crate::checker::older_log::Copy;
 use crate::cluster::{Cluster, MASTER};
+use crate::masters::finish_restore;
 
 /// The directory whose changes fill the log.
 const BUSY: &str = "/busy";
@@ -118,6 +119,7 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
     let survivor = masters.remove(survivor);
     cluster.record_abandoned_masters(&masters);
     world.accept_backup(&survivor);
+    world.spawn(finish_restore(cluster.clone()));
     let (seen, shared) = (cluster.clone(), cluster.decided.last());
     cluster.world.spawn(async move {
         let has_ended = || !matches!(world.state(&survivor), NodeState::Up | NodeState::Paused);

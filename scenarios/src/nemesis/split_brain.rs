@@ -12,7 +12,7 @@ use runtime_sim::{ClientHandle, NodeState};
 
 use crate::checker::{classes, committed, namespace};
 use crate::cluster::{Cluster, root};
-use crate::masters::{master_name, readd_abandoned_masters};
+use crate::masters::{finish_restore, master_name, readd_abandoned_masters};
 use crate::violation::Violations;
 use crate::workload::checker::logs;
 use crate::workload::content::Content;
@@ -112,6 +112,7 @@ async fn play(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Result<(), Str
     if !cluster.until_ready(WITHIN).await {
         return Err(format!("{accepted} has stopped, but the majority does not get all chunkservers back"));
     }
+    world.spawn(finish_restore(cluster.clone()));
     if let Some(name) = majority.iter().chain(&minority[1..]).find(|name| !world.is_up(name)) {
         return Err(format!("{name} belongs to the winning history, but is {:?}", world.state(name)));
     }

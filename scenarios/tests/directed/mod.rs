@@ -15,6 +15,7 @@ mod memory;
 mod moved_masters;
 mod puppet;
 mod restart;
+mod restore;
 mod slow;
 mod split_brain;
 mod stage;

@@ -117,6 +117,7 @@ fn released_json_keys_are_still_printed_with_their_types() {
             "stats",
             "stats --html page.html",
             "admin masters",
+            "admin finish-restore",
             "admin s3-public synced",
             "put --replication 4 tree/file /lacking",
         ],

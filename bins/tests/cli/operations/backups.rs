@@ -66,6 +66,32 @@ fn cluster_recovers_from_a_backup_of_its_running_master() {
 }
 
 #[test]
+fn restored_log_without_replicas_waits_until_the_restore_is_finished() {
+    let mut cluster = Daemons::start_with(3, "dead_after_ms: 1500, seal_timeout_ms: 1500");
+    cluster.cairn_with(&["append", "/log"], b"deleted after the backup\n").ok();
+    cluster.run(MASTER, &["backup", "master", "backup"]).ok();
+    cluster.cairn(&["rm", "/log"]).ok();
+    cluster.cairn(&["trash", "empty"]).ok();
+    cluster.wait_for("the replicas are dropped", |status| {
+        status["servers"].as_array().unwrap().iter().all(|server| server["replicas"] == 0)
+    });
+
+    assert_eq!(cluster.master_daemon.terminate(), 0);
+    fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
+    assert_contains(&cluster.run(MASTER, &["restore", "backup", "master"]).ok(), "finish-restore");
+    let accept = ["--data", "master", "--accept-backup", "--listen", "127.0.0.1:0", "--http-listen", ""];
+    cluster.run(MASTER, &accept).ok();
+    cluster.master_daemon.start();
+    cluster.wait_for("the status names the command", |status| {
+        status["headline"].as_str().unwrap().contains("cairn admin finish-restore")
+    });
+    cluster.cairn(&["--user", "ann", "admin", "finish-restore"]).refused(3, "root");
+    cluster.cairn(&["admin", "finish-restore"]).ok();
+    cluster.cairn_with(&["append", "/log"], b"after the restore\n").ok();
+    assert_eq!(cluster.cairn(&["cat", "/log"]).ok(), "after the restore\n");
+}
+
+#[test]
 fn corrupt_backup_is_reported_and_not_restored() {
     let cluster = Daemons::start(1);
     cluster.run(MASTER, &["backup", "master", "backup"]).ok();

@@ -32,25 +32,34 @@ pub(in crate::master) struct Cluster {
     pub(in crate::master) locations: Locations,
     /// The source of the master's random choices, most of which are choices of chunkservers.
     pub(in crate::master) rng: Rng,
+    /// Whether an operator has told this leader that no chunkserver unknown to a restored backup will connect.
+    pub(in crate::master) is_restore_finished: bool,
     room: Room,
 }
 
 impl Hash for Cluster {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Cluster { servers, locations, rng: _, room } = self;
-        (servers, locations, room).hash(state);
+        let Cluster { servers, locations, rng: _, is_restore_finished, room } = self;
+        (servers, locations, is_restore_finished, room).hash(state);
     }
 }
 
 impl Cluster {
     pub(in crate::master) fn new(rng: Rng) -> Cluster {
-        Cluster { servers: Servers::default(), locations: Locations::default(), rng, room: Room::default() }
+        Cluster {
+            servers: Servers::default(),
+            locations: Locations::default(),
+            rng,
+            is_restore_finished: false,
+            room: Room::default(),
+        }
     }
 
     /// Forgets all reports when this master stops leading.
     pub(in crate::master) fn reset(&mut self) {
         self.servers = Servers::default();
         self.locations = Locations::default();
+        self.is_restore_finished = false;
         self.room.reset();
     }
 

@@ -114,6 +114,8 @@ impl Master {
         match command.change {
             Change::Start {} => self.on_started(now, fx),
             Change::SkipChunkIds { .. } => {
+                // The other history may have added chunkservers that an earlier confirmation did not cover.
+                self.cluster.is_restore_finished = false;
                 self.run(fx, |m, out| m.witnesses.on_ids_skipped(&m.cx, &m.group, &mut m.cluster, out))
             }
             Change::Accept { .. } if !self.group.adopts => {

@@ -13,6 +13,7 @@ use crate::master::gc::ScanQuery;
 use crate::master::reads::stale;
 use crate::master::requests::changes::to_change;
 use crate::master::requests::{deletes, sources};
+use crate::master::seal::backup::finish_restore;
 use crate::master::{Fx, Master, grants};
 use crate::message::{Identity, MasterReply, MasterRequest};
 use crate::reached;
@@ -239,6 +240,10 @@ impl Master {
                     self.run(fx, |m, out| m.cluster.verify_replica(chunk, version, server, out));
                 }
                 self.reply(from, asked.1, Ok(MasterReply::Done), fx);
+            }
+            MasterRequest::FinishRestore => {
+                let result = self.run(fx, |m, out| finish_restore(&m.cx, &mut m.cluster, identity, out));
+                self.reply(from, asked.1, result, fx);
             }
             MasterRequest::Join { .. } | MasterRequest::Invite { .. } | MasterRequest::Revoke { .. }
                 if !self.cx.access.has_members() =>

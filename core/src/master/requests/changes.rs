@@ -198,6 +198,7 @@ pub(in crate::master) fn to_change(
         | MasterRequest::OpenTail { .. }
         | MasterRequest::SealTail { .. }
         | MasterRequest::ReportBadReplica { .. }
+        | MasterRequest::FinishRestore
         | MasterRequest::ListParts { .. }
         | MasterRequest::FindUsers { .. }
         | MasterRequest::WeighSnapshots { .. }

@@ -3,18 +3,22 @@
 //!
 //! Any sealed replica is trusted: whichever log sealed it, it holds all committed data. Votes are not trusted
 //! until every server has sent a block report, because the granted replicas may have voted for that seal and
-//! since moved to other servers.
+//! since moved to other servers. Those may have joined after the backup, so only an operator knows them all.
+
+use alloc::format;
 
 use super::ballot::Decision;
-use super::{SealTask, Seals};
+use super::{ABSENT, SealTask, Seals};
 use crate::config::ms;
+use crate::error::MasterError;
 use crate::id::ChunkId;
+use crate::machine::Level;
 use crate::master::catalog::Owner;
 use crate::master::cluster::Cluster;
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::tails::OpenTails;
-use crate::message::{ReplicaReport, ReplicaState};
+use crate::message::{Identity, MasterReply, ReplicaReport, ReplicaState};
 use crate::reached;
 
 impl Seals {
@@ -42,6 +46,36 @@ impl Seals {
     ) -> bool {
         is_accepted(cx, chunk) && self.is_stuck(cx, cluster, chunk).is_some()
     }
+
+    /// Returns whether the tail of any append log cannot be sealed until an operator finishes the restore.
+    pub(in crate::master) fn awaits_finish_restore(&self, cx: &Context, cluster: &Cluster) -> bool {
+        let waits = |(&chunk, task): (&ChunkId, &SealTask)| {
+            task.votes.contains(&Some(ABSENT))
+                && !has_extents(cx, chunk)
+                && self.awaits_replica_of_backup(cx, cluster, chunk)
+        };
+        !cluster.is_restore_finished && self.tasks.iter().any(waits)
+    }
+}
+
+/// Handles [`crate::message::MasterRequest::FinishRestore`]. The waiting seals continue at their next retry.
+pub(in crate::master) fn finish_restore(
+    cx: &Context,
+    cluster: &mut Cluster,
+    identity: &Identity,
+    out: &mut Outbox,
+) -> Result<MasterReply, MasterError> {
+    let denied =
+        |_| MasterError::PermissionDenied { path: "finishing a restore".into(), needs: "root".into() };
+    cx.catalog.require_root(identity).map_err(denied)?;
+    if !core::mem::replace(&mut cluster.is_restore_finished, true) {
+        let user = &identity.user;
+        out.note(
+            Level::Info,
+            format!("{user:?} confirmed that no other chunkservers will connect after the restore"),
+        );
+    }
+    Ok(MasterReply::Done)
 }
 
 /// Returns whether an open chunk may have been changed under the longer log that this accepted backup
@@ -70,9 +104,12 @@ pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkI
 /// server. Its vote then says nothing about the chunk's length.
 pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(entry) = cx.catalog.chunk(chunk).filter(|_| is_accepted(cx, chunk)) else { return false };
-    // Extents prove that the chunk had data, even if it is now on a server that this log does not know.
-    let has_extents = entry.in_parts && entry.refs > 0;
-    has_extents || (matches!(entry.owner, Owner::File(_)) && has_unreported_disk(cx, cluster))
+    has_extents(cx, chunk) || (matches!(entry.owner, Owner::File(_)) && has_unreported_disk(cx, cluster))
+}
+
+/// Returns whether files reference a chunk, which proves that it had data.
+fn has_extents(cx: &Context, chunk: ChunkId) -> bool {
+    cx.catalog.chunk(chunk).is_some_and(|entry| entry.in_parts && entry.refs > 0)
 }
 
 /// Returns whether the replicas on any disk are unknown. One disk can hold the only replica of an
@@ -82,8 +119,7 @@ fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
         let is_readable = cluster.servers.by_id(id).is_some_and(|server| !server.has_disk_out());
         is_readable && cluster.locations.has_reported_all(id)
     };
-    // Servers that joined after the backup are not in the catalog, so only a timeout can cover them.
-    cx.is_new(ms(cx.config.dead_after_ms))
+    !cluster.is_restore_finished
         || cx.catalog.places().any(|(id, _)| !cx.catalog.is_draining(id) && !has_reported(id))
 }
 

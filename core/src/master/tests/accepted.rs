@@ -146,7 +146,7 @@ fn absent_votes_do_not_seal_a_tail_until_all_servers_have_reported() {
 }
 
 #[test]
-fn tail_without_replicas_is_sealed_empty_once_all_servers_have_reported() {
+fn tail_without_replicas_is_sealed_empty_once_the_restore_is_finished() {
     let (rig, file, tail) = Rig::with_log(3);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     restored.ask(seal_tail(file, &tail));
@@ -154,10 +154,13 @@ fn tail_without_replicas_is_sealed_empty_once_all_servers_have_reported() {
         restored.vote(&tail, server, Vote::Absent);
         restored.report(server, 1, &[]);
     }
-    restored.pass(3_000, &[1, 2, 3]);
+    restored.pass(3 * restored.config.dead_after_ms, &[1, 2, 3]);
     assert!(is_open(&restored, &tail), "a server that joined after the backup may still register");
-    restored.pass(restored.config.dead_after_ms, &[1, 2, 3]);
+    assert_eq!((restored.status().missing, restored.status().awaits_finish_restore), (1, true));
+    restored.call(MasterRequest::FinishRestore).unwrap();
+    restored.pass(3_000, &[1, 2, 3]);
     assert!(!is_open(&restored, &tail));
+    assert_eq!((restored.status().missing, restored.status().awaits_finish_restore), (0, false));
     assert!(matches!(restored.call(seal_tail(file, &tail)), Ok(MasterReply::TailEnd { .. })));
     // A server that has the chunk reports late. This log must not drop the replica.
     restored.sealed_on(2, sealed(&tail, 9));
@@ -172,6 +175,7 @@ fn restored_without_fourth_server(vote: impl Fn(u64) -> Vote) -> (Rig, FileId, G
     rig.comes_back(4, position(&rig));
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     restored.three_report(&[]);
+    restored.call(MasterRequest::FinishRestore).unwrap();
     restored.ask(seal_tail(file, &tail));
     for _ in 0..60 {
         restored.pass(1_000, &[1, 2, 3]);
@@ -220,6 +224,7 @@ fn server_that_was_draining_in_the_backup_is_not_awaited() {
     rig.three_vote(&missing, Vote::Prefix { length: 5, crc: 5 });
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     restored.three_report(&[]);
+    restored.call(MasterRequest::FinishRestore).unwrap();
     restored.ask(seal_tail(file, &tail));
     restored.three_vote(&tail, Vote::Absent);
     restored.pass(restored.config.dead_after_ms + 3_000, &[1, 2, 3]);

@@ -108,10 +108,11 @@ fn only_root_can_act_as_another_user() {
     for other in ["root", "bob"] {
         assert!(text(rig.told(2, other, mkdir("/no"))).contains("only root can act as another user"));
     }
-    // Only root may manage principals, or make requests that reveal all users' files.
+    // Only root may manage principals, finish a restore, or make requests that reveal all users' files.
     for body in [
         MasterRequest::Fsck { after: None, limit: 9 },
         MasterRequest::ListStrays { after: None, limit: 9 },
+        MasterRequest::FinishRestore,
         invite(3, Role::User, "eve", &[]),
         MasterRequest::Revoke { name: "root".into() },
     ] {

@@ -228,7 +228,8 @@ record!(
         recalls,
         corrupt,
         next_repair_ms,
-        usage
+        usage,
+        awaits_finish_restore
     }
 );
 record!(ServerStatus = proto::ServerStatus {

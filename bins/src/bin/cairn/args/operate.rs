@@ -80,6 +80,11 @@ pub(crate) enum AdminCommand {
         #[command(subcommand)]
         command: Option<MastersCommand>,
     },
+    /// After `--accept-backup`, confirm that every chunkserver has connected or is permanently lost.
+    ///
+    /// Append logs whose last chunk is on none of them then continue without the records in that chunk. Check
+    /// first that `cairn status` lists the chunkservers that were added after the backup.
+    FinishRestore,
     /// Create, list and revoke S3 access keys.
     S3Key {
         #[command(subcommand)]

@@ -12,6 +12,7 @@ use cairn_core::time::Span;
 use super::{Copy, NAME, POLL_INTERVAL, refuses_to_serve};
 use crate::checker::health;
 use crate::cluster::{Cluster, MASTER, Place, sidecar};
+use crate::masters::finish_restore;
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
@@ -102,9 +103,8 @@ impl User<'_> {
             return Err("an older copy was accepted, and the cluster is not ready in time".to_owned());
         }
         self.await_block_reports(ready_within).await?;
+        world.spawn(finish_restore(cluster.clone()));
         self.check_files(&kept).await?;
-        // A tail without replicas is sealed only after this timeout.
-        world.sleep(Span::from_ms(cluster.shape.master.dead_after_ms)).await;
         for path in &logs {
             self.check_log(path, &before[path], after.get(path)).await?;
         }
