@@ -13,7 +13,7 @@ use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::ChunkId;
 use crate::machine::Level;
-use crate::master::catalog::Owner;
+use crate::master::catalog::{Chunk, Owner};
 use crate::master::cluster::Cluster;
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
@@ -51,7 +51,7 @@ impl Seals {
     pub(in crate::master) fn awaits_finish_restore(&self, cx: &Context, cluster: &Cluster) -> bool {
         let waits = |(&chunk, task): (&ChunkId, &SealTask)| {
             task.votes.contains(&Some(ABSENT))
-                && !has_extents(cx, chunk)
+                && cx.catalog.chunk(chunk).is_some_and(|entry| is_log_tail(&entry))
                 && self.awaits_replica_of_backup(cx, cluster, chunk)
         };
         !cluster.is_restore_finished && self.tasks.iter().any(waits)
@@ -104,12 +104,18 @@ pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkI
 /// server. Its vote then says nothing about the chunk's length.
 pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(entry) = cx.catalog.chunk(chunk).filter(|_| is_accepted(cx, chunk)) else { return false };
-    has_extents(cx, chunk) || (matches!(entry.owner, Owner::File(_)) && has_unreported_disk(cx, cluster))
+    // Extents prove that the chunk had data, even if it is now on a server that this log does not know.
+    let has_extents = entry.in_parts && entry.refs > 0;
+    let is_unconfirmed = is_log_tail(&entry) && !cluster.is_restore_finished;
+    has_extents
+        || is_unconfirmed
+        || (matches!(entry.owner, Owner::File(_)) && has_unreported_disk(cx, cluster))
 }
 
-/// Returns whether files reference a chunk, which proves that it had data.
-fn has_extents(cx: &Context, chunk: ChunkId) -> bool {
-    cx.catalog.chunk(chunk).is_some_and(|entry| entry.in_parts && entry.refs > 0)
+/// Returns whether an open chunk belongs to an append log. Only then does the catalog not know whether it has
+/// acknowledged data.
+fn is_log_tail(entry: &Chunk) -> bool {
+    matches!(entry.owner, Owner::File(_)) && !entry.in_parts
 }
 
 /// Returns whether the replicas on any disk are unknown. One disk can hold the only replica of an
@@ -119,8 +125,7 @@ fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
         let is_readable = cluster.servers.by_id(id).is_some_and(|server| !server.has_disk_out());
         is_readable && cluster.locations.has_reported_all(id)
     };
-    !cluster.is_restore_finished
-        || cx.catalog.places().any(|(id, _)| !cx.catalog.is_draining(id) && !has_reported(id))
+    cx.catalog.places().any(|(id, _)| !cx.catalog.is_draining(id) && !has_reported(id))
 }
 
 /// Returns whether a server may yet report a sealed replica of such a chunk.
