@@ -27,7 +27,7 @@ pub(in crate::master) enum ComponentEvent {
     Submit(Peer, (ClientId, RequestId), Change),
     Reply(Peer, RequestId, Result<MasterReply, MasterError>),
     /// Reject a request, and its retries too.
-    Reject(Peer, (ClientId, RequestId), MasterError),
+    Reject(Parked, MasterError),
     /// Execute a request. It does not wait for tails from this chunk on.
     Resume(Parked, ChunkId),
     /// Submit the completion of an upload directly behind the seal of its last chunk.

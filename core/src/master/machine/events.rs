@@ -132,6 +132,16 @@ impl Master {
     }
 
     fn dispatch(&mut self, now: Time, event: ComponentEvent, fx: &mut Fx) {
+        // While this attempt was parked, another one on a different connection may have been decided.
+        if let ComponentEvent::Reject(parked, _)
+        | ComponentEvent::Resume(parked, _)
+        | ComponentEvent::CompleteUpload(parked) = &event
+            && let (from, asked, identity, body) = parked
+            && body.rules().is_deduplicated()
+            && !self.run(fx, |m, out| m.clients.is_first_attempt(&m.cx, from, *asked, identity, body, out))
+        {
+            return;
+        }
         match event {
             ComponentEvent::Send(to, message) => fx.send(to, message),
             ComponentEvent::Log(level, text) => fx.note(level, text),
@@ -142,7 +152,7 @@ impl Master {
             }
             ComponentEvent::Submit(from, asked, change) => self.on_change(now, from, asked, change, fx),
             ComponentEvent::Reply(to, request, result) => self.reply(to, request, result, fx),
-            ComponentEvent::Reject(to, asked, error) => self.refuse(to, asked, error, fx),
+            ComponentEvent::Reject((to, asked, ..), error) => self.refuse(to, asked, error, fx),
             ComponentEvent::Resume((from, asked, identity, body), before) => {
                 self.execute_request(now, from, asked, &identity, body, before, fx);
             }

@@ -177,6 +177,31 @@ impl Clients {
         body: &MasterRequest,
         out: &mut Outbox,
     ) -> bool {
+        if !self.is_first_attempt(cx, from, asked, identity, body, out) {
+            return false;
+        }
+        let why = if cx.log.is_full() {
+            NO_SPACE.into()
+        } else if raft.backlog() >= MAX_BACKLOG {
+            format!("{MAX_BACKLOG} changes are waiting for the log")
+        } else {
+            return true;
+        };
+        out.reply(from.clone(), asked.1, Err(MasterError::Busy(why)));
+        false
+    }
+
+    /// Returns whether no other attempt of a change has an outcome or is in flight. Otherwise this attempt
+    /// gets the same outcome.
+    pub(super) fn is_first_attempt(
+        &mut self,
+        cx: &Context,
+        from: &Peer,
+        asked: (ClientId, RequestId),
+        identity: &Identity,
+        body: &MasterRequest,
+        out: &mut Outbox,
+    ) -> bool {
         // Repeatable requests are answered from the chunk table (chunk protocol, rules 8 and 17), so no retry
         // is too old.
         if !body.rules().repeatable
@@ -197,15 +222,7 @@ impl Clients {
             }
             return false;
         }
-        let why = if cx.log.is_full() {
-            NO_SPACE.into()
-        } else if raft.backlog() >= MAX_BACKLOG {
-            format!("{MAX_BACKLOG} changes are waiting for the log")
-        } else {
-            return true;
-        };
-        out.reply(from.clone(), asked.1, Err(MasterError::Busy(why)));
-        false
+        true
     }
 
     /// Returns the outcome of a request that was executed or rejected earlier.

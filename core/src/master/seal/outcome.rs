@@ -168,8 +168,8 @@ impl Seals {
 /// has given up.
 fn fail_waiter(waiter: Waiter, error: MasterError, out: &mut Outbox) {
     match waiter.wants {
-        Wants::Next { body, .. } if body.rules().is_deduplicated() => {
-            out.push(ComponentEvent::Reject(waiter.peer, waiter.asked, error))
+        Wants::Next { identity, body, .. } if body.rules().is_deduplicated() => {
+            out.push(ComponentEvent::Reject((waiter.peer, waiter.asked, identity, body), error))
         }
         _ => out.reply(waiter.peer, waiter.asked.1, Err(error)),
     }

@@ -249,3 +249,47 @@ fn retry_of_a_rejected_request_is_rejected_again() {
     assert!(matches!(rig.answer(refused), Some(Err(MasterError::Unavailable(_)))));
     assert!(rig.exists("/d"));
 }
+
+/// Parks two attempts of one request behind the seals of different tails. The first attempt has the earlier
+/// deadline. Returns the id of the request, and the tails in the order of the attempts.
+fn park_two_attempts(rig: &mut Rig) -> (u64, [Grant; 2]) {
+    let (file, (_, first)) = (rig.create("/a", three_with(2)), rig.open_log("/b", 2));
+    let sources = ["/a", "/b"].map(String::from).to_vec();
+    let concat = MasterRequest::Concat { sources, to: "/both".into(), replace: false, mode: 0o644 };
+    let request = 1_000;
+    rig.send(CLIENT + 1, (ClientId(1), RequestId(request)), root(), concat.clone());
+    rig.pass(rig.config.seal_timeout_ms / 2, &[1, 2, 3]);
+    let (second, _) = rig.open_tail(file);
+    rig.request_as(request, concat);
+    (request, [first, second])
+}
+
+#[test]
+fn parked_retry_gets_the_result_of_the_attempt_that_was_executed() {
+    let mut rig = Rig::with_servers(3);
+    let (request, [first, second]) = park_two_attempts(&mut rig);
+    rig.three_vote(&first, prefix(5));
+    assert_eq!(rig.stat("/both").length, 5);
+    rig.three_vote(&second, prefix(7));
+    assert_eq!(status_in(rig.answer(request).expect("a response")).length, 5);
+}
+
+#[test]
+fn parked_retry_is_not_rejected_after_another_attempt_was_executed() {
+    let mut rig = Rig::with_servers(3);
+    let (request, [first, _]) = park_two_attempts(&mut rig);
+    rig.three_vote(&first, prefix(5));
+    rig.pass(rig.config.seal_timeout_ms + 1_000, &[1, 2, 3]);
+    assert_eq!(status_in(rig.answer(request).expect("a response")).length, 5);
+}
+
+#[test]
+fn parked_retry_is_not_executed_after_another_attempt_was_rejected() {
+    let mut rig = Rig::with_servers(3);
+    let (request, tails) = park_two_attempts(&mut rig);
+    rig.pass(rig.config.seal_timeout_ms / 2 + 1_000, &[1, 2, 3]);
+    assert!(matches!(rig.last_answer(CLIENT + 1), Err(MasterError::QuorumLost { .. })));
+    tails.iter().for_each(|tail| rig.three_vote(tail, prefix(5)));
+    assert!(matches!(rig.answer(request), Some(Err(MasterError::QuorumLost { .. }))));
+    assert!(rig.master.catalog().file_at("/both").is_none());
+}
