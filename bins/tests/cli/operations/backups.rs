@@ -72,9 +72,11 @@ fn restored_log_without_replicas_waits_until_the_restore_is_finished() {
     cluster.run(MASTER, &["backup", "master", "backup"]).ok();
     cluster.cairn(&["rm", "/log"]).ok();
     cluster.cairn(&["trash", "empty"]).ok();
-    cluster.wait_for("the replicas are dropped", |status| {
-        status["servers"].as_array().unwrap().iter().all(|server| server["replicas"] == 0)
-    });
+    let is_empty = |server: &str| {
+        let mut directories = fs::read_dir(cluster.data(server).join("chunks")).into_iter().flatten();
+        directories.all(|directory| fs::read_dir(directory.unwrap().path()).unwrap().next().is_none())
+    };
+    until("the replicas are dropped", || ["cs1", "cs2", "cs3"].into_iter().all(is_empty));
 
     assert_eq!(cluster.master_daemon.terminate(), 0);
     fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
