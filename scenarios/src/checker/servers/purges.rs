@@ -25,6 +25,9 @@ const NEW_IDENTITY: &str = "cairn-volume.new";
 #[derive(Default)]
 struct Server {
     promised: BTreeSet<ChunkId>,
+    /// The volumes of copies that were the server's first acknowledged replica of their chunk. A file of that
+    /// chunk on another volume is the remnant of an unacknowledged write.
+    sole_copies: BTreeMap<ChunkId, u16>,
     /// Chunks that it dropped on order. Nothing relies on what old journal records make of them afterwards.
     dropped: BTreeSet<ChunkId>,
     /// Replicas whose sidecar was quarantined while another volume also had one. The data file may follow,
@@ -106,6 +109,15 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 lock(&memory).of(node).volumes.entry(path.volume).or_default().write(at, renames);
             }
         }
+        DiskRequest::Rename { from, to } if from.name.starts_with("staging/") && !is_purged(&to.name) => {
+            let Some(chunk) = chunk_of(&to.name) else { return };
+            let mut memory = lock(&memory);
+            let server = memory.of(node);
+            match server.promised.contains(&chunk) {
+                true => server.sole_copies.remove(&chunk),
+                false => server.sole_copies.insert(chunk, to.volume),
+            };
+        }
         DiskRequest::Rename { from, to } if is_purged(&to.name) => {
             let Some(chunk) = chunk_of_data_or_sidecar(&from.name) else { return };
             let mut memory = lock(&memory);
@@ -120,6 +132,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let was_second = server.seconds.remove(&second);
             let found = server.volumes.get(&from.volume).and_then(|journal| journal.found_damaged);
             if server.promised.contains(&chunk)
+                && server.sole_copies.get(&chunk).is_none_or(|volume| *volume == from.volume)
                 && !server.ordered.contains_key(&chunk)
                 && !is_excused(&seen, node, (from.volume, chunk), found)
                 && !was_second
