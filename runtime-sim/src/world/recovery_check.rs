@@ -46,6 +46,8 @@ pub struct RecoveryCheck<M> {
     pub halted: Option<String>,
     /// The alarms that it raised.
     pub alarms: Vec<String>,
+    /// The files that it could not write, because their volume was full.
+    pub unwritten: BTreeSet<DiskPath>,
     volumes: Vec<Volume>,
     at_risk: BTreeSet<DiskPath>,
 }
@@ -94,8 +96,16 @@ impl World {
         }
         let mut machine = make(&last);
         after.alarms.clear();
+        after.unwritten.clear();
         let halted = after.recover(&mut machine, now, rng, None);
-        RecoveryCheck { machine, halted, alarms: after.alarms, volumes: after.volumes, at_risk }
+        RecoveryCheck {
+            machine,
+            halted,
+            alarms: after.alarms,
+            unwritten: after.unwritten,
+            volumes: after.volumes,
+            at_risk,
+        }
     }
 
     fn fork_node(&self, name: &str) -> (ForkedNode, ProcessParams, Time) {
@@ -105,7 +115,7 @@ impl World {
         let in_flight = node.in_flight.values().map(|op| (op.op, op.request.clone(), op.mark)).collect();
         let birth = node.birth(now);
         let volumes = node.volumes.iter().map(Volume::fork).collect();
-        let after = ForkedNode { volumes, in_flight, alarms: Vec::new() };
+        let after = ForkedNode { volumes, in_flight, alarms: Vec::new(), unwritten: BTreeSet::new() };
         (after, birth, node.clock.read(now))
     }
 }
@@ -115,6 +125,7 @@ struct ForkedNode {
     volumes: Vec<Volume>,
     in_flight: Vec<(OpId, DiskRequest, u64)>,
     alarms: Vec<String>,
+    unwritten: BTreeSet<DiskPath>,
 }
 
 impl ForkedNode {
@@ -174,11 +185,13 @@ impl ForkedNode {
             let counts = &mut FaultCounts::default();
             let mut context = ExecContext { rng, counts, sync_lost: false, failed: None };
             let is_read = matches!(request, DiskRequest::Read { .. });
-            let result = if is_read && unreadable.is_some() && request.path() == unreadable {
+            let path = request.path().cloned();
+            let result = if is_read && unreadable.is_some() && path.as_ref() == unreadable {
                 Err(DiskError::Io("a passing error".into()))
             } else {
                 self.volumes[usize::from(volume_of(&request))].execute(request, mark, &mut context)
             };
+            self.unwritten.extend(path.filter(|_| matches!(result, Err(DiskError::NoSpace))));
             machine.handle(now, Input::DiskDone { op, result }, &mut effects);
         }
     }

@@ -120,8 +120,13 @@ fn check(
     let is_there = |chunk| machine.replica(chunk).is_some_and(|now| !now.is_moving);
     let is_put_aside =
         |d: &Damage, chunk| is_quarantined(&d.path) && knows.server.copies.is_copy(chunk) && is_there(chunk);
-    let harmed: BTreeSet<ChunkId> =
+    let mut harmed: BTreeSet<ChunkId> =
         harm.iter().filter_map(|d| chunk_of_any(&d.path).filter(|chunk| !is_put_aside(d, *chunk))).collect();
+    // A nearly full disk may have no space for journaled bytes either, as above.
+    if cluster.shape.chunkserver.small_write_bytes > 0 {
+        harmed.extend(back.unwritten.iter().filter_map(|path| chunk_of_any(&path.name)));
+    }
+    let alarms = back.alarms.join("; ");
     for now in machine.replicas() {
         if failed.contains(&now.volume_index) || now.is_moving || harmed.contains(&now.chunk) {
             continue;
@@ -140,13 +145,12 @@ fn check(
         if let Some(text) = breach(&now, (promised, voted), then, survives)
             && !is_resurrected(cluster, node, machine, &now)
         {
-            return complain(format!("would {text}"));
+            return complain(format!("would {text}; its alarms: [{alarms}]"));
         }
     }
     if let Some(text) = knows.damage.forgotten(cluster, node, &back.machine) {
         return complain(format!("would forget known damage: it {text}"));
     }
-    let alarms = back.alarms.join("; ");
     // A replica that was sealed in the page cache and dropped before it was durable may partly reappear.
     let unsynced = power && cluster.shape.is_relaxed();
     let is_replaced = |replica: &ReplicaView| knows.server.copies.is_replaced(replica);
