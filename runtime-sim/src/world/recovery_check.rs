@@ -48,6 +48,9 @@ pub struct RecoveryCheck<M> {
     pub alarms: Vec<String>,
     /// The files that it could not write, because their volume was full.
     pub unwritten: BTreeSet<DiskPath>,
+    /// The files with injected damage after a power loss, which can bring back a file that was replaced or
+    /// removed.
+    pub damaged: BTreeSet<DiskPath>,
     volumes: Vec<Volume>,
     at_risk: BTreeSet<DiskPath>,
 }
@@ -103,6 +106,7 @@ impl World {
             halted,
             alarms: after.alarms,
             unwritten: after.unwritten,
+            damaged: after.damaged,
             volumes: after.volumes,
             at_risk,
         }
@@ -115,17 +119,18 @@ impl World {
         let in_flight = node.in_flight.values().map(|op| (op.op, op.request.clone(), op.mark)).collect();
         let birth = node.birth(now);
         let volumes = node.volumes.iter().map(Volume::fork).collect();
-        let after = ForkedNode { volumes, in_flight, alarms: Vec::new(), unwritten: BTreeSet::new() };
-        (after, birth, node.clock.read(now))
+        (ForkedNode { volumes, in_flight, ..ForkedNode::default() }, birth, node.clock.read(now))
     }
 }
 
 /// Forks of a node's volumes, and the operations in flight on them.
+#[derive(Default)]
 struct ForkedNode {
     volumes: Vec<Volume>,
     in_flight: Vec<(OpId, DiskRequest, u64)>,
     alarms: Vec<String>,
     unwritten: BTreeSet<DiskPath>,
+    damaged: BTreeSet<DiskPath>,
 }
 
 impl ForkedNode {
@@ -142,7 +147,10 @@ impl ForkedNode {
         let in_flight = self.in_flight.drain(..).map(|(_, request, mark)| (request, mark)).collect();
         interrupt(&mut self.volumes, in_flight, rng, counts);
         if power {
-            self.volumes.iter_mut().for_each(|volume| volume.cut_power(rng, counts));
+            for (index, volume) in (0..).zip(&mut self.volumes) {
+                volume.cut_power(rng, counts);
+                self.damaged.extend(volume.harm().iter().map(|(path, ..)| DiskPath::new(index, path)));
+            }
         }
     }
 

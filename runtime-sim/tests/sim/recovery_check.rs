@@ -68,6 +68,26 @@ fn recovery_check_shows_crash_outcomes_without_changing_the_run() {
 }
 
 #[test]
+fn power_loss_can_bring_back_a_damaged_file_that_was_removed() {
+    alone(5, async |world| {
+        disk(&world, "a", write("file", 0, b"data")).await.unwrap();
+        disk(&world, "a", DiskRequest::Sync(path("file"))).await.unwrap();
+        disk(&world, "a", DiskRequest::SyncDir(path(""))).await.unwrap();
+        assert!(world.flip_bit("a", 0, "file", 3));
+        disk(&world, "a", DiskRequest::Remove(path("file"))).await.unwrap();
+        assert!(world.remaining_damage().is_empty());
+        let mut returns = 0;
+        for seed in 0..40 {
+            let back = toy(&world, true, seed);
+            let is_back = back.with_file(0, "file", |_| ()).is_some();
+            assert_eq!(back.damaged.contains(&path("file")), is_back);
+            returns += u32::from(is_back);
+        }
+        assert!((1..40).contains(&returns), "{returns}");
+    });
+}
+
+#[test]
 fn recovery_can_be_interrupted_by_a_second_crash() {
     alone(5, async |world| {
         let end = |after: Option<u64>, power| {

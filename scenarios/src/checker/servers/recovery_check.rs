@@ -126,6 +126,11 @@ fn check(
     if cluster.shape.chunkserver.small_write_bytes > 0 {
         harmed.extend(back.unwritten.iter().filter_map(|path| chunk_of_any(&path.name)));
     }
+    // A failed copy may have replaced a file with injected damage, but not durably. This excuses nothing that
+    // the server has reported.
+    let damaged = back.damaged.iter().filter_map(|path| chunk_of_any(&path.name));
+    let leftovers: Vec<ChunkId> = damaged.filter(|chunk| machine.replica(*chunk).is_none()).collect();
+    harmed.extend(&leftovers);
     let alarms = back.alarms.join("; ");
     for now in machine.replicas() {
         if failed.contains(&now.volume_index) || now.is_moving || harmed.contains(&now.chunk) {
@@ -211,7 +216,8 @@ fn check(
         || machine.replicas().any(|replica| is_damaged(&replica) || is_torn(&replica))
         || back.machine.replicas().any(|then| was_ordered_to_seal(&then));
     let found = back.machine.damage_found();
-    if found > 0 && !knows_damage && harm.is_empty() && failed.is_empty() && !unsynced {
+    let is_intact = harm.is_empty() && leftovers.is_empty();
+    if found > 0 && !knows_damage && is_intact && failed.is_empty() && !unsynced {
         return complain(format!("would find corruption, although no damage was injected: {alarms}"));
     }
     Ok(())
