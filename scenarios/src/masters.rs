@@ -185,6 +185,14 @@ pub(crate) fn read_segments(world: &World, master: &str, segments: &[(String, u6
     (records, complete_from)
 }
 
+/// Returns the records up to `last` that precede the first gap. Corruption hides the rest of a segment, and a
+/// catalog cannot apply records that depend on missing ones.
+pub(crate) fn replayable(mut records: Records, last: u64) -> Records {
+    let count = records.keys().zip(1..=last).take_while(|(index, due)| *index == due).count();
+    records.split_off(&(count as u64 + 1));
+    records
+}
+
 /// Adds a segment's records, which replace all existing records from the segment's first index on.
 /// Returns false if the segment is corrupt.
 pub(crate) fn read_records(segment: &[u8], records: &mut Records) -> bool {

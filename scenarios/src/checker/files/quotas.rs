@@ -14,7 +14,7 @@ use cairn_core::master::command::{Change, Command};
 use cairn_core::message::{FileStatus, QuotaLimits};
 
 use crate::cluster::{Cluster, root};
-use crate::masters::Records;
+use crate::masters::{Records, replayable};
 use crate::violation::Violations;
 
 const NAME: &str = "overshoot";
@@ -42,9 +42,8 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     // A master that received a checkpoint has no log before it.
     let mut records = Records::new();
     cluster.masters().iter().for_each(|name| records.append(&mut cluster.records(name)));
-    let complete = records.into_iter().zip(1..=applied).take_while(|((index, _), due)| index == due);
     let mut replay = Replay::default();
-    for ((index, (op, payload)), _) in complete {
+    for (index, (op, payload)) in replayable(records, applied) {
         let Ok(command) = Command::decode(op, &payload) else { return };
         if let Err(text) = replay.apply(&command) {
             let mut change = format!("{:?}", command.change);

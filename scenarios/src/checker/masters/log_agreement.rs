@@ -9,7 +9,7 @@ use cairn_core::master::command::Command;
 use cairn_core::master::{Master, checkpoint};
 
 use crate::cluster::{Cluster, is_log_segment, lock};
-use crate::masters::Records;
+use crate::masters::{Records, replayable};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -89,7 +89,7 @@ fn applied(master: &Master) -> (u64, u64) {
 
 /// Checks that replaying the log yields this index and digest.
 fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Result<(), String> {
-    let mut records = cluster.records(name);
+    let records = cluster.records(name);
     let is_applied_checkpoint = |(path, _): &(String, u64)| checkpoint::index(path) == Some(applied);
     let last = records.last_key_value().map_or(0, |(last, _)| *last);
     // An empty log is padded with the records that any master has removed.
@@ -101,7 +101,7 @@ fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Resu
         // masters with each other.
         return Ok(());
     }
-    records.split_off(&(applied + 1));
+    let records = replayable(records, applied);
     let (reached, replayed) = REPLAY.with_borrow_mut(|replay| {
         replay.advance(records).map(|()| (replay.catalog.applied(), replay.catalog.digest()))
     })?;

@@ -13,6 +13,7 @@ use runtime_sim::ClientHandle;
 
 use crate::checker::{health, replication};
 use crate::cluster::{Cluster, MASTER, Place};
+use crate::masters::replayable;
 use crate::nemesis::{hang_lists, hide_volume, restore_disks};
 use crate::violation::Violations;
 use crate::workload::content::Content;
@@ -236,7 +237,7 @@ async fn wait_until_drained(
 
 /// Replays the log and checks that no grant names a draining server.
 fn check_log(cluster: &Cluster, violations: &Violations) {
-    let records = cluster.records(&cluster.leader()).into_iter();
+    let records = replayable(cluster.records(&cluster.leader()), u64::MAX).into_iter();
     let commands: Vec<(u64, Command)> = records
         .filter_map(|(index, (op, payload))| Some((index, Command::decode(op, &payload).ok()?)))
         .collect();
