@@ -204,3 +204,19 @@ pub(crate) fn read_records(segment: &[u8], records: &mut Records) -> bool {
     }
     scan.finish().is_ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replay_stops_at_the_first_gap_or_at_the_last_index() {
+        let replayed = |indexes: &[u64], last| -> Vec<u64> {
+            let records = indexes.iter().map(|index| (*index, (0, Vec::new()))).collect();
+            replayable(records, last).into_keys().collect()
+        };
+        assert_eq!(replayed(&[1, 2, 4, 5], u64::MAX), [1, 2]);
+        assert_eq!(replayed(&[1, 2, 3], 2), [1, 2]);
+        assert!(replayed(&[2, 3], 3).is_empty());
+    }
+}
