@@ -11,6 +11,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::actions::Actions;
@@ -214,6 +215,9 @@ impl Group {
             self.callers.outdone = None;
             return;
         }
+        if self.callers.is_slow(view.now) {
+            self.compare_oldest_write(view);
+        }
         let (why, better) = self.better_leaders(view);
         if better.is_empty() {
             self.callers.outdone = None;
@@ -236,12 +240,49 @@ impl Group {
         self.consensus.hand_over(&unable);
     }
 
+    /// Compares the durable end of another master's log with this leader's.
+    pub(super) fn compare_progress(&self, master: u64) -> Ordering {
+        let progress = self.consensus.progress();
+        let of = |wanted: u64| progress.iter().find(|(master, _)| *master == wanted).map(|(_, index)| *index);
+        of(master).cmp(&of(self.membership.me))
+    }
+
+    /// Returns whether the other voters can elect a leader without a write to this master's disk. Otherwise a
+    /// transfer would stop reads too.
+    pub(super) fn others_can_elect(&self, view: View<'_>) -> bool {
+        let full = self.live_voters(view).filter(|(_, stand)| stand.full).count();
+        self.live_voter_count(view).saturating_sub(1 + full) * 2 > view.catalog.voters()
+    }
+
+    /// Records which followers have completed this leader's oldest write in flight.
+    fn compare_oldest_write(&mut self, view: View<'_>) {
+        let voters = self.live_voters(view).map(|(master, _)| master);
+        let ahead: Vec<u64> = voters.filter(|master| self.compare_progress(*master).is_gt()).collect();
+        let Some(oldest) = self.writing.front_mut() else { return };
+        for master in ahead {
+            oldest.overtaken_by.entry(master).or_insert(view.now);
+        }
+    }
+
+    /// Returns the voters that completed a write long ago on which this leader still waits. Their disks are
+    /// the better ones now, even if they were slow recently.
+    fn voters_past_hung_write(&self, view: View<'_>) -> Vec<u64> {
+        let Some(oldest) = self.writing.front().filter(|_| self.others_can_elect(view)) else {
+            return Vec::new();
+        };
+        let is_past = |master: &u64| {
+            oldest.overtaken_by.get(master).is_some_and(|at| view.now >= *at + SLOW_WRITE_THRESHOLD)
+        };
+        let with_space = self.live_voters(view).filter(|(_, stand)| !stand.full);
+        with_space.map(|(master, _)| master).filter(is_past).collect()
+    }
+
     /// Returns whether this master should not campaign: its disk is slow, and another voter has a fast disk
-    /// and a log that is at least as recent.
+    /// with free space and a log that is at least as recent.
     pub(super) fn should_not_campaign(&self, view: View<'_>) -> bool {
         let end = self.consensus.standing().end;
         let is_better = |(master, stand): (u64, &PeerStatus)| {
-            stand.end >= end && self.callers.is_quick(view.now, master) == Some(true)
+            stand.end >= end && !stand.full && self.callers.is_quick(view.now, master) == Some(true)
         };
         self.callers.is_slow(view.now) && self.live_voters(view).any(is_better)
     }
@@ -257,7 +298,10 @@ impl Group {
         };
         if self.callers.is_slow(view.now) {
             let why = "this master's disk takes seconds for a write: transferring leadership";
-            return (why, able(&|_| true));
+            let (fast, past) = (able(&|_| true), self.voters_past_hung_write(view));
+            // Raft transfers leadership only to a follower that has caught up.
+            let is_current = |master: &u64| self.compare_progress(*master).is_ge();
+            return (why, if past.is_empty() || fast.iter().any(is_current) { fast } else { past });
         }
         if view.now < self.startup.leader_since() + self.callers.backoff.min_tenure(view.now) {
             return ("", Vec::new());

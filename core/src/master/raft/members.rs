@@ -566,7 +566,7 @@ impl Group {
                 Err(error) => Err(error),
                 Ok(()) if master == self.membership.me => {
                     // The leader does not remove itself. The client retries at the next leader.
-                    self.consensus.hand_over(&self.unable(view.now));
+                    self.consensus.hand_over(&self.unable(view));
                     Err(MasterError::Unavailable("leadership is being transferred to another master".into()))
                 }
                 Ok(()) => {

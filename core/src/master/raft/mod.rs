@@ -213,6 +213,8 @@ struct Writing {
     records: u64,
     votes: u64,
     promises: Vec<RaftMessage>,
+    /// The followers that wrote these records before the leader, and when the leader noticed that.
+    overtaken_by: BTreeMap<u64, Time>,
 }
 
 /// Converts a Raft entry to a log record. The empty first entry of a term becomes [`Change::Lead`].
@@ -474,7 +476,7 @@ impl Group {
             return false;
         }
         reached!("group.hands_over");
-        self.consensus.hand_over(&self.unable(view.now));
+        self.consensus.hand_over(&self.unable(view));
         self.membership.leaves_at = Some(view.now + HAND_OVER_TIMEOUT);
         true
     }
@@ -507,7 +509,8 @@ impl Group {
         }
         let Work { number, promises, lacking, .. } = work;
         let votes = self.votes.taken;
-        self.writing.push_back(Writing { number, since: view.now, records: taken, votes, promises });
+        let (since, overtaken_by) = (view.now, BTreeMap::new());
+        self.writing.push_back(Writing { number, since, records: taken, votes, promises, overtaken_by });
         lacking.into_iter().for_each(|master| self.offer_checkpoint(view, master, out));
     }
 

@@ -381,26 +381,31 @@ impl Group {
         self.consensus.go_ahead(term);
     }
 
-    /// Transfers leadership if this leader's disk is full and another voter's is not.
+    /// Transfers leadership if this leader's disk is full and a majority of the voters has space.
     fn transfer_if_disk_full(&mut self, view: View<'_>) {
         if !self.consensus.standing().leads || !view.log.is_full() {
             self.startup.full_since = None;
             return;
         }
         let since = *self.startup.full_since.get_or_insert(view.now);
-        let has_room = |(_, stand): (u64, &PeerStatus)| !stand.full;
-        if view.now >= since + FULL_DISK_TIMEOUT && self.live_voters(view).any(has_room) {
+        if view.now >= since + FULL_DISK_TIMEOUT && self.others_can_elect(view) {
             reached!("group.full_leader_yields");
             self.startup.full_since = Some(view.now);
-            self.consensus.hand_over(&self.unable(view.now));
+            self.consensus.hand_over(&self.unable(view));
         }
     }
 
-    /// Returns the masters whose disk is too full or too slow to lead.
-    pub(super) fn unable(&self, now: Time) -> Vec<u64> {
-        let is_slow = |master: u64| self.callers.is_quick(now, master) == Some(false);
-        let heard = self.startup.stands.heard(now);
-        heard.filter(|(master, _, stand)| stand.full || is_slow(*master)).map(|(master, ..)| master).collect()
+    /// Returns the masters whose disk is too full or too slow to lead. A slow disk is acceptable if no voter,
+    /// including this one, has a healthy disk and a current log.
+    pub(super) fn unable(&self, view: View<'_>) -> Vec<u64> {
+        let is_slow = |master: u64| self.callers.is_quick(view.now, master) == Some(false);
+        let any_is_healthy = !view.log.is_full() && !self.callers.is_slow(view.now)
+            || self.live_voters(view).any(|(master, stand)| {
+                !stand.full && !is_slow(master) && self.compare_progress(master).is_ge()
+            });
+        let heard = self.startup.stands.heard(view.now);
+        let unable = heard.filter(|(master, _, stand)| stand.full || any_is_healthy && is_slow(*master));
+        unable.map(|(master, ..)| master).collect()
     }
 
     fn send_status(&mut self, view: View<'_>, is_leaderless: bool, out: &mut Actions) {
