@@ -31,7 +31,7 @@ struct Server {
     /// Chunks that it dropped on order. Nothing relies on what old journal records make of them afterwards.
     dropped: BTreeSet<ChunkId>,
     /// Replicas whose sidecar was quarantined while another volume also had one. The data file may follow,
-    /// whatever happens to the other volume.
+    /// whatever happens to the other volume, and does so again if a crash undid its move.
     seconds: BTreeSet<(u16, ChunkId)>,
     /// For each chunk that the master wants dropped or replaced here, the number of orders not yet executed.
     ordered: BTreeMap<ChunkId, u64>,
@@ -129,13 +129,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 }
                 return;
             }
-            let was_second = server.seconds.remove(&second);
             let found = server.volumes.get(&from.volume).and_then(|journal| journal.found_damaged);
             if server.promised.contains(&chunk)
                 && server.sole_copies.get(&chunk).is_none_or(|volume| *volume == from.volume)
                 && !server.ordered.contains_key(&chunk)
                 && !is_excused(&seen, node, (from.volume, chunk), found)
-                && !was_second
+                && !server.seconds.contains(&second)
                 && !is_second(&seen, node, from.volume, &sidecar(&from.name))
             {
                 violations.add(
