@@ -69,8 +69,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let alarms = count.checked_sub(last).unwrap_or(count) as usize;
         // Recovery repeats the alarms of the previous process.
         let repeated = if was_recovering { damaged.intersection(&before).count() } else { 0 };
+        // A corrupt journal also raises alarms for replicas that a better one on another volume hides.
+        let may_hide = was_recovering && machine.damaged_journals() > 0;
+        let hidden =
+            machine.replicas().filter(|r| may_hide && machine.has_pending_duplicate(r.chunk)).count();
         if let Some(chunk) = causeless.first()
-            && caused.len() + repeated < alarms
+            && caused.len() + repeated + hidden < alarms
         {
             violations.add(
                 NAME,
