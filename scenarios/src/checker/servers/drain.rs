@@ -74,7 +74,7 @@ async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations)
         // Until the master notices that a process is gone, it cannot know that its replicas may be gone too.
         world.sleep(Span::from_ms(noticed_ms)).await;
     }
-    let mut judged = wait_until_drained(cluster, client, (leaver, server)).await;
+    let mut judged = wait_until_drained(cluster, client, (leaver, server), false).await;
     if judged == Ok(DrainOutcome::Drained) && rng.chance(1, 2) {
         judged = die_together(cluster, client, (leaver, server)).await;
     }
@@ -195,17 +195,18 @@ async fn die_together(
     }
     world.restart(leaver);
     world.restart(&other);
-    wait_until_drained(cluster, client, (leaver, server)).await
+    // The record that ends the drain of an absent server may have been in flight when the server was killed.
+    wait_until_drained(cluster, client, (leaver, server), true).await
 }
 
 async fn wait_until_drained(
     cluster: &Cluster,
     client: &ClientHandle,
     (leaver, server): (&str, ServerId),
+    mut was_draining: bool,
 ) -> Result<DrainOutcome, String> {
     let world = &cluster.world;
     let (mut min, mut since) = (u64::MAX, world.now());
-    let mut was_draining = false;
     loop {
         // A master that has just started may not respond in time.
         let servers = health::status(client).await.map(|status| status.servers).unwrap_or_default();
