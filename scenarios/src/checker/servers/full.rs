@@ -3,7 +3,7 @@
 //!
 //! Space held by snapshots is not freed, but no snapshot contains these files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::client::compaction::clean;
 use cairn_core::id::ChunkId;
@@ -183,17 +183,28 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
     }
     for number in FILES + 1..=FILES + LATER {
         put_when_space_allows(cluster, number).await?;
-        // The server may lag, because of all the chunks that are moving to it.
-        let until = cluster.world.now() + WITHIN;
-        while let Some(chunk) = lacking(cluster, &name, &path(number)) {
-            if cluster.world.now() > until {
-                let at = path(number);
-                return Err(format!("{name} is alone in its rack, and has no copy of {chunk} of {at}"));
-            }
-            cluster.world.sleep(STEP).await;
-        }
+        until_copied(cluster, &name, &path(number)).await?;
         // The other servers have room for only one file at a time.
         delete_and_purge(cluster, &[number]).await?;
+    }
+    Ok(())
+}
+
+/// Waits until the server has all chunks of the file at `path`. A writer avoids a server that is busy, and
+/// its chunk then queues with all others that are moving to the new rack. So the time limit applies only
+/// while no further chunk arrives.
+async fn until_copied(cluster: &Cluster, server: &str, path: &str) -> Result<(), String> {
+    let mut arrived = BTreeSet::new();
+    let mut until = cluster.world.now() + WITHIN;
+    while let Some(chunk) = lacking(cluster, server, path) {
+        let before = arrived.len();
+        arrived.extend(cluster.chunks_on(server));
+        if arrived.len() > before {
+            until = cluster.world.now() + WITHIN;
+        } else if cluster.world.now() > until {
+            return Err(format!("{server} is alone in its rack, and has no copy of {chunk} of {path}"));
+        }
+        cluster.world.sleep(STEP).await;
     }
     Ok(())
 }
