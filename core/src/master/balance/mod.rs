@@ -63,6 +63,19 @@ struct Disk {
 }
 
 impl Disk {
+    fn new(server: ServerId, volume: &VolumeStatus, leaving: &BTreeMap<VolumeId, u64>) -> Disk {
+        let taken = volume.total_bytes.saturating_sub(volume.free_bytes);
+        Disk {
+            server,
+            volume: volume.volume,
+            // Quarantined replicas are deleted automatically, so they do not count as used.
+            used: taken.saturating_sub(volume.quarantine_bytes),
+            leaving: leaving.get(&volume.volume).copied().unwrap_or(0),
+            total: volume.total_bytes,
+            writable: volume.writable,
+        }
+    }
+
     /// Returns the utilization without the bytes that are leaving, in thousandths.
     fn rest(&self) -> u64 {
         self.used.saturating_sub(self.leaving).saturating_mul(1_000) / self.total.max(1)
@@ -316,11 +329,19 @@ fn move_to_rack(
     let mut candidates = cluster.candidates(cx, sealed.length, goal.class, &[], |_| true);
     candidates.retain(|to| spread.rack_load(&to.rack) == 0 && !repair.is_throttled(cx, to.server));
     let Some(to) = placement::choose(&candidates, 1, &racks, &mut cluster.rng).pop() else { return };
+    // Prefer the fullest disk, because balancing would have to fill an emptier one again.
+    let leaving = repair.moves().leaving_bytes();
+    let utilization = |r: &Replica| {
+        let volumes = &cluster.servers.by_id(r.server)?.volumes;
+        let volume = volumes.iter().find(|volume| volume.volume == r.report.volume)?;
+        Some(Disk::new(r.server, volume, &leaving).rest())
+    };
     let preference = |r: &&Replica| {
         (
             cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)),
             stripes.allows_move(cx, cluster, repair, chunk, (r.server, to.server)),
             !repair.is_throttled(cx, r.server),
+            utilization(r),
         )
     };
     if let Some(from) = holders.iter().max_by_key(preference)
@@ -387,23 +408,15 @@ fn disks(cluster: &Cluster, repair: &Repair, is_ssd: bool) -> Vec<Disk> {
         let serves = matches!(volume.condition, None | Some(Good | Full | NoInodes));
         is_wanted && serves && volume.total_bytes > 0
     };
-    let leaving = repair.moves().leaving_bytes();
-    let leaving = &|volume: VolumeId| leaving.get(&volume).copied().unwrap_or(0);
+    let leaving = &repair.moves().leaving_bytes();
     let servers = cluster.servers.usable().filter(|(id, _)| cluster.stays(*id));
     servers
         .flat_map(|(server, known)| {
-            known.volumes.iter().filter(|volume| of(volume)).map(move |volume| Disk {
-                server,
-                volume: volume.volume,
-                // Quarantined replicas are deleted automatically, so they do not count as used.
-                used: volume
-                    .total_bytes
-                    .saturating_sub(volume.free_bytes)
-                    .saturating_sub(volume.quarantine_bytes),
-                leaving: leaving(volume.volume),
-                total: volume.total_bytes,
-                writable: volume.writable,
-            })
+            known
+                .volumes
+                .iter()
+                .filter(|volume| of(volume))
+                .map(move |volume| Disk::new(server, volume, leaving))
         })
         .collect()
 }

@@ -125,6 +125,19 @@ fn fullest_disk_is_relieved_first() {
 }
 
 #[test]
+fn replicas_move_to_a_new_rack_from_the_fullest_disks() {
+    // The results are the numbers of replicas that left each server.
+    assert_table(&[([200, 100], [4, 0]), ([100, 200], [0, 4]), ([200, 195], [2, 2])], |used| {
+        let config = MasterConfig { background_bytes_per_second: 1_000 * MIB, ..config() };
+        let mut f = unbalanced(&used, &[&[1, 2][..]; 4], config);
+        f.add_servers("b");
+        f.fill(3, 150);
+        let drops = servers_of(&f.take_after(3_000, Kind::Drop));
+        [1, 2].map(|server| drops.iter().filter(|from| **from == server).count())
+    });
+}
+
+#[test]
 fn source_of_a_move_is_dropped_only_after_its_copy_and_a_failed_move_is_retried() {
     let mut f = unbalanced(&[500, 0], &[&[1]], config());
     f.held.push(Kind::Copy);
@@ -173,7 +186,7 @@ fn scans_in_small_steps_reach_the_last_chunk() {
             |f| {
                 f.node(3).rack = "b";
                 f.start(3);
-                f.fill(2, 50);
+                f.fill(1, 50);
             },
             [10, 30],
         ),
