@@ -240,11 +240,10 @@ impl Group {
         self.consensus.hand_over(&unable);
     }
 
-    /// Compares the durable end of another master's log with this leader's.
-    pub(super) fn compare_progress(&self, master: u64) -> Ordering {
-        let progress = self.consensus.progress();
-        let of = |wanted: u64| progress.iter().find(|(master, _)| *master == wanted).map(|(_, index)| *index);
-        of(master).cmp(&of(self.membership.me))
+    /// Returns a function that compares the durable end of another master's log with this leader's.
+    pub(super) fn relative_progress(&self) -> impl Fn(u64) -> Ordering {
+        let progress: BTreeMap<u64, u64> = self.consensus.progress().into_iter().collect();
+        move |master| progress.get(&master).cmp(&progress.get(&self.membership.me))
     }
 
     /// Returns whether the other voters can elect a leader without a write to this master's disk. Otherwise a
@@ -257,7 +256,8 @@ impl Group {
     /// Records which followers have completed this leader's oldest write in flight.
     fn compare_oldest_write(&mut self, view: View<'_>) {
         let voters = self.live_voters(view).map(|(master, _)| master);
-        let ahead: Vec<u64> = voters.filter(|master| self.compare_progress(*master).is_gt()).collect();
+        let progress = self.relative_progress();
+        let ahead: Vec<u64> = voters.filter(move |master| progress(*master).is_gt()).collect();
         let Some(oldest) = self.writing.front_mut() else { return };
         for master in ahead {
             oldest.overtaken_by.entry(master).or_insert(view.now);
@@ -273,8 +273,7 @@ impl Group {
         let is_past = |master: &u64| {
             oldest.overtaken_by.get(master).is_some_and(|at| view.now >= *at + SLOW_WRITE_THRESHOLD)
         };
-        let with_space = self.live_voters(view).filter(|(_, stand)| !stand.full);
-        with_space.map(|(master, _)| master).filter(is_past).collect()
+        self.voters_with_space(view).map(|(master, _)| master).filter(is_past).collect()
     }
 
     /// Returns whether this master should not campaign: its disk is slow, and another voter has a fast disk
@@ -282,15 +281,15 @@ impl Group {
     pub(super) fn should_not_campaign(&self, view: View<'_>) -> bool {
         let end = self.consensus.standing().end;
         let is_better = |(master, stand): (u64, &PeerStatus)| {
-            stand.end >= end && !stand.full && self.callers.is_quick(view.now, master) == Some(true)
+            stand.end >= end && self.callers.is_quick(view.now, master) == Some(true)
         };
-        self.callers.is_slow(view.now) && self.live_voters(view).any(is_better)
+        self.callers.is_slow(view.now) && self.voters_with_space(view).any(is_better)
     }
 
     /// Returns the masters that would be better leaders, with the reason.
     fn better_leaders(&self, view: View<'_>) -> (&'static str, Vec<u64>) {
         let able = |is_better: &dyn Fn(&Fitness) -> bool| -> Vec<u64> {
-            let there = self.live_voters(view).filter(|(_, stand)| !stand.full).map(|(master, _)| master);
+            let there = self.voters_with_space(view).map(|(master, _)| master);
             let says = |master: &u64| self.callers.others.get(master).map(|(_, able)| *able);
             there
                 .filter(|master| says(master).is_some_and(|able| able.is_quick && is_better(&able)))
@@ -300,7 +299,8 @@ impl Group {
             let why = "this master's disk takes seconds for a write: transferring leadership";
             let (fast, past) = (able(&|_| true), self.voters_past_hung_write(view));
             // Raft transfers leadership only to a follower that has caught up.
-            let is_current = |master: &u64| self.compare_progress(*master).is_ge();
+            let progress = self.relative_progress();
+            let is_current = |master: &u64| progress(*master).is_ge();
             return (why, if past.is_empty() || fast.iter().any(is_current) { fast } else { past });
         }
         if view.now < self.startup.leader_since() + self.callers.backoff.min_tenure(view.now) {

@@ -142,6 +142,11 @@ impl Group {
         here.filter(move |(master, _)| view.catalog.has_vote(*master))
     }
 
+    /// Returns the other voters that are alive and whose disk is not full.
+    pub(super) fn voters_with_space(&self, view: View<'_>) -> impl Iterator<Item = (u64, &PeerStatus)> {
+        self.live_voters(view).filter(|(_, stand)| !stand.full)
+    }
+
     /// Counts the voters that are alive, including this master and masters of an earlier release, which send
     /// no status reports.
     pub(super) fn live_voter_count(&self, view: View<'_>) -> usize {
@@ -279,7 +284,7 @@ impl Group {
         self.transfer_if_disk_full(view);
         self.transfer_if_unfit(view, out);
         let unvouched = !standing.vouched;
-        let others_have_room = || self.live_voters(view).any(|(_, stand)| !stand.full);
+        let others_have_room = || self.voters_with_space(view).next().is_some();
         let has_room = (!view.log.is_full() || !others_have_room()) && !self.should_not_campaign(view);
         if !unvouched {
             self.consensus.trust(Trust { stands: has_room, ..Trust::default() });
@@ -399,10 +404,9 @@ impl Group {
     /// including this one, has a healthy disk and a current log.
     pub(super) fn unable(&self, view: View<'_>) -> Vec<u64> {
         let is_slow = |master: u64| self.callers.is_quick(view.now, master) == Some(false);
+        let progress = self.relative_progress();
         let any_is_healthy = !view.log.is_full() && !self.callers.is_slow(view.now)
-            || self.live_voters(view).any(|(master, stand)| {
-                !stand.full && !is_slow(master) && self.compare_progress(master).is_ge()
-            });
+            || self.voters_with_space(view).any(|(master, _)| !is_slow(master) && progress(master).is_ge());
         let heard = self.startup.stands.heard(view.now);
         let unable = heard.filter(|(master, _, stand)| stand.full || any_is_healthy && is_slow(*master));
         unable.map(|(master, ..)| master).collect()
