@@ -79,6 +79,29 @@ fn next_leader_rejects_the_delayed_duplicate_of_a_rejected_request() {
 }
 
 #[test]
+fn leader_with_a_full_disk_keeps_serving_reads_if_no_other_can_be_elected() {
+    run_for_each_seed(64..67, async move |stage, seed| {
+        let (world, cluster) = (&stage.world, &stage.cluster);
+        stage.put("/f", content(1, CHUNK)).await;
+        let leader = cluster.leader();
+        let down = cluster.masters().into_iter().find(|name| *name != leader).expect("a follower");
+        world.kill(&down);
+        // The leader counts the follower as alive until its last status report expires.
+        stage.pass(5_000).await;
+        world.set_disk_faults(&leader, 0, DiskFaults { capacity_bytes: 1, ..Default::default() });
+        assert!(mkdir(&cluster.clients[1], "/new").await.is_err(), "seed {seed}: the disk is not full");
+        for _ in 0..50 {
+            let stat = master(&cluster.clients[0], MasterRequest::Stat { path: "/f".into() });
+            let answer = world.within(Span::from_ms(1_000), stat).await;
+            assert!(matches!(answer, Some(Ok(_))), "seed {seed}: {answer:?}");
+            stage.pass(100).await;
+        }
+        world.set_disk_faults(&leader, 0, DiskFaults::default());
+        world.restart(&down);
+    });
+}
+
+#[test]
 fn cluster_restarts_after_an_outage_without_the_master_that_lost_its_disk() {
     run_for_each_seed(70..76, async move |stage, seed| {
         let lost = 1 + seed as usize % 2;
