@@ -79,8 +79,8 @@ fn next_leader_rejects_the_delayed_duplicate_of_a_rejected_request() {
 }
 
 #[test]
-fn leader_with_a_full_disk_keeps_serving_reads_if_no_other_can_be_elected() {
-    run_for_each_seed(64..67, async move |stage, seed| {
+fn leader_with_a_full_or_hung_disk_keeps_serving_reads_if_no_other_can_be_elected() {
+    run_for_each_seed(64..68, async move |stage, seed| {
         let (world, cluster) = (&stage.world, &stage.cluster);
         stage.put("/f", content(1, CHUNK)).await;
         let leader = cluster.leader();
@@ -88,8 +88,12 @@ fn leader_with_a_full_disk_keeps_serving_reads_if_no_other_can_be_elected() {
         world.kill(&down);
         // The leader counts the follower as alive until its last status report expires.
         stage.pass(5_000).await;
-        world.set_disk_faults(&leader, 0, DiskFaults { capacity_bytes: 1, ..Default::default() });
-        assert!(mkdir(&cluster.clients[1], "/new").await.is_err(), "seed {seed}: the disk is not full");
+        let faults = match seed % 2 {
+            0 => DiskFaults { capacity_bytes: 1, ..Default::default() },
+            _ => DiskFaults { stuck_syncs: true, ..Default::default() },
+        };
+        world.set_disk_faults(&leader, 0, faults);
+        assert!(mkdir(&cluster.clients[1], "/new").await.is_err(), "seed {seed}: the disk still works");
         for _ in 0..50 {
             let stat = master(&cluster.clients[0], MasterRequest::Stat { path: "/f".into() });
             let answer = world.within(Span::from_ms(1_000), stat).await;

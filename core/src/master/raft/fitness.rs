@@ -267,9 +267,7 @@ impl Group {
     /// Returns the voters that completed a write long ago on which this leader still waits. Their disks are
     /// the better ones now, even if they were slow recently.
     fn voters_past_hung_write(&self, view: View<'_>) -> Vec<u64> {
-        let Some(oldest) = self.writing.front().filter(|_| self.others_can_elect(view)) else {
-            return Vec::new();
-        };
+        let Some(oldest) = self.writing.front() else { return Vec::new() };
         let is_past = |master: &u64| {
             oldest.overtaken_by.get(master).is_some_and(|at| view.now >= *at + SLOW_WRITE_THRESHOLD)
         };
@@ -295,6 +293,11 @@ impl Group {
                 .filter(|master| says(master).is_some_and(|able| able.is_quick && is_better(&able)))
                 .collect()
         };
+        let hangs =
+            self.writing.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
+        if (hangs || view.log.is_full()) && !self.others_can_elect(view) {
+            return ("", Vec::new());
+        }
         if self.callers.is_slow(view.now) {
             let why = "this master's disk takes seconds for a write: transferring leadership";
             let (fast, past) = (able(&|_| true), self.voters_past_hung_write(view));
