@@ -340,6 +340,7 @@ fn move_to_rack(
         (
             cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)),
             stripes.allows_move(cx, cluster, repair, chunk, (r.server, to.server)),
+            tier(cluster.locations.medium(r), goal.class, false).unwrap_or(u8::MAX),
             !repair.is_throttled(cx, r.server),
             utilization(r),
         )

@@ -138,6 +138,16 @@ fn replicas_move_to_a_new_rack_from_the_fullest_disks() {
 }
 
 #[test]
+fn hot_replica_stays_on_its_ssd_when_another_can_move_to_a_new_rack() {
+    let mut f = unbalanced(&[500, 100], &[&[1, 2]], config());
+    f.change_volume(1, |disk| disk.medium = Some(Medium::Ssd));
+    f.rig.set_class("/0", Some(StorageClass::Hot), 2);
+    f.run(2_000);
+    f.add_servers("b");
+    assert_eq!(servers_of(&f.take_after(3_000, Kind::Drop)), [2]);
+}
+
+#[test]
 fn source_of_a_move_is_dropped_only_after_its_copy_and_a_failed_move_is_retried() {
     let mut f = unbalanced(&[500, 0], &[&[1]], config());
     f.held.push(Kind::Copy);
