@@ -78,21 +78,30 @@ fn next_leader_rejects_the_delayed_duplicate_of_a_rejected_request() {
     });
 }
 
+/// Makes a follower unreachable for the leader with `cut_off`, and then fills or hangs the leader's disk.
+/// Returns both masters.
+async fn break_leaders_disk(stage: &Stage, seed: u64, cut_off: fn(&World, &str, &str)) -> (String, String) {
+    stage.put("/f", content(1, CHUNK)).await;
+    let leader = stage.cluster.leader();
+    let follower = stage.cluster.masters().into_iter().find(|name| *name != leader).expect("a follower");
+    cut_off(&stage.world, &leader, &follower);
+    // The leader counts the follower as alive until its last status report expires.
+    stage.pass(5_000).await;
+    assert_eq!(stage.cluster.leader(), leader, "seed {seed}");
+    let faults = match seed % 2 {
+        0 => DiskFaults { capacity_bytes: 1, ..Default::default() },
+        _ => DiskFaults { stuck_syncs: true, ..Default::default() },
+    };
+    stage.world.set_disk_faults(&leader, 0, faults);
+    (leader, follower)
+}
+
 #[test]
-fn leader_with_a_full_or_hung_disk_keeps_serving_reads_if_no_other_can_be_elected() {
+fn leader_with_a_broken_disk_keeps_serving_reads_if_no_other_can_be_elected() {
     run_for_each_seed(64..68, async move |stage, seed| {
         let (world, cluster) = (&stage.world, &stage.cluster);
-        stage.put("/f", content(1, CHUNK)).await;
-        let leader = cluster.leader();
-        let down = cluster.masters().into_iter().find(|name| *name != leader).expect("a follower");
-        world.kill(&down);
-        // The leader counts the follower as alive until its last status report expires.
-        stage.pass(5_000).await;
-        let faults = match seed % 2 {
-            0 => DiskFaults { capacity_bytes: 1, ..Default::default() },
-            _ => DiskFaults { stuck_syncs: true, ..Default::default() },
-        };
-        world.set_disk_faults(&leader, 0, faults);
+        let (leader, down) =
+            break_leaders_disk(&stage, seed, |world, _, follower| world.kill(follower)).await;
         assert!(mkdir(&cluster.clients[1], "/new").await.is_err(), "seed {seed}: the disk still works");
         for _ in 0..50 {
             let stat = master(&cluster.clients[0], MasterRequest::Stat { path: "/f".into() });
@@ -102,6 +111,18 @@ fn leader_with_a_full_or_hung_disk_keeps_serving_reads_if_no_other_can_be_electe
         }
         world.set_disk_faults(&leader, 0, DiskFaults::default());
         world.restart(&down);
+    });
+}
+
+#[test]
+fn leader_with_a_broken_disk_hands_over_to_a_follower_that_reaches_a_majority() {
+    run_for_each_seed(64..68, async move |stage, seed| {
+        let cut_off = |world: &World, leader: &str, follower: &str| world.partition(&[leader], &[follower]);
+        let (leader, _) = break_leaders_disk(&stage, seed, cut_off).await;
+        let answer = mkdir(&stage.cluster.clients[1], "/new").await;
+        assert!(answer.is_ok(), "seed {seed}: {answer:?}");
+        stage.world.set_disk_faults(&leader, 0, DiskFaults::default());
+        stage.world.heal_all();
     });
 }
 

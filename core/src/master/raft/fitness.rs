@@ -30,6 +30,8 @@ const SLOW_WRITE_THRESHOLD: Span = Span::from_ms(1_500);
 const SLOW_DISK_TTL: Span = Span::from_ms(30_000);
 /// A chunkserver, client or master that has been silent for this long is no longer counted.
 const CONTACT_TTL: Span = Span::from_ms(5_000);
+/// How long a [`PeerMessage::Electable`] stays valid. Its sender repeats it every second.
+const ELECTABLE_TTL: Span = Span::from_ms(1_500);
 /// A client that is still trying a follower after this time has had no response from the leader.
 const UNSERVED_CLIENT_THRESHOLD: Span = Span::from_ms(900);
 /// Chunkservers and clients find a new leader within this time.
@@ -97,6 +99,8 @@ pub(in crate::master) struct Callers {
     slow_until: Option<Time>,
     /// The latest fitness report of each other master.
     others: BTreeMap<u64, (Time, Fitness)>,
+    /// Until when another master is known to be electable without this one.
+    electable_until: Time,
     /// Since when another master has been the better leader.
     outdone: Option<Time>,
     /// Counts the transfers to a master that more nodes reach.
@@ -173,6 +177,11 @@ impl Callers {
         self.others.insert(master, (now, able));
     }
 
+    /// Records that another master can be elected without this one.
+    pub(super) fn on_electable(&mut self, now: Time) {
+        self.electable_until = now + ELECTABLE_TTL;
+    }
+
     /// Returns whether another master's disk is fast enough, or `None` without a recent report.
     pub(super) fn is_quick(&self, now: Time, master: u64) -> Option<bool> {
         self.others.get(&master).filter(|(at, _)| now < *at + CONTACT_TTL).map(|(_, able)| able.is_quick)
@@ -195,6 +204,24 @@ impl Group {
             if let Some(key) = self.leaders_key.clone().filter(|_| leads) {
                 self.send_to(view, *master, PeerMessage::Signs(key), out);
             }
+        }
+        self.offer_to_lead(view, out);
+    }
+
+    /// Tells a leader with a full or slow disk if this master could be elected without it. In a partial
+    /// partition, the leader does not see all voters that this master reaches.
+    fn offer_to_lead(&mut self, view: View<'_>, out: &mut Actions) {
+        let leader = self.consensus.standing().leader;
+        let is_slow = self.callers.is_quick(view.now, leader) == Some(false);
+        let is_unfit = |(master, stand): (u64, &PeerStatus)| master == leader && (stand.full || is_slow);
+        let voters = 1 + self.voters_with_space(view).filter(|(master, _)| *master != leader).count();
+        if self.live_voters(view).any(is_unfit)
+            && voters * 2 > view.catalog.voters()
+            && view.catalog.has_vote(self.membership.me)
+            && !view.log.is_full()
+            && self.level_of(leader) >= Some(levels::SAFETY)
+        {
+            self.send_to(view, leader, PeerMessage::Electable, out);
         }
     }
 
@@ -251,6 +278,15 @@ impl Group {
     pub(super) fn others_can_elect(&self, view: View<'_>) -> bool {
         let full = self.live_voters(view).filter(|(_, stand)| stand.full).count();
         self.live_voter_count(view).saturating_sub(1 + full) * 2 > view.catalog.voters()
+            || view.now < self.callers.electable_until
+    }
+
+    /// Returns whether a transfer would leave the cluster without a leader: the election needs this master's
+    /// vote, and its disk is too full or hung to record one.
+    pub(super) fn must_stay_leader(&self, view: View<'_>) -> bool {
+        let hangs =
+            self.writing.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
+        (hangs || view.log.is_full()) && !self.others_can_elect(view)
     }
 
     /// Records which followers have completed this leader's oldest write in flight.
@@ -293,12 +329,11 @@ impl Group {
                 .filter(|master| says(master).is_some_and(|able| able.is_quick && is_better(&able)))
                 .collect()
         };
-        let hangs =
-            self.writing.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
-        if (hangs || view.log.is_full()) && !self.others_can_elect(view) {
+        if self.must_stay_leader(view) {
             return ("", Vec::new());
         }
-        if self.callers.is_slow(view.now) {
+        // If the others are no majority, every commit waits for this disk under any leader.
+        if self.callers.is_slow(view.now) && self.others_can_elect(view) {
             let why = "this master's disk takes seconds for a write: transferring leadership";
             let (fast, past) = (able(&|_| true), self.voters_past_hung_write(view));
             // Raft transfers leadership only to a follower that has caught up.

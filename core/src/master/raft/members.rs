@@ -253,6 +253,7 @@ impl Group {
                 self.callers.hear(view.now, from, able);
                 self.split_brain_state.merge_served(view.now, able.served_ms);
             }
+            PeerMessage::Electable => self.callers.on_electable(view.now),
             PeerMessage::Signs(key) if from == self.consensus.standing().leader => {
                 self.leaders_key = Some(key)
             }
@@ -564,6 +565,11 @@ impl Group {
             (Ok(()), None) => Ok(MasterReply::Done),
             (Ok(()), Some(master)) => match view.catalog.check(&Change::UnseatMaster { master }) {
                 Err(error) => Err(error),
+                Ok(()) if master == self.membership.me && self.must_stay_leader(view) => {
+                    Err(MasterError::Unavailable(
+                        "the leader's disk is full or hung, and too few other masters are up".into(),
+                    ))
+                }
                 Ok(()) if master == self.membership.me => {
                     // The leader does not remove itself. The client retries at the next leader.
                     self.consensus.hand_over(&self.unable(view));

@@ -71,6 +71,9 @@ pub(super) enum PeerMessage {
     /// [`PeerMessage::PeerStatus`] from an accepted history, with the sender's wall clock, so that the receiver can place the time of the acceptance on its
     /// own clock. Requires level 7.
     AcceptedStatus { stand: PeerStatus, clock: UnixMs },
+    /// The sender reaches enough voters to be elected without the receiver, whose disk is full or slow.
+    /// Requires level 7.
+    Electable,
 }
 
 impl Envelope {
@@ -137,6 +140,7 @@ mod tests {
             Just(PeerMessage::Gone),
             Just(PeerMessage::Lacks),
             Just(PeerMessage::Succeeded),
+            Just(PeerMessage::Electable),
             any::<(u64, [u8; 32])>()
                 .prop_map(|(number, key)| PeerMessage::Signs((number, crate::access::Secret(key)))),
             any::<(u64, u64)>().prop_map(|(index, term)| PeerMessage::Offer { index, term }),
