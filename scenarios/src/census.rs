@@ -35,6 +35,10 @@ pub const UNREACHED: &[(&str, &str)] = &[
         "request.CheckClass",
         "the storage class checker inspects the disks; covered by `master::tests::classes`",
     ),
+    (
+        "request.FinishRestore",
+        "few runs restore a backup with an open append log; covered by `master::tests::accepted`",
+    ),
     ("request.Invite", MEMBERS),
     ("request.Join", MEMBERS),
     ("request.ListClasses", "the storage class checker reads the catalog directly"),
