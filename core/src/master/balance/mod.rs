@@ -168,9 +168,8 @@ impl Balancer {
         out: &mut Outbox,
     ) {
         let Some((sealed, goal, holders)) = movable(cx, cluster, repair, stripes, chunk) else { return };
-        let rank = |medium| tier(medium, goal.class, false).unwrap_or(u8::MAX);
         let mut misplaced = holders.clone();
-        misplaced.retain(|r| rank(cluster.locations.medium(r)) > 0);
+        misplaced.retain(|r| medium_rank(cluster, r, goal.class) > 0);
         // Try each replica: one may have no target while the next has an SSD on its own server.
         let found = misplaced.iter().find_map(|from| {
             let to = better_place(cx, cluster, sealed, goal, &holders, from)?;
@@ -340,7 +339,7 @@ fn move_to_rack(
         (
             cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)),
             stripes.allows_move(cx, cluster, repair, chunk, (r.server, to.server)),
-            tier(cluster.locations.medium(r), goal.class, false).unwrap_or(u8::MAX),
+            medium_rank(cluster, r, goal.class),
             !repair.is_throttled(cx, r.server),
             utilization(r),
         )
@@ -350,6 +349,11 @@ fn move_to_rack(
     {
         reached!("mover.rack");
     }
+}
+
+/// Ranks a replica's medium for a storage class: 0 is the preferred medium, and higher is worse.
+fn medium_rank(cluster: &Cluster, replica: &Replica, class: StorageClass) -> u8 {
+    tier(cluster.locations.medium(replica), class, false).unwrap_or(u8::MAX)
 }
 
 /// Returns a target on the preferred medium for a replica that is on another medium.

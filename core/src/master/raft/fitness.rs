@@ -11,12 +11,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::actions::Actions;
+use super::disk_health::DiskHealth;
 use super::messages::PeerMessage;
-use super::peers::PeerStatus;
 use super::{Group, View};
 use crate::id::{ClientId, ServerId};
 use crate::machine::Level;
@@ -24,14 +23,8 @@ use crate::master::levels;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A disk that takes this long for one write is too slow for a leader.
-const SLOW_WRITE_THRESHOLD: Span = Span::from_ms(1_500);
-/// A disk stops counting as slow after this long without a slow write.
-const SLOW_DISK_TTL: Span = Span::from_ms(30_000);
 /// A chunkserver, client or master that has been silent for this long is no longer counted.
 const CONTACT_TTL: Span = Span::from_ms(5_000);
-/// How long a [`PeerMessage::Electable`] stays valid. Its sender repeats it every second.
-const ELECTABLE_TTL: Span = Span::from_ms(1_500);
 /// A client that is still trying a follower after this time has had no response from the leader.
 const UNSERVED_CLIENT_THRESHOLD: Span = Span::from_ms(900);
 /// Chunkservers and clients find a new leader within this time.
@@ -84,7 +77,7 @@ pub(super) struct Fitness {
     pub(super) served_ms: u64,
 }
 
-/// Tracks the chunkservers and clients that contact this master, and the speed of its disk.
+/// Tracks the chunkservers and clients that contact this master, and the masters' fitness.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Callers {
     servers: BTreeMap<ServerId, Time>,
@@ -95,12 +88,9 @@ pub(in crate::master) struct Callers {
     /// Set while those are too few for some write: the number that a leader must reach, and when the shortage
     /// began.
     shortage: Option<(u32, Time)>,
-    /// Until when this master's disk counts as slow.
-    slow_until: Option<Time>,
+    pub(super) disk: DiskHealth,
     /// The latest fitness report of each other master.
     others: BTreeMap<u64, (Time, Fitness)>,
-    /// Until when another master is known to be electable without this one.
-    electable_until: Time,
     /// Since when another master has been the better leader.
     outdone: Option<Time>,
     /// Counts the transfers to a master that more nodes reach.
@@ -149,23 +139,12 @@ impl Callers {
         self.shortage.filter(|(_, since)| now >= *since + span).map(|(needed, _)| needed)
     }
 
-    /// Records how long a write took, or has taken so far.
-    pub(super) fn on_write(&mut self, now: Time, took: Span) {
-        if took >= SLOW_WRITE_THRESHOLD {
-            self.slow_until = Some(now + SLOW_DISK_TTL);
-        }
-    }
-
-    pub(super) fn is_slow(&self, now: Time) -> bool {
-        self.slow_until.is_some_and(|until| now < until)
-    }
-
     /// Returns this master's fitness report. A leader counts all nodes that contact it.
     fn own(&self, now: Time, leads: bool) -> Fitness {
         let is_left_alone =
             |(since, last): &&(Time, Time)| leads || *last >= *since + UNSERVED_CLIENT_THRESHOLD;
         Fitness {
-            is_quick: !self.is_slow(now),
+            is_quick: !self.disk.is_slow(now),
             servers: self.servers.len() as u32 + if leads { self.connected } else { 0 },
             clients: self.clients.values().filter(is_left_alone).count() as u32,
             served_ms: 0,
@@ -175,11 +154,6 @@ impl Callers {
     /// Stores another master's fitness report.
     pub(super) fn hear(&mut self, now: Time, master: u64, able: Fitness) {
         self.others.insert(master, (now, able));
-    }
-
-    /// Records that another master can be elected without this one.
-    pub(super) fn on_electable(&mut self, now: Time) {
-        self.electable_until = now + ELECTABLE_TTL;
     }
 
     /// Returns whether another master's disk is fast enough, or `None` without a recent report.
@@ -208,23 +182,6 @@ impl Group {
         self.offer_to_lead(view, out);
     }
 
-    /// Tells a leader with a full or slow disk if this master could be elected without it. In a partial
-    /// partition, the leader does not see all voters that this master reaches.
-    fn offer_to_lead(&mut self, view: View<'_>, out: &mut Actions) {
-        let leader = self.consensus.standing().leader;
-        let is_slow = self.callers.is_quick(view.now, leader) == Some(false);
-        let is_unfit = |(master, stand): (u64, &PeerStatus)| master == leader && (stand.full || is_slow);
-        let voters = 1 + self.voters_with_space(view).filter(|(master, _)| *master != leader).count();
-        if self.live_voters(view).any(is_unfit)
-            && voters * 2 > view.catalog.voters()
-            && view.catalog.has_vote(self.membership.me)
-            && !view.log.is_full()
-            && self.level_of(leader) >= Some(levels::SAFETY)
-        {
-            self.send_to(view, leader, PeerMessage::Electable, out);
-        }
-    }
-
     /// Whether the chunkservers of this leader are to probe the other masters.
     pub(in crate::master) fn wants_probes(&self, view: View<'_>) -> bool {
         self.callers.needed_for(view.now, SUSTAINED).is_some()
@@ -234,16 +191,10 @@ impl Group {
 
     /// Transfers leadership if another master would be the better leader.
     pub(super) fn transfer_if_unfit(&mut self, view: View<'_>, out: &mut Actions) {
-        // A hung write never completes, so measure it while it is in flight.
-        if let Some(oldest) = self.writing.front() {
-            self.callers.on_write(view.now, view.now.since(oldest.since));
-        }
+        self.measure_disk(view);
         if !self.consensus.standing().leads {
             self.callers.outdone = None;
             return;
-        }
-        if self.callers.is_slow(view.now) {
-            self.compare_oldest_write(view);
         }
         let (why, better) = self.better_leaders(view);
         if better.is_empty() {
@@ -253,71 +204,18 @@ impl Group {
         let is_first = self.callers.outdone.is_none();
         let since = *self.callers.outdone.get_or_insert(view.now);
         // A slow disk has already been observed for some time, so the first attempt need not wait.
-        if view.now < since + SUSTAINED && !(is_first && self.callers.is_slow(view.now)) {
+        if view.now < since + SUSTAINED && !(is_first && self.callers.disk.is_slow(view.now)) {
             return;
         }
         reached!("group.unable_leader_yields");
         out.note(Level::Warn, why);
         self.callers.outdone = Some(view.now);
-        if !self.callers.is_slow(view.now) {
+        if !self.callers.disk.is_slow(view.now) {
             self.callers.backoff.on_transfer(view.now);
         }
         let others = view.catalog.masters().keys().copied();
         let unable: Vec<u64> = others.filter(|master| !better.contains(master)).collect();
         self.consensus.hand_over(&unable);
-    }
-
-    /// Returns a function that compares the durable end of another master's log with this leader's.
-    pub(super) fn relative_progress(&self) -> impl Fn(u64) -> Ordering {
-        let progress: BTreeMap<u64, u64> = self.consensus.progress().into_iter().collect();
-        move |master| progress.get(&master).cmp(&progress.get(&self.membership.me))
-    }
-
-    /// Returns whether the other voters can elect a leader without a write to this master's disk. Otherwise a
-    /// transfer would stop reads too.
-    pub(super) fn others_can_elect(&self, view: View<'_>) -> bool {
-        let full = self.live_voters(view).filter(|(_, stand)| stand.full).count();
-        self.live_voter_count(view).saturating_sub(1 + full) * 2 > view.catalog.voters()
-            || view.now < self.callers.electable_until
-    }
-
-    /// Returns whether a transfer would leave the cluster without a leader: the election needs this master's
-    /// vote, and its disk is too full or hung to record one.
-    pub(super) fn must_stay_leader(&self, view: View<'_>) -> bool {
-        let hangs =
-            self.writing.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
-        (hangs || view.log.is_full()) && !self.others_can_elect(view)
-    }
-
-    /// Records which followers have completed this leader's oldest write in flight.
-    fn compare_oldest_write(&mut self, view: View<'_>) {
-        let voters = self.live_voters(view).map(|(master, _)| master);
-        let progress = self.relative_progress();
-        let ahead: Vec<u64> = voters.filter(move |master| progress(*master).is_gt()).collect();
-        let Some(oldest) = self.writing.front_mut() else { return };
-        for master in ahead {
-            oldest.overtaken_by.entry(master).or_insert(view.now);
-        }
-    }
-
-    /// Returns the voters that completed a write long ago on which this leader still waits. Their disks are
-    /// the better ones now, even if they were slow recently.
-    fn voters_past_hung_write(&self, view: View<'_>) -> Vec<u64> {
-        let Some(oldest) = self.writing.front() else { return Vec::new() };
-        let is_past = |master: &u64| {
-            oldest.overtaken_by.get(master).is_some_and(|at| view.now >= *at + SLOW_WRITE_THRESHOLD)
-        };
-        self.voters_with_space(view).map(|(master, _)| master).filter(is_past).collect()
-    }
-
-    /// Returns whether this master should not campaign: its disk is slow, and another voter has a fast disk
-    /// with free space and a log that is at least as recent.
-    pub(super) fn should_not_campaign(&self, view: View<'_>) -> bool {
-        let end = self.consensus.standing().end;
-        let is_better = |(master, stand): (u64, &PeerStatus)| {
-            stand.end >= end && self.callers.is_quick(view.now, master) == Some(true)
-        };
-        self.callers.is_slow(view.now) && self.voters_with_space(view).any(is_better)
     }
 
     /// Returns the masters that would be better leaders, with the reason.
@@ -329,19 +227,14 @@ impl Group {
                 .filter(|master| says(master).is_some_and(|able| able.is_quick && is_better(&able)))
                 .collect()
         };
-        if self.must_stay_leader(view) {
-            return ("", Vec::new());
-        }
         // If the others are no majority, every commit waits for this disk under any leader.
-        if self.callers.is_slow(view.now) && self.others_can_elect(view) {
+        if self.callers.disk.is_slow(view.now) && self.others_can_elect(view) {
             let why = "this master's disk takes seconds for a write: transferring leadership";
-            let (fast, past) = (able(&|_| true), self.voters_past_hung_write(view));
-            // Raft transfers leadership only to a follower that has caught up.
-            let progress = self.relative_progress();
-            let is_current = |master: &u64| progress(*master).is_ge();
-            return (why, if past.is_empty() || fast.iter().any(is_current) { fast } else { past });
+            return (why, self.successors_for_slow_disk(view, able(&|_| true)));
         }
-        if view.now < self.startup.leader_since() + self.callers.backoff.min_tenure(view.now) {
+        if self.must_stay_leader(view)
+            || view.now < self.startup.leader_since() + self.callers.backoff.min_tenure(view.now)
+        {
             return ("", Vec::new());
         }
         let own = self.callers.own(view.now, true);
@@ -394,14 +287,5 @@ mod tests {
         let tenures = [0, 100_000, 300_000, 3_600_000].map(&mut tenure_after_transfer);
         assert_eq!(tenures, [10_000, 20_000, 40_000, 10_000]);
         assert_eq!(backoff.min_tenure(at(4_000_000)), MIN_LEADER_TENURE);
-    }
-
-    #[test]
-    fn a_disk_is_slow_for_a_while_after_one_slow_write() {
-        let mut callers = Callers::default();
-        callers.on_write(at(0), Span::from_ms(1_000));
-        assert!(!callers.is_slow(at(0)));
-        callers.on_write(at(0), Span::from_ms(2_000));
-        assert!(callers.is_slow(at(29_000)) && !callers.is_slow(at(30_000)));
     }
 }

@@ -253,7 +253,7 @@ impl Group {
                 self.callers.hear(view.now, from, able);
                 self.split_brain_state.merge_served(view.now, able.served_ms);
             }
-            PeerMessage::Electable => self.callers.on_electable(view.now),
+            PeerMessage::Electable => self.callers.disk.on_electable(view.now),
             PeerMessage::Signs(key) if from == self.consensus.standing().leader => {
                 self.leaders_key = Some(key)
             }

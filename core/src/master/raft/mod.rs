@@ -11,6 +11,7 @@ mod accept_backup;
 pub(super) mod actions;
 mod age;
 mod diagnosis;
+mod disk_health;
 mod fitness;
 mod members;
 pub mod messages;
@@ -527,7 +528,7 @@ impl Group {
         while let Some(done) =
             self.writing.pop_front_if(|writing| writing.records <= records && writing.votes <= votes)
         {
-            self.callers.on_write(view.now, view.now.since(done.since));
+            self.callers.disk.on_write(view.now, view.now.since(done.since));
             self.consensus.done(done.number);
             self.post(view, done.promises, out);
             any = true;

@@ -405,7 +405,7 @@ impl Group {
     pub(super) fn unable(&self, view: View<'_>) -> Vec<u64> {
         let is_slow = |master: u64| self.callers.is_quick(view.now, master) == Some(false);
         let progress = self.relative_progress();
-        let any_is_healthy = !view.log.is_full() && !self.callers.is_slow(view.now)
+        let any_is_healthy = !view.log.is_full() && !self.callers.disk.is_slow(view.now)
             || self.voters_with_space(view).any(|(master, _)| !is_slow(master) && progress(master).is_ge());
         let heard = self.startup.stands.heard(view.now);
         let unable = heard.filter(|(master, _, stand)| stand.full || any_is_healthy && is_slow(*master));
