@@ -88,9 +88,11 @@ impl Group {
             message.index = committed;
             return self.follow(message);
         }
-        // Entries that were compacted into a checkpoint can no longer be compared.
+        // Entries that were compacted into a checkpoint can no longer be compared. They match if a later entry
+        // comes from this leader.
         let term = message.entries.last().map_or(message.log_term, |entry| entry.term);
-        let is_known = self.node.raft.raft_log.match_term(has, term);
+        let log = &self.node.raft.raft_log;
+        let is_known = log.match_term(has, term) || log.match_term(committed, message.term);
         // Acknowledge only what the leader sent.
         let mut answer = Message::default();
         answer.set_msg_type(MessageType::MsgAppendResponse);
@@ -98,7 +100,10 @@ impl Group {
         (answer.index, answer.commit, answer.term) = (has, committed, message.term);
         message.set_msg_type(MessageType::MsgHeartbeat);
         (message.commit, message.entries) = (message.commit.min(has), Vec::new().into());
+        let queued = self.node.raft.msgs.len();
         self.follow(message);
+        // A heartbeat response would make the leader resend these entries at once, without end.
+        self.node.raft.msgs.truncate(queued);
         if is_known {
             self.answers.push(answer);
         }
