@@ -40,8 +40,6 @@ pub(crate) struct Group {
     /// A leader whose log conflicts with entries that this master knows to be committed, with its term and
     /// the last common index.
     pub(crate) parted: Option<DivergedLeader>,
-    /// Responses built here, in cases where the `raft` crate's own response would be wrong.
-    pub(crate) answers: Vec<Message>,
     pub(crate) withheld: Withheld,
 }
 
@@ -101,7 +99,6 @@ impl Group {
             trust: Trust { stands: vouched, ..Trust::default() },
             silence: 0,
             parted: None,
-            answers: Vec::new(),
             withheld: Withheld::default(),
         };
         if is_lone && vouched {
@@ -146,6 +143,9 @@ impl Group {
                 // Lets the follower check that it has the same entry at the commit index.
                 MessageType::MsgHeartbeat => {
                     message.commit_term = self.node.raft.raft_log.term(message.commit).unwrap_or(0);
+                }
+                MessageType::MsgHeartbeatResponse => {
+                    (message.index, message.log_term) = self.node.store().before
                 }
                 _ => {}
             }
@@ -241,9 +241,7 @@ impl Consensus for Group {
         let ballot = ballot.map(|state| Ballot { term: state.term, vote: state.vote });
         let mut lacking = Vec::new();
         let peer_messages = self.post(ready.take_messages(), &mut lacking);
-        let mut promises = ready.take_persisted_messages();
-        promises.append(&mut self.answers);
-        let promises = self.post(promises, &mut lacking);
+        let promises = self.post(ready.take_persisted_messages(), &mut lacking);
         for confirmed in ready.take_read_states() {
             let number = confirmed.request_ctx.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
             self.confirmed = self.confirmed.max(number);

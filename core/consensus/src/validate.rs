@@ -22,6 +22,7 @@ impl Group {
                 if is_present && self.has_diverged(&message) => {}
             MessageType::MsgHeartbeat if is_present => self.on_heartbeat(message),
             MessageType::MsgAppend if is_present => self.on_append(message),
+            MessageType::MsgHeartbeatResponse => self.on_heartbeat_response(message),
             _ => self.step(message),
         }
     }
@@ -88,11 +89,10 @@ impl Group {
             message.index = committed;
             return self.follow(message);
         }
-        // Entries that were compacted into a checkpoint can no longer be compared. They match if a later entry
-        // comes from this leader.
+        // Entries that were compacted into a checkpoint can no longer be compared. The leader gets past them
+        // in `on_heartbeat_response`.
         let term = message.entries.last().map_or(message.log_term, |entry| entry.term);
-        let log = &self.node.raft.raft_log;
-        let is_known = log.match_term(has, term) || log.match_term(committed, message.term);
+        let is_known = self.node.raft.raft_log.match_term(has, term);
         // Acknowledge only what the leader sent.
         let mut answer = Message::default();
         answer.set_msg_type(MessageType::MsgAppendResponse);
@@ -105,8 +105,20 @@ impl Group {
         // A heartbeat response would make the leader resend these entries at once, without end.
         self.node.raft.msgs.truncate(queued);
         if is_known {
-            self.answers.push(answer);
+            self.node.raft.msgs.push(answer);
         }
+    }
+
+    /// Handles a heartbeat response, which names the last entry that the follower has compacted. A follower cannot
+    /// acknowledge an append before that entry, so a leader that has the same entry continues after it.
+    fn on_heartbeat_response(&mut self, message: Message) {
+        let raft = &self.node.raft;
+        let is_behind =
+            raft.prs().get(message.from).is_some_and(|progress| progress.next_idx <= message.index);
+        if is_behind && message.log_term != 0 && raft.raft_log.match_term(message.index, message.log_term) {
+            self.step(Message { msg_type: MessageType::MsgAppendResponse, ..message.clone() });
+        }
+        self.step(message);
     }
 
     /// Passes on a leader's message that is consistent with the local log.

@@ -1,4 +1,4 @@
-//! A follower receives an append whose entries it has already committed and compacted.
+//! A follower receives an append whose entries it has already committed, and perhaps compacted.
 
 use bytes::Bytes;
 use cairn_consensus::Member;
@@ -65,13 +65,16 @@ fn a_leader_with_an_outdated_log_gets_no_acknowledgement_and_does_not_flood() {
     let mut members = [start(0, (5, 1), 1), start(1, (CHECKPOINT, 1), 1), start(2, (5, 1), 1)];
     members[LEADER].stand();
     settle(&mut members, |_, _| false);
-    assert!(members[LEADER].standing().leads);
-    send_heartbeats(&mut members);
-    assert_eq!(acknowledged(&members), 0);
+    // The leader's log grows past the follower's checkpoint, with other entries.
+    for _ in 0..CHECKPOINT {
+        members[LEADER].propose(1, Bytes::from(vec![0; 600_000])).expect("the member leads");
+        send_heartbeats(&mut members);
+        assert_eq!(acknowledged(&members), 0);
+    }
 }
 
-#[test]
-fn a_follower_whose_acknowledgements_were_lost_is_counted_again() {
+/// Makes the leader go back to entries that the follower has committed. Also returns the leader's last index.
+fn lose_acknowledgements(is_compacted: bool) -> ([Member; 3], u64) {
     let mut members = [0, 1, 2].map(|at| start(at, (0, 0), 0));
     members[LEADER].stand();
     settle(&mut members, |_, _| false);
@@ -84,11 +87,26 @@ fn a_follower_whose_acknowledgements_were_lost_is_counted_again() {
         last = propose(&mut members);
         settle(&mut members, |from, _| from == FOLLOWER);
     }
-    members[FOLLOWER].forget(last);
+    if is_compacted {
+        members[FOLLOWER].forget(last);
+    }
     // The follower misses one entry and rejects the next, so the leader goes back to the last acknowledgement.
     propose(&mut members);
     settle(&mut members, |_, to| to == FOLLOWER);
     let last = propose(&mut members);
+    settle(&mut members, |_, _| false);
+    (members, last)
+}
+
+#[test]
+fn committed_entries_are_acknowledged_again_at_once() {
+    let (members, last) = lose_acknowledgements(false);
+    assert_eq!(acknowledged(&members), last);
+}
+
+#[test]
+fn the_leader_skips_compacted_entries_after_a_heartbeat() {
+    let (mut members, last) = lose_acknowledgements(true);
     send_heartbeats(&mut members);
     assert_eq!(acknowledged(&members), last);
 }
