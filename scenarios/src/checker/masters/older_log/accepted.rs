@@ -24,6 +24,8 @@ const POSITION_PERSIST_INTERVAL: Span = Span::from_ms(12_000);
 const ACCEPT_TIMEOUT: Span = Span::from_ms(20_000);
 /// The first content and record number, well above those of the workload.
 const FIRST: u32 = 0x7000_0000;
+/// The file that is being uploaded while the copy is made.
+const UPLOAD: &str = "/backup-upload";
 /// The scenario takes less than this.
 const LONGEST_RUN_MS: u64 = 600_000;
 
@@ -188,7 +190,7 @@ impl User<'_> {
 
     /// Starts an upload and an append in the background.
     fn begin_both(&mut self) -> [impl Future + use<>; 2] {
-        let (_, put) = self.put("/backup-upload", 8);
+        let (_, put) = self.put(UPLOAD, 8);
         let append = self.append("/backup-log0");
         [put, append].map(|operation| {
             let client = self.cluster.clients[0].clone();
@@ -281,8 +283,9 @@ impl User<'_> {
             |chunk: ChunkId| self.cluster.catalog(|catalog| !catalog.has_allocated(chunk)) == Some(true);
         let left = self.sealed_files();
         // A surplus replica may be dropped while the log still knows the chunk. Only this user has written
-        // since the copy was made, so its replication target applies.
-        let goal = usize::from(self.storage.replication).max(1);
+        // since the copy was made, so its replication target applies, unless a class overrides it.
+        let class = self.cluster.catalog(|catalog| catalog.class_for_new_file(UPLOAD)).flatten();
+        let goal = usize::from(class.map_or(self.storage.replication, |class| class.replicas)).max(1);
         let has_enough = |chunk: ChunkId| left.iter().filter(|(_, one)| *one == chunk).count() >= goal;
         match stored.difference(&left).find(|(_, chunk)| is_unknown(*chunk) && !has_enough(*chunk)) {
             Some((server, chunk)) => {
