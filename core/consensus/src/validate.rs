@@ -110,7 +110,8 @@ impl Group {
     }
 
     /// Handles a heartbeat response, which names the last entry that the follower has compacted. A follower cannot
-    /// acknowledge an append before that entry, so a leader that has the same entry continues after it.
+    /// acknowledge an append before that entry, so a leader that has the same entry continues after it. The entry
+    /// is committed already, so this acknowledgement need not wait for [unanimity](crate::unanimity).
     fn on_heartbeat_response(&mut self, message: Message) {
         let raft = &self.node.raft;
         let is_behind =
