@@ -3,13 +3,14 @@
 
 use cairn_core::client::ClientRequest;
 use cairn_core::error::ClientError;
-use cairn_core::message::MasterRequest;
+use cairn_core::message::{MasterRequest, MasterStatus};
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::NodeState;
 
 use super::{Fault, Undo, on_end, restart_on_end};
 use crate::checker::halts::ADOPTION_REFUSED;
+use crate::checker::health;
 use crate::checker::older_log::Copy;
 use crate::cluster::{Cluster, MASTER};
 use crate::masters::finish_restore;
@@ -131,15 +132,28 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
             return world.restart(&survivor);
         }
         world.restart(&survivor);
-        // The others may serve clients before the survivor is back. They overrule it as soon as they meet it.
+        // The others may serve clients before the survivor is back. They overrule it after their first change.
+        // Until then it refuses to serve, and the operator keeps the side that does.
         let is_overruled = || matches!(world.state(&survivor), NodeState::Halted { failed: false, .. });
-        if world.eventually(OVERRULE_TIMEOUT, is_overruled).await {
+        if world.eventually(OVERRULE_TIMEOUT, is_overruled).await || abandoned_master_serves(&seen).await {
             seen.decided.overrule(shared);
             seen.take_abandoned_masters();
             seen.record_abandoned_masters(&[survivor]);
         }
     });
     restart_on_end(masters)
+}
+
+/// Returns whether `cairn status` names an abandoned master as the leader.
+async fn abandoned_master_serves(cluster: &Cluster) -> bool {
+    let is_elected = |name: &String| {
+        cluster.is_abandoned(name)
+            && cluster.inspect_master(name, |master| master.standing().leads) == Some(true)
+    };
+    let Some(leader) = cluster.masters().into_iter().find(is_elected) else { return false };
+    let is_leader = |master: &MasterStatus| master.leads && *master.address.0 == *leader;
+    let status = health::status(&cluster.clients[0]).await;
+    status.is_ok_and(|status| status.masters.iter().any(is_leader)) && cluster.is_abandoned(&leader)
 }
 
 /// Changes one directory's mode repeatedly, to fill the log.
