@@ -1,5 +1,5 @@
 //! Checks that no change is executed twice: each client request occurs at most once in the master's log
-//! (invariant 37).
+//! (invariant 37), unless the master may have evicted its client from the deduplication table in between.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +21,8 @@ const MAX_IN_FLIGHT: u64 = 32;
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let mut executed_requests: BTreeMap<(ClientId, RequestId), u64> = BTreeMap::new();
     let mut borrowed = BTreeSet::new();
+    let mut clients = BTreeMap::new();
+    let mut repeats = BTreeSet::new();
     let upto = cluster.master(Master::applied_index).unwrap_or(u64::MAX);
     for name in cluster.masters() {
         for (index, (op, payload)) in cluster.records(&name).range(..=upto) {
@@ -39,18 +41,20 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             {
                 borrowed.insert(*index);
             }
-            let (client, request) = origin;
+            clients.insert(*index, origin.0);
             // Each master's log is read in turn, so the two records may be found in either order.
             let other = executed_requests.insert(origin, *index).filter(|other| other != index);
-            let Some((first, again)) = other.map(|other| (other.min(*index), other.max(*index))) else {
-                continue;
-            };
-            // A request that was in flight when a directory was delegated is rejected, and is then retried.
-            if borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..first).next().is_none() {
-                let text =
-                    format!("{request} of {client} is in the log as record {first}, and again as {again}");
-                violations.add(NAME, text);
-            }
+            repeats.extend(other.map(|other| (other.min(*index), other.max(*index), origin)));
+        }
+    }
+    for (first, again, (client, request)) in repeats {
+        // A request that was in flight when a directory was delegated is rejected, and is then retried.
+        let was_rejected = borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..first).next().is_some();
+        let others: BTreeSet<&ClientId> =
+            clients.range(first..again).map(|(_, other)| other).filter(|other| **other != client).collect();
+        if !was_rejected && others.len() < cluster.shape.master.remembered_clients as usize {
+            let text = format!("{request} of {client} is in the log as record {first}, and again as {again}");
+            violations.add(NAME, text);
         }
     }
 }
