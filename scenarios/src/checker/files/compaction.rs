@@ -46,14 +46,21 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         let _ = clean(&cluster.clients[0], DEAD_PERCENT, u64::MAX, false).await;
         cluster.world.sleep(STEP).await;
     }
-    violations.add_err(NAME, ask(cluster).await);
+    let until = cluster.world.now() + WITHIN;
+    while let Some(needed) = cluster.catalog(Needed::of) {
+        let result = ask(cluster, &needed).await;
+        // A query can take seconds, during which the chunks that compaction has just written are sealed.
+        let is_outdated = || cluster.catalog(Needed::of).is_some_and(|now| now != needed);
+        if result.is_ok() || !is_outdated() || cluster.world.now() > until {
+            return violations.add_err(NAME, result);
+        }
+    }
 }
 
 /// Checks the reported live bytes of the first and the last chunk, and the reclaimable space of the oldest
 /// snapshot.
-async fn ask(cluster: &Cluster) -> Result<(), String> {
+async fn ask(cluster: &Cluster, needed: &Needed) -> Result<(), String> {
     let client = &cluster.clients[0];
-    let Some(needed) = cluster.catalog(Needed::of) else { return Ok(()) };
     let chunks = [needed.chunks.first_key_value(), needed.chunks.last_key_value()];
     for (chunk, need) in chunks.into_iter().flatten().filter(|(_, need)| !need.is_hidden) {
         match master(client, MasterRequest::FindUsers { chunk: *chunk }).await {
@@ -81,6 +88,7 @@ async fn ask(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// The byte ranges of a chunk that live files and snapshots need.
+#[derive(PartialEq)]
 struct Need {
     path: String,
     length: u64,
@@ -125,6 +133,7 @@ impl Need {
     }
 }
 
+#[derive(PartialEq)]
 struct Needed {
     chunks: BTreeMap<ChunkId, Need>,
     snapshots: Vec<SnapshotStatus>,
