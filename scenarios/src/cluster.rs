@@ -88,6 +88,8 @@ struct Memory {
     removed_log: Records,
     /// Masters that an operator has abandoned by forcing the cluster to continue without them.
     given_up: BTreeSet<String>,
+    /// The runs of `--accept-backup` that the abandoned masters may still reject or overrule.
+    undecided_restores: usize,
     lasting: lasting::Lasting,
 }
 
@@ -191,6 +193,20 @@ impl Cluster {
     /// Records that an operator forced the cluster to continue without these masters.
     pub(crate) fn record_abandoned_masters(&self, masters: &[String]) {
         lock(&self.memory).given_up.extend(masters.iter().cloned());
+    }
+
+    /// Runs `decide`, which finds out which side of an `--accept-backup` survives, in the background.
+    pub(crate) fn decide_restore(&self, decide: impl Future<Output = ()> + Send + 'static) {
+        let memory = self.memory.clone();
+        lock(&memory).undecided_restores += 1;
+        self.world.spawn(async move {
+            decide.await;
+            lock(&memory).undecided_restores -= 1;
+        });
+    }
+
+    pub(crate) fn is_restore_undecided(&self) -> bool {
+        lock(&self.memory).undecided_restores > 0
     }
 
     pub(crate) fn is_abandoned(&self, master: &str) -> bool {

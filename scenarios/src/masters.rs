@@ -76,8 +76,10 @@ pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
 pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
     let is_needed = cluster.masters().iter().any(|name| cluster.is_abandoned(name));
     let Some(client) = cluster.clients.first().filter(|_| is_needed) else { return };
-    // Wait for the outcome: the other masters may still reject or overrule `--accept-backup`.
     cluster.world.sleep(ABANDONED_RUN_TIME).await;
+    while cluster.is_restore_undecided() {
+        cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
+    }
     let (world, given_up) = (&cluster.world, cluster.take_abandoned_masters());
     for name in &given_up {
         world.kill_and_wipe(name, 0);

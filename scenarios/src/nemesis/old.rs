@@ -122,7 +122,7 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
     world.accept_backup(&survivor);
     world.spawn(finish_restore(cluster.clone()));
     let (seen, shared) = (cluster.clone(), cluster.decided.last());
-    cluster.world.spawn(async move {
+    cluster.decide_restore(async move {
         let has_ended = || !matches!(world.state(&survivor), NodeState::Up | NodeState::Paused);
         world.eventually(ACCEPT_BACKUP_TIMEOUT, has_ended).await;
         let is_refusal = |(node, why): &(String, String)| *node == survivor && why.contains(ADOPTION_REFUSED);
