@@ -1,6 +1,8 @@
 //! Checks that a leader whose disk is full or hung hands over to a master with a healthy disk. If nothing
 //! else is wrong, changes succeed again within 5 seconds (invariant 54).
 
+use cairn_core::master::Master;
+use cairn_core::master::command::Role;
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 
@@ -48,7 +50,20 @@ fn is_only_fault(cluster: &Cluster, leader: &str) -> bool {
     let is_that = |(node, trouble): &(String, String)| {
         node == leader && [FULL, HANGS].contains(&trouble.as_str()) || !nodes.contains(node)
     };
-    is_it && cluster.world.troubles().iter().all(is_that)
+    is_it && cluster.world.troubles().iter().all(is_that) && others_have_quorum(cluster, leader)
+}
+
+/// Returns whether a majority has a vote without `leader`. A master that lost its disk has none until it has
+/// rejoined.
+fn others_have_quorum(cluster: &Cluster, leader: &str) -> bool {
+    let votes = |name: &String| {
+        let has_vote = |master: &Master| {
+            let seats = || master.catalog().masters().values().filter(|seat| *seat.address.0 == **name);
+            seats().next().is_some() && seats().all(|seat| seat.role == Role::Votes)
+        };
+        name != leader && cluster.inspect_master(name, has_vote) == Some(true)
+    };
+    cluster.masters().into_iter().filter(votes).count() * 2 > cluster.shape.masters
 }
 
 /// Returns the leader if a change does not succeed in time solely because of its disk.
