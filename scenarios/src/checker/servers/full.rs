@@ -37,6 +37,9 @@ const FILE_CHUNKS: u64 = 2;
 /// The number of files to store after the new server has joined.
 const LATER: u32 = 4;
 
+/// The number of replicas that fit on each disk, by server.
+type Rooms = BTreeMap<String, Vec<u64>>;
+
 /// Fills the disks, which have different amounts of free space. This happens in one run of eight, but never
 /// in single-user runs, whose traces are meant to be read.
 pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
@@ -54,13 +57,13 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
         .into_iter()
         .flat_map(|server| (0..cluster.volumes(&server)).map(move |volume| (server.clone(), volume)))
         .collect();
-    let mut rooms = Vec::new();
+    let mut rooms = Rooms::new();
     for (server, volume) in &volumes {
         let used: u64 = world.files(server, *volume).into_iter().map(|(_, length)| length).sum();
         // Leave room for at least one file, or purging files would not make room for one.
         let chunks = 3 + rng.below(8);
         if cluster.disks(server).any(|disk| disk == *volume) {
-            rooms.push(chunks);
+            rooms.entry(server.clone()).or_default().push(chunks);
         }
         let capacity_bytes = used + LEFT + cluster.shape.master.chunk_bytes * chunks;
         let faults = world.disk_faults(server, *volume);
@@ -75,19 +78,22 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
 }
 
 /// Returns how many files may stay, so that deleting the others must make room for a new one.
-fn max_kept(cluster: &Cluster, rooms: &[u64]) -> u64 {
+fn max_kept(cluster: &Cluster, rooms: &Rooms) -> u64 {
     // The files that stay may be under-replicated, and their missing replicas take the freed space first.
     // Fast writers overshoot the limit before the master learns of it, so a quarter of their files may exceed
     // half of the room.
     let replication = classes::effective_storage(cluster).0.replication;
-    let in_half = (rooms.iter().sum::<u64>() / 2 / (FILE_CHUNKS * u64::from(replication))).max(1);
-    // If every server gets a replica, the smallest disk must hold them all, and the new file too.
-    let smallest = rooms.iter().min().filter(|_| usize::from(replication) >= cluster.server_count());
-    smallest.map_or(in_half, |room| in_half.min(room / FILE_CHUNKS - 1))
+    let in_half = (rooms.values().flatten().sum::<u64>() / 2 / (FILE_CHUNKS * u64::from(replication))).max(1);
+    // Racks can force a replica of every chunk onto a small disk. Enough servers must then be able to hold
+    // them all, and the new file too.
+    let mut smallest: Vec<u64> = rooms.values().filter_map(|disks| disks.iter().min().copied()).collect();
+    smallest.sort_unstable_by(|a, b| b.cmp(a));
+    smallest.truncate(replication.into());
+    smallest.last().map_or(in_half, |room| in_half.min(room / FILE_CHUNKS - 1))
 }
 
-/// Fills the disks, each of which has room for its number of replicas in `rooms`.
-async fn fill(cluster: &Cluster, rooms: &[u64]) -> Result<(), String> {
+/// Fills the disks, frees some space, and checks that the cluster can use it.
+async fn fill(cluster: &Cluster, rooms: &Rooms) -> Result<(), String> {
     let client = &cluster.clients[0];
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
     let mut stored = Vec::new();
