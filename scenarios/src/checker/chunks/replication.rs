@@ -44,6 +44,12 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the replication target of each sealed chunk.
+pub fn targets(cluster: &Cluster) -> BTreeMap<ChunkId, u8> {
+    let (chunks, _) = cluster.master(wanted).unwrap_or_default();
+    chunks.into_iter().map(|(chunk, wanted)| (chunk, wanted.goal)).collect()
+}
+
 /// Returns an error if a chunk of `server` would be under-replicated without that server and, if given,
 /// `another`.
 pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> Result<(), String> {

@@ -3,7 +3,7 @@
 //! server that holds the same chunk. No chunk is granted to a draining server.
 
 use cairn_core::chunkserver::Chunkserver;
-use cairn_core::id::ServerId;
+use cairn_core::id::{ChunkId, ServerId};
 use cairn_core::master::catalog::{Catalog, Event};
 use cairn_core::master::command::{Change, Command};
 use cairn_core::message::MasterRequest;
@@ -208,10 +208,14 @@ async fn wait_until_drained(
     let world = &cluster.world;
     let (mut min, mut since) = (u64::MAX, world.now());
     loop {
+        let before = replication::targets(cluster);
+        let has_risen = |(chunk, goal): (ChunkId, u8)| before.get(&chunk).is_some_and(|then| goal > *then);
         // A master that has just started may not respond in time.
         let servers = health::status(client).await.map(|status| status.servers).unwrap_or_default();
         let shown = servers.iter().find(|shown| shown.server == server);
         match shown.and_then(|shown| shown.needed_for) {
+            // The response is outdated if a stripe was dissolved while it was in flight.
+            Some(0) if replication::targets(cluster).into_iter().any(has_risen) => {}
             Some(0) => {
                 return replication::check_without(cluster, leaver, None).map(|()| DrainOutcome::Drained);
             }
