@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::id::ChunkId;
-use cairn_core::message::ClusterStatus;
+use cairn_core::master::catalog::{Catalog, Owner};
+use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
@@ -16,7 +17,7 @@ use crate::masters::finish_restore;
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
-use crate::workload::perform::{compacts, perform, retains_compacted_chunks};
+use crate::workload::perform::{compacts, master, perform, retains_compacted_chunks};
 
 /// Chunkservers persist the master's log position at least this often.
 const POSITION_PERSIST_INTERVAL: Span = Span::from_ms(12_000);
@@ -26,6 +27,8 @@ const ACCEPT_TIMEOUT: Span = Span::from_ms(20_000);
 const FIRST: u32 = 0x7000_0000;
 /// The file that is being uploaded while the copy is made.
 const UPLOAD: &str = "/backup-upload";
+/// The directory of which the copy may have a snapshot.
+const UNRELATED: &str = "/backup-unrelated";
 /// The scenario takes less than this.
 const LONGEST_RUN_MS: u64 = 600_000;
 
@@ -57,13 +60,20 @@ impl User<'_> {
         for _ in 0..2 + self.rng.below(6) {
             self.store().await;
         }
+        let first_chunk = cluster.catalog(Catalog::next_chunk).unwrap_or(ChunkId(u64::MAX));
         let background = self.begin_both();
-        world.sleep(Span(self.rng.below(100_000_000))).await;
+        // An upload can finish within a few milliseconds.
+        let longest = if self.rng.chance(1, 2) { 100_000_000 } else { 10_000_000 };
+        world.sleep(Span(self.rng.below(longest))).await;
+        if self.rng.chance(1, 2) {
+            self.snapshot_unrelated_directory().await;
+        }
         let mut before = BTreeMap::new();
         for path in &self.logs {
             before.insert(path.clone(), self.log(path).await?);
         }
         let (copy, kept, logs) = (Copy::of(cluster), self.files.clone(), self.logs.clone());
+        let uploading = cluster.catalog(|catalog| upload_chunks(catalog, first_chunk)).unwrap_or_default();
         for _ in 0..self.rng.below(10) {
             self.change().await;
         }
@@ -113,7 +123,16 @@ impl User<'_> {
         // Wait until the copy's uploads, whose writers continued in the discarded history, have expired.
         let master = &cluster.shape.master;
         world.sleep(Span::from_ms(master.upload_expiry_ms + master.dead_after_ms + 2_000)).await;
-        self.check_strays(&stored)
+        self.check_strays(&stored, &uploading)
+    }
+
+    /// Takes a snapshot, which makes the master retain all older chunks until garbage collection has run.
+    async fn snapshot_unrelated_directory(&self) {
+        let client = &self.cluster.clients[0];
+        perform(client, &Operation::Mkdir { path: UNRELATED.into(), parents: true }).await;
+        // The scenario is valid without the snapshot too.
+        let _ =
+            master(client, MasterRequest::CreateSnapshot { path: UNRELATED.into(), name: "s".into() }).await;
     }
 
     /// Starts all nodes. In half of the runs, some chunkservers start only after the master counts them as dead.
@@ -278,9 +297,18 @@ impl User<'_> {
         self.cluster.places().into_iter().flat_map(of).collect()
     }
 
-    fn check_strays(&self, stored: &BTreeSet<(String, ChunkId)>) -> Result<(), String> {
+    /// Checks that the replicas in `stored` remain if the copy does not know their chunk, or knew it only as
+    /// part of an upload that has now expired.
+    fn check_strays(
+        &self,
+        stored: &BTreeSet<(String, ChunkId)>,
+        uploading: &[ChunkId],
+    ) -> Result<(), String> {
+        let is_stray = |catalog: &Catalog, chunk: ChunkId| {
+            !catalog.has_allocated(chunk) || uploading.contains(&chunk) && catalog.chunk(chunk).is_none()
+        };
         let is_unknown =
-            |chunk: ChunkId| self.cluster.catalog(|catalog| !catalog.has_allocated(chunk)) == Some(true);
+            |chunk: ChunkId| self.cluster.catalog(|catalog| is_stray(catalog, chunk)) == Some(true);
         let left = self.sealed_files();
         // A surplus replica may be dropped while the log still knows the chunk. Only this user has written
         // since the copy was made, so its replication target applies, unless a class overrides it.
@@ -294,4 +322,10 @@ impl User<'_> {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the chunks from `first` on that belong to unfinished uploads.
+fn upload_chunks(catalog: &Catalog, first: ChunkId) -> Vec<ChunkId> {
+    let chunks = catalog.chunks_after(None).filter(|(id, _)| *id >= first);
+    chunks.filter(|(_, chunk)| matches!(chunk.owner, Owner::Upload(_))).map(|(id, _)| id).collect()
 }
