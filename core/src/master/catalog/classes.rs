@@ -29,6 +29,7 @@ use crate::config::MAX_REPLICATION;
 use crate::error::MasterError;
 use crate::id::{ChunkId, Durability, FileId};
 use crate::master::command::ChunkGoal;
+use crate::master::levels;
 use crate::message::{ClassStatus, FileToDelete, Identity, Keeping, StorageClass, StorageOptions};
 use crate::time::UnixMs;
 use crate::tree::Tree;
@@ -85,13 +86,6 @@ impl Classes {
         match self.stored.get(&key(id.0)) {
             Some(&[replication, quorum]) => StorageOptions { replication, quorum, ..options },
             _ => options,
-        }
-    }
-
-    /// Copies the original storage options of `from` to its recreation `to`.
-    pub(super) fn inherit_stored(&mut self, from: FileId, to: FileId) {
-        if let Some(row) = self.stored.get(&key(from.0)).map(<[u8]>::to_vec) {
-            self.stored.insert(&key(to.0), &row);
         }
     }
 
@@ -260,6 +254,22 @@ impl Catalog {
             assigned.insert(to, keeping);
             let age = ages.assigned.get(&from).copied();
             ages.assigned.extend(age.map(|age| (to, age)));
+        }
+    }
+
+    /// Copies the original storage options of `from` to its recreation `to`.
+    pub(super) fn inherit_stored(&mut self, from: FileId, to: FileId) {
+        let options = |id| {
+            let StorageOptions { replication, quorum, .. } = self.namespace.node(id)?.file()?.options;
+            Some([replication, quorum].to_vec())
+        };
+        // If the class has been removed since the snapshot, only the live file has the original options.
+        let live = || {
+            options(from)
+                .filter(|live| self.rules.level >= levels::SAFETY && options(to).as_ref() != Some(live))
+        };
+        if let Some(row) = self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec).or_else(live) {
+            self.classes.stored.insert(&key(to.0), &row);
         }
     }
 

@@ -151,6 +151,14 @@ impl Catalog {
         }
     }
 
+    /// Adds the floor of `from` to that of `to`, which a snapshot restore has created in its place.
+    pub(in crate::master::catalog) fn inherit_floor(&mut self, from: FileId, to: FileId) {
+        let floors = &mut self.classes.floors;
+        if let Some(floor) = floors.get(from) {
+            floors.set(to, floor.and(floors.get(to).unwrap_or(Floor::NONE)));
+        }
+    }
+
     /// Removes the floor of a name, and the one that its file got while it had a single name.
     fn remove_floors(&mut self, name: FileId) {
         self.classes.floors.remove(name);

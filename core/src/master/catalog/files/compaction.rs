@@ -11,6 +11,7 @@ use crate::error::MasterError;
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::permission;
 use crate::master::catalog::{Catalog, Event};
+use crate::master::levels;
 use crate::message::{Edit, Edited, Piece};
 
 impl Catalog {
@@ -58,6 +59,14 @@ impl Catalog {
         self.chunks.make_partially_referenced(old.chunk);
         self.chunks.share(new.chunk, *id, new.length);
         self.raise_targets(*id, &[new], events);
+        // No class applies to a deleted file, but it must keep its redundancy while it can be restored.
+        if self.rules.level >= levels::SAFETY
+            && self.has_classes()
+            && self.is_discarded(*id)
+            && self.chunk(old.chunk).is_some_and(|old| self.raise_target(new.chunk, old.keeping()))
+        {
+            events.push(Event::TargetsChanged(Vec::from([new.chunk])));
+        }
         match keep {
             true => moved.push(old),
             false => self.release(Vec::from([(old.chunk, Owner::File(*id), old.length)]), false, events),

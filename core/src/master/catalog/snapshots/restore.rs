@@ -262,6 +262,7 @@ impl Catalog {
                 let stayed = || self.namespace.is_below(old.id, top).then_some(old.id);
                 if let Some(file) = linked.get(&old.id).copied().or_else(stayed) {
                     self.namespace.add_name(file, place, at);
+                    self.inherit_floor(like, file);
                     continue;
                 }
             }
@@ -277,6 +278,7 @@ impl Catalog {
                 makes[first..].reverse();
             } else if old.id != like {
                 linked.insert(old.id, id);
+                self.inherit_floor(like, id);
             }
         }
         for (was, is) in resets {
@@ -335,7 +337,8 @@ impl Catalog {
         // A file that was moved elsewhere may have been given a class for its new location.
         let deleted = Some(old.id).filter(|old| self.is_discarded(*old));
         replaced.into_iter().chain(deleted).for_each(|from| self.inherit_class(from, id));
-        self.classes.inherit_stored(old.id, id);
+        self.inherit_stored(old.id, id);
+        self.inherit_floor(old.id, id);
         self.raise_targets(id, &extents, events);
         id
     }

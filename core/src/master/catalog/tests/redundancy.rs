@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::master::levels;
-use crate::message::{FileKind, Keeping, Replaces, StorageClass};
+use crate::message::{Edit, Edited, FileKind, Keeping, Piece, Replaces, StorageClass};
 use alloc::collections::BTreeMap;
 
 const fn class(class: StorageClass, replicas: u8) -> Keeping {
@@ -63,6 +63,13 @@ impl Users {
         );
         assert!(is_settled.0, "the scan would never finish");
         self.fixture.catalog.chunk(self.chunk).unwrap().keeping()
+    }
+
+    /// Deletes the file at `path`, restores the snapshot `then` of `top`, and returns the file's class.
+    fn class_after_restore(&mut self, top: &str, path: &str) -> Keeping {
+        self.fixture.ok(delete("root", path, false));
+        self.fixture.ok(restores::back("root", top, "then", "undo"));
+        self.fixture.checkpointed().class_status(&caller("root"), path).unwrap().keeping
     }
 }
 
@@ -228,4 +235,37 @@ fn a_copy_in_a_lower_class_does_not_lower_the_chunks_that_it_shares() {
     assert_eq!(users.after(delete("ann", "/ann/f", false)), standard(3));
     users.fixture.empty_trash();
     assert_eq!(users.after(Change::Tell {}), standard(3), "Ann's snapshot still has the chunk");
+}
+
+#[test]
+fn a_restored_snapshot_does_not_bring_back_the_replica_count_of_a_removed_class() {
+    let mut users = Users::new();
+    assert_eq!(users.after(set_class("ann", "/ann", standard(1))), standard(1));
+    users.fixture.ok(snapshots::snapshot("ann", "/ann", "then"));
+    let unset = Change::SetClass { identity: caller("ann"), path: "/ann".into(), keeping: None };
+    assert_eq!(users.after(unset), standard(3));
+    assert_eq!(users.class_after_restore("/ann", "/ann/f"), standard(3));
+}
+
+#[test]
+fn a_restored_snapshot_keeps_the_floor_of_a_file() {
+    let mut users = Users::new();
+    assert_eq!(users.after(rename("bob", "/ann/f", "/bob/f", false)), standard(3));
+    users.fixture.ok(snapshots::snapshot("bob", "/bob", "then"));
+    assert_eq!(users.class_after_restore("/bob", "/bob/f"), standard(3));
+}
+
+#[test]
+fn compaction_keeps_the_redundancy_of_a_deleted_file() {
+    let mut users = Users::new();
+    let hot = class(StorageClass::Hot, 4);
+    assert_eq!(users.after(set_class("ann", "/ann", hot)), hot);
+    let Users { mut fixture, file, chunk } = users;
+    let piece = Piece { at: 0, length: 100, crc: fixture.catalog.sealed(chunk).unwrap().crc };
+    fixture.ok(delete("ann", "/ann/f", false));
+    let (pack, packed) = fixture.open_pack("root");
+    let moved =
+        fixture.edit("root", pack, vec![Edit::Move { file, offset: 0, chunk, from: 0, piece, keep: false }]);
+    assert!(matches!(moved[..], [Edited::Done { .. }]), "{moved:?}");
+    assert_eq!(fixture.catalog.chunk(packed).unwrap().keeping(), hot);
 }
