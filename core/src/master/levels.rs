@@ -39,7 +39,8 @@ pub const JOINED: u32 = 6;
 /// Hard links are protected as on Linux. A file with several names gets the most demanding of their storage classes, including the default class.
 /// A user who moves another user's file or directory cannot lower its class. File ids of deleted snapshots are not reused.
 /// A log can skip the chunk ids of a history that was accepted by mistake. Masters report their clock with an accepted history, and understand
-/// the probes of chunkservers.
+/// the probes of chunkservers. An accepted backup disowns the unused chunks of packs, and snapshots do not retain its incomplete chunks.
+/// A snapshot restore keeps the floors and original replica counts of files that still exist. Compaction keeps the redundancy of deleted files.
 pub const SAFETY: u32 = 7;
 
 /// The level of this release.

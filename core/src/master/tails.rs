@@ -310,7 +310,9 @@ impl OpenTails {
         if core::mem::take(&mut self.rechecks_uploads) {
             // The uploads continue in new chunks, whose placement avoids the slow server.
             let held_up = cx.catalog.open_upload_chunks().filter(|chunk| is_held_up(cx, cluster, *chunk));
-            held_up.for_each(|chunk| out.want_seal(chunk));
+            // After a restore, the granted servers may have passed the chunk on, and would seal it as empty.
+            let is_current = |chunk: &ChunkId| !cx.catalog.predates_accepted_backup(*chunk);
+            held_up.filter(is_current).for_each(|chunk| out.want_seal(chunk));
         }
         if core::mem::take(&mut self.has_new_lengths) {
             // The appenders then request a new tail, which a full quota denies.

@@ -468,6 +468,7 @@ impl Catalog {
                 self.masters.clear();
                 // The packs' writers may continue at offsets that this log records differently.
                 for pack in self.packs.clone() {
+                    self.disown_unused_chunks_of(pack);
                     self.end_temporary_snapshot(pack, at);
                     self.commit_end_pack(pack, at, events);
                 }

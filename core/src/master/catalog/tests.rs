@@ -2,6 +2,7 @@
 
 mod acls;
 mod allowances;
+mod backups;
 mod copies;
 mod deletes;
 mod edits;
@@ -612,22 +613,4 @@ fn adopt_records_of_earlier_releases_keep_their_meaning() {
             [skipped + 1, skipped + 1, skipped + 2, 1 + (1 << 16)]
         );
     }
-}
-
-#[test]
-fn chunks_of_uploads_unfinished_in_a_backup_are_disowned_on_expiry() {
-    let mut fixture = Fixture::new();
-    let (one, two) = (fixture.begin("ann", "/f", false), fixture.begin("ann", "/g", false));
-    let chunks = [(one, 0), (two, 0), (one, 1), (two, 1)].map(|(upload, n)| fixture.grant(upload, n));
-    fixture.ok(Change::Adopt {});
-    fixture.ok(Change::ExpireUpload { upload: two });
-    let known = chunks.map(|chunk| fixture.catalog.has_allocated(chunk));
-    assert_eq!(known, [true, false, true, false]);
-    assert!(chunks.iter().all(|chunk| fixture.catalog.predates_accepted_backup(*chunk)));
-    let upload = fixture.begin("ann", "/h", false);
-    let chunk = fixture.grant(upload, 0);
-    fixture.ok(Change::ExpireUpload { upload });
-    assert!(fixture.catalog.has_allocated(chunk) && !fixture.catalog.predates_accepted_backup(chunk));
-    fixture.ok(Change::ExpireUpload { upload: one });
-    assert!(chunks.iter().all(|chunk| !fixture.catalog.has_allocated(*chunk)));
 }

@@ -47,11 +47,11 @@ impl Seals {
         is_accepted(cx, chunk) && self.is_stuck(cx, cluster, chunk).is_some()
     }
 
-    /// Returns whether the tail of any append log cannot be sealed until an operator finishes the restore.
+    /// Returns whether the tail of any append log or pack cannot be sealed until an operator finishes the restore.
     pub(in crate::master) fn awaits_finish_restore(&self, cx: &Context, cluster: &Cluster) -> bool {
         let waits = |(&chunk, task): (&ChunkId, &SealTask)| {
             task.votes.contains(&Some(ABSENT))
-                && cx.catalog.chunk(chunk).is_some_and(|entry| is_log_tail(&entry))
+                && cx.catalog.chunk(chunk).is_some_and(|entry| may_have_data(cx, chunk, &entry))
                 && self.awaits_replica_of_backup(cx, cluster, chunk)
         };
         !cluster.is_restore_finished && self.tasks.iter().any(waits)
@@ -106,16 +106,19 @@ pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) ->
     let Some(entry) = cx.catalog.chunk(chunk).filter(|_| is_accepted(cx, chunk)) else { return false };
     // Extents prove that the chunk had data, even if it is now on a server that this log does not know.
     let has_extents = entry.in_parts && entry.refs > 0;
-    let is_unconfirmed = is_log_tail(&entry) && !cluster.is_restore_finished;
+    let is_unconfirmed = may_have_data(cx, chunk, &entry) && !cluster.is_restore_finished;
     has_extents
         || is_unconfirmed
         || (matches!(entry.owner, Owner::File(_)) && has_unreported_disk(cx, cluster))
 }
 
-/// Returns whether an open chunk belongs to an append log. Only then does the catalog not know whether it has
-/// acknowledged data.
-fn is_log_tail(entry: &Chunk) -> bool {
-    matches!(entry.owner, Owner::File(_)) && !entry.in_parts
+/// Returns whether the chunk table cannot tell if an open chunk has acknowledged data. It counts neither the
+/// records of an append log nor the extents of snapshots.
+fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
+    match entry.in_parts {
+        true => entry.refs == 0 && cx.catalog.may_be_in_snapshot(chunk),
+        false => matches!(entry.owner, Owner::File(_)),
+    }
 }
 
 /// Returns whether the replicas on any disk are unknown. One disk can hold the only replica of an

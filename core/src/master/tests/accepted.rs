@@ -287,6 +287,30 @@ fn restored_pack_is_freed_once_no_file_references_it() {
 }
 
 #[test]
+fn pack_chunk_that_only_a_snapshot_references_waits_for_the_end_of_the_restore() {
+    let mut rig = Rig::with_servers(3);
+    rig.three_report(&[]);
+    let (pack, tail) = begin_pack(&mut rig);
+    make(&mut rig, pack, &["/a"]);
+    rig.call(MasterRequest::CreateSnapshot { path: "/".into(), name: "s".into() }).unwrap();
+    let entry = rig.delete("/a", false);
+    rig.call(MasterRequest::PurgeTrash { entries: [entry].to_vec() }).unwrap();
+    rig.pass(6_000, &[1, 2, 3]);
+    assert_eq!(rig.master.catalog().chunk(tail.chunk).map(|chunk| chunk.refs), Some(0));
+    let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
+    restored.three_report(&[]);
+    for _ in 0..60 {
+        restored.pass(1_000, &[1, 2, 3]);
+        restored.three_vote(&tail, Vote::Absent);
+    }
+    assert!(is_open(&restored, &tail) && restored.status().awaits_finish_restore);
+    restored.comes_back(4, position(&rig));
+    restored.report(4, 1, &[sealed(&tail, 10)]);
+    restored.pass(1_000, &[1, 2, 3, 4]);
+    assert_eq!(restored.master.catalog().sealed(tail.chunk), Some(sealed(&tail, 10)));
+}
+
+#[test]
 fn chunks_of_an_upload_continued_after_the_backup_are_not_dropped() {
     let mut rig = Rig::with_servers(3);
     rig.config.upload_expiry_ms = 20_000;

@@ -339,10 +339,14 @@ impl ChunkTable {
         self.next = next;
     }
 
-    /// Whether this log allocated the id and knows the chunk's fate.
+    /// Whether this log allocated the id and knows the chunk's fate. A disowned chunk counts until it is removed.
     pub(in crate::master::catalog) fn has_allocated(&self, chunk: ChunkId) -> bool {
+        chunk < self.next && (!self.is_in_gap(chunk) || self.chunk(chunk).is_some())
+    }
+
+    fn is_in_gap(&self, chunk: ChunkId) -> bool {
         let before = self.gaps.partition_point(|(from, _)| *from <= chunk);
-        chunk < self.next && self.gaps[..before].last().is_none_or(|(_, to)| chunk >= *to)
+        self.gaps[..before].last().is_some_and(|(_, to)| chunk < *to)
     }
 
     /// Whether the chunk existed when an operator accepted this log. The abandoned, longer log may have
@@ -351,10 +355,10 @@ impl ChunkTable {
         self.gaps.last().is_some_and(|(from, _)| chunk < *from)
     }
 
-    /// Gives up ownership of a removed chunk that was incomplete in the accepted backup. This log must not
+    /// Gives up ownership of a chunk that was incomplete in the accepted backup. This log must not
     /// delete data that the longer log stored under that id.
     pub(in crate::master::catalog) fn disown(&mut self, chunk: ChunkId) {
-        if self.predates_accepted_backup(chunk) && self.has_allocated(chunk) && self.chunk(chunk).is_none() {
+        if self.predates_accepted_backup(chunk) && !self.is_in_gap(chunk) {
             let place = self.gaps.partition_point(|(from, _)| *from <= chunk);
             self.gaps.insert(place, (chunk, ChunkId(chunk.0 + 1)));
         }

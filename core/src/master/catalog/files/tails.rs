@@ -337,7 +337,7 @@ impl Catalog {
         if length == 0 {
             self.release(Vec::from([(chunk, Owner::File(file), 0)]), false, events);
             // A replica that has data after all may have received it under an abandoned, longer log.
-            self.chunks.disown(chunk);
+            self.disown_released(chunk, events);
         } else {
             // The file's attributes may have changed after its last record was appended.
             let changed = self.namespace.known(file).changed.filter(|_| self.has_joined_level());

@@ -318,7 +318,7 @@ impl Catalog {
             let chunks = upload.chunks.iter().map(|chunk| (*chunk, Owner::Upload(id), 0));
             self.release(chunks.collect(), false, events);
             // An abandoned, longer log may have completed this upload.
-            upload.chunks.into_iter().for_each(|chunk| self.chunks.disown(chunk));
+            upload.chunks.into_iter().for_each(|chunk| self.disown_released(chunk, events));
             events.push(Event::UploadGone(id));
         }
     }
