@@ -71,21 +71,19 @@ impl ProgressCheck<'_> {
 
     /// Adds a file to `progress`, and returns its number of chunks.
     fn count_file(&mut self, file: FileId, progress: &mut ClassProgress) -> usize {
-        if self
-            .cx
-            .catalog
-            .tail(file)
-            .is_some_and(|(chunk, ..)| self.cluster.must_leave_memory(self.cx, file, chunk))
-        {
-            progress.pending += 1;
-            progress.in_memory += 1;
+        let mut is_due = false;
+        if let Some((tail, ..)) = self.cx.catalog.tail(file) {
+            is_due = self.cx.catalog.must_raise_tail(file);
+            let in_memory = self.cluster.must_leave_memory(self.cx, file, tail);
+            progress.pending += u64::from(is_due || in_memory || self.cluster.could_widen(self.cx, tail));
+            progress.in_memory += u64::from(in_memory);
         }
         let wishes = self.cx.catalog.chunk_targets_of(file, self.cx.wall.at(self.cx.now));
         let (bytes, encoded) = self.cx.catalog.encoded_share(file);
         (progress.bytes, progress.coded_bytes) =
             (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(encoded));
         self.count_unencoded(file, bytes.saturating_sub(encoded), progress);
-        let (mut is_due, mut awaits_scan) = (false, false);
+        let mut awaits_scan = false;
         for ChunkTarget { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none())
         {
             let (locations, expected) = (&self.cluster.locations, self.cx.expected(*id));
@@ -126,8 +124,9 @@ impl ProgressCheck<'_> {
                 };
             let lacks = good < if chunk.is_encoded() { 1 } else { goal.replicas };
             is_due |= changes;
-            progress.pending +=
-                u64::from(changes || moves || cools || lacks || locations.index().is_over_replicated(*id));
+            let has_surplus = locations.index().is_over_replicated(*id)
+                && !chunk.group.is_some_and(|(stripe, _)| self.stripes.is_crowded(stripe));
+            progress.pending += u64::from(changes || moves || cools || lacks || has_surplus);
             progress.in_memory += u64::from(in_memory);
             progress.held += u64::from(is_held);
         }

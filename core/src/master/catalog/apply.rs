@@ -178,10 +178,12 @@ impl Catalog {
         let class_of = |catalog: &Catalog, node| catalog.resolve_class(node, u8::MAX).0;
         let moved = self.moved_by(&plan).map(|node| (node, class_of(self, node)));
         let restricted = self.restricted_by(&plan);
+        // Classes do not apply in the trash, so a restored file may have missed a change.
+        let is_restore = matches!(plan, Plan::Restore(_));
         self.update_floor(change, &plan);
         let reply = self.commit(plan, at, events);
         if let Some((node, said)) = moved
-            && said != class_of(self, node)
+            && (is_restore || said != class_of(self, node))
         {
             events.push(Event::ClassSet(node));
         }

@@ -5,6 +5,7 @@
 //! The scan's records name only the files and shared chunks; the catalog derives their targets.
 
 mod floors;
+mod inherit;
 pub(super) mod packing;
 mod resolve;
 
@@ -214,7 +215,10 @@ impl Catalog {
 
     /// Returns the class of a new file at `path`, if one applies.
     pub fn class_for_new_file(&self, path: &str) -> Option<Keeping> {
-        self.class_at(path, 0)
+        let class = self.class_at(path, 0)?;
+        // A file that will take over a durable class must not be written to memory.
+        let replaced = (class.class == StorageClass::Scratch).then(|| self.class_of_replaced(path)).flatten();
+        Some(replaced.filter(|own| own.class != StorageClass::Scratch).unwrap_or(class))
     }
 
     /// Returns the storage options of a new file at `path`. Its class overrides the requested `options`.
@@ -239,38 +243,6 @@ impl Catalog {
     /// Returns the class and grant options for a new chunk of a file that will be created at `path`.
     pub fn granted_at(&self, path: &str, options: StorageOptions) -> (StorageClass, StorageOptions) {
         granted(options, self.class_for_new_file(path))
-    }
-
-    /// Passes the class that was set on `from` to the file `to`, which has replaced it.
-    pub(super) fn inherit_class(&mut self, from: FileId, to: FileId) {
-        self.inherit_class_from(from, to, true);
-    }
-
-    /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved the file there.
-    pub(super) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
-        let class = self.classes.assigned.get(&from).copied().filter(|_| !self.classes.has_own_class(to));
-        if let Some(keeping) = class.filter(|keeping| self.may_inherit((from, *keeping), to, is_by_owner)) {
-            let Classes { assigned, ages, .. } = &mut self.classes;
-            assigned.insert(to, keeping);
-            let age = ages.assigned.get(&from).copied();
-            ages.assigned.extend(age.map(|age| (to, age)));
-        }
-    }
-
-    /// Copies the original storage options of `from` to its recreation `to`.
-    pub(super) fn inherit_stored(&mut self, from: FileId, to: FileId) {
-        let options = |id| {
-            let StorageOptions { replication, quorum, .. } = self.namespace.node(id)?.file()?.options;
-            Some([replication, quorum].to_vec())
-        };
-        // If the class has been removed since the snapshot, only the live file has the original options.
-        let live = || {
-            options(from)
-                .filter(|live| self.rules.level >= levels::SAFETY && options(to).as_ref() != Some(live))
-        };
-        if let Some(row) = self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec).or_else(live) {
-            self.classes.stored.insert(&key(to.0), &row);
-        }
     }
 
     pub(super) fn prepare_set_cold<'a>(
@@ -325,6 +297,13 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) {
         self.remove_all_floors(id);
+        if self.rules.level >= levels::SAFETY {
+            // At earlier levels, a hard link that replaced a file took over its class by itself.
+            for name in self.namespace.names_of(id) {
+                self.classes.assigned.remove(&name);
+                self.classes.ages.assigned.remove(&name);
+            }
+        }
         self.classes.ages.assigned.remove(&id);
         if let Some(age) = age {
             self.classes.ages.assigned.insert(id, age);
@@ -447,6 +426,21 @@ impl Catalog {
             .map_or_else(Vec::new, |wanted| self.chunk_targets(id, file, wanted, now))
     }
 
+    /// Returns a file's open tail with a raised target, if it has fewer replicas than the class `wanted`. The
+    /// master then seals it, like any tail that could have more replicas.
+    fn raised_tail(&self, id: FileId, wanted: Keeping) -> Option<(ChunkId, Keeping)> {
+        let tail = self.tails.chunk(id).filter(|_| self.rules.level >= levels::SAFETY)?;
+        let current = self.chunk(tail)?.keeping();
+        (current.replicas < wanted.replicas)
+            .then_some((tail, Keeping { replicas: wanted.replicas, ..current }))
+    }
+
+    /// Whether the class scan has yet to raise the target of a file's open tail.
+    pub(in crate::master) fn must_raise_tail(&self, id: FileId) -> bool {
+        let wanted = || self.effective_class_of(id, self.namespace.node(id)?.file()?);
+        self.has_classes() && wanted().is_some_and(|wanted| self.raised_tail(id, wanted).is_some())
+    }
+
     /// Returns the storage options that a file should have under the class `wanted`.
     fn options_for(&self, id: FileId, file: &File, wanted: Keeping) -> StorageOptions {
         let stored = self.classes.as_stored(id, file.options);
@@ -480,7 +474,8 @@ impl Catalog {
             }
             return (true, 1 + file.extents as usize);
         };
-        let mut is_right = self.options_for(id, file, wanted) == file.options;
+        let mut is_right =
+            self.options_for(id, file, wanted) == file.options && self.raised_tail(id, wanted).is_none();
         let key = self.class_key(id, wanted);
         for ChunkTarget { id, chunk, asked, goal } in self.chunk_targets(id, file, wanted, now) {
             is_right &= goal == chunk.keeping();
@@ -518,6 +513,14 @@ impl Catalog {
             path: self.path_of(id).filter(|_| is_scratch)?,
             only: Some(self.namespace.content_of(id)),
         })
+    }
+
+    /// Whether any chunk of the file at `path`, which may be in a snapshot, satisfies `is_it`.
+    pub(in crate::master) fn has_chunk_at(&self, path: &str, is_it: impl Fn(ChunkId) -> bool) -> bool {
+        let found = Path::parse(path).and_then(|path| self.found(&permission::as_root(), &path));
+        let Ok((names, id, node, _)) = found else { return false };
+        node.file()
+            .is_some_and(|file| names.extents.from(id, file, 0).any(|(.., extent)| is_it(extent.chunk)))
     }
 
     /// Whether any chunk of a file satisfies `is_it`.
@@ -594,7 +597,10 @@ impl Catalog {
                 self.classes.stored.insert(&key(id.0), &[stored.replication, stored.quorum]);
             }
             self.namespace.adapt(*id, node, options);
-            for ChunkTarget { id, goal, .. } in self.chunk_targets(*id, &file, wanted, self.latest) {
+            let targets = self.chunk_targets(*id, &file, wanted, self.latest).into_iter();
+            for (id, goal) in
+                targets.map(|target| (target.id, target.goal)).chain(self.raised_tail(*id, wanted))
+            {
                 changed.extend(self.chunks.set_class_and_target(id, goal).then_some(id));
             }
         }

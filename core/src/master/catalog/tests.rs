@@ -8,6 +8,7 @@ mod deletes;
 mod edits;
 mod file_names;
 mod generations;
+mod inherited_classes;
 mod mounts;
 mod notes;
 mod permissions;

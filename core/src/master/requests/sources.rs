@@ -80,8 +80,7 @@ pub(in crate::master) fn check_in_memory(
         Source::Edits(_) | Source::Nothing => return Ok(()),
     };
     for path in files {
-        let file = cx.catalog.file_at(path);
-        if file.is_some_and(|file| cx.catalog.has_chunk(file, |chunk| cluster.is_lost_scratch(cx, chunk))) {
+        if cx.catalog.has_chunk_at(path, |chunk| cluster.is_lost_scratch(cx, chunk)) {
             return Err(lost(path));
         }
     }

@@ -208,6 +208,11 @@ impl Stripes {
         page.into_iter().for_each(|name| cluster.locations.touch_stripe(name));
     }
 
+    /// Whether a stripe has too many shards in one rack, so that it may need surplus copies in other racks.
+    pub(in crate::master) fn is_crowded(&self, name: ChunkId) -> bool {
+        self.health.flagged.get(&name).is_some_and(|it| it.problems.too_wide + it.problems.few_racks > 0)
+    }
+
     /// Returns the problem of a shard that is present, if any, and whether its rack holds too many shards of
     /// the stripe.
     pub(in crate::master) fn shard_problem(

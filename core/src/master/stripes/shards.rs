@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::placement::{Place, homes, is_complete};
-use super::tolerance::{FatalFailures, Shard, rack_limit, spread_evenly};
+use super::tolerance::{FatalFailures, Shard, rack_limit, spread_evenly, survives_any_rack};
 use super::{Counting, StripeShard, Stripes};
 use crate::config::ms;
 use crate::erasure::Code;
@@ -69,7 +69,12 @@ impl Stripes {
         let mut places = places_of(cluster, repair, &parts, Counting::Sure);
         places[member].extend(replacement.and_then(|id| Some((id, cluster.rack_of(id)?))));
         let (_, was_spread) = best_assignment(cluster, code, &places);
+        let survived_a_rack = survives_any_rack(code, &places);
         places[member].retain(|(id, _)| *id != server);
+        // Surplus copies may be all that protects a stripe that cannot be spread.
+        if survived_a_rack && !survives_any_rack(code, &places) {
+            return false;
+        }
         let (homes, is_spread) = best_assignment(cluster, code, &places);
         is_complete(&homes) && (is_spread || !was_spread)
     }

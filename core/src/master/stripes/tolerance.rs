@@ -28,7 +28,7 @@ impl<'a> FatalFailures<'a> {
         }
     }
 
-    /// One failure fewer is always survived. Surplus copies are about to be dropped, so the result never exceeds the parity count.
+    /// One failure fewer is always survived. Surplus copies are temporary, so the result never exceeds the parity count.
     pub(super) fn tolerance(&self, code: Code) -> FaultTolerance {
         let survived = |fatal: usize| fatal.saturating_sub(1).min(code.parity.into()) as u8;
         FaultTolerance { servers: survived(self.servers.len()), racks: survived(self.racks.len()) }
@@ -66,6 +66,12 @@ fn smallest_fatal_set<'a, D: Copy + PartialEq>(
         .filter(|(index, _)| fatal >> index & 1 == 1)
         .map(|(_, domain)| domain)
         .collect()
+}
+
+/// Whether enough shards have a copy outside each rack.
+pub(super) fn survives_any_rack(code: Code, copies: &[Vec<Place<'_>>]) -> bool {
+    let lost_with = |rack| copies.iter().filter(|shard| shard.iter().all(|(_, its)| *its == rack)).count();
+    copies.iter().flatten().all(|(_, rack)| lost_with(*rack) <= code.parity.into())
 }
 
 /// What a stripe is guaranteed to survive in a cluster with this number of racks.

@@ -188,6 +188,10 @@ impl Catalog {
         if self.rules.level < levels::SAFETY || is_by_owner && is_own_choice {
             return true;
         }
+        // The files below a directory may have any number of replicas.
+        if self.is_directory(to) {
+            return false;
+        }
         let replicas = self.default_replicas(to);
         let current =
             self.resolve_class(to, replicas).0.map_or(default_class(replicas), |(_, current)| current);

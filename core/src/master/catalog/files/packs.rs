@@ -226,7 +226,7 @@ impl Catalog {
                 self.namespace.settle_lengths();
             }
             let done = match edit {
-                Edit::Make { .. } => self.make_file(plan, edit, at),
+                Edit::Make { .. } => self.make_file(plan, edit, at, events),
                 Edit::Publish { .. } => self.publish_file(plan, edit, at, events),
                 Edit::Move { file, .. } if file.of_present() != *file => {
                     self.plan_snapshot_move(plan, edit, &mut past, &mut moved)
@@ -547,6 +547,7 @@ impl Catalog {
         plan: &EditFiles<'_>,
         edit: &Edit,
         at: UnixMs,
+        events: &mut Vec<Event>,
     ) -> Result<Edited, MasterError> {
         let Edit::Make { path, replace, mode, modified, piece } = edit else {
             return Err(MasterError::Protocol("the edit does not create a file".into()));
@@ -571,6 +572,10 @@ impl Catalog {
         }
         if let Some(extent) = extent {
             self.chunks.share(extent.chunk, id, extent.length);
+            // The writer chose its pack without knowing the class of the replaced file.
+            if self.rules.level >= levels::SAFETY && self.classes.has_own_class(id) {
+                self.raise_targets(id, &[extent], events);
+            }
         }
         if let Some(modified) = modified {
             let mut node = self.namespace.known(id);

@@ -108,7 +108,7 @@ impl Catalog {
         self.check_replaces(replaces, there, "")?;
         let extent = piece.map(|piece| self.extent_of(plan.pack, &piece)).transpose()?;
         let make = Edit::Make { path: path.clone(), replace: true, mode, modified: None, piece };
-        let made = self.make_file(plan, &make, at)?;
+        let made = self.make_file(plan, &make, at, events)?;
         if let Edited::Made(status) = &made {
             // Stored after the status was taken, so that the deduplication table need not hold the metadata.
             if !notes.is_empty() {

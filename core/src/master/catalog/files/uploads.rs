@@ -20,6 +20,7 @@ use crate::master::catalog::names::namespace::Place;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission;
 use crate::master::catalog::{Catalog, Event};
+use crate::master::levels;
 use crate::message::{Identity, Keeping, MasterReply, StorageClass, StorageOptions};
 use crate::payload;
 use crate::time::UnixMs;
@@ -299,12 +300,16 @@ impl Catalog {
             file.crc = payload::combine(file.crc, sealed.crc, sealed.length);
         }
         let attributes = self.new_file_attributes(&upload.identity, plan.to.parent, upload.mode);
-        let id = self.namespace.create_file(&plan.to, attributes, (file, extents), at);
+        let id = self.namespace.create_file(&plan.to, attributes, (file, extents.clone()), at);
         if let Some(replaced) = &plan.replaced {
             self.inherit_class(replaced.node, id);
         }
         for chunk in &upload.chunks {
             self.chunks.hand_over(*chunk, id);
+        }
+        // The class may have changed during the upload, or come from the replaced file.
+        if self.rules.level >= levels::SAFETY {
+            self.raise_targets(id, &extents, events);
         }
         self.release(empty.into_iter().map(|chunk| (chunk, Owner::File(id), 0)).collect(), false, events);
         events.push(Event::UploadGone(plan.upload));

@@ -333,10 +333,13 @@ impl Catalog {
         }
         self.note_like(old, id);
         // A class belongs to the location, not to the snapshot.
-        let replaced = place.existing.map(|entry| self.namespace.file_at(entry));
+        if let Some(entry) = place.existing {
+            self.inherit_class(self.namespace.file_at(entry), id);
+        }
         // A file that was moved elsewhere may have been given a class for its new location.
-        let deleted = Some(old.id).filter(|old| self.is_discarded(*old));
-        replaced.into_iter().chain(deleted).for_each(|from| self.inherit_class(from, id));
+        if self.is_discarded(old.id) {
+            self.copy_class(old.id, id);
+        }
         self.inherit_stored(old.id, id);
         self.inherit_floor(old.id, id);
         self.raise_targets(id, &extents, events);

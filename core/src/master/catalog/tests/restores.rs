@@ -16,7 +16,7 @@ fn delete_all(user: &str, path: &str, recursive: bool) -> Change {
 }
 
 impl Fixture {
-    fn link_to(&mut self, from: &str, to: &str) {
+    pub(super) fn link_to(&mut self, from: &str, to: &str) {
         let file = self.catalog.file_at(from).unwrap_or_default();
         self.apply(Change::Link { identity: caller("ann"), file, to: to.into() });
     }

@@ -371,3 +371,16 @@ fn shards_are_not_copied_to_another_rack_while_the_stripe_cannot_be_spread() {
     assert_eq!(fleet.codes(), "4+2");
     assert_eq!(fleet.tolerance(), Some((2, 0)));
 }
+
+#[test]
+fn surplus_copies_stay_while_only_they_survive_the_loss_of_a_rack() {
+    let mut fleet = Fleet::new("aaaaaaa", 4, config());
+    fleet.free = (1..=8).map(|server| (server, 8)).collect();
+    fleet.run(2);
+    fleet.disks.insert(8, fleet.files.iter().map(|sealed| (sealed.chunk, *sealed)).collect());
+    fleet.set_racks("aaaaaaab");
+    fleet.assert_copying_ends();
+    assert_eq!((fleet.codes().as_str(), fleet.tolerance()), ("4+2", Some((2, 1))));
+    let progress = fleet.rig.call(MasterRequest::CheckClass { path: "/".into(), after: None });
+    assert!(matches!(&progress, Ok(MasterReply::ClassProgress(it)) if it.pending == 0), "{progress:?}");
+}
