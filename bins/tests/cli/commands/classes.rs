@@ -92,12 +92,21 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     }
     let media = cluster.cairn(&["df"]).ok();
     assert_contains_all(&media, &["memory", "hdd"]);
-    cluster.cairn(&["cp", "/scratch/small", "/copied"]).ok();
-    cluster.cairn(&["mv", "/scratch/large", "/kept"]).ok();
-    for path in ["/copied", "/kept"] {
+    let assert_on_disk_after = |command: &[&str], path: &str| {
+        cluster.cairn(command).ok();
         let on_disks = |chunk: &Vec<String>| chunk.iter().filter(|kind| *kind == "hdd").count() >= 2;
         assert!(replicas(&cluster, path).iter().all(on_disks), "{path} is on disk when the command returns");
+    };
+    assert_on_disk_after(&["cp", "/scratch/small", "/copied"], "/copied");
+    assert_on_disk_after(&["mv", "/scratch/large", "/kept"], "/kept");
+    for path in ["/scratch/saved", "/scratch/deleted"] {
+        cluster.put(path, &noise(7, 3 << 20));
     }
+    cluster.cairn(&["snapshot", "create", "/", "then"]).ok();
+    assert_on_disk_after(&["cp", "/.snapshot/then/scratch/saved", "/saved"], "/saved");
+    cluster.cairn(&["rm", "/scratch/deleted"]).ok();
+    cluster.cairn(&["class", "unset", "/scratch"]).ok();
+    assert_on_disk_after(&["restore", "/scratch/deleted"], "/scratch/deleted");
     until("the file moved out of scratch leaves memory", || is_on(&cluster, "/kept", "hdd", 3));
     cluster.assert_has("/kept", &noise(6, 3 << 20));
 }

@@ -339,10 +339,44 @@ impl Scratch<'_> {
     /// Waits until data that came from `from` to `to` would survive a power loss. Fails if the copy to disk
     /// stops making progress.
     pub(crate) async fn secure(&self, from: &str, to: &str) -> Result<()> {
-        let from = join(from, "");
-        if !self.paths.iter().any(|path| path.starts_with(&from) || from.starts_with(path)) {
-            return Ok(());
+        let is_from_snapshot = from.split('/').any(|name| name == ".snapshot");
+        if is_from_snapshot {
+            return self.secure_earlier(from, to).await;
         }
+        if self.overlaps(from) { self.confirm(to).await } else { Ok(()) }
+    }
+
+    /// As [`Scratch::secure`] for data from a snapshot or the trash, which keeps the class that it once had.
+    pub(crate) async fn secure_earlier(&self, from: &str, to: &str) -> Result<()> {
+        if self.overlaps(from) || self.is_in_memory(to).await? { self.confirm(to).await } else { Ok(()) }
+    }
+
+    /// Whether any data below `path` must still leave memory.
+    async fn is_in_memory(&self, path: &str) -> Result<bool> {
+        let mut chunks = 0;
+        let count = async |page: &ClassProgress| {
+            chunks += page.in_memory;
+            Ok(true)
+        };
+        if let Err(error) = follow(self.cluster, path, count).await
+            // An earlier master does not know the request, and the path may be a dangling symbolic link.
+            && !matches!(
+                error.downcast_ref(),
+                Some(ClientError::Master(MasterError::Protocol(_) | MasterError::NotFound(_)))
+            )
+        {
+            let text = format!("{path}: cannot confirm that all its data is on disk: {error}");
+            self.out.note(&escaped(&text))?;
+        }
+        Ok(chunks > 0)
+    }
+
+    fn overlaps(&self, from: &str) -> bool {
+        let from = join(from, "");
+        self.paths.iter().any(|path| path.starts_with(&from) || from.starts_with(path))
+    }
+
+    async fn confirm(&self, to: &str) -> Result<()> {
         let timeout = Duration::from_millis(self.cluster.tuning().operation_deadline_ms);
         let mut last = (0, Instant::now());
         let is_over = async |page: &ClassProgress| {

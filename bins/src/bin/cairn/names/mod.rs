@@ -189,7 +189,10 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
     out.result(&restored, &json!({ "path": restored }))?;
     // The original path is unknown if the entry was named by its number, so assume that it may have been
     // scratch.
-    Scratch::find(cluster, out).await?.secure(if path.is_empty() { "/" } else { &path }, &restored).await
+    Scratch::find(cluster, out)
+        .await?
+        .secure_earlier(if path.is_empty() { "/" } else { &path }, &restored)
+        .await
 }
 
 /// Adds a remedy to the error of a failed restore. `path` is empty if the entry was named by its number.

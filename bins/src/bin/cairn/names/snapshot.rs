@@ -140,7 +140,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
                 escaped(&at)
             ))?;
             out.done(&json!({ "path": path, "name": name, "kept_as": kept, "snapshot": at }))?;
-            scratch.secure("/", &path).await
+            scratch.secure_earlier("/", &path).await
         }
         SnapshotCommand::Rename { path, from, to } => {
             let (before, _) = cluster.snapshots(Some(path.clone())).await?;
