@@ -16,6 +16,8 @@ use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::deletion::ReplicaDeletion;
 use crate::master::gc::GarbageCollector;
+use crate::master::raft::Group;
+use crate::master::requests::pending;
 use crate::master::stripes::Stripes;
 use crate::time::{Span, Time, UnixMs};
 
@@ -34,6 +36,7 @@ impl SpaceReclaimer {
     pub(super) fn make_room(
         &mut self,
         cx: &Context,
+        raft: &Group,
         cluster: &mut Cluster,
         stripes: &Stripes,
         deletion: &mut ReplicaDeletion,
@@ -58,7 +61,7 @@ impl SpaceReclaimer {
         }
         let entries = cx.catalog.oldest_trash(bytes.saturating_mul(replicas.into()), MAX_PURGED);
         if entries.is_empty() {
-            evict_snapshot(cx, gc, out);
+            evict_snapshot(cx, raft, gc, out);
             return;
         }
         let text = format!(
@@ -73,12 +76,15 @@ impl SpaceReclaimer {
 }
 
 /// Deletes the oldest scheduled snapshot to free space in a full cluster. Returns whether one was deleted.
-fn evict_snapshot(cx: &Context, gc: &GarbageCollector, out: &mut Outbox) -> bool {
+fn evict_snapshot(cx: &Context, raft: &Group, gc: &GarbageCollector, out: &mut Outbox) -> bool {
     if !cx.config.snapshots_yield || gc.is_pass_running() {
         // The space of the previously deleted snapshot is freed only when garbage collection finishes.
         return false;
     }
-    let Some(change) = cx.catalog.oldest_scheduled() else { return false };
+    let oldest = cx.catalog.oldest_scheduled();
+    let Some(change) = oldest.filter(|it| !pending::affects_deletion(&cx.catalog, raft, it)) else {
+        return false;
+    };
     if let Change::DropSnapshot { path, name, .. } = &change {
         let text = format!(
             "the chunkservers are full: deleting snapshot {name} of {path}, the oldest scheduled \

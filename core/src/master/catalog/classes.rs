@@ -198,7 +198,7 @@ impl Catalog {
     }
 
     /// Returns the nearest existing directory above `path`.
-    fn directory_for(&self, path: &str) -> Option<FileId> {
+    pub(in crate::master) fn directory_for(&self, path: &str) -> Option<FileId> {
         let (path, root) = (Path::parse(path).ok()?, permission::as_root());
         let above = path.parts().len().saturating_sub(1);
         let (id, _) = self.namespace.deepest(&root, &Path::parse(path.prefix(above)).ok()?).ok()?;

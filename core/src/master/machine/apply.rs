@@ -168,7 +168,7 @@ impl Master {
                 self.run(fx, |m, out| m.seals.on_chunk_sealed(&m.cx, &mut m.cluster, sealed, out));
                 self.run(fx, |m, out| m.tails.on_tail_sealed(sealed.chunk, out));
                 self.run(fx, |m, out| {
-                    m.snapshots.on_tail_closed(&m.cx, &m.cluster, &m.seals, sealed.chunk, out)
+                    m.snapshots.on_tail_closed(&m.cx, &m.group, &m.cluster, &m.seals, sealed.chunk, out)
                 });
             }
             Event::ChunksRemoved { chunks, at_once } => {

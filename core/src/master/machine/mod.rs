@@ -212,7 +212,15 @@ impl Master {
                 // Purging the trash frees no space while replicas are held.
                 if !holds_older_replicas(&self.cx) {
                     self.run(fx, |m, out| {
-                        m.space.make_room(&m.cx, &mut m.cluster, &m.stripes, &mut m.deletion, &m.gc, out)
+                        m.space.make_room(
+                            &m.cx,
+                            &m.group,
+                            &mut m.cluster,
+                            &m.stripes,
+                            &mut m.deletion,
+                            &m.gc,
+                            out,
+                        )
                     });
                 }
                 self.run(fx, |m, out| {
@@ -316,7 +324,7 @@ impl Master {
         self.snapshots.expire_holds(now);
         self.diffs.forget(now);
         if !self.cx.log.is_full() {
-            self.run(fx, |m, out| m.snapshots.step_schedules(&m.cx, &m.cluster, &m.seals, out));
+            self.run(fx, |m, out| m.snapshots.step_schedules(&m.cx, &m.group, &m.cluster, &m.seals, out));
             self.run(fx, |m, out| m.gc.gc_pass(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
         }
     }

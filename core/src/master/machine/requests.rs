@@ -12,11 +12,12 @@ use crate::master::command::Change;
 use crate::master::gc::ScanQuery;
 use crate::master::reads::stale;
 use crate::master::requests::changes::to_change;
-use crate::master::requests::{deletes, sources};
+use crate::master::requests::{deletes, pending, sources};
 use crate::master::seal::backup::finish_restore;
 use crate::master::{Fx, Master, grants};
 use crate::message::{Identity, MasterReply, MasterRequest};
 use crate::reached;
+use crate::requests::Source;
 use crate::time::{Time, UnixNs};
 
 impl Master {
@@ -113,6 +114,11 @@ impl Master {
                     out,
                 )
             });
+        }
+        if let Source::Files(paths) = body.rules().source
+            && pending::moves_open_tail(&self.cx.catalog, &self.group, paths)
+        {
+            return self.reply(from, asked.1, Err(MasterError::Busy(pending::LOG_IS_MOVING.into())), fx);
         }
         if let Some((chunk, version, grant)) = sources::last_open(&self.cx, identity, &body) {
             let length = sources::rest_of_upload(&self.cx, &body, chunk);

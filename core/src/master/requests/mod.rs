@@ -4,6 +4,7 @@
 
 pub(super) mod changes;
 pub(super) mod deletes;
+pub(super) mod pending;
 pub(super) mod sources;
 
 use alloc::collections::{BTreeMap, VecDeque};

@@ -16,6 +16,7 @@ use crate::master::command::Change;
 use crate::master::context::Context;
 use crate::master::context::outbox::{ComponentEvent, Outbox, Parked};
 use crate::master::raft::Group;
+use crate::master::requests::pending;
 use crate::master::seal::Seals;
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
@@ -100,6 +101,7 @@ impl SnapshotJobs {
             {
                 "a log below the directory is just being opened"
             }
+            None if awaits_proposal(cx, raft, &change) => pending::LOG_IS_MOVING,
             None => return out.submit(held.0, held.1, change),
         };
         out.reply(held.0, held.1.1, Err(MasterError::Busy(why.into())));
@@ -148,6 +150,7 @@ impl SnapshotJobs {
     pub(super) fn on_tail_closed(
         &mut self,
         cx: &Context,
+        raft: &Group,
         cluster: &Cluster,
         seals: &Seals,
         chunk: ChunkId,
@@ -161,7 +164,7 @@ impl SnapshotJobs {
             }
         }
         if was_last && self.late.is_some() && cx.is_ready() && !cx.log.is_full() {
-            self.run_schedules(cx, cluster, seals, out);
+            self.run_schedules(cx, raft, cluster, seals, out);
         }
     }
 
@@ -174,16 +177,24 @@ impl SnapshotJobs {
     pub(super) fn step_schedules(
         &mut self,
         cx: &Context,
+        raft: &Group,
         cluster: &Cluster,
         seals: &Seals,
         out: &mut Outbox,
     ) {
         if (cx.catalog.has_snapshots() || self.late.is_some()) && cx.now >= self.next_due {
-            self.run_schedules(cx, cluster, seals, out);
+            self.run_schedules(cx, raft, cluster, seals, out);
         }
     }
 
-    fn run_schedules(&mut self, cx: &Context, cluster: &Cluster, seals: &Seals, out: &mut Outbox) {
+    fn run_schedules(
+        &mut self,
+        cx: &Context,
+        raft: &Group,
+        cluster: &Cluster,
+        seals: &Seals,
+        out: &mut Outbox,
+    ) {
         if !cx.wall.is_settled() {
             return;
         }
@@ -202,6 +213,8 @@ impl SnapshotJobs {
             {
                 self.next_due = cx.now;
                 awaited.get_or_insert(chunk);
+            } else if awaits_proposal(cx, raft, &change) {
+                self.next_due = cx.now;
             } else if room > 0 {
                 room -= 1;
                 out.propose(change);
@@ -235,6 +248,18 @@ fn directory_of(cx: &Context, change: &Change) -> Option<FileId> {
         | Change::RestoreSnapshot { path, .. } => cx.catalog.file_at(path),
         _ => None,
     }
+}
+
+/// Whether `change` must wait for a proposal that changes what its directory or path contains.
+fn awaits_proposal(cx: &Context, raft: &Group, change: &Change) -> bool {
+    let path = match change {
+        Change::ScheduledSnapshot { directory, .. } => cx.catalog.path_of(*directory),
+        Change::Snapshot { path, .. }
+        | Change::BorrowSnapshot { path, .. }
+        | Change::RestoreSnapshot { path, .. } => Some(path.clone()),
+        _ => return pending::affects_deletion(&cx.catalog, raft, change),
+    };
+    pending::moves_open_tail(&cx.catalog, raft, path.as_slice())
 }
 
 fn opens_tail_below(cx: &Context, raft: &Group, directory: FileId) -> bool {

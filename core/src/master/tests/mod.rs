@@ -15,6 +15,7 @@ mod growing;
 mod log;
 mod members;
 mod packs;
+mod pending_moves;
 mod quotas;
 mod races;
 mod rig;
