@@ -75,11 +75,10 @@ pub(super) fn remove_absent_drained_server(
     if below > 0 || !cluster.locations.is_indexed() || raft.backlog() > 0 {
         return None;
     }
-    let is_away = |server: &ServerId| match cluster.servers.by_id(*server) {
-        Some(known) => !known.live && cx.catalog.open_on(*server) == 0,
-        None => true,
+    let is_away = |server: ServerId| cluster.servers.by_id(server).is_none_or(|known| !known.live);
+    let leaves = |&server: &ServerId| {
+        cx.catalog.is_draining(server) && is_away(server) && cx.catalog.open_on(server) == 0
     };
-    let leaves = |server: &ServerId| cx.catalog.is_draining(*server) && is_away(server);
     cx.catalog.places().map(|(server, _)| server).find(leaves)
 }
 

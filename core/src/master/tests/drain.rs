@@ -159,3 +159,16 @@ fn drain_requires_root_and_a_known_server() {
     let refused = rig.answer(rig.requests);
     assert!(matches!(refused, Some(Err(MasterError::PermissionDenied { .. }))), "{refused:?}");
 }
+
+#[test]
+fn new_leader_keeps_an_absent_draining_server_that_an_open_tail_needs() {
+    let (mut rig, ..) = Rig::with_log(3);
+    for n in [1, 2] {
+        drain(&mut rig, n, true).unwrap();
+    }
+    rig.restart();
+    rig.register(3, 3);
+    rig.report(3, 1, &[]);
+    rig.pass(60_000, &[3]);
+    assert_eq!(rig.status().servers.len(), 3);
+}
