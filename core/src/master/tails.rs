@@ -422,7 +422,7 @@ fn has_lost_replica(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     open.members.iter().any(|member| {
         let Some(server) = cluster.servers.by_id(member.server) else { return true };
         let stands = server.process == member.process && server.stands(member, open.durability);
-        !server.live || !stands || !cluster.stays(member.server)
+        !server.live || !stands || server.has_lost_use_of(member.volume) || !cluster.stays(member.server)
     })
 }
 

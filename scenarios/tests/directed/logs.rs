@@ -177,3 +177,20 @@ fn log_that_was_opened_while_a_server_was_down_is_reported_and_regains_its_repli
         stage.until_converged().await;
     });
 }
+
+#[test]
+fn log_that_lost_a_replica_while_the_master_was_down_is_sealed() {
+    let mut shape = three_servers();
+    shape.chunkserver.tail_idle_ms = 24 * 3_600_000;
+    run_scenario_on(57, shape, true, async move |stage| {
+        let handle = stage.open_log().await;
+        append(&stage, handle, 0, None).await.expect("a record");
+        stage.close(handle).await;
+        let grant = stage.cluster.last_grant().expect("the log has a chunk");
+        stage.world.kill(MASTER);
+        stage.world.reset_connections(&grant.addresses[1].0, &grant.addresses[2].0);
+        stage.pass(100).await;
+        stage.world.restart(MASTER);
+        stage.until_converged().await;
+    });
+}

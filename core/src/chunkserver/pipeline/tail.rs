@@ -142,7 +142,7 @@ pub(in crate::chunkserver) fn remove_from_gates(store: &mut Store, peer: &Peer) 
     }
 }
 
-/// Requests a seal of each idle tail. Also fails waiting readers if the lease has expired, since this server
+/// Requests a seal of each tail that is idle or has lost a replica. Also fails waiting readers if the lease has expired, since this server
 /// may then not know the committed length.
 pub(in crate::chunkserver) fn gate_housekeeping(cx: &mut Context, store: &mut Store) {
     let (now, is_leased) = (cx.now, cx.is_leased());
@@ -150,15 +150,17 @@ pub(in crate::chunkserver) fn gate_housekeeping(cx: &mut Context, store: &mut St
     for chunk in store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {
         let Some(replica) = store.replicas.get_mut(&chunk) else { continue };
         let version = replica.version;
-        let Some(gate) = replica.stream().filter(|s| !s.stopped).and_then(|s| s.gate.as_deref_mut()) else {
-            continue;
-        };
+        let Some(stream) = replica.stream().filter(|stream| !stream.stopped) else { continue };
+        let Some(gate) = stream.gate.as_deref_mut() else { continue };
         let is_idle = now >= gate.quiet_since() + timeout;
         if !is_leased {
             gate.fail_waiting_reads(cx, chunk);
         }
         if is_idle {
             reached!("gate.idle");
+        }
+        // The first request after a replica failed may have been lost, for example during an election.
+        if is_idle || stream.downstream_failed {
             cx.send_to_master(FromServer::Retire { chunk, version });
         }
     }

@@ -53,6 +53,8 @@ pub(in crate::master) struct Index {
     /// Under-replicated chunks, by their number of good replicas.
     under: BTreeMap<u8, ChunkSet>,
     moving: ChunkSet,
+    /// Those of `moving` that reach their target only with replicas on read-only disks.
+    on_read_only: ChunkSet,
     over: ChunkSet,
     needs_cleanup: ChunkSet,
     /// The number of readable chunks. All other sealed chunks are missing, so those need no index.
@@ -89,6 +91,15 @@ impl Index {
             Health::Fine | Health::Unindexed | Health::Missing => {}
         }
         self.readable = self.readable + u64::from(new.is_readable()) - u64::from(old.is_readable());
+    }
+
+    pub(super) fn set_needs_read_only(&mut self, chunk: ChunkId, needs: bool) {
+        self.on_read_only.set(chunk, needs);
+    }
+
+    /// Returns the number of chunks that reach their target only with replicas on read-only disks.
+    pub(in crate::master) fn needing_read_only(&self) -> u64 {
+        self.on_read_only.len()
     }
 
     /// Records whether a chunk is a readable `scratch` chunk.

@@ -181,6 +181,17 @@ impl Locations {
         distinct(&self.replicas(chunk, expected), is_good)
     }
 
+    /// As [`Locations::good`], without the replicas on read-only disks, which operators are about to replace.
+    pub(in crate::master) fn good_on_writable(&self, chunk: ChunkId, expected: Expected) -> u8 {
+        expected.map_or(0, |(_, goal)| self.count_writable(&self.replicas(chunk, expected), goal))
+    }
+
+    fn count_writable(&self, judged: &RatedReplicas, goal: StorageTarget) -> u8 {
+        distinct(judged, |(quality, replica)| {
+            *quality == Quality::Good && self.lasts(replica, goal) && !self.is_on_read_only_volume(replica)
+        })
+    }
+
     /// Handles a server's new session. Replicas on volumes that it no longer has are forgotten. The others
     /// are unconfirmed until it reports them.
     pub(in crate::master) fn new_session(&mut self, server: ServerId, has: impl Fn(VolumeId) -> bool) {
@@ -444,6 +455,8 @@ impl Locations {
         let twice =
             judged.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
         self.index.file(chunk, old, class);
+        let is_short = |(_, goal): (_, StorageTarget)| self.count_writable(&judged, goal) < goal.replicas;
+        self.index.set_needs_read_only(chunk, class == Health::Moving && expected.is_some_and(is_short));
         if let Some(group) = expected.and_then(|(_, goal)| goal.group) {
             self.touch_stripe(group);
         }

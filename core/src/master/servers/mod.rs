@@ -122,6 +122,14 @@ impl Server {
         self.volumes.iter().any(|volume| matches!(volume.condition, Some(Failed | Missing | Starting)))
     }
 
+    /// Returns whether one of its volumes has failed, is missing or has become read-only.
+    pub(super) fn has_lost_use_of(&self, id: VolumeId) -> bool {
+        use VolumeCondition::{Failed, Missing, ReadOnly};
+        self.volumes
+            .iter()
+            .any(|it| it.volume == id && matches!(it.condition, Some(Failed | Missing | ReadOnly)))
+    }
+
     /// Returns whether it is much slower than the other servers.
     pub(super) fn is_slow(&self) -> bool {
         self.speed.is_slow()

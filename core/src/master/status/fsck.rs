@@ -100,7 +100,7 @@ impl Report<'_> {
     fn finding(&self, chunk: ChunkId) -> Option<Finding> {
         let entry = self.cx.catalog.chunk(chunk)?;
         let expected = self.cx.expected(chunk);
-        let (mut good, goal) = (self.cluster.locations.good(chunk, expected), entry.replicas());
+        let (mut good, goal) = (self.cluster.locations.good_on_writable(chunk, expected), entry.replicas());
         let mut lacks_racks = 0;
         let (in_group, crowds_rack) = match entry.group {
             Some((group, _)) if self.cluster.locations.is_readable(chunk, expected) => {

@@ -65,7 +65,8 @@ impl Report<'_> {
         let below = endangered.filter_map(|chunk| {
             let expected = self.cx.expected(chunk);
             let (_, goal) = expected?;
-            (self.cluster.locations.good(chunk, expected) < goal.replicas).then_some(goal.replicas)
+            (self.cluster.locations.good_on_writable(chunk, expected) < goal.replicas)
+                .then_some(goal.replicas)
         });
         let below = below.chain(self.narrow_tails().map(|(_, goal)| goal));
         below.max().max(self.stripes.servers_needed_by_stripes(self.cx))
@@ -94,7 +95,8 @@ impl Report<'_> {
         let is_stuck = |tail: &ChunkId| self.seals.is_stuck(self.cx, self.cluster, *tail).is_some();
         let narrow = self.narrow_tails().map(|(tail, _)| tail).filter(|tail| !is_stuck(tail));
         let degraded = self.seals.chunks().filter(is_stuck).chain(narrow).filter(|tail| !is_lost(*tail));
-        let under_replicated = under_replicated + degraded.count() as u64;
+        let under_replicated =
+            under_replicated + degraded.count() as u64 + self.cluster.locations.index().needing_read_only();
         let (snapshot_trouble, snapshot_trouble_since) = self.snapshots.trouble().unzip();
         ClusterStatus {
             cluster: self.cx.log.cluster(),

@@ -230,4 +230,26 @@ fn replica_on_a_read_only_disk_is_copied_elsewhere_and_kept() {
         |order: &ToServer| matches!(order, ToServer::Copy { sealed: copied, .. } if *copied == sealed);
     assert!(rig.orders(free).iter().any(copies));
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3, "it can still be read there");
+    let listed = |rig: &mut Rig| Vec::from_iter(rig.fsck(None, 10).0.iter().map(|it| (it.good, it.goal)));
+    assert_eq!(
+        (rig.status().under_replicated, listed(&mut rig)),
+        (1, [(2, 3)].to_vec()),
+        "the disk is needed"
+    );
+    rig.copied_to(free, sealed);
+    assert_eq!((rig.status().under_replicated, listed(&mut rig)), (0, Vec::new()));
+}
+
+#[test]
+fn tail_on_an_unusable_disk_is_sealed() {
+    for condition in [VolumeCondition::Failed, VolumeCondition::Missing, VolumeCondition::ReadOnly] {
+        let (mut rig, _, tail) = Rig::with_log(3);
+        for _ in 0..5 {
+            say(&mut rig, &[3], condition);
+            rig.pass(1_000, &[1, 2]);
+        }
+        let fences =
+            |order: &ToServer| matches!(order, ToServer::Fence { chunk, .. } if *chunk == tail.chunk);
+        assert!(rig.orders(1).iter().any(fences), "{condition:?}");
+    }
 }
