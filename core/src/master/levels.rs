@@ -40,7 +40,7 @@ pub const JOINED: u32 = 6;
 /// A user who moves another user's file or directory cannot lower its class. File ids of deleted snapshots are not reused.
 /// A log can skip the chunk ids of a history that was accepted by mistake. Masters report their clock with an accepted history, and understand
 /// the probes of chunkservers. An accepted backup disowns the unused chunks of packs, and snapshots do not retain its incomplete chunks.
-/// A snapshot restore keeps the floors and original replica counts of files that still exist. Compaction keeps the redundancy of deleted files.
+/// Nodes hold their original replica count, and a snapshot restore keeps floors. Compaction keeps the redundancy of deleted files.
 /// A class reaches open tails, completed uploads, and files that replace a hard link.
 pub const SAFETY: u32 = 7;
 

@@ -43,7 +43,7 @@ pub(super) struct Classes {
     /// A class has been set at some time. Even if it was removed since, some data may still be stored
     /// according to it.
     is_used: bool,
-    /// The original replica count and quorum of each file whose replica count a class has changed.
+    /// [`File::original`] of the files that a class changed at an earlier feature level.
     #[serde(skip)]
     pub(super) stored: Tree,
     #[serde(skip)]
@@ -82,11 +82,11 @@ impl Classes {
         !self.is_used || self.assigned.is_empty() && self.floors.is_empty()
     }
 
-    /// Returns the options with which a file was originally stored, given its current `options`.
-    fn as_stored(&self, id: FileId, options: StorageOptions) -> StorageOptions {
-        match self.stored.get(&key(id.0)) {
-            Some(&[replication, quorum]) => StorageOptions { replication, quorum, ..options },
-            _ => options,
+    /// Returns the options with which a file was originally stored.
+    fn as_stored(&self, id: FileId, file: &File) -> StorageOptions {
+        match file.original.as_ref().map(|original| &original[..]).or_else(|| self.stored.get(&key(id.0))) {
+            Some(&[replication, quorum]) => StorageOptions { replication, quorum, ..file.options },
+            _ => file.options,
         }
     }
 
@@ -320,7 +320,7 @@ impl Catalog {
     /// Returns the class that applies at `path`, and the path on which it was set.
     pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
-        let own = node.file().map_or(0, |file| self.classes.as_stored(id, file.options).replication);
+        let own = node.file().map_or(0, |file| self.classes.as_stored(id, file).replication);
         let none = Keeping { class: StorageClass::Standard, replicas: own };
         Ok(match self.resolve_class(id, own).0 {
             Some((from, keeping)) => {
@@ -351,7 +351,7 @@ impl Catalog {
     /// Returns the class that a file should have; without one, its original replica count applies. Returns
     /// `None` for a deleted file, whose chunks stay as they are.
     fn effective_class_of(&self, id: FileId, file: &File) -> Option<Keeping> {
-        let replicas = self.classes.as_stored(id, file.options).replication;
+        let replicas = self.classes.as_stored(id, file).replication;
         let (assigned, is_there) = self.resolve_class(id, replicas);
         let own = Keeping { class: StorageClass::Standard, replicas };
         is_there.then(|| assigned.map_or(own, |(_, keeping)| keeping))
@@ -443,7 +443,7 @@ impl Catalog {
 
     /// Returns the storage options that a file should have under the class `wanted`.
     fn options_for(&self, id: FileId, file: &File, wanted: Keeping) -> StorageOptions {
-        let stored = self.classes.as_stored(id, file.options);
+        let stored = self.classes.as_stored(id, file);
         if stored.replication == wanted.replicas && wanted.class != StorageClass::Scratch {
             stored
         } else {
@@ -586,15 +586,19 @@ impl Catalog {
     ) {
         let mut changed = BTreeSet::new();
         for id in files {
-            let Some(node) = self.namespace.node(*id) else { continue };
+            let Some(mut node) = self.namespace.node(*id) else { continue };
             let Some(file) = node.file().cloned() else { continue };
             let Some(wanted) = self.effective_class_of(*id, &file) else { continue };
             let (stored, options) =
-                (self.classes.as_stored(*id, file.options), self.options_for(*id, &file, wanted));
-            if options == stored {
-                self.classes.stored.remove(&key(id.0));
-            } else if self.has_joined_level() {
-                self.classes.stored.insert(&key(id.0), &[stored.replication, stored.quorum]);
+                (self.classes.as_stored(*id, &file), self.options_for(*id, &file, wanted));
+            let original = (options != stored).then_some([stored.replication, stored.quorum]);
+            self.classes.stored.remove(&key(id.0));
+            match (&mut node.kind, original) {
+                (Kind::File(file), _) if self.rules.level >= levels::SAFETY => file.original = original,
+                (_, Some(original)) if self.has_joined_level() => {
+                    self.classes.stored.insert(&key(id.0), &original);
+                }
+                _ => {}
             }
             self.namespace.adapt(*id, node, options);
             let targets = self.chunk_targets(*id, &file, wanted, self.latest).into_iter();

@@ -48,18 +48,19 @@ impl Catalog {
         }
     }
 
-    /// Copies the original storage options of `from` to its recreation `to`.
+    /// Copies the original storage options of `from` to its recreation `to`, which lacks them if its snapshot was
+    /// taken at an earlier feature level.
     pub(in crate::master::catalog) fn inherit_stored(&mut self, from: FileId, to: FileId) {
-        let options = |id| {
-            let StorageOptions { replication, quorum, .. } = self.namespace.node(id)?.file()?.options;
+        let original = |id| {
+            let StorageOptions { replication, quorum, .. } =
+                self.classes.as_stored(id, self.namespace.node(id)?.file()?);
             Some([replication, quorum].to_vec())
         };
-        // If the class has been removed since the snapshot, only the live file has the original options.
-        let live = || {
-            options(from)
-                .filter(|live| self.rules.level >= levels::SAFETY && options(to).as_ref() != Some(live))
+        let row = match self.rules.level >= levels::SAFETY {
+            true => original(from).filter(|live| original(to).as_ref() != Some(live)),
+            false => self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec),
         };
-        if let Some(row) = self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec).or_else(live) {
+        if let Some(row) = row {
             self.classes.stored.insert(&key(to.0), &row);
         }
     }

@@ -77,9 +77,7 @@ impl Catalog {
     pub fn default_replicas(&self, id: FileId) -> u8 {
         let id = self.namespace.file_at(id);
         let node = self.namespace.node(id);
-        node.as_ref()
-            .and_then(Node::file)
-            .map_or(0, |file| self.classes.as_stored(id, file.options).replication)
+        node.as_ref().and_then(Node::file).map_or(0, |file| self.classes.as_stored(id, file).replication)
     }
 
     /// One entry for each name that counts: names in the trash count only if the file has no others.

@@ -40,6 +40,9 @@ pub(in crate::master::catalog) struct File {
     pub(in crate::master::catalog) length: u64,
     pub(in crate::master::catalog) crc: u32,
     pub(in crate::master::catalog) options: StorageOptions,
+    /// The replica count and quorum that the file was created with, if a class has changed them. They are part of the
+    /// node so that snapshots keep them.
+    pub(in crate::master::catalog) original: Option<[u8; 2]>,
     /// The number of extents.
     pub(in crate::master::catalog) extents: u32,
     /// The chunk and offset of a file with a single extent, which is the common case. Other files have one
@@ -60,6 +63,7 @@ impl File {
             length: 0,
             crc: 0,
             options,
+            original: None,
             extents: 0,
             only: None,
             content: None,

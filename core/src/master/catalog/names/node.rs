@@ -90,6 +90,8 @@ const HAS_LINK_COUNT: u64 = 1 << 11;
 const HAS_HOLES: u64 = 1 << 12;
 /// Each time is followed by its sign and its nanoseconds.
 const PRECISE: u64 = 1 << 13;
+/// A class has changed the file's replica count and quorum.
+const HAS_ORIGINAL: u64 = 1 << 14;
 
 impl Node {
     pub(in crate::master::catalog) fn directory(&self) -> Option<&Directory> {
@@ -170,6 +172,7 @@ impl Node {
                 is_async
                     | extents
                     | if is_changed { CHANGED } else { 0 }
+                    | file.original.map_or(0, |_| HAS_ORIGINAL)
                     | if file.holes > 0 { HAS_HOLES } else { 0 }
             }
         };
@@ -226,6 +229,7 @@ impl Node {
                 if flags & HAS_HOLES != 0 {
                     put(&mut row, file.holes);
                 }
+                put_each(&mut row, file.original.into_iter().flatten().map(u64::from));
             }
         }
         row.extend_from_slice(self.name.as_bytes());
@@ -278,8 +282,10 @@ impl Node {
                 is_crc_unknown = take(row)? != 0;
             }
             let holes = if flags & HAS_HOLES != 0 { take(row)? } else { 0 };
+            let original =
+                if flags & HAS_ORIGINAL != 0 { Some([take(row)? as u8, take(row)? as u8]) } else { None };
             let crc = u32::from_le_bytes(*crc);
-            Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown, holes })
+            Kind::File(File { length, crc, options, original, extents, only, content, is_crc_unknown, holes })
         };
         let name = Arc::from(core::str::from_utf8(row).ok()?);
         Some(Node { parent, name, modified, owner, group, mode, acls, kind, changed, link_count })
@@ -379,7 +385,7 @@ mod tests {
             let content = content.map(|content| FileId(content.get().into()));
             let extents = if only.is_some() { 1 } else { extents };
             let kind = match below {
-                None => Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown, holes }),
+                None => Kind::File(File { length, crc, options, original: (crc % 2 == 0).then_some([crc as u8, 200]), extents, only, content, is_crc_unknown, holes }),
                 Some((entries, files, directories, bytes, reach)) => {
                     Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
                 }

@@ -317,8 +317,8 @@ impl Catalog {
         let id = match kind {
             Kind::File(file) => {
                 extents.extend(then.extents.from(old.id, file, 0).map(|(.., extent)| extent));
-                let empty =
-                    File { crc: file.crc, is_crc_unknown: file.is_crc_unknown, ..File::new(file.options) };
+                let File { crc, is_crc_unknown, original, options, .. } = *file;
+                let empty = File { crc, is_crc_unknown, original, ..File::new(options) };
                 self.namespace.create_file(place, attributes, (empty, extents.clone()), modified.to_ms())
             }
             kind => {

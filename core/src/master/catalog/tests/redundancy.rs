@@ -269,3 +269,27 @@ fn compaction_keeps_the_redundancy_of_a_deleted_file() {
     assert!(matches!(moved[..], [Edited::Done { .. }]), "{moved:?}");
     assert_eq!(fixture.catalog.chunk(packed).unwrap().keeping(), hot);
 }
+
+#[test]
+fn a_snapshot_knows_the_original_replica_count_of_a_file_that_has_left_the_trash() {
+    let mut users = Users::new();
+    assert_eq!(users.after(set_class("ann", "/ann", standard(1))), standard(1));
+    let fixture = &mut users.fixture;
+    fixture.ok(snapshots::snapshot("ann", "/ann", "then"));
+    fixture.ok(delete("ann", "/ann/f", false));
+    fixture.empty_trash();
+    fixture.ok(Change::SetClass { identity: caller("ann"), path: "/ann".into(), keeping: None });
+    fixture.catalog = fixture.checkpointed();
+    assert_eq!(users.after(restores::back("root", "/ann", "then", "undo")), standard(3));
+}
+
+#[test]
+fn original_replica_count_survives_the_upgrade_from_level_6() {
+    let mut users = Users::at_level(levels::JOINED);
+    assert_eq!(users.after(set_class("ann", "/ann", standard(1))), standard(1));
+    users.fixture.ok(snapshots::snapshot("ann", "/ann", "then"));
+    assert_eq!(users.after(Change::Raise { level: levels::SAFETY, clients: 10 }), standard(1));
+    let unset = Change::SetClass { identity: caller("ann"), path: "/ann".into(), keeping: None };
+    assert_eq!(users.after(unset), standard(3));
+    assert_eq!(users.class_after_restore("/ann", "/ann/f"), standard(3));
+}
