@@ -32,10 +32,13 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             (catalog.counts().chunks as usize, catalog.next_chunk().0 as usize, master.table_sizes())
         })
         .ok_or("the master is down")?;
+    // The master lists strays for operators, so it must know where they are.
+    let strays = cluster.places().into_keys().filter(|chunk| is_stray(cluster, *chunk)).count();
     for (table, size) in sizes {
         let max = match table {
+            "locations" => chunks + strays + SLACK,
             "servers" | "witnesses" | "servers with keys" | "callers known by name" => servers + former_ids,
-            "locations" | "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
+            "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
             "clients" | "clients by use" => cluster.shape.master.remembered_clients as usize,
             "failed copies" | "delayed repairs" => chunks * servers,
             // A lost server never responds, and the master remembers a dead server for days.
@@ -50,11 +53,12 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             .world
             .inspect(&server, |machine: &Chunkserver| (machine.replicas().count(), machine.table_sizes()))
             .ok_or_else(|| format!("{server} is down"))?;
-        let strays = || cluster.chunk_files(&server).iter().filter(|file| is_stray(cluster, file.3)).count();
+        let stray_files =
+            || cluster.chunk_files(&server).iter().filter(|file| is_stray(cluster, file.3)).count();
         for (table, size) in sizes {
             let max = match table {
-                "replicas" => chunks + SLACK,
-                "open replicas" if size > 0 => strays(),
+                "replicas" => chunks + strays + SLACK,
+                "open replicas" if size > 0 => stray_files(),
                 "changes" | "block checksums" | "quarantine" | "checks" => replicas + SLACK,
                 "tombstones" | "tails" => given_out,
                 "keys" => KEYS,
