@@ -298,7 +298,7 @@ impl Catalog {
     ) {
         self.remove_all_floors(id);
         if self.rules.level >= levels::SAFETY {
-            // At earlier levels, a hard link that replaced a file took over its class by itself.
+            // Earlier levels stored a replaced file's class on the hard link that replaced it.
             for name in self.namespace.names_of(id) {
                 self.classes.assigned.remove(&name);
                 self.classes.ages.assigned.remove(&name);

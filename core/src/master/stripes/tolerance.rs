@@ -68,7 +68,7 @@ fn smallest_fatal_set<'a, D: Copy + PartialEq>(
         .collect()
 }
 
-/// Whether enough shards have a copy outside each rack.
+/// Whether the stripe survives the loss of any one rack, counting all copies of its shards.
 pub(super) fn survives_any_rack(code: Code, copies: &[Vec<Place<'_>>]) -> bool {
     let lost_with = |rack| copies.iter().filter(|shard| shard.iter().all(|(_, its)| *its == rack)).count();
     copies.iter().flatten().all(|(_, rack)| lost_with(*rack) <= code.parity.into())

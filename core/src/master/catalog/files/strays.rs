@@ -10,7 +10,7 @@ use crate::master::levels;
 impl Catalog {
     /// Disowns a chunk that an upload or an empty tail has just released, if it predates the accepted backup.
     pub(in crate::master::catalog) fn disown_released(&mut self, chunk: ChunkId, events: &mut Vec<Event>) {
-        // Any newer snapshot has made the chunk snapshot-only, but can have extents only in that of a pack.
+        // A newer snapshot makes the chunk snapshot-only, but can need it only if it belongs to a pack.
         let is_unneeded = self.chunk(chunk).is_some_and(|entry| !entry.in_parts);
         if is_unneeded && self.rules.level >= levels::SAFETY && self.predates_accepted_backup(chunk) {
             self.commit_free_snapshot_only(&[chunk], self.applied, events);
