@@ -21,7 +21,7 @@ use crate::checker::{
     identical, journals, known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace,
     older_log, once, one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges,
     quarantine, quotas, recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer,
-    snapshots, stale_leader, stripes, tokens, trash, usage, versions, votes,
+    snapshots, stale_leader, stripes, tokens, trash, unwitnessed, usage, versions, votes,
 };
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
@@ -186,6 +186,7 @@ async fn execute_plan(
     serves_all::watch(&cluster, &violations);
     sessions::watch(&cluster, &violations);
     tokens::watch(&cluster, &violations);
+    let unwitnessed = unwitnessed::watch(&cluster, &plan, &violations);
     usage::watch(&cluster, &violations);
     versions::watch(&cluster, &violations);
     votes::watch(&cluster, &violations);
@@ -240,6 +241,10 @@ async fn execute_plan(
     halts::check(&cluster, &violations);
     nemesis::heal(&cluster);
     world.note("healed");
+    if unwitnessed.has_forked() {
+        committed::settles(&cluster, &violations).await;
+        return Figures::default();
+    }
     masters::readd_abandoned_masters(&cluster).await;
     let watchdog = world.spawn(progress.clone().watchdog(world.clone(), violations.clone()));
     let mut figures = Figures::default();

@@ -93,6 +93,10 @@ fn roll_back_disks(cluster: &Cluster, mut masters: Disks, count: usize, servers:
         rng.shuffle(&mut down);
     }
     let late = down.pop();
+    let is_reachable = |name: &&String| world.state(name) == NodeState::Up || down.contains(name);
+    if !cluster.masters().iter().filter(is_reachable).any(|name| cluster.decided.is_on(world, name)) {
+        cluster.decided.mark_unreachable();
+    }
     let soon = down.into_iter().chain(servers.into_iter().map(|(name, _)| name));
     soon.for_each(|name| start_in(cluster, name, rng.below(1_500)));
     late.into_iter().for_each(|name| start_in(cluster, name, late_ms));

@@ -38,6 +38,8 @@ struct Known {
     /// Set when another history may legitimately begin. The known records must then survive, and no more are
     /// added.
     is_closed: bool,
+    /// The last committed record, from a rollback that left it on no reachable master until the next election.
+    unreachable: Option<u64>,
 }
 
 impl Decided {
@@ -57,6 +59,17 @@ impl Decided {
     /// some disk.
     pub(crate) fn close(&self) {
         lock(&self.0).is_closed = true;
+    }
+
+    /// Notes that no reachable master has the last committed record.
+    pub(crate) fn mark_unreachable(&self) {
+        let last = self.last();
+        lock(&self.0).unreachable = Some(last);
+    }
+
+    /// Returns and forgets the record that [`Decided::mark_unreachable`] noted.
+    pub(crate) fn take_unreachable(&self) -> Option<u64> {
+        lock(&self.0).unreachable.take()
     }
 
     /// Stops recording, and forgets the records after `last`, with which `--accept-backup` began a history that

@@ -10,3 +10,4 @@ pub mod one_leader;
 pub mod one_log;
 pub mod serves_all;
 pub mod stale_leader;
+pub mod unwitnessed;

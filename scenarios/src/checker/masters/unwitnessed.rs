@@ -1,0 +1,61 @@
+//! Recognizes the exception to invariant 53: after a rollback, the new leader lacks committed records that
+//! neither a reachable master nor the chunkservers know of. It cannot tell that from an ordinary restart, so it
+//! starts a second history. The run then checks only that the first history stays on some disk.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use cairn_core::master::Master;
+use cairn_core::message::{Message, ToServer};
+
+use super::committed;
+use crate::cluster::{Cluster, lock};
+use crate::nemesis::Fault;
+use crate::per_node::PerNode;
+use crate::plan::Plan;
+use crate::violation::Violations;
+
+/// Records whether the exception has applied in this run.
+#[derive(Clone, Default)]
+pub struct Unwitnessed(Arc<AtomicBool>);
+
+impl Unwitnessed {
+    /// Returns whether a second history has begun.
+    pub fn has_forked(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Compares the log of each new leader with the positions that the chunkservers have received.
+pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitnessed {
+    let unwitnessed = Unwitnessed::default();
+    if !plan.injections.iter().any(|injection| matches!(injection.fault, Fault::OldDisks { .. })) {
+        return unwitnessed;
+    }
+    let positions: Arc<Mutex<BTreeMap<String, u64>>> = Arc::default();
+    let received = positions.clone();
+    cluster.world.observe_messages(move |_, _, to, message| {
+        if let Message::ToServer(ToServer::HeartbeatAck { position: Some(position), .. }) = message {
+            lock(&received).insert(to.to_owned(), position.index);
+        }
+    });
+    let (decided, violations, forked) = (cluster.decided.clone(), violations.clone(), unwitnessed.0.clone());
+    let mut leads: PerNode<bool> = PerNode::default();
+    cluster.world.observe(move |_, name, master: &Master| {
+        let standing = master.standing();
+        if std::mem::replace(leads.of(name), standing.leads) || !standing.leads {
+            return;
+        }
+        // The last record is the empty one with which a leader begins its term.
+        let inherited = standing.end.1.saturating_sub(1);
+        // The chunkservers that report first decide, so one that knows nothing newer can be enough.
+        let is_unknown = lock(&positions).values().any(|index| *index <= inherited);
+        if decided.take_unreachable().is_some_and(|last| inherited < last) && is_unknown {
+            decided.close();
+            violations.restrict_to_checker(&[committed::NAME]);
+            forked.store(true, Ordering::Relaxed);
+        }
+    });
+    unwitnessed
+}
