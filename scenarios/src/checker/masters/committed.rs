@@ -38,8 +38,8 @@ struct Known {
     /// Set when another history may legitimately begin. The known records must then survive, and no more are
     /// added.
     is_closed: bool,
-    /// The last committed record, from a rollback that left it on no reachable master until the next election.
-    unreachable: Option<u64>,
+    /// The last committed record, if a rollback has left it on no reachable master, or else 0.
+    unreachable: u64,
 }
 
 impl Decided {
@@ -64,12 +64,12 @@ impl Decided {
     /// Notes that no reachable master has the last committed record.
     pub(crate) fn mark_unreachable(&self) {
         let last = self.last();
-        lock(&self.0).unreachable = Some(last);
+        lock(&self.0).unreachable = last;
     }
 
-    /// Returns and forgets the record that [`Decided::mark_unreachable`] noted.
-    pub(crate) fn take_unreachable(&self) -> Option<u64> {
-        lock(&self.0).unreachable.take()
+    /// Returns the index that [`Decided::mark_unreachable`] noted, or 0.
+    pub(crate) fn unreachable(&self) -> u64 {
+        lock(&self.0).unreachable
     }
 
     /// Stops recording, and forgets the records after `last`, with which `--accept-backup` began a history that

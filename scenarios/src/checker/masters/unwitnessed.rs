@@ -44,14 +44,16 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
     let mut leads: PerNode<bool> = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
         let standing = master.standing();
-        if std::mem::replace(leads.of(name), standing.leads) || !standing.leads {
+        // A master that is still reading its log reports itself as the leader of term 0.
+        let is_elected = standing.leads && standing.term > 0;
+        if std::mem::replace(leads.of(name), is_elected) || !is_elected {
             return;
         }
         // The last record is the empty one with which a leader begins its term.
         let inherited = standing.end.1.saturating_sub(1);
         // The chunkservers that report first decide, so one that knows nothing newer can be enough.
         let is_unknown = lock(&positions).values().any(|index| *index <= inherited);
-        if decided.take_unreachable().is_some_and(|last| inherited < last) && is_unknown {
+        if is_unknown && inherited < decided.unreachable() {
             decided.close();
             violations.restrict_to_checker(&[committed::NAME]);
             forked.store(true, Ordering::Relaxed);
