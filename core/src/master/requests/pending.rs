@@ -4,6 +4,8 @@
 //! after all earlier proposals have been applied. Such a record must wait for those that would mislead it.
 
 use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::LazyCell;
 
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
@@ -23,9 +25,11 @@ pub(in crate::master) fn moves_open_tail(catalog: &Catalog, raft: &Group, paths:
 /// Whether a proposal moves something to or from a place at, above or below one of `paths`.
 fn moves_near(catalog: &Catalog, raft: &Group, paths: &[String]) -> bool {
     let nearest = |path: &str| catalog.file_at(path).or_else(|| catalog.directory_for(path));
+    // Usually no move is pending, and no path has to be resolved.
+    let places = LazyCell::new(|| paths.iter().map(|path| nearest(path)).collect::<Vec<_>>());
     let is_near = |moved: &String| {
         let (exact, node) = (catalog.file_at(moved), nearest(moved));
-        paths.iter().any(|path| match (node, nearest(path)) {
+        places.iter().any(|place| match (node, *place) {
             (Some(node), Some(it)) => {
                 catalog.is_below(node, it) || exact.is_some() && catalog.is_below(it, node)
             }
