@@ -66,6 +66,11 @@ impl LogAuthorityVotes {
         self.was_followed
     }
 
+    /// Returns whether this log still needs a chunkserver's confirmation, however long that has taken.
+    pub(in crate::master) fn has_seen_no_server(&self) -> bool {
+        self.awaited
+    }
+
     /// Returns another cluster whose chunkservers have tried to register here.
     pub(in crate::master) fn foreign(&self) -> Option<ClusterId> {
         self.foreign

@@ -184,6 +184,9 @@ impl Master {
             self.meters.measure(now, self.report().background_work());
             self.rotate_keys(now, fx);
             self.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
+            if self.witnesses.has_seen_no_server() {
+                self.clients.postpone_expiry(&self.cx);
+            }
             // A full log disk blocks only work that must be logged. Copies continue.
             let is_trusted = self.is_trusted();
             if !self.cx.log.is_full() && is_trusted {

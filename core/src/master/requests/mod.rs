@@ -261,6 +261,14 @@ impl Clients {
         }
     }
 
+    /// Restarts the timeouts of uploads and packs, while this log may still turn out to be an older copy. The
+    /// longer log may have completed them, and `--accept-backup` protects only the chunks that are still listed.
+    /// Locks and delegations expire as usual, because other clients wait for them.
+    pub(super) fn postpone_expiry(&mut self, cx: &Context) {
+        let packs = self.packs.iter_mut().filter(|(pack, _)| !cx.catalog.may_block_others(**pack));
+        self.uploads.values_mut().chain(packs.map(|(_, seen)| seen)).for_each(|seen| *seen = cx.now);
+    }
+
     /// Expires the uploads and packs of clients that have gone silent.
     pub(super) fn expire_uploads(&mut self, cx: &Context, out: &mut Outbox) {
         let expiry = ms(cx.config.upload_expiry_ms);

@@ -47,6 +47,26 @@ fn outdated_log_serves_only_status_requests() {
 }
 
 #[test]
+fn uploads_and_packs_expire_only_after_a_server_has_confirmed_the_log() {
+    let mut rig = Rig::with_servers(3);
+    rig.config.upload_expiry_ms = 5_000;
+    let (upload, _) = rig.open_chunk("/f", 2);
+    rig.call(MasterRequest::BeginPack { options: three_with(2) }).unwrap();
+    let pending = |rig: &Rig| {
+        let catalog = rig.master.catalog();
+        (catalog.upload(upload).is_some(), catalog.packs().count())
+    };
+    rig.restart();
+    (0..60).for_each(|_| rig.pass(1_000, &[]));
+    assert_eq!(pending(&rig), (true, 1), "the log may be an older copy");
+    rig.register(1, 1);
+    rig.pass(2_000, &[1]);
+    assert_eq!(pending(&rig), (true, 1), "the other servers may still object");
+    rig.pass(5_000, &[1]);
+    assert_eq!(pending(&rig), (false, 0));
+}
+
+#[test]
 fn current_log_is_served_despite_a_server_from_a_cloned_cluster() {
     let (_, mut today, obeyed) = yesterday_and_today();
     today.restart();

@@ -132,7 +132,12 @@ impl Catalog {
 
     /// Whether `pack` is a client's session for locks, open files or delegations.
     pub(in crate::master) fn is_session(&self, pack: FileId) -> bool {
-        self.is_holder(pack) || self.first_hold(pack).is_some() || self.locks.has_holder(pack)
+        self.may_block_others(pack) || self.first_hold(pack).is_some()
+    }
+
+    /// Whether a pack has locks or delegations, for which other clients may have to wait.
+    pub(in crate::master) fn may_block_others(&self, pack: FileId) -> bool {
+        self.is_holder(pack) || self.locks.has_holder(pack)
     }
 
     pub(in crate::master) fn may_use_pack(&self, identity: &Identity, pack: FileId) -> bool {
