@@ -66,9 +66,10 @@ impl LogAuthorityVotes {
         self.was_followed
     }
 
-    /// Returns whether this log still needs a chunkserver's confirmation, however long that has taken.
-    pub(in crate::master) fn has_seen_no_server(&self) -> bool {
-        self.awaited
+    /// Returns whether the log lists chunkservers and none has registered with this process. The agreement of the
+    /// other masters does not count, because their disks may have been rolled back too.
+    pub(in crate::master) fn has_seen_no_server(&self, cx: &Context) -> bool {
+        !self.was_followed && cx.catalog.places().next().is_some()
     }
 
     /// Returns another cluster whose chunkservers have tried to register here.

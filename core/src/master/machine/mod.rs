@@ -184,7 +184,7 @@ impl Master {
             self.meters.measure(now, self.report().background_work());
             self.rotate_keys(now, fx);
             self.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
-            if self.witnesses.has_seen_no_server() {
+            if self.witnesses.has_seen_no_server(&self.cx) {
                 self.clients.postpone_expiry(&self.cx);
             }
             // A full log disk blocks only work that must be logged. Copies continue.
