@@ -93,7 +93,8 @@ fn roll_back_disks(cluster: &Cluster, mut masters: Disks, count: usize, servers:
         rng.shuffle(&mut down);
     }
     let late = down.pop();
-    let is_reachable = |name: &&String| world.state(name) == NodeState::Up || down.contains(name);
+    let starts_soon = |name: &String| down.contains(name) || late_ms == 0 && late.as_ref() == Some(name);
+    let is_reachable = |name: &&String| world.is_up(name) || starts_soon(name);
     if !cluster.masters().iter().filter(is_reachable).any(|name| cluster.decided.is_on(world, name)) {
         cluster.decided.mark_unreachable();
     }

@@ -51,8 +51,10 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
         }
         // The last record is the empty one with which a leader begins its term.
         let inherited = standing.end.1.saturating_sub(1);
-        // The chunkservers that report first decide, so one that knows nothing newer can be enough.
-        let is_unknown = lock(&positions).values().any(|index| *index <= inherited);
+        // The first chunkservers to report decide. This many can be half of them.
+        let positions = lock(&positions);
+        let needed = if positions.len() < 4 { 1 } else { 2 };
+        let is_unknown = positions.values().filter(|index| **index <= inherited).count() >= needed;
         if is_unknown && inherited < decided.unreachable() {
             decided.close();
             violations.restrict_to_checker(&[committed::NAME]);
