@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use self::racks::FewRacks;
+use crate::config::ms;
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::master::cluster::candidates::tier;
 use crate::master::cluster::racks::Spread;
@@ -23,6 +24,7 @@ use crate::master::stripes::copy_places::has_repair_work;
 use crate::master::stripes::{Stripes, shards};
 use crate::message::{Medium, SealedChunk, StorageClass, VolumeCondition, VolumeStatus};
 use crate::reached;
+use crate::time::Time;
 
 /// The tolerated difference in utilization between disks of one medium, in thousandths.
 const IMBALANCE_THRESHOLD: u64 = 100;
@@ -41,6 +43,8 @@ pub(in crate::master) struct Balancer {
     racks: FewRacks,
     /// The cursor of the scan for chunks on the wrong medium.
     cursor: ChunkId,
+    /// Until when that scan waits for busy servers. Each move extends this, so a hung copy cannot stop the scan.
+    waits_until: Time,
     /// Per volume, the cursor of the scan for chunks to move off it.
     cursors: BTreeMap<VolumeId, ChunkId>,
     /// Whether the last full scan found no chunk that could move to a better medium.
@@ -146,18 +150,25 @@ impl Balancer {
         let (cursor, budget) = (self.cursor, cx.config.step_budget as usize);
         let page: Vec<(ChunkId, StorageClass)> =
             cx.catalog.chunks_after(Some(cursor)).take(budget).map(|(id, chunk)| (id, chunk.class)).collect();
+        let mut deferred = None;
+        for (chunk, _) in page.iter().filter(|(_, class)| class.before_encoding() != StorageClass::Standard) {
+            if self.move_to_its_medium(cx, cluster, repair, stripes, *chunk, out) == Some(false) {
+                deferred.get_or_insert(*chunk);
+            }
+        }
+        // A file's chunks share a page. If the scan went on, each pass over all chunks would move only a few of them.
+        if let Some(chunk) = deferred.filter(|_| cx.now < self.waits_until) {
+            self.cursor = ChunkId(chunk.0 - 1);
+            return;
+        }
         let is_end = page.len() < budget;
         self.cursor = page.last().filter(|_| !is_end).map_or(ChunkId(0), |(last, _)| *last);
-        for (chunk, _) in
-            page.into_iter().filter(|(_, class)| class.before_encoding() != StorageClass::Standard)
-        {
-            self.move_to_its_medium(cx, cluster, repair, stripes, chunk, out);
-        }
         if is_end {
             self.is_settled = !core::mem::take(&mut self.found) && repair.moves().count() == 0;
         }
     }
 
+    /// Returns whether the move has started, or `None` if no replica can move.
     fn move_to_its_medium(
         &mut self,
         cx: &Context,
@@ -166,20 +177,22 @@ impl Balancer {
         stripes: &Stripes,
         chunk: ChunkId,
         out: &mut Outbox,
-    ) {
-        let Some((sealed, goal, holders)) = movable(cx, cluster, repair, stripes, chunk) else { return };
+    ) -> Option<bool> {
+        let (sealed, goal, holders) = movable(cx, cluster, repair, stripes, chunk)?;
         let mut misplaced = holders.clone();
         misplaced.retain(|r| medium_rank(cluster, r, goal.class) > 0);
         // Try each replica: one may have no target while the next has an SSD on its own server.
-        let found = misplaced.iter().find_map(|from| {
+        let (from, to) = misplaced.iter().find_map(|from| {
             let to = better_place(cx, cluster, sealed, goal, &holders, from)?;
             stripes.allows_move(cx, cluster, repair, chunk, (from.server, to.0)).then_some((from, to))
-        });
-        if let Some((from, to)) = found {
-            reached!("mover.medium");
-            self.found = true;
-            repair.begin_move(cx, cluster, sealed, from, to, out);
+        })?;
+        reached!("mover.medium");
+        (self.is_settled, self.found) = (false, true);
+        let has_started = repair.begin_move(cx, cluster, sealed, from, to, out);
+        if has_started {
+            self.waits_until = cx.now + ms(cx.config.dead_after_ms);
         }
+        Some(has_started)
     }
 
     /// Moves chunks from the fullest to the emptiest disks of each medium, if they differ by more than

@@ -235,3 +235,15 @@ fn hot_replicas_move_to_ssds_only_if_that_keeps_them_in_as_many_racks() {
         <[u64; 2]>::try_from(f.volumes_of(chunk)).unwrap()
     });
 }
+
+#[test]
+fn neighboring_hot_chunks_move_to_a_busy_server_in_one_pass() {
+    let mut f = Fixture::new("aa", MasterConfig { step_budget: 4, repair_streams_per_server: 1, ..config() });
+    let chunks = f.files(1_000, &[&[1_u64][..]; 40]);
+    (0..8).for_each(|n| f.rig.set_class(&format!("/{n}"), Some(StorageClass::Hot), 1));
+    f.run(2_000);
+    f.add_volume(2, Medium::Ssd, 0);
+    let elapsed = f.time_until(|f| chunks[..8].iter().all(|chunk| f.volumes_of(*chunk).contains(&21)));
+    // A pass takes 11 steps, and each move takes one.
+    assert!(elapsed.is_some_and(|ms| ms <= 22 * STEP), "{elapsed:?}");
+}
