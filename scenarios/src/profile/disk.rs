@@ -217,9 +217,10 @@ pub(super) fn sync_errors(target: Target, sync_per_million: u32, chunks_only: bo
 
 /// Moves all failing syncs of chunkservers to the victim, if it loses data. A failed sync damages an open
 /// replica, and a tail with a quorum of two that also loses a second replica can never be sealed. Nor can a
-/// tail that loses its only replica, so no chunkserver fails syncs if some files have just one.
+/// tail that loses its only replica. With a write quorum of one, the master may open a tail on a single server, so
+/// no chunkserver fails syncs then.
 pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
-    if shape.storages.iter().any(|storage| storage.replication == 1) {
+    if shape.storages.iter().any(|storage| storage.quorum == 1) {
         for injection in injections.iter_mut().filter(|injection| !injection.hits_cued_master()) {
             if let Fault::DiskErrors { target, sync_per_million, .. } = &mut injection.fault
                 && !target.is_master()
@@ -261,9 +262,9 @@ mod tests {
                 injection(None, failing_reads(Target::Server(0), 1, false)),
             ]
         };
-        let confined = |replication: u8, first: Fault| {
+        let confined = |quorum: u8, first: Fault| {
             let mut shape = Plan::tiny(1).shape;
-            shape.storages[0].replication = replication;
+            shape.storages[0].quorum = quorum;
             let mut injections = plan(first, 0, None);
             confine_sync_errors(&shape, &mut injections);
             injections
