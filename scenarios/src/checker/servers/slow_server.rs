@@ -96,8 +96,11 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         let stored = perform(&cluster.clients[0], &put).await;
         let took = world.now().since(asked);
         let late_ms = took.as_ms().saturating_sub(WITHIN.as_ms() + paced_ms);
-        let is_late = late_ms > 0 && late_ms > std::mem::take(&mut detection_ms);
-        if !matches!(stored, Outcome::Stored { .. }) || is_late {
+        let has_failed = !matches!(stored, Outcome::Stored { .. });
+        // The client's deadline may be shorter than that wait.
+        let has_timed_out = has_failed && took.as_ms() >= cluster.shape.client.operation_deadline_ms;
+        let is_late = (late_ms > 0 || has_timed_out) && late_ms >= std::mem::take(&mut detection_ms);
+        if has_failed && !has_timed_out || is_late {
             let text = format!(
                 "the disks of {slow} are {slow_factor} times slower than normal, and {path} took {} ms",
                 took.as_ms()
