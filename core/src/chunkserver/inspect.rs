@@ -32,6 +32,8 @@ pub struct ReplicaView {
     pub is_durable: bool,
     /// Whether the replica's files are being replaced or moved to the quarantine.
     pub is_moving: bool,
+    /// Whether it counts as damaged only until the next startup, which reads it or writes it from the journal again.
+    pub is_unread: bool,
     /// CRC32 of a sealed replica.
     pub crc: u32,
     /// The volume that holds it.
@@ -141,6 +143,7 @@ impl Chunkserver {
                 None => !r.stored.is_at_risk(),
             },
             is_moving: self.jobs.is_moving(chunk),
+            is_unread: r.unread,
             crc: r.crc,
             volume: self.store.volumes[r.volume].identity().volume,
             volume_index: r.volume,

@@ -29,6 +29,8 @@ struct Found {
     noted: BTreeSet<Place>,
     /// Durably recorded in the journal.
     kept: BTreeSet<Place>,
+    /// What the previous process had recorded.
+    inherited: BTreeSet<Place>,
 }
 
 /// The corruption that each server has durably recorded in its journal.
@@ -73,7 +75,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) -> KnownDamage {
             if let Some(text) = forgotten(&found.kept, machine).filter(|_| !is_excused(&seen, node)) {
                 violations.add(NAME, format!("{node} {text}"));
             }
-            found.kept.clear();
+            found.inherited = std::mem::take(&mut found.kept);
         }
         if found.is_up {
             found.learn(machine);
@@ -94,7 +96,8 @@ impl Found {
         self.kept.retain(|place| is_damaged(place));
         if machine.damage_found() != self.count {
             self.count = machine.damage_found();
-            self.noted = damaged(machine).filter(|place| !self.kept.contains(place)).collect();
+            self.noted =
+                damaged(machine, &self.inherited).filter(|place| !self.kept.contains(place)).collect();
         }
         if !self.noted.is_empty() && machine.is_journaled() {
             self.kept.append(&mut self.noted);
@@ -108,9 +111,10 @@ fn is_excused(cluster: &Cluster, node: &str) -> bool {
 }
 
 /// Returns the damaged replicas, except those being quarantined: a good copy may replace them before the
-/// state machine shows it.
-fn damaged(machine: &Chunkserver) -> impl Iterator<Item = Place> {
-    let stands = |r: &ReplicaView| r.state == ReplicaState::Damaged && !r.is_moving;
+/// state machine shows it. A replica that startup could not read or write is not corrupt, unless it was before.
+fn damaged(machine: &Chunkserver, inherited: &BTreeSet<Place>) -> impl Iterator<Item = Place> {
+    let is_corrupt = |r: &ReplicaView| !r.is_unread || inherited.contains(&(r.volume_index, r.chunk));
+    let stands = move |r: &ReplicaView| r.state == ReplicaState::Damaged && !r.is_moving && is_corrupt(r);
     machine.replicas().filter(stands).map(|r| (r.volume_index, r.chunk))
 }
 
