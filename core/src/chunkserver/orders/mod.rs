@@ -127,6 +127,8 @@ impl Jobs {
             return self.start_order(cx, store, quarantine, chunk, order);
         }
         let same = self.get(chunk).is_some_and(|task| task.job().order == order);
+        let kind = core::mem::discriminant(&order);
+        let replaces = self.get(chunk).is_some_and(|task| core::mem::discriminant(&task.job().order) == kind);
         let waiting = self.waiting.entry(chunk).or_default();
         if same || waiting.contains(&order) {
             return;
@@ -140,11 +142,14 @@ impl Jobs {
         ) {
             // Keep only the newest order of this kind. Tokens expire in the queue, so if it never drained,
             // every order would fail.
-            waiting.retain(|older| core::mem::discriminant(older) != core::mem::discriminant(&order));
+            waiting.retain(|older| core::mem::discriminant(older) != kind);
         }
         if waiting.len() < MAX_QUEUED_ORDERS {
             waiting.push_back(order);
             self.publish(&mut store.locks, chunk);
+            if replaces {
+                self.abandon_refused_pull(cx, store, quarantine, chunk);
+            }
         } else if let ToServer::Drop { chunk, version, .. } = order {
             // The master does not count the replica until it gets a response.
             cx.send_to_master(FromServer::DropDone { chunk, version, dropped: false });

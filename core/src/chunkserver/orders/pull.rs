@@ -334,6 +334,23 @@ impl Jobs {
         self.change_pulls(cx, store, quarantine, Pull::resume);
     }
 
+    /// Fails the job of `chunk` if a source refuses it and has delivered nothing yet. Its tokens may have expired,
+    /// and those of the order behind it would expire too while it uses up its retries.
+    pub(super) fn abandon_refused_pull(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        chunk: ChunkId,
+    ) {
+        let Some(task) = self.running.get_mut(&chunk).and_then(Option::as_mut) else { return };
+        let id = task.job().id;
+        if let Some(pull) = task.pulls().iter_mut().find(|pull| pull.waits && pull.pieces.is_empty()) {
+            pull.give_up();
+            self.on_job_event(cx, store, quarantine, chunk, id, JobEvent::Pull);
+        }
+    }
+
     /// Applies `change` to all pulls, and resumes each job for which it returned true.
     fn change_pulls(
         &mut self,

@@ -454,6 +454,17 @@ fn copy_waits_while_its_source_is_busy() {
 }
 
 #[test]
+fn newer_order_replaces_a_copy_that_its_source_refuses() {
+    let mut world = World::with(|config| config.reads_per_connection = 1);
+    let (first, later) = (world.store(&[1], 5, b"first"), world.store(&[1, 2], 6, b"later"));
+    world.nodes[1].stuck = Some("Read {");
+    world.copy(0, first, &["cs1"]);
+    world.copy(0, later, &["cs1"]);
+    world.copy(0, later, &["cs2"]);
+    assert_eq!(world.read(0, 6, V2, 0, 5).unwrap().bytes, &b"later"[..], "no retry was awaited");
+}
+
+#[test]
 fn copy_fails_if_its_source_stays_busy() {
     let mut world = World::with(|config| config.reads_per_connection = 0);
     let sealed = world.store(&[1], 5, b"bytes");
