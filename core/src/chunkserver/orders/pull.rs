@@ -334,8 +334,8 @@ impl Jobs {
         self.change_pulls(cx, store, quarantine, Pull::resume);
     }
 
-    /// Fails the job of `chunk` if a source refuses it and has delivered nothing yet. Its tokens may have expired,
-    /// and those of the order behind it would expire too while it uses up its retries.
+    /// Fails the job of `chunk` if one of its pulls is refused and has received no data. The job's tokens may have
+    /// expired, and the next order's tokens would expire in the queue while the job retries.
     pub(super) fn abandon_refused_pull(
         &mut self,
         cx: &mut Context,

@@ -156,7 +156,7 @@ impl Balancer {
                 deferred.get_or_insert(*chunk);
             }
         }
-        // A file's chunks share a page. If the scan went on, each pass over all chunks would move only a few of them.
+        // Resume at the first deferred move. A file's chunks are adjacent, so a full pass would otherwise move only a few.
         if let Some(chunk) = deferred.filter(|_| cx.now < self.waits_until) {
             self.cursor = ChunkId(chunk.0 - 1);
             return;

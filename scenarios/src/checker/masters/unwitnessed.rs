@@ -1,6 +1,6 @@
 //! Recognizes the exception to invariant 53: after a rollback, the new leader lacks committed records that
-//! neither a reachable master nor the chunkservers know of. It cannot tell that from an ordinary restart, so it
-//! starts a second history. The run then checks only that the first history stays on some disk.
+//! no reachable master has and too few chunkservers know of. The leader cannot tell that from an ordinary restart,
+//! so it starts a second history. The run then checks only that the first history stays on some disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,7 +51,7 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
         }
         // The last record is the empty one with which a leader begins its term.
         let inherited = standing.end.1.saturating_sub(1);
-        // The first chunkservers to report decide. This many can be half of them.
+        // The startup quorum check passes if at least half of the chunkservers that report first raise no objection.
         let positions = lock(&positions);
         let needed = if positions.len() < 4 { 1 } else { 2 };
         let is_unknown = positions.values().filter(|index| **index <= inherited).count() >= needed;
