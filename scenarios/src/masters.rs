@@ -99,6 +99,17 @@ pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
 /// Acts as the manual tells operators to while an append log may be waiting after `--accept-backup`: drains the
 /// lost servers and finishes the restore. All chunkservers that the accepted log does not know must have connected.
 pub(crate) async fn finish_restore(cluster: Cluster) {
+    loop {
+        // The next poll repeats the requests that failed, and confirms to a new leader.
+        for request in remaining_restore_steps(&cluster) {
+            cluster.world.within(OPERATOR_POLL_INTERVAL, master(&cluster.clients[0], request)).await;
+        }
+        cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the requests of [`finish_restore`] that the leader has not executed yet.
+pub(crate) fn remaining_restore_steps(cluster: &Cluster) -> Vec<MasterRequest> {
     let requests = |leader: &Master| {
         let catalog = leader.catalog();
         catalog.tails_after(FileId(0)).find(|(_, tail)| catalog.predates_accepted_backup(*tail))?;
@@ -109,13 +120,7 @@ pub(crate) async fn finish_restore(cluster: Cluster) {
         let finish = (!leader.is_restore_finished()).then_some(MasterRequest::FinishRestore);
         Some(drains.chain(finish).collect::<Vec<_>>())
     };
-    loop {
-        // The next poll repeats the requests that failed, and confirms to a new leader.
-        for request in cluster.master(requests).flatten().unwrap_or_default() {
-            cluster.world.within(OPERATOR_POLL_INTERVAL, master(&cluster.clients[0], request)).await;
-        }
-        cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
-    }
+    cluster.master(requests).flatten().unwrap_or_default()
 }
 
 impl Cluster {

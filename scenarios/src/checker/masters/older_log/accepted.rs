@@ -13,7 +13,7 @@ use cairn_core::time::Span;
 use super::{Copy, NAME, POLL_INTERVAL, refuses_to_serve};
 use crate::checker::health;
 use crate::cluster::{Cluster, MASTER, Place, sidecar};
-use crate::masters::finish_restore;
+use crate::masters::{finish_restore, remaining_restore_steps};
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
@@ -117,6 +117,10 @@ impl User<'_> {
         self.await_block_reports(ready_within).await?;
         world.spawn(finish_restore(cluster.clone()));
         self.check_files(&kept).await?;
+        // A log whose tail has no replica is unavailable until then.
+        if !world.eventually(ready_within, || remaining_restore_steps(cluster).is_empty()).await {
+            return Err("the operator cannot finish the restore in time".to_owned());
+        }
         for path in &logs {
             self.check_log(path, &before[path], after.get(path)).await?;
         }
