@@ -87,10 +87,7 @@ impl Editor {
             self.begin(client).await?;
         }
         self.renew(client).await;
-        if let Some(file) = self.state.in_doubt() {
-            let read = self.read_and_learn(client, &file).await;
-            self.if_still_held(client, &file, read).await?;
-        }
+        self.resolve_doubt(client).await?;
         let posix_op = self.state.suit(posix_op);
         if posix_op.needs_latest_level() && !self.has_latest_level {
             self.has_latest_level = has_latest_level(client).await.map_err(CheckError::Failed)?;
@@ -111,6 +108,14 @@ impl Editor {
             self.look(client, false).await?;
         }
         Ok(outcome)
+    }
+
+    /// Reads the file whose content is uncertain, if there is one. The model cannot copy such a file or take a
+    /// snapshot of it, so this precedes every operation.
+    async fn resolve_doubt(&mut self, client: &impl Caller) -> Tried<()> {
+        let Some(file) = self.state.in_doubt() else { return Ok(()) };
+        let read = self.read_and_learn(client, &file).await;
+        self.if_still_held(client, &file, read).await.map(drop)
     }
 
     /// Reads a file by its path or handle, which settles any doubt about its content.
@@ -209,7 +214,10 @@ impl Editor {
         self.has_open = true;
         let mut outcome = Ok(Outcome::Done);
         for posix_op in then {
-            outcome = self.carry_out(client, posix_op).await;
+            outcome = match self.resolve_doubt(client).await {
+                Ok(()) => self.carry_out(client, posix_op).await,
+                Err(error) => Err(error),
+            };
             if matches!(outcome, Err(_) | Ok(Outcome::Unknown(_))) {
                 break;
             }
