@@ -9,6 +9,7 @@ use cairn_core::id::{HandleId, TrashId};
 use cairn_core::message::FileKind;
 
 use super::*;
+use crate::contents::Change;
 use crate::posix::Stroke;
 
 /// A client that returns scripted responses, popped from the end.
@@ -188,4 +189,25 @@ fn only_a_file_with_a_tail_may_be_opened_with_more_than_its_length() {
         let outcome = act(&mut editor, &open, [opened(length), timeout(), timeout()]);
         assert_eq!(matches!(outcome, Outcome::Broken(_)), is_broken, "{is_growing} {length}");
     }
+}
+
+#[test]
+fn uncertain_content_is_read_before_the_next_operation_on_an_open_file() {
+    let mut editor = editor();
+    editor.state.apply(&store("/d0/f1")).unwrap();
+    // An edit that a quota refuses can leave a file in this state.
+    let contents = editor.state.contents_mut("/d0/f1").unwrap();
+    contents.ask(Change::Length(0));
+    contents.doubt();
+    let opened = || Ok(ClientResponse::Opened { handle: HandleId(1), length: 100, file: FileId(9) });
+    let data = || Ok(ClientResponse::Data(vec![OLD.bytes(0, 100)]));
+    let (released, done) = (|| Ok(ClientResponse::Done), replied(MasterReply::Done));
+    let answers = [opened(), opened(), data(), released(), done, data(), released()];
+    let scripted = Scripted(RefCell::new(answers.into_iter().rev().collect()));
+    let then = [PosixOp::Snapshot { directory: "/d0".into(), name: "s".into() }];
+    let outcome =
+        pin!(editor.with_open(&scripted, "/d0/f0", &then)).poll(&mut Context::from_waker(Waker::noop()));
+    assert!(matches!(outcome, Poll::Ready(Ok(Outcome::Done))));
+    let (snapshot, path) = editor.state.find("/d0/.snapshot/s/f1").unwrap();
+    assert_eq!(snapshot.node(&path).unwrap().contents().unwrap().known(), Some(&OLD.bytes(0, 100)[..]));
 }
