@@ -43,10 +43,18 @@ fn editor() -> Editor {
 }
 
 fn act(editor: &mut Editor, posix_op: &PosixOp, answers: impl IntoIterator<Item = ClientResult>) -> Outcome {
+    with_script(answers, async |client| editor.act(client, posix_op).await)
+}
+
+/// Runs `operation` against a client that returns `answers` in order, and checks that it used them all.
+fn with_script<T>(
+    answers: impl IntoIterator<Item = ClientResult>,
+    operation: impl AsyncFnOnce(&Scripted) -> T,
+) -> T {
     let mut answers: Vec<ClientResult> = answers.into_iter().collect();
     answers.reverse();
     let scripted = Scripted(RefCell::new(answers));
-    let outcome = pin!(editor.act(&scripted, posix_op)).poll(&mut Context::from_waker(Waker::noop()));
+    let outcome = pin!(operation(&scripted)).poll(&mut Context::from_waker(Waker::noop()));
     assert!(scripted.0.borrow().is_empty(), "some scripted responses were not used");
     let Poll::Ready(outcome) = outcome else { panic!("the operation is still pending") };
     outcome
@@ -163,13 +171,8 @@ fn stat_by_id_may_differ_only_while_the_file_is_changing() {
     };
     // The first stat by path returned one extent. The responses then alternate between id and path.
     let passes = |extents: &[u32]| {
-        let answers = extents.iter().rev().map(|count| replied(MasterReply::Status(with_extents(*count))));
-        let (scripted, editor, first) =
-            (Scripted(RefCell::new(answers.collect())), editor(), with_extents(1));
-        let checked =
-            pin!(editor.stat_by_number(&scripted, &first)).poll(&mut Context::from_waker(Waker::noop()));
-        assert!(scripted.0.borrow().is_empty(), "some scripted responses were not used");
-        matches!(checked, Poll::Ready(Ok(())))
+        let answers = extents.iter().map(|count| replied(MasterReply::Status(with_extents(*count))));
+        with_script(answers, async |client| editor().stat_by_number(client, &with_extents(1)).await).is_ok()
     };
     assert!(passes(&[1]));
     assert!(passes(&[2, 2, 2]), "compaction split the extent");
@@ -203,11 +206,9 @@ fn uncertain_content_is_read_before_the_next_operation_on_an_open_file() {
     let data = || Ok(ClientResponse::Data(vec![OLD.bytes(0, 100)]));
     let (released, done) = (|| Ok(ClientResponse::Done), replied(MasterReply::Done));
     let answers = [opened(), opened(), data(), released(), done, data(), released()];
-    let scripted = Scripted(RefCell::new(answers.into_iter().rev().collect()));
     let then = [PosixOp::Snapshot { directory: "/d0".into(), name: "s".into() }];
-    let outcome =
-        pin!(editor.with_open(&scripted, "/d0/f0", &then)).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(matches!(outcome, Poll::Ready(Ok(Outcome::Done))));
+    let outcome = with_script(answers, async |client| editor.with_open(client, "/d0/f0", &then).await);
+    assert!(matches!(outcome, Ok(Outcome::Done)));
     let (snapshot, path) = editor.state.find("/d0/.snapshot/s/f1").unwrap();
     assert_eq!(snapshot.node(&path).unwrap().contents().unwrap().known(), Some(&OLD.bytes(0, 100)[..]));
 }
