@@ -117,7 +117,7 @@ impl User<'_> {
         self.await_block_reports(ready_within).await?;
         world.spawn(finish_restore(cluster.clone()));
         self.check_files(&kept).await?;
-        // A log whose tail has no replica is unavailable until then.
+        // A log whose tail has no replica is unavailable until the operator has finished the restore.
         if !world.eventually(ready_within, || remaining_restore_steps(cluster).is_empty()).await {
             return Err("the operator cannot finish the restore in time".to_owned());
         }
