@@ -22,6 +22,7 @@ pub mod nemesis;
 mod parallel;
 mod per_node;
 pub mod plan;
+pub mod printable;
 pub mod profile;
 mod reread;
 pub mod run;

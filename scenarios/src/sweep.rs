@@ -44,6 +44,8 @@ pub struct Failing {
 pub struct Summary {
     /// Seeds that were run.
     pub runs: u64,
+    /// Seeds at the end of the range that were not run, because the sweep was stopped.
+    pub skipped: u64,
     /// The failing seeds, in order.
     pub failing: Vec<Failing>,
     /// Inputs handled by the state machines.
@@ -98,11 +100,29 @@ pub fn sweep(what: Sweep, progress: impl Fn(&Report) + Sync) -> Summary {
     sweep_traced(what, TraceMode::Off, progress)
 }
 
+/// Like [`sweep`], but starts no more seeds once `is_stopped` returns true.
+pub fn sweep_until(
+    what: Sweep,
+    is_stopped: impl Fn() -> bool + Sync,
+    progress: impl Fn(&Report) + Sync,
+) -> Summary {
+    run_seeds(what, TraceMode::Off, is_stopped, progress)
+}
+
 /// Runs all seeds with their traces hashed or recorded, and calls `progress` with each report.
 pub fn sweep_traced(what: Sweep, trace: TraceMode, progress: impl Fn(&Report) + Sync) -> Summary {
+    run_seeds(what, trace, || false, progress)
+}
+
+fn run_seeds(
+    what: Sweep,
+    trace: TraceMode,
+    is_stopped: impl Fn() -> bool + Sync,
+    progress: impl Fn(&Report) + Sync,
+) -> Summary {
     let started = Instant::now();
     let sum = Mutex::new(Totals { seeds: what.seeds, ..Totals::default() });
-    parallel::each(0..what.seeds, what.jobs, |i| {
+    parallel::each((0..what.seeds).take_while(|_| !is_stopped()), what.jobs, |i| {
         let report = run(&Plan::draw(what.first + i, what.profile), None, trace);
         progress(&report);
         lock(&sum).add(report, what.profile);
@@ -192,6 +212,7 @@ impl Totals {
     }
 
     fn finish(mut self, wall: Duration) -> Summary {
+        self.summary.skipped = self.seeds - self.summary.runs;
         self.speeds.sort_unstable();
         self.summary.long_runs = self.speeds.len() as u64;
         self.summary.inputs_per_cpu_second = self.speeds.get(self.speeds.len() / 2).copied().unwrap_or(0);

@@ -1,6 +1,7 @@
 //! Directed tests and simulation runs on simulated clusters. `SEEDS=500` widens the sweep, and `SEED=7`
 //! replays one seed with its trace.
 
+mod command_line;
 mod determinism;
 mod directed;
 mod explain;

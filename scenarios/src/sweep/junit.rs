@@ -6,18 +6,22 @@ use quick_xml::Writer;
 use quick_xml::events::{BytesDecl, BytesText, Event};
 
 use super::{Failing, Summary};
+use crate::printable::printable;
 use crate::profile::Profile;
 
-/// Writes the report to `out`.
+/// Writes the report to `out`. An `error` of the sweep as a whole becomes an additional test case, so that
+/// the report does not look like a success.
 ///
 /// # Errors
 /// `out` cannot be written.
-pub fn write(out: impl Write, summary: &Summary, profile: Profile) -> io::Result<()> {
+pub fn write(out: impl Write, summary: &Summary, profile: Profile, error: Option<&str>) -> io::Result<()> {
     let name = format!("cairn-sim.{profile}");
+    let errors = u64::from(error.is_some());
     let totals = [
         ("name", &*name),
-        ("tests", &summary.runs.to_string()),
+        ("tests", &(summary.runs + errors).to_string()),
         ("failures", &summary.failing.len().to_string()),
+        ("errors", &errors.to_string()),
         ("time", &seconds(summary.wall_ms)),
     ];
     let mut xml = Writer::new_with_indent(out, b' ', 2);
@@ -37,6 +41,14 @@ pub fn write(out: impl Write, summary: &Summary, profile: Profile) -> io::Result
                     None => case.write_empty()?,
                 };
             }
+            if let Some(error) = error {
+                let case = xml
+                    .create_element("testcase")
+                    .with_attributes([("classname", &*name), ("name", "sweep")]);
+                case.write_inner_content(|xml| {
+                    xml.create_element("error").with_attribute(("message", error)).write_empty().map(drop)
+                })?;
+            }
             Ok(())
         })?;
         Ok(())
@@ -53,13 +65,6 @@ fn failure(xml: &mut Writer<impl Write>, failing: &Failing, commit: &str) -> io:
     let attributes = [("type", checker), ("message", lines.first().map_or("", String::as_str))];
     xml.create_element("failure").with_attributes(attributes).write_text_content(BytesText::new(&text))?;
     Ok(())
-}
-
-/// Replaces control characters with escape sequences, because XML 1.0 cannot represent most of them.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
-        .collect()
 }
 
 fn seconds(ms: u64) -> String {
@@ -81,7 +86,7 @@ mod tests {
             ..Summary::default()
         };
         let mut out = Vec::new();
-        write(&mut out, &summary, Profile::All).unwrap();
+        write(&mut out, &summary, Profile::All, None).unwrap();
         let xml = String::from_utf8(out).unwrap();
         for part in [
             r#"<testsuite name="cairn-sim.all" tests="2" failures="1""#,

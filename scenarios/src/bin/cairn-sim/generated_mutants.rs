@@ -42,6 +42,7 @@ pub(crate) struct Arguments {
 
 /// Always returns true, because the detection rate is a measurement.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
+    shared::check_seed_range(a.first, a.seeds)?;
     // Draw extra mutants, because some will not compile.
     let mistakes = draw(&a.places, a.count.saturating_mul(3).div_ceil(2), a.draw)?;
     let mut out = std::io::stdout();

@@ -28,6 +28,7 @@ pub(crate) struct Arguments {
 
 /// Always returns true; the caller compares the hashes.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
+    shared::check_seed_range(a.first, a.seeds)?;
     let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
     let hashes = Mutex::new(BTreeMap::new());
     sweep_traced(what, TraceMode::Hash, |report| {

@@ -6,6 +6,7 @@ mod explore;
 mod failovers;
 mod generated_mutants;
 mod hashes;
+mod interrupt;
 mod mutants;
 mod plan;
 mod replay;

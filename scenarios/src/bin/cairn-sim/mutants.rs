@@ -49,6 +49,7 @@ struct Summary {
 
 /// Returns whether every mutant was detected.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
+    shared::check_seed_range(a.first, a.seeds)?;
     if a.list {
         return list();
     }

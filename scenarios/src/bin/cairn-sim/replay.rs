@@ -7,6 +7,7 @@ use cairn_core::id::ChunkId;
 use runtime_sim::TraceMode;
 use scenarios::explain::filter::Filter;
 use scenarios::explain::subject::Subjects;
+use scenarios::printable::printable;
 use scenarios::run::run;
 use scenarios::shrink::WORLDS;
 use scenarios::sweep::commit;
@@ -48,6 +49,7 @@ struct TraceFilters {
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let file = a.which.load()?;
     let TraceFilters { node, chunk, file: path, client, from, to } = a.filter;
+    anyhow::ensure!(from.zip(to).is_none_or(|(from, to)| from <= to), "--from is later than --to: swap them");
     let filter = Filter { node, chunk: chunk.map(ChunkId), file: path, client, from, until: to };
     let mode = if filter.is_empty() { TraceMode::Full } else { TraceMode::Events };
     let report = run(&file.plan, shared::planted(file.defect())?, mode);
@@ -55,10 +57,10 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     match &report.record {
         Some(record) => {
             for line in filter.lines(&report.trace, record, &Subjects::of(record))? {
-                out.write_all(line.as_bytes()).context("writing the trace")?;
+                out.write_all(printable(line).as_bytes()).context("writing the trace")?;
             }
         }
-        None => out.write_all(report.trace.as_bytes()).context("writing the trace")?,
+        None => out.write_all(printable(&report.trace).as_bytes()).context("writing the trace")?,
     }
     let which = a.which.to_arguments();
     writeln!(
@@ -69,7 +71,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         report.trace_hash
     )?;
     for violation in &report.violations {
-        writeln!(out, "invariant violated: {violation}")?;
+        writeln!(out, "invariant violated: {}", printable(&violation.to_string()))?;
     }
     if report.violations.is_empty() {
         writeln!(out, "all invariants held")?;

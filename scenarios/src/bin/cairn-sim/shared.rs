@@ -13,6 +13,11 @@ pub(crate) fn jobs(asked: Option<usize>) -> usize {
     asked.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
 }
 
+/// Rejects a range of seeds that overflows.
+pub(crate) fn check_seed_range(first: u64, seeds: u64) -> anyhow::Result<()> {
+    first.checked_add(seeds).map(drop).context("the range of seeds is too large: lower --first or --seeds")
+}
+
 /// Prints a result as JSON.
 pub(crate) fn print_json<T: serde::Serialize>(value: &T) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();

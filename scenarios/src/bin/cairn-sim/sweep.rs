@@ -9,10 +9,12 @@ use anyhow::Context as _;
 use cairn_core::coverage::DIRECTED;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use scenarios::census;
+use scenarios::printable::printable;
 use scenarios::profile::Profile;
 use scenarios::sweep::shard::Shard;
-use scenarios::sweep::{LONG_RUN, Summary, Sweep, junit, sweep};
+use scenarios::sweep::{LONG_RUN, Summary, Sweep, junit, sweep_until};
 
+use crate::interrupt::Interrupt;
 use crate::shared;
 
 #[derive(clap::Args)]
@@ -57,43 +59,59 @@ const PARTS: u64 = 10;
 
 /// Returns whether all invariants held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    a.first.checked_add(a.seeds).context("the range of seeds is too large: lower --first or --seeds")?;
+    shared::check_seed_range(a.first, a.seeds)?;
     let (offset, seeds) = a.shard.of(a.seeds);
     let what = Sweep { first: a.first + offset, seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
     // Created first, so that a wrong path does not waste the sweep.
     let create =
         |path: &PathBuf| File::create(path).with_context(|| format!("cannot create {}", path.display()));
     let report = a.junit.as_ref().map(create).transpose()?;
-    let summary = with_progress_bar(what);
-    if let Some(file) = report {
-        junit::write(BufWriter::new(file), &summary, a.profile).context("cannot write the JUnit report")?;
-    }
-    if a.json {
-        shared::print_json(&summary)?
+    let interrupt = Interrupt::install().context("cannot handle signals")?;
+    let summary = with_progress_bar(what, || interrupt.is_received());
+    let error = interruption(what, &summary).or_else(|| missed_marks(&summary).filter(|_| a.require_marks));
+    // If one output fails, the other still gets the results.
+    let reported = report
+        .map_or(Ok(()), |file| junit::write(BufWriter::new(file), &summary, a.profile, error.as_deref()));
+    let printed = if a.json {
+        shared::print_json(&summary)
     } else {
-        print_summary(&summary, a.profile, if a.marks { usize::MAX } else { RAREST })?
+        print_summary(&summary, a.profile, if a.marks { usize::MAX } else { RAREST })
+    };
+    reported.context("cannot write the JUnit report")?;
+    if let Some(message) = interruption(what, &summary) {
+        drop(writeln!(std::io::stderr(), "cairn-sim: {message}"));
     }
+    interrupt.raise_again()?;
+    printed?;
+    error.map_or(Ok(summary.failing.is_empty()), |message| Err(anyhow::anyhow!(message)))
+}
+
+fn interruption(what: Sweep, summary: &Summary) -> Option<String> {
+    let (next, left) = (what.first + summary.runs, summary.skipped);
+    (left > 0).then(|| format!("interrupted: continue with --first {next} --seeds {left}, without --shard"))
+}
+
+fn missed_marks(summary: &Summary) -> Option<String> {
     let mut missed = census::missed(&summary.marks);
     missed.retain(|name| census::reason_for_missing(name).is_none());
-    if a.require_marks && !missed.is_empty() {
-        anyhow::bail!(
+    (!missed.is_empty()).then(|| {
+        format!(
             "{} runs never reached {}: extend the simulation to reach them, or write a directed \
             test and list them in mark::DIRECTED",
             summary.runs,
             missed.join(", ")
-        );
-    }
-    Ok(summary.failing.is_empty())
+        )
+    })
 }
 
 /// Runs a sweep, prints its summary, and returns whether all invariants held.
 pub(crate) fn run_and_report(what: Sweep) -> anyhow::Result<bool> {
-    let summary = with_progress_bar(what);
+    let summary = with_progress_bar(what, || false);
     print_summary(&summary, what.profile, RAREST)?;
     Ok(summary.failing.is_empty())
 }
 
-fn with_progress_bar(what: Sweep) -> Summary {
+fn with_progress_bar(what: Sweep, is_stopped: impl Fn() -> bool + Sync) -> Summary {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} seeds  {msg}  {elapsed}, {eta} to go");
     let bar = ProgressBar::new(what.seeds);
     if let Ok(style) = style {
@@ -101,7 +119,7 @@ fn with_progress_bar(what: Sweep) -> Summary {
     }
     let seeds = what.seeds;
     let (done, failing) = (AtomicU64::new(0), AtomicU64::new(0));
-    let summary = sweep(what, |report| {
+    let summary = sweep_until(what, is_stopped, |report| {
         if !report.violations.is_empty() {
             failing.fetch_add(1, Ordering::Relaxed);
             let first =
@@ -186,14 +204,18 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
     for failing in &s.failing {
         writeln!(out, "\nseed {} violated an invariant (commit {}):", failing.seed, s.commit)?;
         for violation in &failing.violations {
-            writeln!(out, "  {violation}")?;
+            writeln!(out, "  {}", printable(&violation.to_string()))?;
         }
         writeln!(out, "  replay: {}", failing.replay)?;
     }
-    if s.failing.is_empty() {
-        writeln!(out, "all invariants held")?;
-    } else {
+    if !s.failing.is_empty() {
         writeln!(out, "\n{} of {} seeds violated an invariant", s.failing.len(), s.runs)?;
+    } else if s.skipped > 0 {
+        writeln!(out, "{} seeds passed, and {} were not run", s.runs, s.skipped)?;
+    } else if s.runs == 0 {
+        writeln!(out, "no seed was run, because the range or the shard is empty")?;
+    } else {
+        writeln!(out, "all invariants held")?;
     }
     Ok(())
 }
