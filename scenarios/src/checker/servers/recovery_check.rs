@@ -211,8 +211,10 @@ fn check(
             }
         }
     }
-    // Of two replicas of a chunk, only the better was checked above. The other may be unreadable.
+    // Of two replicas of a chunk, only the better was checked above. The other may be unreadable. A
+    // corrupt journal may also have lost the record that a damaged one was dropped, and then restores it.
     let knows_damage = machine.damage_found() > 0
+        || machine.damaged_journals() > 0
         || machine.replicas().any(|replica| is_damaged(&replica) || is_torn(&replica))
         || back.machine.replicas().any(|then| was_ordered_to_seal(&then));
     let found = back.machine.damage_found();
