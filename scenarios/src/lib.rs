@@ -22,7 +22,6 @@ pub mod nemesis;
 mod parallel;
 mod per_node;
 pub mod plan;
-pub mod printable;
 pub mod profile;
 mod reread;
 pub mod run;

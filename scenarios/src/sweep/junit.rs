@@ -6,7 +6,6 @@ use quick_xml::Writer;
 use quick_xml::events::{BytesDecl, BytesText, Event};
 
 use super::{Failing, Summary};
-use crate::printable::printable;
 use crate::profile::Profile;
 
 /// Writes the report to `out`. An `error` of the sweep as a whole becomes an additional test case, so that
@@ -58,8 +57,7 @@ pub fn write(out: impl Write, summary: &Summary, profile: Profile, error: Option
 }
 
 fn failure(xml: &mut Writer<impl Write>, failing: &Failing, commit: &str) -> io::Result<()> {
-    let lines: Vec<String> =
-        failing.violations.iter().map(|violation| printable(&violation.to_string())).collect();
+    let lines: Vec<String> = failing.violations.iter().map(ToString::to_string).collect();
     let text = format!("{}\nreplay on commit {commit}: {}", lines.join("\n"), failing.replay);
     let checker = failing.violations.first().map_or("", |violation| &violation.checker);
     let attributes = [("type", checker), ("message", lines.first().map_or("", String::as_str))];

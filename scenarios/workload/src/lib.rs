@@ -18,6 +18,7 @@ pub mod model;
 pub mod operation;
 pub mod perform;
 pub mod posix;
+pub mod printable;
 pub mod quotas;
 pub mod shared;
 pub mod tree;

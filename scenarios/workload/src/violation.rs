@@ -9,6 +9,7 @@ use std::task::{Poll, Waker};
 use serde::{Deserialize, Serialize};
 
 use crate::invariant::{Invariant, watched_by};
+use crate::printable::printable;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
@@ -20,12 +21,13 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = printable(&self.text);
         match watched_by(&self.checker) {
             Some(Invariant { number, sentence, .. }) => {
-                write!(f, "invariant {number}, {}: {sentence}\n  {}", self.checker, self.text)
+                write!(f, "invariant {number}, {}: {sentence}\n  {text}", self.checker)
             }
             // For example, a state machine's own assertion.
-            None => write!(f, "{}: {}", self.checker, self.text),
+            None => write!(f, "{}: {text}", self.checker),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use scenarios::defects::{Defect, cargo, complaints};
 use scenarios::mutants::{Verdict, median_runs, test_all_mutants};
 use scenarios::profile::Profile;
+use scenarios::workload::printable::printable;
 use serde::Serialize;
 
 use crate::shared;
@@ -120,7 +121,7 @@ fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
     write!(out, "{:24} {:>5} ", verdict.defect, verdict.runs)?;
     match &verdict.caught {
         Some(catch) => {
-            let mut found = format!("{}: {}", catch.violation.checker, catch.violation.text);
+            let mut found = format!("{}: {}", catch.violation.checker, printable(&catch.violation.text));
             found.truncate(found.floor_char_boundary(100));
             writeln!(out, "{:>5} {:11} {}", catch.seed, catch.profile.name(), found.replace('\n', " "))
         }

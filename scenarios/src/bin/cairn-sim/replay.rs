@@ -7,10 +7,10 @@ use cairn_core::id::ChunkId;
 use runtime_sim::TraceMode;
 use scenarios::explain::filter::Filter;
 use scenarios::explain::subject::Subjects;
-use scenarios::printable::printable;
 use scenarios::run::run;
 use scenarios::shrink::WORLDS;
 use scenarios::sweep::commit;
+use scenarios::workload::printable::printable;
 
 use crate::shared::{self, RunSelection};
 
@@ -71,7 +71,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         report.trace_hash
     )?;
     for violation in &report.violations {
-        writeln!(out, "invariant violated: {}", printable(&violation.to_string()))?;
+        writeln!(out, "invariant violated: {violation}")?;
     }
     if report.violations.is_empty() {
         writeln!(out, "all invariants held")?;

@@ -9,7 +9,6 @@ use anyhow::Context as _;
 use cairn_core::coverage::DIRECTED;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use scenarios::census;
-use scenarios::printable::printable;
 use scenarios::profile::Profile;
 use scenarios::sweep::shard::Shard;
 use scenarios::sweep::{LONG_RUN, Summary, Sweep, junit, sweep_until};
@@ -68,7 +67,8 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let report = a.junit.as_ref().map(create).transpose()?;
     let interrupt = Interrupt::install().context("cannot handle signals")?;
     let summary = with_progress_bar(what, || interrupt.is_received());
-    let error = interruption(what, &summary).or_else(|| missed_marks(&summary).filter(|_| a.require_marks));
+    let interrupted = interruption(what, &summary);
+    let error = interrupted.clone().or_else(|| missed_marks(&summary).filter(|_| a.require_marks));
     // If one output fails, the other still gets the results.
     let reported = report
         .map_or(Ok(()), |file| junit::write(BufWriter::new(file), &summary, a.profile, error.as_deref()));
@@ -78,7 +78,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         print_summary(&summary, a.profile, if a.marks { usize::MAX } else { RAREST })
     };
     reported.context("cannot write the JUnit report")?;
-    if let Some(message) = interruption(what, &summary) {
+    if let Some(message) = interrupted {
         drop(writeln!(std::io::stderr(), "cairn-sim: {message}"));
     }
     interrupt.raise_again()?;
@@ -204,7 +204,7 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
     for failing in &s.failing {
         writeln!(out, "\nseed {} violated an invariant (commit {}):", failing.seed, s.commit)?;
         for violation in &failing.violations {
-            writeln!(out, "  {}", printable(&violation.to_string()))?;
+            writeln!(out, "  {violation}")?;
         }
         writeln!(out, "  replay: {}", failing.replay)?;
     }
