@@ -44,6 +44,16 @@ struct Given {
     /// The period of the key that currently signs for this server, and the server's subkey of it.
     signs: u64,
     secret: Secret,
+    resend: Resend,
+}
+
+/// The progress towards sending a chunkserver its keys a second time: see [`Access::resend_keys`].
+#[derive(Clone, Copy, Debug, Hash)]
+enum Resend {
+    AwaitsHeartbeat,
+    /// Waits until the server confirms the acknowledgement of the heartbeat with this sequence number.
+    AwaitsConfirmation(u64),
+    Done,
 }
 
 impl Signer {
@@ -92,8 +102,34 @@ impl Access {
         let keys: Vec<TokenKey> =
             (period.saturating_sub(1)..=period + 1).map(key).filter(|key| key.left_ms > 0).collect();
         let secret = derive_server_key(&authority.secret, first + period, server);
-        signer.given.insert(server, Given { last: period + 1, signs: period, secret });
+        let resend = Resend::AwaitsHeartbeat;
+        signer.given.insert(server, Given { last: period + 1, signs: period, secret, resend });
         Some(ToServer::Keys { keys, closed: authority.closed })
+    }
+
+    /// Returns the keys to send after the acknowledgement of a heartbeat, if it is the first heartbeat that the
+    /// server provably sent after it had received them. A chunkserver counts lifetimes from its last
+    /// acknowledged heartbeat, so after a stall the first copy can expire while its key still signs.
+    pub(in crate::master) fn resend_keys(
+        &mut self,
+        now: Time,
+        server: ServerId,
+        peer: &Peer,
+        (sequence, acked): (u64, u64),
+    ) -> Option<ToServer> {
+        let resend = &mut self.signer.given.get_mut(&server)?.resend;
+        match *resend {
+            Resend::AwaitsHeartbeat => {
+                *resend = Resend::AwaitsConfirmation(sequence);
+                None
+            }
+            Resend::AwaitsConfirmation(first) if acked >= first => {
+                let keys = self.issue_keys(now, server, peer)?;
+                self.signer.given.get_mut(&server)?.resend = Resend::Done;
+                Some(keys)
+            }
+            Resend::AwaitsConfirmation(_) | Resend::Done => None,
+        }
     }
 
     /// Forgets the keys of chunkservers that are gone.

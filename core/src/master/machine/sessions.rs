@@ -332,7 +332,11 @@ impl Master {
         let (lease_ms, masters) = (self.cx.config.lease_ms, self.cx.master_addresses());
         let lineage = position.map(|_| self.cx.catalog.lineage());
         let probe = self.group.wants_probes(self.witnesses.view(&self.cx));
-        fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe });
+        let ack = ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe };
+        fx.send(from.clone(), ack);
+        if let Some(keys) = self.cx.access.resend_keys(now, server, &from, (sequence, acked)) {
+            fx.send(from, keys);
+        }
     }
 
     /// Handles a message on the old connection of a server that was declared dead.

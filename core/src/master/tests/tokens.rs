@@ -54,9 +54,11 @@ fn keys_are_sent_a_period_early_and_only_to_authenticated_servers() {
     let (upload, grant) = rig.open_chunk("/f", 2);
     assert_eq!([1, 2, 3].map(|server| number(&grant, server)), [Some(0), Some(0), None]);
 
-    rig.pass(PERIOD_MS + 2_000, &[1, 2, 3]);
+    rig.pass(3_000, &[1, 2, 3]);
+    assert_eq!(keys(&mut rig, 1).len(), 2, "the same keys are sent once more");
+    rig.pass(PERIOD_MS - 1_000, &[1, 2, 3]);
     let turned = keys(&mut rig, 1);
-    assert_eq!(turned.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1, 2]);
+    assert_eq!(turned[..3].iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1, 2]);
     let again = rig.call(chunk_of(upload, 0));
     let Ok(MasterReply::Grant(again)) = again else { panic!("the same grant, not {again:?}") };
     assert_eq!([1, 2, 3].map(|server| number(&again, server)), [Some(1), Some(1), None]);
@@ -69,6 +71,32 @@ fn stalled_master_does_not_revive_an_expired_key() {
     rig.now = rig.now + Span::from_ms(3 * PERIOD_MS);
     rig.pass(100, &[1, 2, 3]);
     assert_eq!(keys(&mut rig, 1), [(1, 120), (2, 180)]);
+}
+
+#[test]
+fn keys_are_sent_again_after_a_heartbeat_that_is_newer_than_they_are() {
+    let mut rig = three_servers(2);
+    rig.now = rig.now + Span::from_ms(2 * PERIOD_MS);
+    // These heartbeats were sent before the stall.
+    for sequence in 1..=2 {
+        rig.message(conn(1), heartbeat(sequence, 0, volumes(1)));
+    }
+    assert_eq!(keys(&mut rig, 1), [(0, 120), (1, 180), (1, 120), (2, 180)]);
+
+    rig.message(conn(1), heartbeat(3, 2, volumes(1)));
+    let sent = rig.mail_of(1);
+    let [
+        Message::ToServer(ToServer::HeartbeatAck { .. }),
+        Message::ToServer(ToServer::Keys { keys: again, .. }),
+        ..,
+    ] = &sent[..]
+    else {
+        panic!("expected an acknowledgement and then keys, not {sent:?}")
+    };
+    assert_eq!(again.iter().map(|key| key.left_ms / 1_000).collect::<Vec<_>>(), [120, 180]);
+
+    rig.message(conn(1), heartbeat(4, 3, volumes(1)));
+    assert_eq!(keys(&mut rig, 1), []);
 }
 
 #[test]

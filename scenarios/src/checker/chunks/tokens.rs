@@ -29,6 +29,9 @@ const NAME: &str = "tokens";
 /// periods by a quarter.
 const MAX_AGE_IN_EIGHTHS: u64 = 20;
 
+/// The heartbeat intervals that the master may take to renew keys that expired during a stall.
+const RENEWAL_HEARTBEATS: u64 = 4;
+
 /// The access that a token grants.
 #[derive(Clone, Debug, PartialEq)]
 enum Right {
@@ -89,6 +92,10 @@ struct Keys {
     had: BTreeSet<(String, ProcessId, u64)>,
     /// The current server id at each address. A server on a blank disk gets a new id.
     servers: BTreeMap<String, ServerId>,
+    /// When each chunkserver last received a message from a master.
+    heard: BTreeMap<String, Time>,
+    /// When each chunkserver's last silence ended that was long enough to expire the keys sent after it.
+    stall_ended: BTreeMap<String, Time>,
 }
 
 /// Tracks every token.
@@ -162,8 +169,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
     });
     let (seen, world, shown) = (memory.clone(), cluster.world.clone(), cluster.clone());
+    let renewal = Span::from_ms(cluster.shape.master.heartbeat_ms * RENEWAL_HEARTBEATS);
     cluster.world.observe_arrivals(move |to, process, peer, message| {
         let mut memory = lock(&seen);
+        if matches!(message, Message::ToServer(_)) {
+            memory.keys.on_heard(world.now(), period, to);
+        }
         if let Message::FromServer(FromServer::Register { address, server, .. }) = message {
             memory.keys.servers.insert(address.0.to_string(), *server);
             memory.keys.sessions.insert((to.to_owned(), process, peer.clone()), address.clone());
@@ -190,6 +201,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && age.0 < period.0 / 2
             && token.key().is_some_and(|key| memory.keys.had.contains(&(to.to_owned(), process, key)))
             && memory.keys.servers.get(to) == Some(&token.server())
+            && memory.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
             && !shown.clock_jumped(to)
             // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
             && shown.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
@@ -387,6 +399,13 @@ impl Keys {
             let sent = self.sent.entry((address.clone(), number)).or_insert(at);
             // A server that registers again receives all keys at once.
             *sent = sent.filter(|_| at.is_some());
+        }
+    }
+
+    fn on_heard(&mut self, now: Time, period: Span, server: &str) {
+        let before = self.heard.insert(server.to_owned(), now);
+        if before.is_some_and(|before| now.since(before).0 > period.0 / 2 * 3) {
+            self.stall_ended.insert(server.to_owned(), now);
         }
     }
 
