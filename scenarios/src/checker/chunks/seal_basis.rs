@@ -21,12 +21,48 @@ const NAME: &str = "seal-basis";
 /// A version of a chunk.
 type Version = (ChunkId, ChunkVersion);
 
+/// The length that each server voted for.
+type Votes = BTreeMap<ServerId, u64>;
+
 /// State that survives a master's restart, because it is in the log.
 #[derive(Debug, Default)]
 struct Known {
     grants: BTreeMap<Version, Grant>,
     /// The lengths held by servers that replace lost replicas.
-    stand_ins: BTreeMap<Version, BTreeMap<ServerId, u64>>,
+    stand_ins: BTreeMap<Version, Votes>,
+    /// The votes that were valid at each decision, of any master.
+    decisions: BTreeMap<Version, Vec<Votes>>,
+}
+
+impl Known {
+    /// Checks a logged seal against the votes of its decision. A leader's proposal can be lost and a later leader
+    /// can decide on another length, so one of the decisions must justify the seal.
+    fn check_seal(&self, what: Version, length: u64) -> Result<(), String> {
+        let (Some(grant), Some(decisions)) = (self.grants.get(&what), self.decisions.get(&what)) else {
+            return Ok(());
+        };
+        let checked = decisions.iter().map(|votes| self.check_votes(grant, votes, length));
+        checked.reduce(Result::or).unwrap_or(Ok(()))
+    }
+
+    fn check_votes(&self, grant: &Grant, votes: &Votes, length: u64) -> Result<(), String> {
+        let (chunk, version) = (grant.chunk, grant.version);
+        let (contained, needed) = (votes.values().filter(|vote| **vote <= length).count(), needed(grant));
+        let stand_ins = self.stand_ins.get(&(chunk, version)).into_iter().flat_map(BTreeMap::values);
+        let holders = votes.values().chain(stand_ins).filter(|held| **held >= length).count();
+        let safe = usize::from(grant.quorum.min(2));
+        if contained < needed {
+            return Err(format!(
+                "{chunk} {version} is sealed at {length} bytes, which must cover {needed} of {votes:?}"
+            ));
+        }
+        if length > 0 && holders < safe {
+            return Err(format!(
+                "{chunk} {version} is sealed at {length} bytes: of the voters {votes:?} {safe} must have them"
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// The votes that one master has received.
@@ -34,9 +70,9 @@ struct Known {
 struct Heard {
     registered: Registered,
     /// The lengths of the votes that are still valid.
-    votes: BTreeMap<Version, BTreeMap<ServerId, u64>>,
-    /// The votes that were valid when the master decided.
-    decided: BTreeMap<Version, BTreeMap<ServerId, u64>>,
+    votes: BTreeMap<Version, Votes>,
+    /// The chunks that this master has decided to seal.
+    decided: BTreeSet<Version>,
 }
 
 impl Heard {
@@ -79,33 +115,14 @@ impl Heard {
     }
 
     /// Checks the master's decision to seal, and returns the violation, if any.
-    fn on_decided(&mut self, known: &Known, (chunk, version): Version) -> Option<String> {
+    fn on_decided(&mut self, known: &mut Known, (chunk, version): Version) -> Option<String> {
         let what = (chunk, version);
         let votes = self.votes.get(&what).cloned().unwrap_or_default();
         let (count, needed) = (votes.len(), needed(known.grants.get(&what)?));
-        self.decided.insert(what, votes);
+        self.decided.insert(what);
+        known.decisions.entry(what).or_default().push(votes);
         (count < needed).then(|| {
             format!("{chunk} {version} is being sealed on {count} valid votes, but {needed} are needed")
-        })
-    }
-
-    /// Checks a logged seal against the votes of its decision.
-    fn on_sealed(&self, known: &Known, (chunk, version): Version, length: u64) -> Option<String> {
-        let what = (chunk, version);
-        let (grant, votes) = (known.grants.get(&what)?, self.decided.get(&what)?);
-        let (contained, needed) = (votes.values().filter(|vote| **vote <= length).count(), needed(grant));
-        let stand_ins = known.stand_ins.get(&what).into_iter().flat_map(BTreeMap::values);
-        let holders = votes.values().chain(stand_ins).filter(|held| **held >= length).count();
-        let safe = usize::from(grant.quorum.min(2));
-        if contained < needed {
-            return Some(format!(
-                "{chunk} {version} is sealed at {length} bytes, which must cover {needed} of {votes:?}"
-            ));
-        }
-        (length > 0 && holders < safe).then(|| {
-            format!(
-                "{chunk} {version} is sealed at {length} bytes: of the voters {votes:?} {safe} must have them"
-            )
         })
     }
 }
@@ -159,8 +176,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 known.grants.extend(grant.map(|grant| ((grant.chunk, grant.version), grant)));
             }
             Message::ToServer(ToServer::Seal { base, sealed }) => {
-                if let Some(text) = masters.of(from).on_sealed(known, (sealed.chunk, *base), sealed.length) {
-                    found.add(NAME, text);
+                if masters.of(from).decided.contains(&(sealed.chunk, *base)) {
+                    found.add_err(NAME, known.check_seal((sealed.chunk, *base), sealed.length));
                 }
             }
             message => {
