@@ -24,7 +24,7 @@ type Version = (ChunkId, ChunkVersion);
 /// The length that each server voted for.
 type Votes = BTreeMap<ServerId, u64>;
 
-/// State that survives a master's restart, because it is in the log.
+/// What the checker remembers across restarts and leader changes.
 #[derive(Debug, Default)]
 struct Known {
     grants: BTreeMap<Version, Grant>,
