@@ -58,7 +58,7 @@ fn keys_are_sent_a_period_early_and_only_to_authenticated_servers() {
     assert_eq!(keys(&mut rig, 1).len(), 2, "the same keys are sent once more");
     rig.pass(PERIOD_MS - 1_000, &[1, 2, 3]);
     let turned = keys(&mut rig, 1);
-    assert_eq!(turned[..3].iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1, 2]);
+    assert_eq!(turned.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2]);
     let again = rig.call(chunk_of(upload, 0));
     let Ok(MasterReply::Grant(again)) = again else { panic!("the same grant, not {again:?}") };
     assert_eq!([1, 2, 3].map(|server| number(&again, server)), [Some(1), Some(1), None]);

@@ -2,7 +2,7 @@
 //! disks, and at least one disk has the last one (invariant 52). Faults that roll disks back also use this
 //! module, to leave one complete log intact.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use cairn_core::id::ClusterId;
@@ -136,8 +136,17 @@ impl Decided {
     }
 }
 
-/// Returns the records of a master's durable log after index `after`, and whether that part is corrupt.
+/// Returns the index of the second newest checkpoint, up to which the master removes its log. A power loss can
+/// undo any of those removals, and so bring back uncommitted records without the segment that replaced them.
+fn obsolete_through(files: &[(String, u64)]) -> u64 {
+    let checkpoints: BTreeSet<u64> = files.iter().filter_map(|(path, _)| checkpoint::index(path)).collect();
+    checkpoints.into_iter().nth_back(1).unwrap_or(0)
+}
+
+/// Returns the records of a master's durable log after index `after` that are not obsolete, and whether that
+/// part is corrupt.
 fn log_after(world: &World, master: &str, after: u64) -> (Records, bool) {
+    let after = after.max(obsolete_through(&world.files(master, 0)));
     let segments = log_segments(world, master);
     let (mut records, mut is_corrupt) = (Records::new(), false);
     for (i, (path, _)) in segments.iter().enumerate() {
@@ -190,4 +199,22 @@ fn check(cluster: &Cluster) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("record {} was committed, but is no longer on any master's disk", cluster.decided.last()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_obsolete_only_up_to_the_second_newest_checkpoint() {
+        let obsolete = |checkpoints: &[u64]| {
+            let names = checkpoints.iter().map(|index| format!("checkpoint-{index:020}.tree"));
+            let received = format!("checkpoint-{:020}.taken", 900);
+            obsolete_through(&names.chain([received]).map(|name| (name, 0)).collect::<Vec<_>>())
+        };
+        assert_eq!(obsolete(&[]), 0);
+        assert_eq!(obsolete(&[480]), 0);
+        assert_eq!(obsolete(&[560, 480]), 480);
+        assert_eq!(obsolete(&[480, 560, 400]), 480);
+    }
 }
