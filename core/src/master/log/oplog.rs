@@ -422,8 +422,9 @@ impl Oplog {
     fn begin(&mut self, now: Time, outcome: &mut Outcome) {
         let next = self.queue.front().map_or(0, |entry| entry.index);
         let is_over = self.segment.end >= self.segment_bytes || self.decides && !self.segment.decides;
-        // Segments are ordered by their first index, so a new one must start at a higher index.
-        if is_over && next > self.segment.first_index {
+        // Segments are ordered by their first index, so a new one must start at a higher index. It must also
+        // continue the log: if it replaced records, they could hide its loss from recovery.
+        if is_over && next > self.segment.first_index && next == self.next_index {
             reached!("oplog.rotate");
             self.rotate(outcome);
         } else if !self.queue.is_empty() {
@@ -444,8 +445,7 @@ impl Oplog {
     }
 
     fn rotate(&mut self, outcome: &mut Outcome) {
-        let first_index = self.queue.front().map_or(self.next_index, |entry| entry.index);
-        let segment = Segment { decides: self.decides, ..Segment::blank(first_index) };
+        let segment = Segment { decides: self.decides, ..Segment::blank(self.next_index) };
         let version = if segment.decides { COMMIT_INDEX_VERSION } else { VERSION };
         let request = DiskRequest::Write {
             path: segment.path.clone(),

@@ -410,7 +410,7 @@ impl Recovery {
 
     fn next_segment(&mut self) -> Step {
         let Some((first_index, _)) = self.segments.front() else { return self.sync() };
-        // A segment may start at an earlier index, if it overwrites uncommitted records of a previous leader.
+        // In a log of release 0.1.0, a segment may start at an earlier index, to replace uncommitted records.
         if *first_index > self.next_index {
             return self.damaged(format!(
                 "the operation log ends at record {} but the next segment is {}: a segment between them is missing \
