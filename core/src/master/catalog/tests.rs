@@ -17,6 +17,7 @@ mod principals;
 mod quotas;
 mod redundancy;
 mod restores;
+mod scan_cost;
 mod schedules;
 mod search_rights;
 mod snapshots;

@@ -1,7 +1,7 @@
 //! Scans the extents of the live state and of all snapshots. A shared page is visited only once, so the cost
 //! depends on the number of files and changes, not on the number of snapshots.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -16,6 +16,8 @@ use crate::tree::number::take_key;
 
 /// The cost of looking up one extent in one snapshot, in rows scanned.
 pub(super) const LOOKUP_COST: usize = 16;
+/// The most extents that [`Visited`] remembers, which takes about 10 MB.
+const MAX_VISITED: usize = 100_000;
 
 /// One version of the files: the whole live state, or one snapshot's directory tree.
 #[derive(Clone, Debug)]
@@ -99,6 +101,24 @@ impl Places {
             place.into_iter().for_each(|place| each(tree / 2, place));
         });
         is_any.then_some(entries)
+    }
+}
+
+/// The extents on pages of snapshots that a scan has already looked up in every version.
+///
+/// A change copies a whole page, so the other extents on it recur in many snapshots. Looking them up each
+/// time would take time quadratic in the number of snapshots.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Visited(BTreeSet<Place>);
+
+impl Visited {
+    /// Records an extent on a page of `version`, and returns whether it must be looked up. Extents of the
+    /// live state are not recorded, because most of them do not recur.
+    pub(super) fn is_new(&mut self, version: usize, place: Place) -> bool {
+        match version > 0 && self.0.len() < MAX_VISITED {
+            true => self.0.insert(place),
+            false => !self.0.contains(&place),
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 
 use super::NAME;
-use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges};
+use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges, Visited};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::master::catalog::Catalog;
@@ -34,6 +34,7 @@ pub(in crate::master) struct Finder {
     /// The index of the last record before the search began.
     pub(in crate::master) since: u64,
     places: Places,
+    visited: Visited,
     /// The chunks to search for, with their priorities (lowest first).
     wanted: BTreeMap<ChunkId, u8>,
     asks: Vec<(Place, usize)>,
@@ -55,6 +56,7 @@ impl Finder {
         Finder {
             since: catalog.applied(),
             places: Places::of(catalog, &|_, directory| directory.0),
+            visited: Visited::default(),
             wanted,
             asks: Vec::new(),
             found: BTreeSet::new(),
@@ -72,9 +74,9 @@ impl Finder {
                 self.ask(place, next);
                 continue;
             }
-            let Finder { places, wanted, asks, .. } = self;
-            let page = places.next_page(|_, place| {
-                if wanted.contains_key(&place.extent.chunk) {
+            let Finder { places, visited, wanted, asks, .. } = self;
+            let page = places.next_page(|version, place| {
+                if wanted.contains_key(&place.extent.chunk) && visited.is_new(version, place) {
                     asks.push((place, 0));
                 }
             });

@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges};
+use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges, Visited};
 use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::files::chunks::Parts;
@@ -37,6 +37,7 @@ pub(in crate::master) struct GcPass {
     /// freed, so it is safe to copy a file out of a snapshot meanwhile.
     pub(in crate::master) since: u64,
     places: Places,
+    visited: Visited,
     /// The number of primary versions.
     first: usize,
     /// The chunk table at the start of the pass.
@@ -95,6 +96,7 @@ impl GcPass {
         GcPass {
             since: catalog.applied(),
             places,
+            visited: Visited::default(),
             first,
             chunks: catalog.chunks.chunks.clone(),
             whose: 0,
@@ -115,7 +117,7 @@ impl GcPass {
                 self.ask(catalog, found);
                 continue;
             }
-            let GcPass { places, chunks, found, ranges, bytes, whose: at, .. } = self;
+            let GcPass { places, visited, chunks, found, ranges, bytes, whose: at, .. } = self;
             let mut last = (ChunkId(0), false, false);
             let page = places.next_page(|whose, place| {
                 *at = whose;
@@ -129,7 +131,7 @@ impl GcPass {
                     _ if !last.1 && (!last.2 || ranges.has(place.extent)) => {}
                     // Every extent on a page of the live state is live.
                     0 => count(ranges, bytes, place.extent, true),
-                    _ => found.push((place, 0, false)),
+                    _ => found.extend(visited.is_new(whose, place).then_some((place, 0, false))),
                 }
             });
             if let Some(entries) = page {

@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::extent_scan::{LOOKUP_COST, Place, Places};
+use super::extent_scan::{LOOKUP_COST, Place, Places, Visited};
 use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::command::ChunkGoal;
@@ -18,6 +18,7 @@ pub(in crate::master) struct Holders {
     /// The number of snapshots that had been deleted by then.
     pub(in crate::master) dropped: u64,
     places: Places,
+    visited: Visited,
     /// Pending extents, each with the index of the next snapshot to check.
     asks: Vec<(Place, usize)>,
     /// The chunks not found in any snapshot so far, with the targets that their files require.
@@ -38,6 +39,7 @@ impl Holders {
             since: catalog.applied(),
             dropped: catalog.snapshots.dropped,
             places: Places::of(catalog, &|_, _| 0),
+            visited: Visited::default(),
             asks: Vec::new(),
             free: chunks,
             held: BTreeSet::new(),
@@ -46,7 +48,7 @@ impl Holders {
 
     /// Continues for about `budget` rows. Returns whether the search is finished.
     pub(in crate::master) fn step(&mut self, budget: usize) -> bool {
-        let Holders { places, asks, free, held, .. } = self;
+        let Holders { places, visited, asks, free, held, .. } = self;
         let mut looks = 0;
         while looks < budget && !free.is_empty() {
             looks += LOOKUP_COST;
@@ -60,8 +62,10 @@ impl Holders {
                 continue;
             }
             // Index 0 is the live state, which is skipped.
-            let page = places.next_page(|_, place| {
-                asks.extend(free.contains_key(&place.extent.chunk).then_some((place, 1)))
+            let page = places.next_page(|version, place| {
+                if free.contains_key(&place.extent.chunk) && visited.is_new(version, place) {
+                    asks.push((place, 1));
+                }
             });
             let Some(entries) = page else { return true };
             looks += entries;
