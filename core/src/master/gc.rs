@@ -47,6 +47,8 @@ const MAX_LISTED_EXTENTS: usize = 200_000;
 const MAX_PLANNED_EXTENTS: usize = 50_000;
 /// The list of extents is discarded if no page was requested for this long.
 const LIST_TTL: Span = Span::from_ms(60_000);
+/// A compactor's queued query is dropped if the compactor has sent no request for this long after an empty page.
+const ABANDONED_AFTER: Span = Span::from_ms(10_000);
 /// The maximum number of queued queries.
 const MAX_QUERIES: usize = 100;
 
@@ -63,6 +65,8 @@ struct PendingQuery {
     from: Peer,
     asked: (ClientId, RequestId),
     at: Time,
+    /// When the client last sent a request for it.
+    heard: Time,
     /// Since when a request has been waiting. `None` between an empty page and the next request.
     unanswered_since: Option<Time>,
     about: ScanQuery,
@@ -207,13 +211,14 @@ impl GarbageCollector {
         // A client that timed out sends a new request, which takes over the scan in progress.
         let same = |question: &&mut PendingQuery| question.asked.0 == asked.0 && question.about == about;
         if let Some(question) = questions.iter_mut().find(same) {
-            (question.from, question.asked) = (from, asked);
+            (question.from, question.asked, question.heard) = (from, asked, cx.now);
             question.unanswered_since.get_or_insert(cx.now);
         } else if questions.len() < MAX_QUERIES {
             questions.push_back(PendingQuery {
                 from,
                 asked,
                 at: cx.now,
+                heard: cx.now,
                 unanswered_since: Some(cx.now),
                 about,
             });
@@ -294,6 +299,9 @@ impl GarbageCollector {
         scan: &ClassScan,
         compaction: &mut Compaction,
     ) -> Option<Job> {
+        // A search for a compactor that is gone would delay the others, and replace the list that one is using.
+        self.questions
+            .retain(|query| query.unanswered_since.is_some() || cx.now < query.heard + ABANDONED_AFTER);
         let state =
             State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.partial_chunks_version() };
         let GarbageCollector { last_pass, began, questions, .. } = &*self;

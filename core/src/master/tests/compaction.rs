@@ -229,6 +229,21 @@ fn compactor_gets_empty_pages_until_a_slow_search_has_finished() {
 }
 
 #[test]
+fn abandoned_searches_do_not_delay_a_compactor() {
+    let mut fixture = Fixture::with_slow_search();
+    for dead_percent in 1..20 {
+        fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent });
+    }
+    let (mut page, mut empty_pages) = (fixture.list(None), 0);
+    while let (0, Some(next)) = page {
+        empty_pages += 1;
+        assert!(empty_pages < 12, "the master runs all searches");
+        page = fixture.list(Some(next));
+    }
+    assert_eq!(page, (300, None));
+}
+
+#[test]
 fn search_that_finishes_between_two_requests_is_not_repeated() {
     let mut fixture = Fixture::with_slow_search();
     let (extents, next) = fixture.list(None);
