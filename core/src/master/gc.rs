@@ -65,8 +65,8 @@ struct PendingQuery {
     from: Peer,
     asked: (ClientId, RequestId),
     at: Time,
-    /// When the client last sent a request for it.
-    heard: Time,
+    /// When the client was last sent an empty page.
+    empty_page_at: Time,
     /// Since when a request has been waiting. `None` between an empty page and the next request.
     unanswered_since: Option<Time>,
     about: ScanQuery,
@@ -211,14 +211,16 @@ impl GarbageCollector {
         // A client that timed out sends a new request, which takes over the scan in progress.
         let same = |question: &&mut PendingQuery| question.asked.0 == asked.0 && question.about == about;
         if let Some(question) = questions.iter_mut().find(same) {
-            (question.from, question.asked, question.heard) = (from, asked, cx.now);
+            (question.from, question.asked) = (from, asked);
             question.unanswered_since.get_or_insert(cx.now);
         } else if questions.len() < MAX_QUERIES {
+            // The result of the client's previous search must not pass for the result of this one.
+            self.list.query.take_if(|(owner, its)| *owner == asked.0 && *its == about);
             questions.push_back(PendingQuery {
                 from,
                 asked,
                 at: cx.now,
-                heard: cx.now,
+                empty_page_at: cx.now,
                 unanswered_since: Some(cx.now),
                 about,
             });
@@ -300,8 +302,9 @@ impl GarbageCollector {
         compaction: &mut Compaction,
     ) -> Option<Job> {
         // A search for a compactor that is gone would delay the others, and replace the list that one is using.
-        self.questions
-            .retain(|query| query.unanswered_since.is_some() || cx.now < query.heard + ABANDONED_AFTER);
+        self.questions.retain(|query| {
+            query.unanswered_since.is_some() || cx.now < query.empty_page_at + ABANDONED_AFTER
+        });
         let state =
             State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.partial_chunks_version() };
         let GarbageCollector { last_pass, began, questions, .. } = &*self;

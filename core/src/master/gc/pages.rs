@@ -70,15 +70,15 @@ impl GarbageCollector {
 
     /// Returns the cursor of the first page, if the search for this query of `client` has finished.
     fn start_of_list(&self, client: ClientId, about: &ScanQuery) -> Option<PartPlace> {
-        let is_pending = self.questions.iter().any(|it| it.asked.0 == client && it.about == *about);
         let is_listed = self.list.query.as_ref().is_some_and(|(owner, its)| *owner == client && its == about);
-        (is_listed && !is_pending).then_some(PartPlace { file: FileId(self.list.since), offset: 0 })
+        is_listed.then_some(PartPlace { file: FileId(self.list.since), offset: 0 })
     }
 
     /// Sends an empty page to each compactor that has waited [`POLL_TIMEOUT`] for its search.
     pub(super) fn send_empty_pages(&mut self, now: Time, out: &mut Outbox) {
         for query in self.questions.iter_mut().filter(|it| matches!(it.about, ScanQuery::Parts { .. })) {
             if query.unanswered_since.take_if(|since| now >= *since + POLL_TIMEOUT).is_some() {
+                query.empty_page_at = now;
                 let page = MasterReply::Parts { parts: Vec::new(), next: Some(SEARCHING) };
                 out.reply(query.from.clone(), query.asked.1, Ok(page));
             }

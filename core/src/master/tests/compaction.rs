@@ -244,6 +244,27 @@ fn abandoned_searches_do_not_delay_a_compactor() {
 }
 
 #[test]
+fn compactor_whose_search_was_skipped_does_not_get_its_previous_list() {
+    let mut fixture = Fixture::with_slow_search();
+    let (_, searching) = fixture.list(None);
+    (0..30).for_each(|_| fixture.pass_second());
+    assert_eq!(fixture.list(searching), (300, None));
+    // These searches leave the list in place, and keep the next one queued until it counts as abandoned.
+    let chunk = *fixture.written.keys().next().unwrap();
+    for client in 100..105 {
+        fixture.rig.send(
+            CLIENT,
+            (ClientId(client), RequestId(0)),
+            root(),
+            MasterRequest::FindUsers { chunk },
+        );
+    }
+    assert_eq!(fixture.list(None), (0, searching));
+    (0..45).for_each(|_| fixture.pass_second());
+    assert_eq!(fixture.list(searching), (0, searching));
+}
+
+#[test]
 fn search_that_finishes_between_two_requests_is_not_repeated() {
     let mut fixture = Fixture::with_slow_search();
     let (extents, next) = fixture.list(None);

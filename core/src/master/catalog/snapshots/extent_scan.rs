@@ -1,5 +1,5 @@
-//! Scans the extents of the live state and of all snapshots. A shared page is visited only once, so the cost
-//! depends on the number of files and changes, not on the number of snapshots.
+//! Scans the extents of the live state and of all snapshots. A shared page is visited only once, so the number
+//! of rows depends on the number of files and changes, not on the number of snapshots.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -104,10 +104,10 @@ impl Places {
     }
 }
 
-/// The extents on pages of snapshots that a scan has already looked up in every version.
+/// The extents on pages of snapshots that a scan has already looked up.
 ///
-/// A change copies a whole page, so the other extents on it recur in many snapshots. Looking them up each
-/// time would take time quadratic in the number of snapshots.
+/// A change copies a whole page, so the other extents on it recur in many snapshots. Each lookup can check
+/// all snapshots, so repeating it would make an extent cost the square of their number.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Visited(BTreeSet<Place>);
 

@@ -1,4 +1,4 @@
-//! Tests that scans of all extents take time linear in the number of snapshots.
+//! Tests that scans of all extents do not repeat their lookups for every snapshot.
 
 use alloc::collections::BTreeMap;
 
