@@ -85,6 +85,17 @@ impl Fixture {
         }
     }
 
+    /// Starts a search, and returns its first result and the number of empty pages, which must stay below `limit`.
+    fn first_page_with_extents(&mut self, limit: u32) -> ((usize, Option<PartPlace>), u32) {
+        let (mut page, mut empty_pages) = (self.list(None), 0);
+        while let (0, Some(next)) = page {
+            empty_pages += 1;
+            assert!(empty_pages < limit, "the search takes too long");
+            page = self.list(Some(next));
+        }
+        (page, empty_pages)
+    }
+
     /// Puts the pieces of the edits into a new pack, one after the other, and has the edits applied.
     fn write_pack(&mut self, mut edits: Vec<Edit>) -> FileId {
         let (pack, grant) = begin_pack(&mut self.rig);
@@ -218,12 +229,7 @@ fn leftover_chunk_does_not_displace_a_compacted_shard_from_its_stripe() {
 #[test]
 fn compactor_gets_empty_pages_until_a_slow_search_has_finished() {
     let mut fixture = Fixture::with_slow_search();
-    let (mut page, mut empty_pages) = (fixture.list(None), 0);
-    while let (0, Some(next)) = page {
-        empty_pages += 1;
-        assert!(empty_pages < 20, "the search does not finish");
-        page = fixture.list(Some(next));
-    }
+    let (page, empty_pages) = fixture.first_page_with_extents(20);
     assert!(empty_pages > 0);
     assert_eq!(page, (300, None));
 }
@@ -234,12 +240,7 @@ fn abandoned_searches_do_not_delay_a_compactor() {
     for dead_percent in 1..20 {
         fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent });
     }
-    let (mut page, mut empty_pages) = (fixture.list(None), 0);
-    while let (0, Some(next)) = page {
-        empty_pages += 1;
-        assert!(empty_pages < 12, "the master runs all searches");
-        page = fixture.list(Some(next));
-    }
+    let (page, _) = fixture.first_page_with_extents(12);
     assert_eq!(page, (300, None));
 }
 
