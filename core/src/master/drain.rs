@@ -33,19 +33,25 @@ pub(super) fn is_drained(cx: &Context, cluster: &Cluster, stripes: &Stripes, ser
     last_needed_for(cx, cluster, stripes, server) == Some(0)
 }
 
-/// Like `needed_for`, but also for a server that has just died. Requires complete block reports: without one,
-/// a server may lack replicas that are counted, or hold unknown ones.
+/// Returns whether the replica counts can be relied on for removing `server`. This requires a complete block
+/// report from every other live server: one that is disconnected or restarting may lack replicas that are
+/// counted.
+fn are_counts_current(cluster: &Cluster, stripes: &Stripes, server: ServerId) -> bool {
+    let is_known = |id| cluster.servers.has_trusted_reports(id) && cluster.locations.has_reported_all(id);
+    // While chunks are being reindexed, the index may not reflect a dead server's losses yet.
+    !stripes.has_stripes_to_assess(cluster)
+        && cluster.locations.is_indexed()
+        && cluster.servers.iter().all(|(id, other)| id == server || !other.live || is_known(id))
+}
+
+/// Like `needed_for`, but also for a server that has just died.
 fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: ServerId) -> Option<u64> {
     if cluster.stays(server) || !cx.grace_is_over() {
         return None;
     }
-    let is_known = |id| cluster.servers.has_trusted_reports(id) && cluster.locations.has_reported_all(id);
-    let mut others = cluster.servers.iter().filter(|(id, other)| *id != server && other.live);
-    // While chunks are being reindexed, the index may not reflect a dead server's losses yet.
-    let is_index_current = !stripes.has_stripes_to_assess(cluster)
-        && cluster.locations.is_indexed()
-        && cluster.locations.has_reported_all(server)
-        && others.all(|(id, _)| is_known(id));
+    // Until its own block report is complete, the server may hold unknown replicas.
+    let is_index_current =
+        cluster.locations.has_reported_all(server) && are_counts_current(cluster, stripes, server);
     if !is_index_current {
         reached!("drain.not_known");
         return None;
@@ -72,12 +78,14 @@ pub(super) fn remove_absent_drained_server(
     stripes: &Stripes,
 ) -> Option<ServerId> {
     let (below, ..) = stripes.class_counts(cx, cluster);
-    if below > 0 || !cluster.locations.is_indexed() || raft.backlog() > 0 {
+    if below > 0 || raft.backlog() > 0 {
         return None;
     }
-    let is_away = |server: ServerId| cluster.servers.by_id(server).is_none_or(|known| !known.live);
     let leaves = |&server: &ServerId| {
-        cx.catalog.is_draining(server) && is_away(server) && cx.catalog.open_on(server) == 0
+        cx.catalog.is_draining(server)
+            && cluster.servers.is_dead(server)
+            && cx.catalog.open_on(server) == 0
+            && are_counts_current(cluster, stripes, server)
     };
     cx.catalog.places().map(|(server, _)| server).find(leaves)
 }

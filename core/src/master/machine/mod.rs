@@ -202,6 +202,8 @@ impl Master {
                 self.run(fx, |m, out| m.tails.step_growing(&m.cx, &m.cluster, out));
             }
             if self.cx.grace_is_over() && is_trusted {
+                // This waits until all stripes are assessed, and the steps below queue more of them.
+                self.forget_absent(fx);
                 self.step_repairs(fx);
                 self.run(fx, |m, out| {
                     m.balancer.step_moves(&m.cx, &mut m.cluster, &mut m.repair, &m.stripes, out)
@@ -232,7 +234,6 @@ impl Master {
                 if self.cx.wall.must_log_time(now, &self.cx.catalog) && self.group.backlog() == 0 {
                     self.propose(now, Change::Tell {});
                 }
-                self.forget_absent(fx);
             }
         }
     }

@@ -20,7 +20,7 @@ fn drops(rig: &mut Rig) -> usize {
 }
 
 /// Returns a rig in which server 1 is draining and the three others hold all its chunks.
-fn one_that_can_go() -> Rig {
+fn with_drained_server() -> (Rig, SealedChunk) {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(6_000, &ALL);
     drain(&mut rig, 1, true).unwrap();
@@ -30,7 +30,7 @@ fn one_that_can_go() -> Rig {
     rig.pass(1_000, &ALL);
     rig.copied_to(4, sealed);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
-    rig
+    (rig, sealed)
 }
 
 #[test]
@@ -87,13 +87,30 @@ fn drained_server_is_forgotten_once_dead_unless_a_chunk_needs_it() {
 
 #[test]
 fn drained_server_is_not_forgotten_if_it_dies_with_other_holders() {
-    let mut rig = one_that_can_go();
+    let (mut rig, _) = with_drained_server();
     rig.pass(20_000, &[4]);
     let status = rig.status();
     assert!(
         status.servers.iter().any(|server| server.server == ServerId(1)),
         "it holds one of the two remaining replicas"
     );
+}
+
+#[test]
+fn dead_drained_server_stays_listed_until_a_restarting_holder_has_reported() {
+    let is_listed = |rig: &mut Rig| rig.status().servers.iter().any(|server| server.server == ServerId(1));
+    let (mut rig, sealed) = with_drained_server();
+    let dead_after_ms = rig.config.dead_after_ms;
+    rig.pass(dead_after_ms / 2, &[2, 3, 4]);
+    rig.lose(2);
+    rig.pass(dead_after_ms * 3 / 4, &[3, 4]);
+    assert!(is_listed(&mut rig), "server 2 is disconnected");
+    rig.register(2, 2);
+    rig.pass(3_000, &[2, 3, 4]);
+    assert!(is_listed(&mut rig), "server 2 may have lost its replica");
+    rig.report(2, 1, &[sealed]);
+    rig.pass(3_000, &[2, 3, 4]);
+    assert!(!is_listed(&mut rig));
 }
 
 #[test]
@@ -113,7 +130,7 @@ fn draining_server_is_not_released_while_a_chunk_is_missing() {
 
 #[test]
 fn drain_progress_is_unknown_while_the_server_is_disconnected() {
-    let mut rig = one_that_can_go();
+    let (mut rig, _) = with_drained_server();
     rig.lose(1);
     assert_eq!(shown(&mut rig, 1).needed_for, None);
 }
