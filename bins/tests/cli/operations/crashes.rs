@@ -60,10 +60,18 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
         is_replicated(status) && servers(status, false) > 0
     });
     // The lost chunkserver is no longer needed, so the status names it once and has no table row for it.
-    let text = cluster.cairn(&["status"]).ok();
+    let status_with = |cluster: &Daemons, words: &str| {
+        eventually(words, || Some(cluster.cairn(&["status"]).ok()).filter(|text| text.contains(words)))
+    };
     let lost = cluster.servers[victim].address();
-    assert!(text.contains(&format!("3 live of 4; dead and no longer needed: {lost}\n")), "{text}");
+    let text = status_with(&cluster, &format!("3 live of 4; dead and no longer needed: {lost}\n"));
     assert!(!text.contains(" DEAD ") && text.matches(lost).count() == 1, "{text}");
+    // Its disks may be needed again as soon as another chunkserver disconnects.
+    let second = (victim + 1) % 4;
+    cluster.servers[second].kill();
+    let text = status_with(&cluster, "2 live of 4");
+    assert!(!text.contains("no longer needed"), "{text}");
+    cluster.servers[second].start();
     // After a kill, the master recovers all files and relearns the chunk locations.
     cluster.master_daemon.restart();
     cluster.servers[victim].start();

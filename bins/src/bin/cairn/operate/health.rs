@@ -217,10 +217,11 @@ fn about(seconds: u64) -> String {
     }
 }
 
-/// Returns whether a chunkserver belongs in the table. A dead one does not, once all its chunks are
-/// replicated elsewhere.
+/// Returns whether a chunkserver belongs in the table. A dead one does not, once all its chunks are known to
+/// be replicated elsewhere. A disconnected or restarting chunkserver may lack replicas that still count.
 fn needs_listing(status: &ClusterStatus, server: &ServerStatus) -> bool {
-    server.live || status.starting || status.missing > 0 || status.under_replicated > 0
+    let is_unknown = status.servers.iter().any(|other| other.live && !(other.connected && other.reported));
+    server.live || status.starting || is_unknown || status.missing > 0 || status.under_replicated > 0
 }
 
 /// Disk space of the live chunkservers, in bytes.
