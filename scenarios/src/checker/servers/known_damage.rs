@@ -8,6 +8,7 @@ use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::disk::{DiskPath, DiskRequest};
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
+use runtime_sim::{Damage, DamageKind};
 
 use crate::cluster::{Cluster, chunk_of_data_or_sidecar, is_journal, is_new, is_quarantined, lock};
 use crate::per_node::PerNode;
@@ -42,7 +43,7 @@ impl KnownDamage {
     /// is damaged.
     pub(super) fn forgotten(&self, cluster: &Cluster, node: &str, other: &Chunkserver) -> Option<String> {
         let memory = lock(&self.0);
-        forgotten(&memory.get(node)?.kept, other).filter(|_| !is_excused(cluster, node))
+        forgotten(cluster, node, &memory.get(node)?.kept, other)
     }
 }
 
@@ -72,7 +73,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) -> KnownDamage {
             found.is_up = true;
             found.count = 0;
             found.noted.clear();
-            if let Some(text) = forgotten(&found.kept, machine).filter(|_| !is_excused(&seen, node)) {
+            if let Some(text) = forgotten(&seen, node, &found.kept, machine) {
                 violations.add(NAME, format!("{node} {text}"));
             }
             found.inherited = std::mem::take(&mut found.kept);
@@ -110,6 +111,17 @@ fn is_excused(cluster: &Cluster, node: &str) -> bool {
     cluster.disk_errors().contains(node) || cluster.was_damaged(node, |d| is_journal(&d.path))
 }
 
+/// Returns whether a second fault has restored the bytes that a first one corrupted, as when a misdirected
+/// write zeroes a sector that originally held zeros. No damage is then left for startup to find again.
+fn is_undone(cluster: &Cluster, node: &str, (volume, chunk): Place) -> bool {
+    let is_in_replica =
+        |d: &Damage| d.node == node && d.volume == volume && chunk_of_data_or_sidecar(&d.path) == Some(chunk);
+    let changes_bytes = |d: &Damage| matches!(d.kind, DamageKind::BitFlip | DamageKind::Misdirected);
+    let injected = cluster.world.damage_injected();
+    injected.iter().filter(|d| is_in_replica(d) && changes_bytes(d)).count() > 1
+        && !cluster.world.remaining_damage_at(node).iter().any(is_in_replica)
+}
+
 /// Returns the damaged replicas, except those being quarantined: a good copy may replace them before the
 /// state machine shows it. A replica that startup could not read or write is not corrupt, unless it was before.
 fn damaged(machine: &Chunkserver, inherited: &BTreeSet<Place>) -> impl Iterator<Item = Place> {
@@ -119,11 +131,12 @@ fn damaged(machine: &Chunkserver, inherited: &BTreeSet<Place>) -> impl Iterator<
 }
 
 /// Returns the first replica that a server considers good although it was known to be damaged.
-fn forgotten(kept: &BTreeSet<Place>, machine: &Chunkserver) -> Option<String> {
+fn forgotten(cluster: &Cluster, node: &str, kept: &BTreeSet<Place>, machine: &Chunkserver) -> Option<String> {
     let is_good = |&&(volume, chunk): &&Place| {
         machine.replica(chunk).is_some_and(|r| r.volume_index == volume && r.state != ReplicaState::Damaged)
     };
-    let (volume, chunk) = kept.iter().find(is_good)?;
+    let mut good = kept.iter().filter(is_good);
+    let (volume, chunk) = good.find(|at| !is_excused(cluster, node) && !is_undone(cluster, node, **at))?;
     Some(format!(
         "knew that its replica of {chunk} on volume {volume} was corrupt, but its next \
             process does not"
