@@ -54,6 +54,18 @@ fn journal_rewrite_records_no_damage_for_an_unreadable_replica() {
 }
 
 #[test]
+fn unsealed_replica_that_was_corrupt_at_one_startup_returns_if_the_next_verifies_it() {
+    let (mut world, _) = World::with_written(b"promised");
+    world.restart(0, true);
+    for state in [ReplicaState::Damaged, ReplicaState::Fenced] {
+        // The second flip restores the byte.
+        world.flip(0, "chunks/05/", 2);
+        world.restart(0, false);
+        assert_eq!(world.view(0, 5).map(|r| (r.state, r.ready)), Some((state, 8)));
+    }
+}
+
+#[test]
 fn one_failed_read_does_not_void_the_journal() {
     for steps in 0.. {
         let (mut world, _) = World::with_written(b"promised");
