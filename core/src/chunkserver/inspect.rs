@@ -188,6 +188,7 @@ impl Chunkserver {
             ("open replicas", self.store.replicas.open().len()),
             ("tombstones", self.store.tombstones.len()),
             ("tails", self.pipelines.tail_count()),
+            ("upload chunks", self.pipelines.upload_count()),
             ("orders", self.jobs.len()),
             ("reads of other servers", self.jobs.pull_count()),
             ("reads", self.reads.len()),

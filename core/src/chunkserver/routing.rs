@@ -44,7 +44,7 @@ impl Chunkserver {
             Event::MasterFileRead(bytes) => self.session.restore(&bytes),
             Event::Recovered => self.session.open_session(&mut self.cx, &self.store, &mut self.guard),
             Event::Registered { session } => {
-                self.pipelines.forget_earlier_tails(session);
+                self.pipelines.forget_earlier_sessions(session);
                 self.reports.reset_numbering();
                 self.heartbeat();
                 self.reports.start_report(&mut self.cx, &mut self.store);

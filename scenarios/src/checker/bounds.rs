@@ -60,7 +60,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
                 "replicas" => chunks + strays + SLACK,
                 "open replicas" if size > 0 => stray_files(),
                 "changes" | "block checksums" | "quarantine" | "checks" => replicas + SLACK,
-                "tombstones" | "tails" => given_out,
+                "tombstones" | "tails" | "upload chunks" => given_out,
                 "keys" => KEYS,
                 "shard sources" => servers + SLACK,
                 "shard locations" => given_out,

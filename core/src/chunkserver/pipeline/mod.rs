@@ -30,11 +30,17 @@ use crate::id::{ChunkId, Peer, SessionId, WriterId};
 use crate::message::{AppendMessage, Grant};
 use crate::reached;
 
+/// The number of upload chunks that are remembered. A duplicate `Open` of an older one leaves only a stale
+/// replica, which the master drops: the writer learns the sealed length when it completes the upload.
+pub(super) const REMEMBERED_UPLOAD_CHUNKS: usize = 1024;
+
 /// Opens write streams.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Pipelines {
     /// The tails that were opened here, each with its session, so that none is opened twice.
     tails: BTreeMap<ChunkId, SessionId>,
+    /// The same for the newest chunks of uploads.
+    uploads: BTreeMap<ChunkId, SessionId>,
 }
 
 impl Pipelines {
@@ -121,6 +127,10 @@ impl Pipelines {
             reached!("append.tail_gone");
             return Err(ChunkError::Fenced { chunk, version: asked });
         }
+        if self.uploads.contains_key(&chunk) && !store.replicas.contains_key(&chunk) {
+            // The fence was dropped with the replica.
+            return Err(ChunkError::Fenced { chunk, version: asked });
+        }
         if let Some(replica) = store.replicas.get(&chunk) {
             reached!("append.opened_twice");
             return Err(ChunkError::WrongVersion { chunk, asked, have: replica.version });
@@ -156,8 +166,12 @@ impl Pipelines {
             };
             cx.out.send(next.clone(), message);
         }
-        if let Some(session) = cx.session_id().filter(|_| writer == WriterId::MANY) {
-            self.tails.insert(chunk, session);
+        if let Some(session) = cx.session_id() {
+            let opened = if writer == WriterId::MANY { &mut self.tails } else { &mut self.uploads };
+            opened.insert(chunk, session);
+        }
+        if self.uploads.len() > REMEMBERED_UPLOAD_CHUNKS {
+            self.uploads.pop_first();
         }
         // The tokens are no longer needed.
         let grant = Grant { tokens: Tokens::default(), ..grant };
@@ -172,9 +186,15 @@ impl Pipelines {
         create_step(cx, store, chunk, generation, if known { 2 } else { 0 });
     }
 
-    /// Forgets the tails of earlier sessions, whose grants are rejected anyway.
-    pub(super) fn forget_earlier_tails(&mut self, session: SessionId) {
+    /// Forgets the chunks of earlier sessions, whose grants are rejected anyway.
+    pub(super) fn forget_earlier_sessions(&mut self, session: SessionId) {
         self.tails.retain(|_, opened| *opened == session);
+        self.uploads.retain(|_, opened| *opened == session);
+    }
+
+    /// The number of upload chunks that are remembered.
+    pub(super) fn upload_count(&self) -> usize {
+        self.uploads.len()
     }
 
     /// The number of tails that are remembered.

@@ -45,6 +45,28 @@ fn fencing_an_absent_chunk_rejects_later_opens_even_after_a_restart() {
 }
 
 #[test]
+fn duplicate_open_is_rejected_after_the_replica_was_dropped() {
+    let (mut world, grant) = World::with_written(b"abc");
+    world.seal(&[0], 5, b"abc");
+    world.drop_replica(5, V2, DropReason::Reclaimed);
+    world.to_client.clear();
+    world.open(&grant);
+    assert_eq!(world.state(0, 5), None);
+    assert_eq!(world.failure(), Some(ChunkError::Fenced { chunk: ChunkId(5), version: V1 }));
+}
+
+#[test]
+fn only_the_newest_upload_chunks_are_remembered() {
+    let limit = crate::chunkserver::pipeline::REMEMBERED_UPLOAD_CHUNKS;
+    let mut world = World::new();
+    for chunk in 1..limit as u64 + 3 {
+        world.begin(chunk, Durability::Sync);
+        world.drop_replica(chunk, V1, DropReason::Reclaimed);
+    }
+    assert!(world.nodes[0].machine.table_sizes().contains(&("upload chunks", limit)));
+}
+
+#[test]
 fn shorter_replica_is_completed_from_a_longer_one() {
     let bytes = pattern(200_000);
     let (mut world, grant) = World::with_written(&bytes[..10_000]);
