@@ -268,6 +268,7 @@ async fn execute_plan(
     progress.over();
     // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
+    convergence::cancel_blocking_drains(&cluster).await;
     compactions.await;
     let made = made.await;
     locks::check(&cluster, programs, &violations).await;
