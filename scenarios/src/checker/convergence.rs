@@ -73,11 +73,11 @@ async fn short(cluster: &Cluster) -> u64 {
     status.and_then(Result::ok).map_or(0, |status| status.under_replicated)
 }
 
-/// Cancels all drains if they leave too few chunkservers for a write quorum, or for the second replica that a
-/// seal needs. The request that ends a `Drain` fault can be lost, or overtake the one that starts it.
+/// Cancels all drains if they leave too few chunkservers for a write quorum, or for a stand-in beside the
+/// two replicas of a tail. The request that ends a `Drain` fault can be lost, or overtake the one that starts it.
 pub async fn cancel_blocking_drains(cluster: &Cluster) {
     let Some(client) = cluster.clients.first() else { return };
-    let needed = cluster.shape.storages.iter().map(|storage| usize::from(storage.quorum)).fold(2, usize::max);
+    let needed = cluster.shape.storages.iter().map(|storage| usize::from(storage.quorum)).fold(3, usize::max);
     let draining = cluster.catalog(|catalog| {
         let present = catalog.places().filter(|(_, place)| !cluster.is_lost(&place.address.0));
         present.map(|(server, _)| server).filter(|server| catalog.is_draining(*server)).collect::<Vec<_>>()

@@ -16,6 +16,9 @@ use crate::violation::Violations;
 
 const NAME: &str = "known-damage";
 
+/// The size of a simulated sector in bytes.
+const SECTOR: u64 = 512;
+
 /// A damaged replica: its volume and chunk.
 type Place = (u16, ChunkId);
 
@@ -111,14 +114,16 @@ fn is_excused(cluster: &Cluster, node: &str) -> bool {
     cluster.disk_errors().contains(node) || cluster.was_damaged(node, |d| is_journal(&d.path))
 }
 
-/// Returns whether a second fault has restored the bytes that a first one corrupted, as when a misdirected
-/// write zeroes a sector that originally held zeros. No damage is then left for startup to find again.
+/// Returns whether a second fault in one sector has restored the bytes that the first corrupted, as when a
+/// misdirected write zeroes a sector that originally held zeros. No damage is then left for startup to find.
 fn is_undone(cluster: &Cluster, node: &str, (volume, chunk): Place) -> bool {
     let is_in_replica =
         |d: &Damage| d.node == node && d.volume == volume && chunk_of_data_or_sidecar(&d.path) == Some(chunk);
     let changes_bytes = |d: &Damage| matches!(d.kind, DamageKind::BitFlip | DamageKind::Misdirected);
     let injected = cluster.world.damage_injected();
-    injected.iter().filter(|d| is_in_replica(d) && changes_bytes(d)).count() > 1
+    let mut sectors = BTreeSet::new();
+    let mut hits = injected.iter().filter(|d| is_in_replica(d) && changes_bytes(d));
+    hits.any(|d| !sectors.insert((&d.path, d.offset / SECTOR)))
         && !cluster.world.remaining_damage_at(node).iter().any(is_in_replica)
 }
 
