@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_core::chunkserver::Chunkserver;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{ClusterStatus, FaultTolerance, MasterRequest, ServerStatus, StorageClass};
 use cairn_core::rng::Rng;
@@ -149,11 +150,14 @@ impl Shrinking<'_> {
             world.note(format_args!("{server} moves to {rack}"));
             world.set_rack(server, &rack);
             world.kill_and_restart(server);
-            let is_back =
-                |status: &ClusterStatus| match entries(status, server).any(|entry| entry.rack == rack) {
+            let is_back = |status: &ClusterStatus| {
+                // If the rack is unchanged, the status may still show the previous process.
+                let is_registered = world.inspect(server, Chunkserver::is_ready) == Some(true);
+                match is_registered && entries(status, server).any(|entry| entry.rack == rack) {
                     true => Ok(()),
-                    false => Err(format!("{server} is not shown in {rack}")),
-                };
+                    false => Err(format!("{server} has not registered in {rack}")),
+                }
+            };
             self.until("a server does not return", false, is_back).await?;
             self.racks.insert(server.clone(), rack);
             check_reported(self.cluster, &self.racks)?;
