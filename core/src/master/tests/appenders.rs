@@ -1,5 +1,5 @@
 //! The master seals the tail of a file after a change of permissions, so that its appenders are checked again,
-//! and when the tail lacks replicas.
+//! and when the tail lacks replicas. An exclusive writer keeps other appenders out until it releases the tail.
 
 use super::*;
 
@@ -78,4 +78,18 @@ fn tail_with_too_few_members_is_reported_and_is_sealed_once_another_server_has_r
     assert!(!rig.orders(1).iter().any(is_fence));
     rig.register(3, 3);
     assert_eq!(fenced(&mut rig), [grant.chunk]);
+}
+
+#[test]
+fn only_the_current_exclusive_writer_can_release_a_tail() {
+    let mut rig = Rig::with_servers(3);
+    let file = rig.create("/log", three_with(2));
+    let [replaced, current] = [(); 2].map(|()| match rig.call(MasterRequest::TakeTail { file }) {
+        Ok(MasterReply::Taken(term)) => term,
+        other => panic!("expected a term, got {other:?}"),
+    });
+    rig.call(MasterRequest::ReleaseTail { file, term: replaced }).unwrap();
+    assert!(matches!(rig.call(tail_of(file)), Err(MasterError::Taken { .. })));
+    rig.call(MasterRequest::ReleaseTail { file, term: current }).unwrap();
+    rig.open_tail(file);
 }

@@ -426,3 +426,20 @@ fn startup_grace_ends_once_all_servers_have_reported() {
     }
     assert!(!rig.status().starting);
 }
+
+#[test]
+fn fsck_pages_cover_every_chunk_once() {
+    let mut rig = Rig::with_servers(3);
+    let chunks: Vec<ChunkId> = (0..5).map(|n| rig.open_log(&format!("/log{n}"), 2).1.chunk).collect();
+    rig.pass(60_000, &[1, 2]);
+    for limit in 1..=6 {
+        let (mut findings, mut next) = rig.fsck(None, limit);
+        while next.is_some() {
+            let (page, after) = rig.fsck(next, limit);
+            assert!(after.is_none() || after > next, "the cursor must advance");
+            findings.extend(page);
+            next = after;
+        }
+        assert_eq!(Vec::from_iter(findings.iter().map(|finding| finding.chunk)), chunks, "{limit} per page");
+    }
+}

@@ -28,6 +28,20 @@ fn permissions_are_checked_on_every_component() {
 }
 
 #[test]
+fn changes_in_an_unsearchable_directory_do_not_reveal_which_names_exist() {
+    let mut fixture = Fixture::with_directories(&["/private"]);
+    fixture.put("ann", "/private/f", 3, false);
+    fixture.ok(chmod("ann", "/private", 0o700));
+    for path in ["/private/f", "/private/none"] {
+        for change in
+            [delete("eve", path, false), begin("eve", path, false), rename("eve", path, "/g", false)]
+        {
+            assert_eq!(fixture.refused(change), "/private: permission denied (needs search permission)");
+        }
+    }
+}
+
+#[test]
 fn chown_requires_root_or_membership_of_the_group() {
     let mut fixture = Fixture::new();
     fixture.put("ann", "/f", 3, false);
