@@ -35,6 +35,7 @@ pub(super) fn fsck(rig: &mut Rig, limit: u32) -> Vec<(ChunkId, String, Problem)>
     let (mut all, mut after) = (Vec::new(), None);
     for _ in 0..100 {
         let (findings, next) = rig.fsck(after, limit);
+        assert!(next.is_none() || next > after, "the cursor must advance");
         all.extend(findings.into_iter().map(|f| (f.chunk, f.path.unwrap_or_default(), f.problem)));
         after = next;
         if after.is_none() {

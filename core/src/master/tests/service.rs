@@ -433,13 +433,7 @@ fn fsck_pages_cover_every_chunk_once() {
     let chunks: Vec<ChunkId> = (0..5).map(|n| rig.open_log(&format!("/log{n}"), 2).1.chunk).collect();
     rig.pass(60_000, &[1, 2]);
     for limit in 1..=6 {
-        let (mut findings, mut next) = rig.fsck(None, limit);
-        while next.is_some() {
-            let (page, after) = rig.fsck(next, limit);
-            assert!(after.is_none() || after > next, "the cursor must advance");
-            findings.extend(page);
-            next = after;
-        }
-        assert_eq!(Vec::from_iter(findings.iter().map(|finding| finding.chunk)), chunks, "{limit} per page");
+        let found = packs::fsck(&mut rig, limit).into_iter().map(|(chunk, ..)| chunk);
+        assert_eq!(Vec::from_iter(found), chunks, "{limit} per page");
     }
 }
