@@ -2,10 +2,17 @@
 
 mod appending;
 mod cluster;
+mod degraded_reads;
+mod driver;
 mod edits;
+mod following;
+mod hedging;
+mod master_requests;
 mod masters;
 mod random_faults;
+mod read_failures;
 mod reading;
+mod stale_reads;
 mod writing;
 
 use std::vec::Vec;
