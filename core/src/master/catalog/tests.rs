@@ -3,7 +3,10 @@
 mod acls;
 mod allowances;
 mod backups;
+mod chunk_usage;
+mod conflicts;
 mod copies;
+mod defragmentation;
 mod deletes;
 mod edits;
 mod file_names;
