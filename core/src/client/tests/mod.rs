@@ -13,6 +13,7 @@ mod random_faults;
 mod read_failures;
 mod reading;
 mod stale_reads;
+mod write_path;
 mod writing;
 
 use std::vec::Vec;

@@ -132,6 +132,22 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn memory_is_freed_as_soon_as_a_whole_write_is_committed() {
+        let mut buffer = SendBuffer::new(64);
+        for length in [20, 0, 30, 1] {
+            buffer.push(alloc::vec![0; length].into());
+        }
+        while buffer.take(64, false).is_some() {}
+        for (to, segments, held) in [(19, 2, 32), (20, 1, 31), (10, 1, 31)] {
+            buffer.release(to);
+            assert_eq!((buffer.segments.len(), buffer.held()), (segments, held), "released to {to}");
+        }
+        buffer.clear();
+        assert_eq!((buffer.segments.len(), buffer.tail.capacity()), (0, 0));
+        assert_eq!((buffer.held(), buffer.unsent()), (0, 0));
+    }
+
     proptest! {
         #[test]
         fn frames_match_the_pushed_bytes(
