@@ -76,3 +76,18 @@ fn insert_bounded<K: Ord, V>(table: &mut BTreeMap<K, V>, key: K, value: V) {
     }
     table.insert(key, value);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_table_evicts_an_entry_only_for_a_new_key() {
+        let (mut peers, last) = (Peers::default(), MAX_ENTRIES as u64);
+        (1..=last).chain([last]).for_each(|server| peers.suspect(Time::ZERO, ServerId(server)));
+        assert!(peers.is_suspect(ServerId(1)));
+        peers.suspect(Time::ZERO, ServerId(last + 1));
+        assert!(peers.is_suspect(ServerId(last + 1)) && !peers.is_suspect(ServerId(1)));
+        assert_eq!(peers.sizes(), (MAX_ENTRIES, 0));
+    }
+}

@@ -1,5 +1,6 @@
 //! Directed tests of three chunkservers with a scripted master and writer.
 
+mod data_path;
 mod decode;
 mod disks;
 mod duplicates;

@@ -84,6 +84,26 @@ pub(super) fn setup(node: usize, boot: u64, process: u64, config: &ChunkserverCo
     }
 }
 
+/// Checks what must hold between any two inputs.
+pub(super) fn assert_consistent(machine: &mut Chunkserver) {
+    assert!(machine.cx.take_events().is_empty(), "an event was not routed");
+    assert!(machine.reads.readers() <= machine.reads.len(), "a connection without reads is still counted");
+    // The first few replicas suffice, and keep tests with many chunks fast.
+    let replicas = &machine.store.replicas;
+    for (chunk, replica) in replicas.iter().take(8) {
+        let Some(stream) = replica.unsealed.as_ref().and_then(|unsealed| unsealed.stream.as_ref()) else {
+            assert!(!replicas.open().contains(chunk), "{chunk} counts as open without a stream");
+            continue;
+        };
+        assert!(stream.ends.iter().all(|end| *end <= stream.staged_end), "{chunk} is READY beyond its data");
+        assert!(stream.committed <= stream.staged_end && stream.everywhere <= stream.committed, "{chunk}");
+        assert!(
+            !stream.stopped || stream.queue.back().is_none_or(|staged| staged.bytes.is_none()),
+            "{chunk}"
+        );
+    }
+}
+
 impl World {
     /// Creates three blank, registered servers.
     pub(super) fn new() -> World {
@@ -169,6 +189,7 @@ impl World {
             for effect in effects_of(&mut self.nodes[node].machine, self.now, input) {
                 self.perform(node, effect);
             }
+            assert_consistent(&mut self.nodes[node].machine);
         }
     }
 
