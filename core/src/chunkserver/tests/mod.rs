@@ -16,6 +16,7 @@ mod misreads;
 mod quarantine;
 mod reconstruct;
 mod settling;
+mod single;
 mod steps;
 mod world;
 mod writing;

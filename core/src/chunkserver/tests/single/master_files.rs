@@ -1,0 +1,122 @@
+//! When and where the server persists the leader's log position and the addresses of the masters.
+
+use super::*;
+
+fn report_position(s: &mut Server, run: u64, index: u64) {
+    s.order(acknowledged(0, Some(LogPosition { run, began: UnixMs(run), index })));
+}
+
+fn report_masters(s: &mut Server, masters: &[&str]) {
+    let masters = addresses(masters);
+    s.order(ToServer::HeartbeatAck {
+        sequence: 0,
+        lease_ms: 0,
+        position: None,
+        masters,
+        lineage: None,
+        probe: false,
+    });
+}
+
+/// Returns the run that a heartbeat confirms now.
+fn confirmed(s: &mut Server) -> Option<u64> {
+    s.status(0);
+    let Some(FromServer::Heartbeat { written, .. }) = s.to_master.last() else { panic!("no heartbeat") };
+    *written
+}
+
+#[test]
+fn new_run_is_written_and_confirmed_at_once_and_progress_at_most_every_three_seconds() {
+    let mut s = Server::new();
+    report_position(&mut s, 1, 1);
+    s.expect(&[
+        "create master-position.new; sync master-position.new",
+        "rename master-position.new master-position; sync root; space 0; heartbeat 3 acked 2",
+    ]);
+    for (ms, run, index, expected) in [
+        (2_999, 1, 2, &[][..]),
+        (3_000, 1, 2, &["sync root"]),
+        (6_000, 1, 2, &[]),
+        (6_000, 1, 3, &["sync root"]),
+        (6_001, 2, 3, &["sync root", "space 0"]),
+    ] {
+        s.run_until(ms);
+        s.clear();
+        report_position(&mut s, run, index);
+        s.expect_only(&["sync root", "space"], expected);
+    }
+}
+
+#[test]
+fn no_run_is_confirmed_while_another_is_written_and_a_later_one_follows_at_once() {
+    let mut s = Server::new();
+    report_position(&mut s, 1, 1);
+    s.hold("rename");
+    report_position(&mut s, 2, 1);
+    assert_eq!(confirmed(&mut s), None);
+    report_position(&mut s, 3, 1);
+    s.expect(&[]);
+    s.release();
+    assert_eq!(s.take(&["create"]).len(), 1);
+    assert_eq!(confirmed(&mut s), Some(3));
+}
+
+#[test]
+fn position_goes_to_a_disk_in_service_and_to_memory_only_without_one() {
+    let mut s = Server::with(|setup| (setup.volumes, setup.media) = (2, vec![Some(Medium::Ram), None]));
+    report_position(&mut s, 1, 1);
+    s.expect_only(&["create"], &["create 1:master-position.new"]);
+    s.fail_volume(1);
+    assert_eq!(confirmed(&mut s), None);
+    report_position(&mut s, 1, 1);
+    s.expect_only(&["create"], &["create master-position.new"]);
+    assert_eq!(confirmed(&mut s), Some(1));
+}
+
+#[test]
+fn addresses_are_written_when_they_change_but_at_most_every_ten_seconds() {
+    let mut s = Server::new();
+    let write = "remove master-addresses.new; create master-addresses.new; sync master-addresses.new; \
+        rename master-addresses.new master-addresses; sync root";
+    for (ms, masters, is_written) in [
+        (0, &[][..], false),
+        (0, &["m1", "m2"], true),
+        (9_999, &["m1", "m3"], false),
+        (10_000, &[], true),
+        (20_000, &["m1", "m3"], false),
+    ] {
+        s.run_until(ms);
+        s.clear();
+        report_masters(&mut s, masters);
+        s.expect(&[if is_written { write } else { "" }]);
+    }
+    s.restart();
+    s.clear();
+    report_masters(&mut s, &["m1", "m3"]);
+    s.expect(&[]);
+    s.hold("sync master-addresses");
+    report_masters(&mut s, &["m1", "m4"]);
+    s.run_until(10_000);
+    s.clear();
+    report_masters(&mut s, &["m1", "m5"]);
+    s.expect(&[]);
+}
+
+#[test]
+fn addresses_skip_a_failing_volume_and_the_newest_copy_wins_at_startup() {
+    for (failing, expected) in [("sync 1:master-a", "sync root"), ("sync master-a", "sync 1:root")] {
+        let mut s = Server::with(|setup| setup.volumes = 2);
+        report_masters(&mut s, &["m1", "old"]);
+        s.restart();
+        s.clear();
+        s.fail(failing, io());
+        report_masters(&mut s, &["new", "m1"]);
+        s.expect_only(&["sync root", "sync 1:root"], &[expected]);
+        s.power_cycle();
+        s.expect_only(&["register"], &["register new"]);
+    }
+    let mut s = Server::with(|setup| setup.volumes = 2);
+    s.fail_volume(1);
+    report_masters(&mut s, &["m1", "m2"]);
+    s.expect_only(&["create"], &["create master-addresses.new"]);
+}

@@ -1,0 +1,21 @@
+//! Tests of a single chunkserver that assert its exact disk operations and messages, and their times.
+
+mod copies;
+mod drops;
+mod events;
+mod fetches;
+mod master_files;
+mod reports;
+mod scrubbing;
+mod seals;
+mod server;
+mod session;
+mod startup;
+mod tokens;
+mod volumes;
+mod votes;
+
+use alloc::{format, vec};
+
+use self::server::{BLOCK, Server, peer};
+use super::*;
