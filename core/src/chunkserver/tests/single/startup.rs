@@ -173,8 +173,8 @@ fn unusable_journal_is_replaced_and_the_alarm_names_the_cause() {
 #[test]
 fn journal_of_several_pieces_is_replayed_in_full_and_kept_on_a_full_disk() {
     let mut s = Server::with(|setup| setup.config.small_write_bytes = 1 << 20);
-    let bytes = pattern(60_000);
-    (1..=18).for_each(|chunk| _ = s.open(chunk, Durability::Sync, &bytes));
+    let bytes = pattern(530_000);
+    (1..=2).for_each(|chunk| _ = s.open(chunk, Durability::Sync, &bytes));
     let length = s.disk.contents(&s.path("journal")).len();
     let pieces = length.div_ceil(crate::limits::LOG_PIECE as usize);
     assert!(pieces > 1);
@@ -182,8 +182,8 @@ fn journal_of_several_pieces_is_replayed_in_full_and_kept_on_a_full_disk() {
     s.power_cycle();
     assert_eq!(s.take(&["read journal"]).len(), 2 * pieces);
     assert_eq!(
-        s.machine.replicas().filter(|it| it.state == ReplicaState::Fenced && it.ready == 60_000).count(),
-        18
+        s.machine.replicas().filter(|it| it.state == ReplicaState::Fenced && it.ready == 530_000).count(),
+        2
     );
     assert_eq!((s.disk.contents(&s.path("journal")).len(), s.machine.damaged_journals()), (length, 0));
 }
