@@ -83,8 +83,12 @@ impl Order {
         let (ToServer::Copy { sources, .. } | ToServer::Complete { sources, .. }) = &self.body else {
             panic!("a copy, not {self:?}")
         };
-        sources.iter().map(|address| address.to_string()["cs".len()..].parse().unwrap()).collect()
+        sources.iter().map(server_at).collect()
     }
+}
+
+pub(super) fn server_at(address: &Address) -> u64 {
+    address.to_string()["cs".len()..].parse().unwrap()
 }
 
 pub(super) struct Node {
@@ -127,6 +131,11 @@ fn volume(id: u64, medium: Medium, used_mib: u64) -> VolumeStatus {
     }
 }
 
+/// The checksum that a chunkserver reports for a new parity shard.
+pub(super) fn parity_crc(chunk: ChunkId) -> u32 {
+    7_000 + chunk.0 as u32
+}
+
 pub(super) struct Fixture {
     pub(super) rig: Rig,
     nodes: BTreeMap<u64, Node>,
@@ -135,7 +144,7 @@ pub(super) struct Fixture {
     /// The kinds of orders that the chunkservers do not execute until the test calls [`Fixture::execute`].
     pub(super) held: Vec<Kind>,
     /// The committed length of each open chunk. The default is 9.
-    lengths: BTreeMap<ChunkId, u64>,
+    pub(super) lengths: BTreeMap<ChunkId, u64>,
 }
 
 impl Fixture {
@@ -285,6 +294,27 @@ impl Fixture {
         self.send_heartbeats();
     }
 
+    /// Lets a long time pass with a single background step at its end. No chunkserver dies meanwhile.
+    pub(super) fn skip(&mut self, ms: u64) {
+        self.rig.master.cx.config.dead_after_ms += ms;
+        self.rig.now = self.rig.now + Span::from_ms(ms - STEP);
+        self.run(STEP);
+        self.rig.master.cx.config.dead_after_ms -= ms;
+    }
+
+    /// Blocks the log with a full disk, behind one waiting change.
+    pub(super) fn fill_log(&mut self) {
+        self.rig.disk_held = true;
+        self.rig.ask(mkdir("/blocked"));
+        self.rig.fail_disk(DiskError::NoSpace);
+    }
+
+    /// The bytes that the master has reserved on a server since its last heartbeat.
+    pub(super) fn reserved(&self, server: u64) -> u64 {
+        let reported: u64 = self.nodes[&server].volumes.iter().map(|volume| volume.free_bytes).sum();
+        reported - self.rig.master.cluster.servers.by_id(ServerId(server)).unwrap().free_bytes()
+    }
+
     /// Runs until `is_done`, and returns how long that took.
     pub(super) fn time_until(&mut self, mut is_done: impl FnMut(&mut Fixture) -> bool) -> Option<u64> {
         self.serve();
@@ -324,7 +354,10 @@ impl Fixture {
         let (server, chunk) = (order.server, order.chunk);
         let length = self.lengths.get(&chunk).copied().unwrap_or(9);
         let response = match order.body {
-            ToServer::Copy { sealed, volume, .. } | ToServer::Derive { sealed, volume, .. } => {
+            ToServer::Copy { mut sealed, volume, .. } | ToServer::Derive { mut sealed, volume, .. } => {
+                if matches!(order.body, ToServer::Derive { is_new: true, .. }) {
+                    sealed.crc = parity_crc(chunk);
+                }
                 self.store(server, sealed, volume);
                 FromServer::CopyDone { target: sealed, error: None }
             }
@@ -415,6 +448,7 @@ impl Fixture {
             if orders.is_empty() {
                 return;
             }
+            orders.iter().for_each(|order| self.check_order(order));
             for order in orders {
                 if !self.held.contains(&order.kind) {
                     self.execute(&order);

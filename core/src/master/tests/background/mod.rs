@@ -4,14 +4,25 @@
 
 mod balance;
 mod classes;
+mod cluster_queries;
+mod compaction_steps;
 mod deletion;
 mod encoding;
 mod fixture;
+mod invariants;
 mod repair;
+mod scan_queries;
+mod seal_outcomes;
 mod sealing;
 mod servers;
+mod stripe_health;
+mod stripe_placement;
 mod stripe_repair;
+mod stripe_rewriting;
+mod stripe_selection;
+mod tail_lengths;
 mod tails;
+mod transfers;
 
 use core::fmt::Debug;
 

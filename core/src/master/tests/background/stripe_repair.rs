@@ -2,12 +2,12 @@
 
 use super::*;
 
-const SEVEN: &str = "aaaaaaa";
-const TEN: &str = "aaaaaaaaaa";
+pub(super) const SEVEN: &str = "aaaaaaa";
+pub(super) const TEN: &str = "aaaaaaaaaa";
 
 impl Fixture {
     /// The server of a shard of the first stripe.
-    fn shard_server(&self, shard: usize) -> u64 {
+    pub(super) fn shard_server(&self, shard: usize) -> u64 {
         self.holders(self.stripes()[0][shard])[0]
     }
 
@@ -15,17 +15,17 @@ impl Fixture {
         (0..count).for_each(|shard| self.stop(self.shard_server(shard)));
     }
 
-    fn lose_shard(&mut self, chunk: ChunkId) {
+    pub(super) fn lose_shard(&mut self, chunk: ChunkId) {
         self.lose_replica(self.holders(chunk)[0], chunk);
     }
 
     /// The servers that have no shard of the first stripe.
-    fn spare_servers(&self) -> Vec<u64> {
+    pub(super) fn spare_servers(&self) -> Vec<u64> {
         let used: Vec<u64> = self.stripes()[0].iter().flat_map(|shard| self.holders(*shard)).collect();
         self.servers().into_iter().filter(|server| !used.contains(server)).collect()
     }
 
-    fn set_racks(&mut self, racks: &'static str) {
+    pub(super) fn set_racks(&mut self, racks: &'static str) {
         for (index, server) in self.servers().into_iter().enumerate() {
             self.node(server).rack = &racks[index..=index];
             self.start(server);
@@ -33,7 +33,7 @@ impl Fixture {
     }
 
     /// The time until the last data shard of a 4+2 stripe returns to replication.
-    fn time_to_dissolve(&mut self) -> Option<u64> {
+    pub(super) fn time_to_dissolve(&mut self) -> Option<u64> {
         self.time_until(|f| !f.rig.master.catalog().chunk(ChunkId(4)).unwrap().is_encoded())
     }
 }
