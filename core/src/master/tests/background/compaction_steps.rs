@@ -53,7 +53,7 @@ impl Fixture {
         (self.move_extents(&parts), after)
     }
 
-    /// Has an open chunk sealed, as its primary does when it is idle.
+    /// Seals an open chunk at a chunkserver's request.
     fn retire(&mut self, chunk: ChunkId) {
         let version = self.rig.master.catalog().chunk(chunk).unwrap().version;
         self.rig.message(conn(1), FromServer::Retire { chunk, version });
@@ -93,26 +93,35 @@ fn step_starts_only_if_its_replicas_and_parity_fit_and_the_plan_is_current() {
     });
 }
 
+/// The number of steps that a compactor gets while no stripe is completed, on disks of this size.
+fn steps_without_encoding(packs: usize, total_mib: u64, free_mib: u64) -> usize {
+    let mut f = sparse_stripes(&[3].repeat(packs));
+    for server in f.servers() {
+        f.change_volume(server, |it| (it.total_bytes, it.free_bytes) = (total_mib * MIB, free_mib * MIB));
+    }
+    f.held.push(Kind::Confirm);
+    let ((_, mut after), mut steps) = (f.first_step(), 1);
+    loop {
+        let ((parts, next), time) = f.list_extents(after, 1_000, 20);
+        if parts.is_empty() {
+            assert!(f.rig.master.gc.cleaning().0 > 0, "further steps remain");
+            assert_eq!((next, time), (after, 1_000), "a waiting compactor gets an empty page");
+            return steps;
+        }
+        assert_eq!((f.move_extents(&parts).len(), time), (2, 0));
+        (after, steps) = (next, steps + 1);
+    }
+}
+
 #[test]
-fn steps_overlap_up_to_four_stripes_or_half_of_the_spare_space() {
-    // The size of each disk and its free space in MiB. A step takes 6.2 MiB with replicas and parity.
-    assert_table(&[((1_000, 900), 4), ((40, 17), 2), ((1_000, 100), 1)], |(total, free)| {
-        let mut f = sparse_stripes(&[3; 14]);
-        for server in f.servers() {
-            f.change_volume(server, |it| (it.total_bytes, it.free_bytes) = (total * MIB, free * MIB));
-        }
-        f.held.push(Kind::Confirm);
-        let ((_, mut after), mut steps) = (f.first_step(), 1);
-        loop {
-            let ((parts, next), time) = f.list_extents(after, 1_000, 20);
-            if parts.is_empty() {
-                assert_eq!((next, time), (after, 1_000), "a waiting compactor gets an empty page");
-                return steps;
-            }
-            assert_eq!((f.move_extents(&parts).len(), time), (2, 0));
-            (after, steps) = (next, steps + 1);
-        }
-    });
+fn at_most_four_steps_overlap() {
+    assert_eq!(steps_without_encoding(12, 1_000, 900), 4);
+}
+
+#[test]
+fn steps_overlap_only_within_half_of_the_spare_space_and_not_in_a_nearly_full_cluster() {
+    // A step takes 5.3 MiB with replicas and parity, and each of the five disks has a reserve of 10 MiB.
+    assert_eq!((steps_without_encoding(6, 40, 16), steps_without_encoding(4, 1_000, 100)), (2, 1));
 }
 
 #[test]

@@ -215,7 +215,7 @@ fn balancing_moves_no_shard_to_a_server_with_another_shard_or_into_a_full_rack()
 
 #[test]
 fn stripe_without_enough_servers_is_dissolved_at_once_only_if_one_more_failure_loses_data() {
-    // Server 7 has just disconnected, and only the servers that have shards are writable.
+    // Server 7 has just disconnected, and at most five servers can hold a shard.
     assert_table(&[("1 1 1 4 5 6", true), ("1 1 3 4 5 6", false)], |layout| {
         let mut f = Fixture::with_layout(SEVEN, layout);
         f.make_unwritable(&[2, 3, 7]);

@@ -58,7 +58,8 @@ fn unsealed_replica_with_all_bytes_is_not_overwritten_by_a_copy() {
 #[test]
 fn places_for_a_copy_exclude_servers_that_have_it_or_cannot_take_it() {
     // The servers that have the chunk or are receiving it, and those that could take it.
-    let rows: &[(&str, Event, (&[u64], &[u64]))] = &[
+    type Servers = &'static [u64];
+    let rows: &[(&str, Event, (Servers, Servers))] = &[
         ("no change", |_| {}, (&[1, 2], &[3, 4])),
         ("draining", |f| [2, 3].into_iter().for_each(|server| f.drain(server)), (&[1], &[4])),
         ("disconnected", |f| f.stop(3), (&[1, 2], &[4])),
@@ -303,4 +304,59 @@ fn background_work_proposes_nothing_to_a_full_log_and_resumes_afterwards() {
     f.rig.release_disk();
     f.run(DEAD_AFTER + 5 * STEP);
     assert_eq!(Vec::from_iter(chunks.iter().map(|chunk| f.holders(*chunk).len())), [2, 0, 1]);
+}
+
+#[test]
+fn at_most_256_small_chunks_move_at_once() {
+    let mut f = Fixture::new("aa", MasterConfig { repair_streams_per_server: 999, ..config() });
+    (0..260).for_each(|n| _ = f.file(&format!("/{n}"), 9, &[1]));
+    f.fill(1, 500);
+    f.rig.pass(STEP, &[]);
+    assert_eq!((f.rig.status().moves, f.reserved(2)), (256, 256 * 9));
+}
+
+#[test]
+fn hung_move_to_an_ssd_holds_up_the_scan_only_for_a_limited_time() {
+    let mut f =
+        Fixture::new("aaaa", MasterConfig { step_budget: 2, repair_streams_per_server: 1, ..config() });
+    let chunks = f.files(1_000, &[&[1], &[1], &[1], &[2]]);
+    f.held.push(Kind::Copy);
+    f.rig.set_class("/", Some(StorageClass::Hot), 1);
+    f.time_until(|f| !f.rig.status().classes_pending).expect("the scans become idle");
+    // Begin the next pass at the first chunk.
+    f.rig.master.balancer = Default::default();
+    f.add_volume(3, Medium::Ssd, 0);
+    assert_eq!(f.take_next(Kind::Copy)[0].chunk, chunks[0]);
+    // Two chunks wait for their busy source. The last, on the next page, needs neither busy server.
+    f.drain(3);
+    f.add_volume(4, Medium::Ssd, 0);
+    assert_eq!(f.time_to(Kind::Copy), Some(DEAD_AFTER + STEP));
+    assert_eq!((f.take(Kind::Copy)[0].chunk, f.rig.status().classes_pending), (chunks[3], true));
+}
+
+#[test]
+fn absent_draining_server_is_not_removed_while_the_log_is_busy_or_another_server_has_not_reported() {
+    let rows: &[(&str, Event, _)] = &[
+        ("no obstacle", |_| {}, false),
+        ("no report", |f| f.register(1), true),
+        ("disconnected", |f| f.stop(1), true),
+        (
+            "slow log",
+            |f| {
+                f.rig.disk_held = true;
+                f.rig.ask(mkdir("/d"));
+            },
+            true,
+        ),
+    ];
+    assert_events(rows, |event| {
+        let mut f = Fixture::new("aa", config());
+        f.stop(2);
+        f.drain(2);
+        f.restart_master();
+        event(&mut f);
+        f.run(STARTUP_GRACE + STEP);
+        assert!(f.table("changes waiting for the log") <= 1);
+        f.rig.master.catalog().is_draining(ServerId(2))
+    });
 }
