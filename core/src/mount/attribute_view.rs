@@ -45,3 +45,6 @@ impl Nodes {
         known
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -536,3 +536,6 @@ impl Holding {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

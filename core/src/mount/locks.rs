@@ -134,3 +134,6 @@ impl Locks {
         self.locks.range_mut(owners_of(file)).filter_map(is_last).collect()
     }
 }
+
+#[cfg(test)]
+mod tests;
