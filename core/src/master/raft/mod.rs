@@ -608,3 +608,6 @@ impl Group {
         out.push(Action::ReadAgain(replaces));
     }
 }
+
+#[cfg(test)]
+mod tests;
