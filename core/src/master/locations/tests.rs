@@ -1,5 +1,7 @@
 //! Tests of how block reports, server deaths and new sessions update replica locations.
 
+mod index;
+
 use alloc::vec::Vec;
 
 use super::*;

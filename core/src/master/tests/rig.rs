@@ -7,8 +7,13 @@ use super::*;
 use crate::access::{Access, Proof, Secret};
 use crate::consensus::Alone;
 use crate::machine::{Effect, Input, Level};
+use crate::master::locations::Locations;
 use crate::master::{Master, MasterCall, MasterSetup};
 use crate::testkit::{effects_of, is_due};
+
+/// The index is checked only up to this size and uptime, to keep large and long tests fast.
+const MAX_CHECKED_CHUNKS: usize = 12;
+const MAX_CHECKED_UPTIME: Span = Span::from_ms(300_000);
 
 pub(super) struct Rig {
     pub(super) master: Master,
@@ -28,6 +33,10 @@ pub(super) struct Rig {
     access: Option<Access>,
     /// Lines of the audit log.
     pub(super) audit: Vec<String>,
+    /// All other log messages.
+    pub(super) notes: Vec<(Level, String)>,
+    /// The number of attempts of each request that have had no response.
+    unanswered: BTreeMap<(Peer, RequestId), u32>,
     /// Whether a new cluster waits for its first chunkserver, as it does in production.
     pub(super) awaits_first: bool,
     /// The capability flags that chunkservers register with.
@@ -117,6 +126,8 @@ impl Rig {
             heartbeats: 0,
             access: None,
             audit: Vec::new(),
+            notes: Vec::new(),
+            unanswered: BTreeMap::new(),
             awaits_first: false,
             knows: 0,
         }
@@ -171,14 +182,23 @@ impl Rig {
     }
 
     fn input(&mut self, input: Input<MasterCall>) {
+        if let Input::Message { from, message: Message::MasterRequest { request, .. } } = &input {
+            *self.unanswered.entry((from.clone(), *request)).or_default() += 1;
+        }
         for effect in effects_of(&mut self.master, self.now, input) {
+            if let Effect::Send { to, message: Message::MasterReply { request, .. } } = &effect
+                && let Some(attempts) = self.unanswered.get_mut(&(to.clone(), *request))
+            {
+                *attempts = attempts.checked_sub(1).expect("at most one response for each attempt");
+            }
             match effect {
                 Effect::Send { to, message } => self.mail.entry(to).or_default().push_back(message),
                 Effect::Disk { op, request } => self.held.push_back((op, request)),
                 Effect::Halt { reason, failed } => self.halted = Some((reason, failed)),
                 Effect::Close { peer } => self.closed.push(peer),
                 Effect::Note { level: Level::Audit, text } => self.audit.push(text),
-                Effect::Reply { .. } | Effect::Note { .. } => {}
+                Effect::Note { level, text } => self.notes.push((level, text)),
+                Effect::Reply { .. } => {}
             }
         }
     }
@@ -280,6 +300,32 @@ impl Rig {
             }
             self.settle();
         }
+        self.assert_nothing_is_stale();
+    }
+
+    /// Checks that no client waits for an idle log, and that reindexing a chunk would change nothing.
+    fn assert_nothing_is_stale(&self) {
+        let Master { cx, cluster, clients, group, .. } = &self.master;
+        if !cx.is_ready() || cx.catalog.has_masters() {
+            return;
+        }
+        assert!(group.backlog() > 0 || clients.is_idle(), "a client waits for a change that is not proposed");
+        let is_small = cluster.locations.len() <= MAX_CHECKED_CHUNKS && cx.uptime() <= MAX_CHECKED_UPTIME;
+        if !is_small || !cluster.locations.is_indexed() {
+            return;
+        }
+        let summary = |locations: &Locations| {
+            let index = locations.index();
+            let lists: [Vec<ChunkId>; 3] = [
+                index.endangered().collect(),
+                index.over_replicated_after(ChunkId(0)).collect(),
+                index.needing_cleanup_after(ChunkId(0)).collect(),
+            ];
+            (lists, index.needing_read_only())
+        };
+        let mut fresh = cluster.locations.clone();
+        cluster.locations.chunks_after(None).for_each(|chunk| fresh.refresh(chunk, cx.expected(chunk)));
+        assert_eq!(summary(&cluster.locations), summary(&fresh), "the index of chunks is out of date");
     }
 
     /// Sends a request as root without waiting for the response.

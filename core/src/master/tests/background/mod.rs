@@ -17,6 +17,7 @@ mod sealing;
 mod servers;
 mod stripe_health;
 mod stripe_placement;
+mod serving;
 mod stripe_repair;
 mod stripe_rewriting;
 mod stripe_selection;

@@ -1,0 +1,109 @@
+//! Grants of chunks and tails: the space that they need, and when they are repeated, delayed or rejected.
+
+use super::*;
+
+fn width(answer: Answer) -> Result<usize, MasterError> {
+    match answer? {
+        MasterReply::Grant(grant) | MasterReply::Tail { grant, .. } => {
+            let addresses = members(&grant).into_iter().map(|n| Address::new(&format!("cs{n}")));
+            assert_eq!(grant.addresses, addresses.collect::<Vec<_>>());
+            Ok(grant.members.len())
+        }
+        other => panic!("a grant, not {other:?}"),
+    }
+}
+
+#[test]
+fn grant_needs_room_for_a_chunk_above_the_reserve_on_a_quorum_of_servers() {
+    let too_few = |live| Err(MasterError::NotEnoughServers { needed: 2, live });
+    let rows = [(0, Ok(3)), (1, Ok(2)), (2, too_few(1)), (3, too_few(0))];
+    for is_tail in [false, true] {
+        assert_table(&rows, |short| {
+            let mut f = Fixture::new("aaa", config());
+            for server in 1..=3 {
+                f.change_volume(server, |disk| disk.free_bytes = 26 * MIB - u64::from(server <= short));
+            }
+            let request = match is_tail {
+                true => tail_of(f.rig.create("/f", three_with(2))),
+                false => chunk_of(f.rig.begin_upload("/f", false, three_with(2)).0, 0),
+            };
+            width(f.rig.call(request))
+        });
+    }
+}
+
+#[test]
+fn reservations_are_released_only_where_they_would_make_a_grant_narrower() {
+    let mut f = Fixture::new("aaa", config());
+    f.fill(1, 974);
+    let free = |f: &mut Fixture| -> Vec<u64> {
+        f.rig.status().servers.iter().map(|server| server.free_bytes / MIB).collect()
+    };
+    for (path, expected) in [("/a", [10, 984, 984]), ("/b", [10, 968, 968]), ("/c", [10, 952, 952])] {
+        assert_eq!(f.rig.open_chunk(path, 2).1.members.len(), 3);
+        assert_eq!(free(&mut f), expected);
+    }
+    let load = |f: &Fixture| f.rig.master.cluster.servers.by_id(ServerId(1)).unwrap().load;
+    assert_eq!(load(&f), 3);
+    f.add_servers("a");
+    assert!(!members(&f.rig.open_chunk("/d", 2).1).contains(&1));
+    assert_eq!(free(&mut f), [10, 936, 936, 984]);
+    // A heartbeat replaces the estimates, so that no older reservation is left to release.
+    f.fill(1, 990);
+    f.stop(4);
+    assert_eq!((f.rig.open_chunk("/e", 2).1.members.len(), load(&f)), (2, 0));
+}
+
+#[test]
+fn repeated_open_gets_the_same_grant_or_the_sealed_chunk_without_a_record() {
+    let mut f = Fixture::new("aaa", config());
+    let (upload, grant) = f.rig.open_chunk("/f", 2);
+    let (file, tail) = f.rig.open_log("/log", 2);
+    f.rig.disk_held = true;
+    assert_eq!(f.rig.call(chunk_of(upload, 0)), Ok(MasterReply::Grant(grant.clone())));
+    assert_eq!(f.rig.open_tail(file), (tail, 0));
+    f.rig.release_disk();
+    f.rig.ask(seal(upload, &grant));
+    f.take(Kind::Seal);
+    f.rig.disk_held = true;
+    assert_eq!(f.rig.call(chunk_of(upload, 0)), Ok(MasterReply::Sealed(f.sealed(grant.chunk))));
+    assert_eq!(f.rig.call(chunk_of(UploadId(99), 0)), Err(MasterError::UploadGone(UploadId(99))));
+    assert!(matches!(f.rig.call(chunk_of(upload, 2)), Err(MasterError::InvalidArgument(_))));
+    assert!(f.rig.call(tail_of(FileId(99))).is_err());
+}
+
+#[test]
+fn open_during_a_seal_waits_and_gets_the_next_tail() {
+    let mut f = Fixture::new("aaa", config());
+    let (file, old) = f.rig.open_log("/log", 2);
+    f.rig.ask(seal_tail(file, &old));
+    let request = f.rig.ask(tail_of(file));
+    assert_eq!(f.rig.answer(request), None);
+    f.take(Kind::Fence);
+    let Some(Ok(MasterReply::Tail { grant, offset })) = f.rig.answer(request) else { panic!("a tail") };
+    assert_eq!((grant.chunk, offset), (ChunkId(2), 9));
+}
+
+#[test]
+fn exclusive_writer_gets_a_tail_of_its_own_and_then_keeps_it() {
+    let mut f = Fixture::new("aaa", config());
+    let (file, _) = f.rig.open_log("/log", 2);
+    let Ok(MasterReply::Taken(term)) = f.rig.call(MasterRequest::TakeTail { file }) else { panic!("a term") };
+    for fences in [3, 0] {
+        let request = f.rig.ask(MasterRequest::OpenTail { file, term, avoid: Vec::new() });
+        assert_eq!(f.take(Kind::Fence).len(), fences);
+        let Some(Ok(MasterReply::Tail { grant, offset })) = f.rig.answer(request) else { panic!("a tail") };
+        assert_eq!((grant.chunk, offset), (ChunkId(2), 9));
+    }
+}
+
+#[test]
+fn restarted_single_master_grants_without_waiting_for_servers_that_are_not_needed() {
+    let mut f = Fixture::new("aaa", config());
+    let (upload, _) = f.rig.open_chunk("/f", 2);
+    f.restart_master();
+    assert_eq!(width(f.rig.call(chunk_of(upload, 0))), Ok(3));
+    f.stop(3);
+    f.restart_master();
+    assert_eq!(width(f.rig.call(chunk_of(upload, 1))), Ok(2));
+}
