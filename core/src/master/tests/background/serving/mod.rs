@@ -3,6 +3,7 @@
 mod access;
 mod grants;
 mod history;
+mod namespace;
 mod pending;
 mod read_plans;
 mod recalls;

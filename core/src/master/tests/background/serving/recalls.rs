@@ -271,3 +271,34 @@ fn revoked_holder_may_replay_until_another_client_changes_an_older_file() {
         assert_eq!(changed.done, u64::from(path == "/d/new"), "{request:?}");
     }
 }
+
+#[test]
+fn change_that_ends_in_a_delegated_directory_waits_for_its_recall() {
+    type Request = fn(&mut Rig, &str) -> MasterRequest;
+    let requests: &[Request] = &[
+        |rig, path| {
+            let make =
+                Edit::Make { path: path.into(), replace: true, mode: 0o644, modified: None, piece: None };
+            MasterRequest::Edit { pack: new_pack(rig), edits: Vec::from([make]) }
+        },
+        |rig, path| {
+            rig.create("/deleted", three_with(2));
+            let entry = Some(rig.delete("/deleted", false));
+            MasterRequest::Restore { entry, path: String::new(), to: Some(path.into()) }
+        },
+        |_, path| MasterRequest::DeleteFiles {
+            files: [FileToDelete { path: path.into(), only: None }].into(),
+        },
+        |_, path| MasterRequest::Usage { path: path.into() },
+    ];
+    for (request, path) in requests.iter().flat_map(|request| [(request, "/d/f"), (request, "/f")]) {
+        let (mut f, _) = with_holder(config());
+        let request = request(&mut f.rig, path);
+        let is_recalled = f.rig.call(request.clone()) == Err(recall_pending());
+        assert_eq!(
+            (is_recalled, f.rig.status().recalls.len() == 1),
+            (path == "/d/f", is_recalled),
+            "{request:?}"
+        );
+    }
+}
