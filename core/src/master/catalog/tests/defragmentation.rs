@@ -45,7 +45,7 @@ impl Fixture {
 #[test]
 fn run_needs_enough_extents_that_are_small_on_average() {
     let large = 4 * SMALL;
-    let rows: [(&[u32], &[(u64, u32)]); 8] = [
+    let rows: [(&[u32], &[_]); 8] = [
         (&[10; 3], &[]),
         (&[10; 4], &[(0, 40)]),
         (&[SMALL; 4], &[(0, 4 * SMALL)]),

@@ -115,7 +115,7 @@ fn unused_cluster_is_not_given_up_while_a_client_waits_and_garbage_is_logged() {
 }
 
 #[test]
-fn unknown_master_of_the_same_history_is_believed() {
+fn unknown_master_of_the_same_history_is_trusted() {
     let mut f = Fixture::follower();
     f.receive(9, PeerStatus(f.status()));
     f.receive(9, Invite);

@@ -1,4 +1,4 @@
-//! Who may lead after a restart, when a new leader serves, and how a master explains the wait.
+//! Which master may lead after a restart, when a new leader serves, and how a master explains the wait.
 
 use super::super::startup_quorum::startup_report_quorum;
 use super::*;
@@ -20,7 +20,7 @@ fn all_but(f: &mut Fixture, master: u64, change: fn(&mut PeerStatus)) {
 
 #[test]
 fn only_the_newest_log_of_a_quorum_may_lead() {
-    // Whether it may campaign, whom it may vote for, and whether it advances the term and campaigns at once.
+    // Whether it may campaign, which masters it may vote for, and whether it advances the term and campaigns at once.
     let rows: &[(_, Setup, _, &[u64], &[&str])] = &[
         ("alone", |_| {}, false, &[], &[]),
         ("only chunkservers", |f| f.servers_report(&[0; 4]), false, &[], &[]),

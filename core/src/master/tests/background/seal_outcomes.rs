@@ -4,7 +4,7 @@ use super::*;
 use crate::machine::Level;
 use crate::master::context::outbox::{ComponentEvent, Outbox};
 
-/// Three servers that neither vote nor report seals by themselves.
+/// Three servers that neither vote nor report seals automatically.
 fn silent_servers() -> Fixture {
     let mut f = Fixture::new("aaa", config());
     f.held.extend([Kind::Fence, Kind::Complete, Kind::Seal]);

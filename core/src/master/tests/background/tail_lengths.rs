@@ -4,7 +4,7 @@ use super::*;
 
 const WAITING: &str = "requests waiting for tail lengths";
 
-/// `/log` with nine sealed bytes and an open tail, whose primary does not answer by itself.
+/// `/log` with nine sealed bytes and an open tail, whose primary does not respond automatically.
 fn log_with_two_chunks() -> (Fixture, FileId, Grant) {
     let mut f = Fixture::new("aaa", config());
     let (file, first) = f.rig.open_log("/log", 2);

@@ -68,7 +68,7 @@ fn users_of_a_chunk_are_its_files_its_trash_entries_and_one_snapshot_per_directo
 }
 
 #[test]
-fn snapshots_weigh_what_nothing_else_needs() {
+fn reclaimable_space_of_snapshots_is_what_nothing_else_needs() {
     let mut f = Fixture::new("aaa", config());
     f.rig.mkdir("/d").unwrap();
     for (path, length) in [("/d/live", 1), ("/d/both", 20), ("/d/first", 300)] {
@@ -78,14 +78,14 @@ fn snapshots_weigh_what_nothing_else_needs() {
         f.rig.call(snapshot("/d", name)).unwrap();
         purge(&mut f, path);
     }
-    let weigh = |names: &[&str]| MasterRequest::WeighSnapshots {
+    let estimate = |names: &[&str]| MasterRequest::WeighSnapshots {
         path: "/d".into(),
         names: names.iter().map(ToString::to_string).collect(),
     };
     for (names, bytes) in [(&["s"][..], 3 * 300), (&["t"], 0), (&["s", "t"], 3 * 320)] {
-        assert_eq!(scanned(&mut f, weigh(names)), MasterReply::Weight { bytes }, "{names:?}");
+        assert_eq!(scanned(&mut f, estimate(names)), MasterReply::Weight { bytes }, "{names:?}");
     }
-    assert!(matches!(f.rig.call(weigh(&["none"])), Err(MasterError::NotFound(_))));
+    assert!(matches!(f.rig.call(estimate(&["none"])), Err(MasterError::NotFound(_))));
     f.run(6_000);
     let listed = f.rig.call(MasterRequest::ListSnapshots { path: Some("/d".into()) });
     let Ok(MasterReply::Snapshots { snapshots, .. }) = listed else { panic!("{listed:?}") };
