@@ -7,6 +7,7 @@ mod asking;
 mod background;
 mod classes;
 mod compaction;
+mod consistency;
 mod delegations;
 mod deletes;
 mod drain;

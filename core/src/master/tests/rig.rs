@@ -7,13 +7,8 @@ use super::*;
 use crate::access::{Access, Proof, Secret};
 use crate::consensus::Alone;
 use crate::machine::{Effect, Input, Level};
-use crate::master::locations::Locations;
 use crate::master::{Master, MasterCall, MasterSetup};
 use crate::testkit::{effects_of, is_due};
-
-/// The index is checked only up to this size and uptime, to keep large and long tests fast.
-const MAX_CHECKED_CHUNKS: usize = 12;
-const MAX_CHECKED_UPTIME: Span = Span::from_ms(300_000);
 
 pub(super) struct Rig {
     pub(super) master: Master,
@@ -300,32 +295,7 @@ impl Rig {
             }
             self.settle();
         }
-        self.assert_nothing_is_stale();
-    }
-
-    /// Checks that no client waits for an idle log, and that reindexing a chunk would change nothing.
-    fn assert_nothing_is_stale(&self) {
-        let Master { cx, cluster, clients, group, .. } = &self.master;
-        if !cx.is_ready() || cx.catalog.has_masters() {
-            return;
-        }
-        assert!(group.backlog() > 0 || clients.is_idle(), "a client waits for a change that is not proposed");
-        let is_small = cluster.locations.len() <= MAX_CHECKED_CHUNKS && cx.uptime() <= MAX_CHECKED_UPTIME;
-        if !is_small || !cluster.locations.is_indexed() {
-            return;
-        }
-        let summary = |locations: &Locations| {
-            let index = locations.index();
-            let lists: [Vec<ChunkId>; 3] = [
-                index.endangered().collect(),
-                index.over_replicated_after(ChunkId(0)).collect(),
-                index.needing_cleanup_after(ChunkId(0)).collect(),
-            ];
-            (lists, index.needing_read_only())
-        };
-        let mut fresh = cluster.locations.clone();
-        cluster.locations.chunks_after(None).for_each(|chunk| fresh.refresh(chunk, cx.expected(chunk)));
-        assert_eq!(summary(&cluster.locations), summary(&fresh), "the index of chunks is out of date");
+        super::consistency::assert_nothing_is_stale(&self.master);
     }
 
     /// Sends a request as root without waiting for the response.
