@@ -1,6 +1,7 @@
 //! The operation log: format, restart, torn tail, damage, missing parts, exactly once.
 
 mod checkpoint;
+mod disk_steps;
 mod replaced;
 
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_oneof, proptest};
