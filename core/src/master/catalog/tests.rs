@@ -5,6 +5,7 @@ mod allowances;
 mod backups;
 mod chunk_usage;
 mod conflicts;
+mod bookkeeping;
 mod copies;
 mod defragmentation;
 mod deletes;

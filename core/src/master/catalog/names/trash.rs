@@ -215,3 +215,45 @@ impl Trash {
         self.by_path.remove(&(path, id));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::master::catalog::names::intern::Names;
+
+    #[test]
+    fn indexes_list_only_restorable_entries_and_are_empty_after_the_last_removal() {
+        let (mut trash, mut names) = (Trash::default(), Names::default());
+        let (by, owner) = (names.intern("ann"), names.intern("bob"));
+        let ids = [(1, false), (2, false), (3, false), (4, true)].map(|(node, is_purged)| {
+            let (deleted, since, expires) = (UnixMs(1), UnixMs(1), UnixMs(10));
+            let (node, path) = (FileId(node), "/f".into());
+            trash.insert(Deleted {
+                node,
+                path,
+                deleted,
+                since,
+                expires,
+                by,
+                owner,
+                bytes: 5,
+                is_purged,
+                reclaiming: None,
+            })
+        });
+        let sizes = |trash: &Trash| {
+            [trash.by_user.len(), trash.by_path.len(), trash.by_expiry.len(), trash.by_node.len()]
+        };
+        assert_eq!(sizes(&trash), [6, 3, 4, 4]);
+        trash.reclaim_at(ids[0], FileId(9));
+        assert_eq!(sizes(&trash), [4, 2, 4, 4]);
+        trash.purge(ids[0]);
+        trash.purge(ids[1]);
+        assert_eq!(sizes(&trash), [2, 1, 4, 4]);
+        assert_eq!(trash.entries[&ids[0]].reclaiming, Some(FileId(9)), "reclaiming continues where it was");
+        for id in ids {
+            trash.remove(id);
+        }
+        assert_eq!((sizes(&trash), trash.bytes()), ([0; 4], 0));
+    }
+}
