@@ -10,6 +10,7 @@ mod deletion;
 mod encoding;
 mod fixture;
 mod invariants;
+mod leadership;
 mod repair;
 mod scan_queries;
 mod seal_outcomes;
