@@ -3,9 +3,9 @@
 mod acls;
 mod allowances;
 mod backups;
+mod bookkeeping;
 mod chunk_usage;
 mod conflicts;
-mod bookkeeping;
 mod copies;
 mod defragmentation;
 mod deletes;
