@@ -226,6 +226,12 @@ impl Catalog {
         self.class_at(path, options.replication).map_or(options, |keeping| adapted(options, keeping))
     }
 
+    /// Like [`Catalog::options_at`], for a new file in `directory`.
+    pub(super) fn options_in(&self, directory: FileId, options: StorageOptions) -> StorageOptions {
+        let (class, _) = self.resolve_class(directory, options.replication);
+        class.map_or(options, |(_, keeping)| adapted(options, keeping))
+    }
+
     /// Returns the class of an existing file.
     pub fn class_of(&self, id: FileId) -> StorageClass {
         self.keeping_for(id).map_or(StorageClass::Standard, |keeping| keeping.class)

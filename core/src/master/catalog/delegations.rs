@@ -292,7 +292,7 @@ impl Catalog {
         self.delegations.delegated.insert(status.node, holder);
         let path = self.path_of(status.node).unwrap_or_default();
         let (options, room) =
-            (self.options_at(&path, plan.options), MAX_PATH_BYTES.saturating_sub(path.len()) as u32);
+            (self.options_in(status.node, plan.options), MAX_PATH_BYTES.saturating_sub(path.len()) as u32);
         let (user, group) = (plan.identity.user.clone(), permission::primary_group(plan.identity).into());
         let (node, below) = (self.namespace.known(status.node), self.tree(plan.identity, status.node));
         let (parent, name, below) = (node.parent, String::from(&*node.name), below.unwrap_or_default());

@@ -143,3 +143,25 @@ fn file_changed_during_a_delegation_grant_is_fetched_from_the_master() {
     assert!(host.holder().is_some());
     assert_eq!(told(host.answers.remove(&call)).mode, 0o600);
 }
+
+#[test]
+fn data_in_a_delegated_tree_is_written_with_the_replicas_of_its_own_class() {
+    for (outer, own, quorum) in [(None, 5, 3), (Some(1), 3, 2), (Some(5), 3, 2)] {
+        let (mut host, old, _) = with_tree("root");
+        (4..=5).for_each(|server| _ = host.rig.register(server, server));
+        for (path, replicas) in outer.map(|outer| ("/above", outer)).into_iter().chain([("/above/old", own)])
+        {
+            let class = Some(StorageClass::Standard);
+            host.rig.call(MasterRequest::SetClass { path: path.into(), class, replicas }).unwrap();
+        }
+        host.warm_up(old);
+        host.is_quick(make(old, "z", 0o644));
+        let file = told(host.at_once(make(old, "new", 0o644)));
+        let (storage, edits) = ((file.replication, 0), [write(0, 100)].into());
+        let request = ClientRequest::Edit { file: file.node, storage, pack_key: file.pack_key, edits };
+        assert!(matches!(host.at_once(Asked(request)), Some(Ok(_))));
+        host.send();
+        let chunk = host.rig.master.catalog().open_chunk(ChunkId(1)).unwrap();
+        assert_eq!((chunk.quorum, file.replication), (quorum, own), "below {outer:?}");
+    }
+}
