@@ -34,7 +34,7 @@ fn used_components(master: &Master) -> Vec<&'static str> {
 }
 
 #[test]
-fn deposed_leader_discards_its_work_and_disconnects_everyone_who_waits_for_it() {
+fn deposed_leader_discards_its_work_and_disconnects_all_waiting_peers() {
     let mut f = Fixture::new("aaaa", config());
     let control = Control::install(&mut f.rig);
     let chunks = f.files(1_000, &[&[1, 2, 3], &[1, 2, 3]]);
