@@ -148,7 +148,7 @@ fn file_changed_during_a_delegation_grant_is_fetched_from_the_master() {
 fn data_in_a_delegated_tree_is_written_with_the_replicas_of_its_own_class() {
     for (outer, own, quorum) in [(None, 5, 3), (Some(1), 3, 2), (Some(5), 3, 2)] {
         let (mut host, old, _) = with_tree("root");
-        (4..=5).for_each(|server| _ = host.rig.register(server, server));
+        (4..=5).for_each(|server| host.rig.register(server, server));
         for (path, replicas) in outer.map(|outer| ("/above", outer)).into_iter().chain([("/above/old", own)])
         {
             let class = Some(StorageClass::Standard);

@@ -85,7 +85,7 @@ fn without_a_leader_only_the_sealed_part_of_a_growing_file_can_be_read() {
 fn follower_redirects_clients_and_a_new_leader_asks_them_to_wait() {
     let mut f = Fixture::new("aaa", config());
     demote(&mut f, 2);
-    let redirect = Err(MasterError::Unavailable(crate::error::redirect(&Address::new("m2"))));
+    let redirect = Err(MasterError::Unavailable(crate::error::redirect(Address::new("m2"))));
     assert_eq!([f.rig.call(stat("/")), f.rig.mkdir("/d")], [redirect.clone(), redirect]);
 
     let master = &mut f.rig.master;
