@@ -97,16 +97,18 @@ fn volume_is_synced_at_a_quarter_of_the_journal_and_journaling_pauses_at_half() 
     s.append(1, 0..1_000);
     s.append(2, 1_000..2_001);
     assert_eq!(s.time_to(VOLUME_SYNC), Some(0));
+    // Each record fits one journal batch, also with the simulator's limits.
+    s.append(3, 2_001..3_000);
     s.clear();
-    s.append(3, 2_001..4_000);
-    assert_eq!(s.started(), ["write 5 2001..4000", "log Bytes Ready", "sync journal"]);
-    s.append(4, 4_000..4_001);
+    s.append(4, 3_000..4_000);
+    assert_eq!(s.started(), ["write 5 3000..4000", "log Bytes Ready", "sync journal"]);
+    s.append(5, 4_000..4_001);
     assert_eq!(
         s.started(),
         ["write 5 4000..4001", "syncdir chunks/05", "sync 5", "log Ready", "sync journal"]
     );
     s.release();
-    s.append(5, 4_001..4_002);
+    s.append(6, 4_001..4_002);
     assert_eq!(s.started(), ["write 5 4001..4002", "log Bytes Ready", "sync journal"]);
 }
 

@@ -2,7 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
-use super::snapshots::{copy_of, snapshot};
+use super::snapshots::{copy_of, drop_snapshot, snapshot};
 use super::*;
 use crate::master::catalog::{Finder, GcPass};
 use crate::message::{Edit, Edited, Piece, UserKind};
@@ -181,4 +181,24 @@ fn move_needs_root_the_current_extent_and_a_matching_checksum() {
         assert!(matches!(rejection("root", ChunkId(99), 7), MasterError::Changed(_)));
         assert!(matches!(rejection("root", chunk, 8), MasterError::InvalidArgument(_)));
     }
+}
+
+#[test]
+fn chunk_is_known_to_be_in_no_snapshot_once_the_last_one_is_deleted() {
+    let (mut fixture, _, chunk) = Fixture::with_packed_files();
+    fixture.ok(snapshot("ann", "/d", "1"));
+    assert!(!fixture.catalog.is_after_snapshots(chunk));
+    fixture.ok(drop_snapshot("ann", "/d", "1"));
+    assert!(fixture.catalog.is_after_snapshots(chunk));
+}
+
+#[test]
+fn content_id_of_an_edited_file_is_forgotten_when_the_file_is_purged() {
+    let (mut fixture, pack, _) = Fixture::with_packed_files();
+    let file = fixture.inode("/d/a");
+    let edited = fixture.edit("ann", pack, vec![Edit::Cut { file, length: 10 }]);
+    let [Edited::Done { content, .. }] = edited[..] else { panic!("{edited:?}") };
+    assert!(content != file && fixture.catalog.file_of(content) == file);
+    fixture.purge(&["/d/a"]);
+    assert_eq!(fixture.catalog.namespace.of_content(content), None);
 }

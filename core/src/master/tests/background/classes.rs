@@ -154,3 +154,13 @@ fn chunk_of_small_files_is_downgraded_only_when_all_of_them_allow_it() {
         assert!(!f.rig.status().classes_pending);
     }
 }
+
+#[test]
+fn class_with_more_replicas_seals_an_open_tail_as_soon_as_its_target_rises() {
+    let mut f = Fixture::new("aaaaa", config());
+    let (_, grant) = f.rig.open_log("/log", 2);
+    f.rig.set_class("/log", Some(StorageClass::Standard), 5);
+    f.time_until(|f| f.rig.master.catalog().chunk(grant.chunk).is_none_or(|chunk| chunk.goal == 5))
+        .expect("the target rises");
+    assert_eq!(f.time_to(Kind::Fence), Some(0));
+}
