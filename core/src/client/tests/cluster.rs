@@ -9,6 +9,7 @@ use std::string::{String, ToString};
 
 use bytes::Bytes;
 
+use super::driver::replica;
 use super::*;
 use crate::payload::Payload;
 
@@ -510,7 +511,7 @@ impl Cluster {
             chunk,
             version: ChunkVersion(1),
             members: servers.iter().map(member).collect(),
-            addresses: servers.iter().map(|s| place(*s).address).collect(),
+            addresses: servers.iter().map(|s| replica(*s).address).collect(),
             replication: 3,
             quorum: self.quorum,
             durability: Durability::Sync,
@@ -558,7 +559,7 @@ impl Cluster {
                     chunk_offset: 0,
                     length: sealed.length,
                     chunk: sealed,
-                    replicas: (1..=SERVERS).map(place).collect(),
+                    replicas: (1..=SERVERS).map(replica).collect(),
                     group: None,
                     corrupt: 0,
                     is_hole: false,
@@ -576,12 +577,6 @@ impl Cluster {
     pub(super) fn was_aborted(&self) -> bool {
         !self.aborted.is_empty()
     }
-}
-
-fn place(server: u64) -> ReplicaPlace {
-    let address = Address::new(&std::format!("s{server}"));
-    let (rack, token, slow, medium) = Default::default();
-    ReplicaPlace { server: ServerId(server), address, rack, token, slow, medium }
 }
 
 /// An empty file.

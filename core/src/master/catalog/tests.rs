@@ -198,6 +198,12 @@ fn create(user: &str, path: &str, mode: u16) -> Change {
     Change::CreateFile { identity: caller(user), path: path.into(), mode, options: OPTIONS }
 }
 
+fn make_symlink(path: &str, target: &str) -> Change {
+    let (identity, path, target) = (caller("ann"), path.into(), target.into());
+    let kind = crate::message::FileKind::Link;
+    Change::MakeNode { identity, path, mode: 0o777, kind, target, options: OPTIONS }
+}
+
 fn grant_tail(user: &str, file: FileId) -> Change {
     let members = vec![member(1), member(2), member(3)];
     Change::GrantTail { identity: caller(user), file, term: ExclusiveWriter::NONE, members }

@@ -120,3 +120,9 @@ impl Rig {
         }
     }
 }
+
+/// Returns the edit with which compaction moves an extent into a pack.
+pub(super) fn move_edit(part: &LivePart) -> Edit {
+    let LivePart { place: PartPlace { file, offset }, chunk, at: from, length, .. } = *part;
+    Edit::Move { file, offset, chunk, from, piece: Piece { at: 0, length, crc: 0 }, keep: false }
+}

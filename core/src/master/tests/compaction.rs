@@ -162,15 +162,7 @@ impl Fixture {
         });
         let Some(Ok(MasterReply::Parts { parts, next })) = answer else { panic!("{answer:?}") };
         for pack in parts.chunk_by(|one, next| one.pack_key == next.pack_key) {
-            let edit = |part: &LivePart| Edit::Move {
-                file: part.place.file,
-                offset: part.place.offset,
-                chunk: part.chunk,
-                from: part.at,
-                piece: Piece { at: 0, length: part.length, crc: 0 },
-                keep: false,
-            };
-            self.write_pack(pack.iter().map(edit).collect());
+            self.write_pack(pack.iter().map(move_edit).collect());
         }
         (parts.iter().map(|part| u64::from(part.length)).sum(), next)
     }

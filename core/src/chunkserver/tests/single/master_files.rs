@@ -6,18 +6,6 @@ fn report_position(s: &mut Server, run: u64, index: u64) {
     s.order(acknowledged(0, Some(LogPosition { run, began: UnixMs(run), index })));
 }
 
-fn report_masters(s: &mut Server, masters: &[&str]) {
-    let masters = addresses(masters);
-    s.order(ToServer::HeartbeatAck {
-        sequence: 0,
-        lease_ms: 0,
-        position: None,
-        masters,
-        lineage: None,
-        probe: false,
-    });
-}
-
 /// Returns the run that a heartbeat confirms now.
 fn confirmed(s: &mut Server) -> Option<u64> {
     s.status(0);
@@ -87,18 +75,18 @@ fn addresses_are_written_when_they_change_but_at_most_every_ten_seconds() {
     ] {
         s.run_until(ms);
         s.clear();
-        report_masters(&mut s, masters);
+        s.order(list_of_masters(masters, false));
         s.expect(&[if is_written { write } else { "" }]);
     }
     s.restart();
     s.clear();
-    report_masters(&mut s, &["m1", "m3"]);
+    s.order(list_of_masters(&["m1", "m3"], false));
     s.expect(&[]);
     s.hold("sync master-addresses");
-    report_masters(&mut s, &["m1", "m4"]);
+    s.order(list_of_masters(&["m1", "m4"], false));
     s.run_until(10_000);
     s.clear();
-    report_masters(&mut s, &["m1", "m5"]);
+    s.order(list_of_masters(&["m1", "m5"], false));
     s.expect(&[]);
 }
 
@@ -106,17 +94,17 @@ fn addresses_are_written_when_they_change_but_at_most_every_ten_seconds() {
 fn addresses_skip_a_failing_volume_and_the_newest_copy_wins_at_startup() {
     for (failing, expected) in [("sync 1:master-a", "sync root"), ("sync master-a", "sync 1:root")] {
         let mut s = Server::with(|setup| setup.volumes = 2);
-        report_masters(&mut s, &["m1", "old"]);
+        s.order(list_of_masters(&["m1", "old"], false));
         s.restart();
         s.clear();
         s.fail(failing, io());
-        report_masters(&mut s, &["new", "m1"]);
+        s.order(list_of_masters(&["new", "m1"], false));
         s.expect_only(&["sync root", "sync 1:root"], &[expected]);
         s.power_cycle();
         s.expect_only(&["register"], &["register new"]);
     }
     let mut s = Server::with(|setup| setup.volumes = 2);
     s.fail_volume(1);
-    report_masters(&mut s, &["m1", "m2"]);
+    s.order(list_of_masters(&["m1", "m2"], false));
     s.expect_only(&["create"], &["create master-addresses.new"]);
 }

@@ -19,3 +19,9 @@ use alloc::{format, vec};
 
 use self::server::{BLOCK, Server, peer};
 use super::*;
+
+/// Returns a heartbeat response that only lists the masters.
+fn list_of_masters(masters: &[&str], probe: bool) -> ToServer {
+    let masters = addresses(masters);
+    ToServer::HeartbeatAck { sequence: 0, lease_ms: 0, position: None, masters, lineage: None, probe }
+}

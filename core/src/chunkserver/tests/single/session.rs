@@ -260,15 +260,7 @@ fn other_masters_are_probed_on_request_at_most_once_a_second() {
     let mut s = Server::new();
     for (ms, probe) in [(0, false), (100, true), (1_099, true), (1_100, true)] {
         s.run_until(ms);
-        let masters = addresses(&["m1", "m2"]);
-        s.order(ToServer::HeartbeatAck {
-            sequence: 0,
-            lease_ms: 0,
-            position: None,
-            masters,
-            lineage: None,
-            probe,
-        });
+        s.order(list_of_masters(&["m1", "m2"], probe));
     }
     s.expect_timed(CONNECTIONS, &["100 close m2; 100 probe m2; 1100 close m2; 1100 probe m2"]);
 }

@@ -160,15 +160,7 @@ fn directories_pass_the_default_acl_on_but_links_and_renames_inherit_nothing() {
         fixture.attributes_of("/d/a/b").acls(),
         NodeAcls { access: shared(), default: Some(shared()) }
     );
-    let (identity, path, target) = (caller("ann"), "/d/link".into(), "t".into());
-    let link = fixture.status_of(Change::MakeNode {
-        identity,
-        path,
-        mode: 0o777,
-        kind: FileKind::Link,
-        target,
-        options: OPTIONS,
-    });
+    let link = fixture.status_of(make_symlink("/d/link", "t"));
     assert_eq!((link.mode, link.acl), (0o777, None));
     fixture.refused_for("symbolic link", set_acl("ann", link.node, shared(), None));
     fixture.ok(create("ann", "/f", 0o644));

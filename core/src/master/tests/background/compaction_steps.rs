@@ -33,16 +33,8 @@ fn mixed_pack() -> (Fixture, ChunkId) {
 impl Fixture {
     /// Moves extents as a compactor does, and returns the new chunks, which stay open.
     fn move_extents(&mut self, parts: &[LivePart]) -> Vec<ChunkId> {
-        let edit = |part: &LivePart| Edit::Move {
-            file: part.place.file,
-            offset: part.place.offset,
-            chunk: part.chunk,
-            from: part.at,
-            piece: Piece { at: 0, length: part.length, crc: 0 },
-            keep: false,
-        };
         let packs = parts.chunk_by(|one, next| one.pack_key == next.pack_key);
-        packs.map(|pack| self.write_pack(pack.iter().map(edit).collect()).1).collect()
+        packs.map(|pack| self.write_pack(pack.iter().map(move_edit).collect()).1).collect()
     }
 
     /// Starts a compaction and moves its first step. Returns the new chunks and the cursor.

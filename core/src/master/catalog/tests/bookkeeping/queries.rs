@@ -1,7 +1,6 @@
 //! Tests of read-only queries and of the deduplication table at their boundaries.
 
 use super::*;
-use crate::message::FileKind;
 
 #[test]
 fn a_read_plan_has_only_the_extents_that_overlap_the_range() {
@@ -22,15 +21,7 @@ fn a_read_plan_follows_symbolic_links_but_not_a_loop() {
     let mut fixture = Fixture::raised();
     let file = empty_file(&mut fixture, "/f");
     for (path, target) in [("/one", "f"), ("/two", "one"), ("/loop", "loop")] {
-        let (identity, path, target) = (caller("ann"), path.into(), target.into());
-        fixture.ok(Change::MakeNode {
-            identity,
-            path,
-            mode: 0o777,
-            kind: FileKind::Link,
-            target,
-            options: OPTIONS,
-        });
+        fixture.ok(make_symlink(path, target));
     }
     let plan = |path| fixture.catalog.plan(&caller("ann"), path, 0, 1, 9);
     assert_eq!(plan("/two").unwrap().file, file);
