@@ -44,5 +44,8 @@ pub const JOINED: u32 = 6;
 /// A class reaches open tails, completed uploads, and files that replace a hard link.
 pub const SAFETY: u32 = 7;
 
+/// Edits that a mount has already accepted into its buffer may exceed a quota by a bounded amount.
+pub const DURABILITY: u32 = 8;
+
 /// The level of this release.
-pub const LATEST: u32 = SAFETY;
+pub const LATEST: u32 = DURABILITY;
