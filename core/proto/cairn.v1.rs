@@ -185,7 +185,10 @@ pub struct Piece {
 /// One change to a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Edit {
-    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202, 203")]
+    #[prost(
+        oneof = "edit::Body",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202, 203, 204"
+    )]
     pub body: ::core::option::Option<edit::Body>,
 }
 /// Nested message and enum types in `Edit`.
@@ -311,6 +314,21 @@ pub mod edit {
         #[prost(message, optional, tag = "5")]
         pub piece: ::core::option::Option<super::Piece>,
     }
+    /// Rejects the following edits of the file unless they fit its quotas together. Requires feature level 8.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Admit {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        /// The end of the furthest write.
+        #[prost(uint64, tag = "2")]
+        pub end: u64,
+        /// The total length of the appends.
+        #[prost(uint64, tag = "3")]
+        pub appended: u64,
+        /// A mount has already accepted the data, so it may exceed a quota by a bounded amount.
+        #[prost(bool, tag = "4")]
+        pub is_buffered: bool,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
@@ -337,6 +355,8 @@ pub mod edit {
         Publish(Publish),
         #[prost(message, tag = "203")]
         SetAttributes(SetAttributes),
+        #[prost(message, tag = "204")]
+        Admit(Admit),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3016,6 +3036,24 @@ pub struct FileStatus {
     /// The link target in `notes` is not UTF-8, and is in the escaped form of file names.
     #[prost(bool, tag = "90")]
     pub escaped_target: bool,
+    #[prost(message, optional, tag = "203")]
+    pub write_access: ::core::option::Option<WriteAccess>,
+}
+/// What currently restricts writes to a file. It is absent if nothing does.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteAccess {
+    /// The caller lacks write permission. Only Stat and StatFile set it.
+    #[prost(bool, tag = "1")]
+    pub is_denied: bool,
+    /// The file has an exclusive appender, or the cluster is full.
+    #[prost(bool, tag = "2")]
+    pub is_blocked: bool,
+    /// The outermost directory with a byte limit above the file, or 0.
+    #[prost(uint64, tag = "3")]
+    pub quota: u64,
+    /// The bytes by which the file may grow, if `quota` is set.
+    #[prost(uint64, tag = "4")]
+    pub room: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -3065,7 +3103,7 @@ pub struct AllEdited {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Edited {
-    #[prost(oneof = "edited::Body", tags = "1, 2, 3")]
+    #[prost(oneof = "edited::Body", tags = "1, 2, 3, 4")]
     pub body: ::core::option::Option<edited::Body>,
 }
 /// Nested message and enum types in `Edited`.
@@ -3079,6 +3117,13 @@ pub mod edited {
         #[prost(uint64, tag = "3")]
         pub content: u64,
     }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Admitted {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        #[prost(message, optional, tag = "2")]
+        pub access: ::core::option::Option<super::WriteAccess>,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
@@ -3087,6 +3132,8 @@ pub mod edited {
         Made(super::FileStatus),
         #[prost(message, tag = "3")]
         Refused(super::MasterError),
+        #[prost(message, tag = "4")]
+        Admitted(Admitted),
     }
 }
 /// One result per file, in request order.

@@ -110,6 +110,9 @@ pub(super) enum Origin {
     BeginPack(u64),
     /// Edits that refer to a pack's data are being applied.
     Edited(u64),
+    /// The same, for edits that include data that a mount has accepted. Only the response shows whether to send that data again, so the request
+    /// never times out.
+    Flushed { pack: u64, sent: Time },
     /// A pack is being ended because its edits got no response.
     PackEnded(u64),
     /// The client is refreshing its list of masters.

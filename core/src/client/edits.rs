@@ -6,6 +6,7 @@
 
 mod choice;
 mod directory_keys;
+mod outcome;
 mod pack_end;
 mod parts;
 pub(super) mod small_files;
@@ -16,6 +17,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::directory_keys::DirectoryKeys;
+use self::outcome::outcome;
 use self::parts::{Part, parts_of};
 use self::small_files::became_secure;
 use super::action::Origin;
@@ -27,8 +29,7 @@ use super::{ClientResponse, ClientResult, FileEdit};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ExclusiveWriter, FileId, HandleId, UploadId, WriterId};
 use crate::message::{
-    Deletion, Edit, Edited, Identity, MasterReply, MasterRequest, Pack as Begun, PackKey, Piece,
-    StorageOptions,
+    Edit, Edited, Identity, MasterReply, MasterRequest, Pack as Begun, PackKey, Piece, StorageOptions,
 };
 use crate::payload::MAX_BATCH;
 use crate::reached;
@@ -132,6 +133,12 @@ struct Job {
     missing: Option<usize>,
     /// The job is being retried because its first pack ended.
     is_again: bool,
+}
+
+impl Job {
+    fn is_buffered(&self) -> bool {
+        matches!(self.changes.first(), Some(FileEdit::Batch { is_buffered: true, .. }))
+    }
 }
 
 impl Packs {
@@ -335,7 +342,10 @@ impl Client {
         (pack.asked, pack.retry_at, pack.told) = (count, None, now);
         pack.singly = pack.singly.saturating_sub(1);
         let (identity, body) = (pack.identity.clone(), MasterRequest::Edit { pack: open.file, edits });
-        self.ask(now, identity, body, Origin::Edited(number), fx);
+        let is_buffered = pack.jobs.iter().take(count).any(Job::is_buffered);
+        let origin =
+            if is_buffered { Origin::Flushed { pack: number, sent: now } } else { Origin::Edited(number) };
+        self.ask(now, identity, body, origin, fx);
     }
 
     /// Handles the response to [`MasterRequest::Edit`].
@@ -486,45 +496,7 @@ impl Client {
     }
 }
 
-/// Adds the path, which the master omits, to the error for a new file.
-fn named(error: MasterError, job: &Job) -> MasterError {
-    let Some(path) = job.changes.first().and_then(FileEdit::created_path) else { return error };
-    match error {
-        MasterError::NotFound(_) => MasterError::NotFound(path.clone()),
-        MasterError::AlreadyExists(_) => MasterError::AlreadyExists(path.clone()),
-        MasterError::Changed(_) => MasterError::Changed(path.clone()),
-        error => {
-            Deletion::Refused(error).at(path).err().unwrap_or_else(|| MasterError::Changed(path.clone()))
-        }
-    }
-}
-
 /// Returns whether the error means that the pack has ended.
 fn is_gone(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::UploadGone(_) | MasterError::NotFound(_)))
-}
-
-/// Combines the results of all edits of one call.
-fn outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, MasterError> {
-    let mut response = ClientResponse::Done;
-    for edit in edits {
-        response = match (edit, response) {
-            (Edited::Refused(error), _) => return Err(named(error, job)),
-            // The first result has the offset at which the data starts.
-            (Edited::Done { length, content, .. }, ClientResponse::Edited { offset, .. })
-            | (Edited::Done { offset, length, content }, _) => {
-                ClientResponse::Edited { offset, length, content }
-            }
-            (Edited::Made(mut status), _) => {
-                if let Some(path) = job.changes.first().and_then(FileEdit::created_path) {
-                    status.path.clone_from(path);
-                }
-                if let Some(FileEdit::Publish(file)) = job.changes.first() {
-                    status.notes.clone_from(&file.notes);
-                }
-                ClientResponse::Status(status)
-            }
-        };
-    }
-    Ok(response)
 }

@@ -505,6 +505,7 @@ impl Client {
             Origin::DraftToUpload(handle) => self.on_draft_upload_begun(now, handle, result, fx),
             Origin::DirectoryKey(path) => self.on_directory_key(now, path, &result, fx),
             Origin::BeginPack(number) => self.on_pack_begun(now, number, result, fx),
+            Origin::Flushed { pack, sent } => self.on_flushed(now, pack, sent, result, fx),
             Origin::Edited(number) => self.on_edited(now, number, result, fx),
             Origin::PackEnded(number) => self.on_pack_ended(now, number, result, fx),
             Origin::Masters => self.requests.on_masters(now, result),

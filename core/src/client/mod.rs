@@ -28,10 +28,11 @@ use core::future::Future;
 use serde::{Deserialize, Serialize};
 
 use crate::config::ClientConfig;
-use crate::error::ClientError;
+use crate::error::{ClientError, MasterError};
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
 use crate::message::{
     FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, Replaces, StorageOptions,
+    WriteAccess,
 };
 use crate::time::{UnixMs, UnixNs};
 
@@ -277,6 +278,29 @@ pub enum FileEdit {
         /// The new modification time.
         modified: Option<UnixNs>,
     },
+    /// As the first edit, marks the call as a mount's batch. → [`ClientResponse::Batch`], unless a delegation serves it
+    Batch {
+        /// The mount has already accepted the data. Once the request is sent, the client retries it under its number until a master responds, so a
+        /// timeout means that nothing was applied.
+        is_buffered: bool,
+        /// `end` and `appended` of [`Edit::Admit`](crate::message::Edit::Admit), if the masters support it.
+        admit: Option<(u64, u64)>,
+    },
+}
+
+/// What the master did with a mount's batch. It applies the edits up to the first one that it rejects.
+#[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
+pub struct BatchOutcome {
+    /// The number of written and appended bytes that are stored.
+    pub stored_bytes: usize,
+    /// The file offset of the first of them.
+    pub offset: u64,
+    /// The file's content id and length now, if any edit was applied.
+    pub version: Option<(FileId, u64)>,
+    /// What restricts further writes, if the master has stated it.
+    pub access: Option<WriteAccess>,
+    /// The error of the first rejected edit.
+    pub refusal: Option<MasterError>,
 }
 
 /// A whole file with its object metadata: see [`Edit::Publish`](crate::message::Edit::Publish).
@@ -383,6 +407,8 @@ pub enum ClientResponse {
     Age(Option<u64>),
     /// See [`DelegationCall::Poll`](crate::mount::DelegationCall::Poll).
     Queue(crate::mount::QueueReport),
+    /// See [`FileEdit::Batch`].
+    Batch(BatchOutcome),
 }
 
 /// Executes client calls, either in the simulator or on a real network.

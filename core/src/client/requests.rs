@@ -37,6 +37,8 @@ const FIRST_REFRESH_DELAY: Span = Span::from_ms(5_000);
 const REFRESH_INTERVAL: Span = Span::from_ms(60_000);
 const LEGACY_REFRESH_INTERVAL: Span = Span::from_ms(60 * 60_000);
 
+const NO_DEADLINE: Time = Time(u64::MAX);
+
 /// The result of a request, and its recipient.
 pub(super) type Outcome = (Origin, Result<MasterReply, ClientError>);
 
@@ -157,6 +159,7 @@ impl Requests {
         self.last.0 += 1;
         let timer = cx.now;
         let Queued { identity, body, then, deadline } = asked;
+        let deadline = if matches!(then, Origin::Flushed { .. }) { NO_DEADLINE } else { deadline };
         let (asked, last_error, age_ms) = (None, None, None);
         let pending = Pending {
             identity,
@@ -207,7 +210,9 @@ impl Requests {
             Err(MasterError::Outdated(_) | MasterError::Protocol(_)) if self.is_second(from, request) => None,
             // A master that was removed or has the wrong disk does not know of the serving ones, so try those
             // first.
-            Err(error @ MasterError::Outdated(_)) if self.is_first_round(request) => {
+            Err(error @ MasterError::Outdated(_))
+                if self.is_first_round(request) || self.needs_outcome(request) =>
+            {
                 self.on_refused(cx, from, request, error);
                 None
             }
@@ -253,6 +258,10 @@ impl Requests {
     fn is_second(&self, from: &Peer, request: RequestId) -> bool {
         let asked = self.pending.get(&request).and_then(|pending| pending.asked.as_ref());
         asked.is_some_and(|(asked, _)| *from != Peer::Dial(asked.clone()))
+    }
+
+    fn needs_outcome(&self, request: RequestId) -> bool {
+        self.pending.get(&request).is_some_and(|pending| pending.deadline == NO_DEADLINE)
     }
 
     /// Whether a master is left that this request has not been sent to.

@@ -295,7 +295,7 @@ fn has_write_quorum(cx: &Context, cluster: &Cluster) -> bool {
     cluster.servers.usable().count() >= usize::from(default_quorum(cx))
 }
 
-fn is_out_of_space(cx: &Context, cluster: &Cluster) -> bool {
+pub(super) fn is_out_of_space(cx: &Context, cluster: &Cluster) -> bool {
     cx.grace_is_over()
         && has_write_quorum(cx, cluster)
         && !cluster.could_place(cx, cx.config.chunk_bytes, default_quorum(cx))

@@ -14,6 +14,7 @@ use crate::master::cluster::space_demand::Wanted;
 use crate::master::command::{Change, MAX_PURGED};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
+use crate::master::delegations::is_out_of_space;
 use crate::master::deletion::ReplicaDeletion;
 use crate::master::gc::GarbageCollector;
 use crate::master::raft::Group;
@@ -29,9 +30,19 @@ const OPEN_ELSEWHERE_TTL: Span = Span::from_ms(15_000);
 pub(in crate::master) struct SpaceReclaimer {
     /// The time from which heartbeats reflect the last action.
     next: Time,
+    /// No write quorum had room for a chunk at the last tick. Responses report this, and must not visit all servers.
+    is_cluster_full: bool,
 }
 
 impl SpaceReclaimer {
+    pub(super) fn is_cluster_full(&self) -> bool {
+        self.is_cluster_full
+    }
+
+    pub(super) fn check_free_space(&mut self, cx: &Context, cluster: &Cluster) {
+        self.is_cluster_full = is_out_of_space(cx, cluster);
+    }
+
     /// Runs one step of reclaiming space, if a writer is waiting for it.
     pub(super) fn make_room(
         &mut self,

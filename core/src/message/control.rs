@@ -412,6 +412,10 @@ pub struct FileStatus {
     /// The default ACL of a directory.
     #[serde(skip)]
     pub default_acl: Option<Box<Acl>>,
+    /// What restricts writes to the file. Listings omit it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub write_access: super::WriteAccess,
 }
 
 /// Both ACLs of a file or directory.

@@ -17,6 +17,33 @@ pub(crate) const PACK_TIMEOUT: Span = Span::from_ms(30_000);
 /// writer could hide a change by backdating it.
 pub(crate) const SKEW_MS: u64 = 3_600_000;
 
+/// How far the buffered writes of all mounts together may exceed a quota. A mount accepts writes against the room that it last saw.
+pub const BUFFERED_OVERSHOOT_BYTES: u64 = 68 << 20;
+
+/// What currently restricts writes to a file. A mount buffers only the writes that this allows.
+#[derive(Clone, Copy, Debug, Default, Eq, Serialize, Deserialize)]
+pub struct WriteAccess {
+    /// The caller lacks write permission. Only `Stat` and `StatFile` set it.
+    pub is_denied: bool,
+    /// The file has an exclusive appender, or the cluster is full.
+    pub is_blocked: bool,
+    /// The outermost directory with a byte limit above the file, or 0. Files with the same one compete for room.
+    pub quota: FileId,
+    /// The bytes by which the file may grow, if `quota` is set.
+    pub room: u64,
+}
+
+/// It describes a file's surroundings. Programs that compare two statuses of an unchanged file must find them equal.
+impl PartialEq for WriteAccess {
+    fn eq(&self, _: &WriteAccess) -> bool {
+        true
+    }
+}
+
+impl core::hash::Hash for WriteAccess {
+    fn hash<H: core::hash::Hasher>(&self, _: &mut H) {}
+}
+
 /// Bytes that a writer has appended to its pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Piece {
@@ -157,6 +184,18 @@ pub enum Edit {
         /// The new modification time.
         modified: Option<UnixNs>,
     },
+    /// Rejects the following edits of the file unless they fit its quotas together. Requires feature level
+    /// [`levels::DURABILITY`](crate::master::levels::DURABILITY).
+    Admit {
+        /// The file to change.
+        file: FileId,
+        /// The end of the furthest write.
+        end: u64,
+        /// The total length of the appends.
+        appended: u64,
+        /// A mount has already accepted the data, so it may exceed a quota by [`BUFFERED_OVERSHOOT_BYTES`].
+        is_buffered: bool,
+    },
 }
 
 impl Edit {
@@ -198,6 +237,7 @@ impl Edit {
             | Edit::Fill { file, .. }
             | Edit::Move { file, .. }
             | Edit::Guard { file, .. }
+            | Edit::Admit { file, .. }
             | Edit::Stamp { file, .. }
             | Edit::StampNs { file, .. }
             | Edit::Hole { file, .. }
@@ -226,6 +266,7 @@ impl Edit {
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_ref(),
             Edit::Guard { .. }
+            | Edit::Admit { .. }
             | Edit::Cut { .. }
             | Edit::Stamp { .. }
             | Edit::StampNs { .. }
@@ -243,6 +284,7 @@ impl Edit {
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_mut(),
             Edit::Guard { .. }
+            | Edit::Admit { .. }
             | Edit::Cut { .. }
             | Edit::Stamp { .. }
             | Edit::StampNs { .. }
@@ -267,6 +309,13 @@ pub enum Edited {
     Made(FileStatus),
     /// The edit was rejected, and so are later edits of the same file in the request.
     Refused(MasterError),
+    /// The result of [`Edit::Admit`].
+    Admitted {
+        /// The edited file.
+        file: FileId,
+        /// What restricts further writes, after all edits of the request.
+        access: WriteAccess,
+    },
 }
 
 /// An extended attribute of a file or directory: what `setfattr` sets.

@@ -87,6 +87,9 @@ fn answer(response: &ClientResult) -> String {
         }
         Ok(ClientResponse::Appending { handle, length, .. }) => format!("Appending {handle} len={length}"),
         Ok(ClientResponse::Queue(QueueReport::Lost(loss))) => format!("Lost count={}", loss.affected.len()),
+        Ok(ClientResponse::Batch(batch)) => {
+            format!("Batch stored={} refusal={:?}", batch.stored_bytes, batch.refusal)
+        }
         Ok(ClientResponse::Queue(_)) => "Queue".to_owned(),
         Ok(ClientResponse::Age(ms)) => format!("Age ms={ms:?}"),
         Ok(ClientResponse::Appended { offset }) => format!("Appended at={offset}"),

@@ -41,6 +41,7 @@ impl Client {
                         FileEdit::Grow { .. }
                             | FileEdit::Hole { .. }
                             | FileEdit::Guard { .. }
+                            | FileEdit::Batch { .. }
                             | FileEdit::Stamp { .. }
                             | FileEdit::StampNs { .. }
                     )

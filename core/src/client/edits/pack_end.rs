@@ -19,6 +19,24 @@ use crate::time::{Span, Time};
 const MARGIN: Span = Span::from_ms(2_000);
 
 impl Client {
+    /// Handles the response to edits that include buffered data, and therefore never time out.
+    pub(in crate::client) fn on_flushed(
+        &mut self,
+        now: Time,
+        number: u64,
+        sent: Time,
+        result: Result<MasterReply, ClientError>,
+        fx: &mut Fx,
+    ) {
+        // The callers of the other jobs have given up, so those must not move to a new pack if this one has expired.
+        if now > sent + ms(self.config.operation_deadline_ms)
+            && let Some(pack) = self.packs.packs.get_mut(&number)
+        {
+            pack.jobs.iter_mut().for_each(|job| job.is_again = !job.is_buffered());
+        }
+        self.on_edited(now, number, result, fx);
+    }
+
     /// Ends a pack after the request for `jobs` timed out.
     pub(super) fn end_timed_out_pack(
         &mut self,

@@ -99,6 +99,10 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             let (mode, owner, group, modified) = (*mode, owner.clone(), group.clone(), *modified);
             bare(Edit::SetAttributes { file, mode, owner, group, modified })
         }
+        FileEdit::Batch { admit: None, .. } => Vec::new(),
+        &FileEdit::Batch { is_buffered, admit: Some((end, appended)) } => {
+            bare(Edit::Admit { file, end, appended, is_buffered })
+        }
         FileEdit::Guard { holder } => bare(Edit::Guard { file, holder: *holder }),
         FileEdit::Stamp { modified } => bare(Edit::Stamp { file, modified: *modified }),
         FileEdit::StampNs { modified } => bare(Edit::StampNs { file, modified: *modified }),

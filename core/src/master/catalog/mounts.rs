@@ -140,6 +140,12 @@ impl Catalog {
     }
 
     fn check_edit_level(&self, edits: &[Edit]) -> Result<(), MasterError> {
+        if self.rules.level < levels::DURABILITY
+            && edits.iter().any(|edit| matches!(edit, Edit::Admit { .. }))
+        {
+            let why = "edits cannot be admitted as a batch until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(why.into()));
+        }
         if self.rules.level < levels::SAFETY
             && edits.iter().any(|edit| matches!(edit, Edit::StampNs { .. } | Edit::Hole { .. }))
         {

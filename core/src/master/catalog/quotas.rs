@@ -1,5 +1,6 @@
 //! Directory quotas: their limits, and the reports about them. [`growth`] enforces them.
 
+mod admission;
 pub(super) mod growth;
 pub(super) mod links;
 

@@ -108,7 +108,7 @@ impl Master {
         }
     }
 
-    /// Completes a response with replica addresses, tokens and pack keys, which the log does not record.
+    /// Completes a response with replica addresses, tokens, pack keys and write access, which the log does not record.
     fn with_addresses(
         &self,
         mut result: Result<MasterReply, MasterError>,
@@ -117,7 +117,10 @@ impl Master {
             self.cluster.fill_addresses(grant);
             self.cx.access.sign_grant(grant);
         }
-        result.iter_mut().for_each(|reply| self.cx.catalog.fill_pack_keys(reply));
+        if let Ok(reply) = &mut result {
+            self.cx.catalog.fill_pack_keys(reply);
+            self.cx.catalog.fill_write_access(reply, self.space.is_cluster_full());
+        }
         result
     }
 

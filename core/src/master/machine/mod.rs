@@ -214,6 +214,7 @@ impl Master {
                 self.run(fx, |m, out| m.cluster.log_memory_only_change(&m.cx, &m.group, out));
                 self.run(fx, |m, out| m.scan.step_class_scan(&m.cx, &m.cluster, out));
                 self.step_snapshots(now, fx);
+                self.space.check_free_space(&self.cx, &self.cluster);
                 // Purging the trash frees no space while replicas are held.
                 if !holds_older_replicas(&self.cx) {
                     self.run(fx, |m, out| {

@@ -17,10 +17,16 @@ use crate::master::reads::{self};
 use crate::master::tails::{partial_reply, restrict_to_sealed, tails_in};
 use crate::master::{Fx, Master};
 use crate::message::{
-    ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, SmallFiles, StorageClass,
-    UNBOUNDED_STALENESS,
+    ClassStatus, FileStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, SmallFiles,
+    StorageClass, UNBOUNDED_STALENESS,
 };
 use crate::time::Time;
+
+/// States whether the caller may write, because in a secure cluster only the master knows the caller's groups.
+fn status_reply(identity: &Identity, mut status: FileStatus) -> MasterReply {
+    status.write_access.is_denied = !status.permissions().allows(&identity.user, &identity.groups, 0o2);
+    MasterReply::Status(status)
+}
 
 impl Master {
     fn on_read(
@@ -35,7 +41,9 @@ impl Master {
                 let (entries, more) = self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
                 Ok(MasterReply::Entries { entries, more })
             }
-            MasterRequest::Stat { path } => Ok(MasterReply::Status(self.cx.catalog.stat(identity, &path)?)),
+            MasterRequest::Stat { path } => {
+                Ok(status_reply(identity, self.cx.catalog.stat(identity, &path)?))
+            }
             MasterRequest::ListTrash { after, limit } => {
                 let (entries, more) = self.cx.catalog.list_trash(
                     identity,
@@ -158,7 +166,7 @@ impl Master {
                 Ok(MasterReply::Lock(conflict.unwrap_or(Lock { kind: LockKind::Free, ..lock })))
             }
             MasterRequest::StatFile { file } => {
-                Ok(MasterReply::Status(self.cx.catalog.stat_file(identity, file)?))
+                Ok(status_reply(identity, self.cx.catalog.stat_file(identity, file)?))
             }
             MasterRequest::ClusterStatus => {
                 let mut status = self.report().cluster_status();

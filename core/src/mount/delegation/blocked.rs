@@ -82,6 +82,7 @@ impl Delegated {
                             | FileEdit::Stamp { .. }
                             | FileEdit::StampNs { .. }
                             | FileEdit::Guard { .. }
+                            | FileEdit::Batch { .. }
                     )
                 };
                 edits.iter().all(frees) && !queue.mentions(*file)

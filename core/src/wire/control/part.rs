@@ -3,7 +3,7 @@
 use super::{ConvertError, Wire, plain_enum, record, required, variants};
 use crate::access::{Proof, Role, TokenKey};
 use crate::erasure::Code;
-use crate::id::{Durability, Incarnation};
+use crate::id::{Durability, FileId, Incarnation};
 use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
     ColdStatus, DelegatedChange, Delegation, Deletion, DiffPlace, Difference, DifferenceKind, DropReason,
@@ -15,7 +15,7 @@ use crate::message::{
     StripeRisk, Term, Traffic, TrashEntry, UnauthenticatedPeer, UserKind, VolumeCondition, VolumeStatus,
     Vote, WriterMark, Xattr,
 };
-use crate::message::{DecodePlan, Decoder, FileVersion, Hold, SmallFiles, StepTimes};
+use crate::message::{DecodePlan, Decoder, FileVersion, Hold, SmallFiles, StepTimes, WriteAccess};
 use crate::time::UnixNs;
 use crate::wire::{proto, shape};
 
@@ -42,7 +42,7 @@ record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_byte
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
     growing, unsummed, notes, node, kind, changed, names, pack_key, acl, default_acl,
-    modified_ns, changed_ns, holes
+    modified_ns, changed_ns, holes, write_access
 } and escaped_target max 10_000 as encode_status, decode_status);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
@@ -60,6 +60,20 @@ fn decode_status(mut status: proto::FileStatus) -> proto::FileStatus {
         status.notes.push(crate::name::TARGET_END);
     }
     proto::FileStatus { growing: status.growing && !status.unsummed, ..status }
+}
+
+/// The default is omitted, so that all releases remember the same bytes for a response.
+impl Wire<Option<proto::WriteAccess>> for WriteAccess {
+    fn put(&self) -> Option<proto::WriteAccess> {
+        let WriteAccess { is_denied, is_blocked, quota: FileId(quota), room } = *self;
+        Some(proto::WriteAccess { is_denied, is_blocked, quota, room })
+            .filter(|access| *access != Default::default())
+    }
+
+    fn take(access: Option<proto::WriteAccess>, _field: &'static str) -> Result<Self, ConvertError> {
+        let proto::WriteAccess { is_denied, is_blocked, quota, room } = access.unwrap_or_default();
+        Ok(WriteAccess { is_denied, is_blocked, quota: FileId(quota), room })
+    }
 }
 
 record!(TrashEntry = proto::TrashEntry { id, path, deleted, expires, directory, by, bytes } max 10_000);
@@ -283,6 +297,7 @@ variants! {
     Append(proto::edit::Append) { file, piece }
     Fill(proto::edit::Fill) { file, length, piece }
     Cut(proto::edit::Cut) { file, length }
+    Admit(proto::edit::Admit) { file, end, appended, is_buffered }
     Guard(proto::edit::Guard) { file, holder }
     Stamp(proto::edit::Stamp) { file, modified }
     StampNs(proto::edit::StampNs) { file, modified }
@@ -311,6 +326,7 @@ variants! {
     unit ;
     value Made, Refused;
     Done(proto::edited::Done) { offset, length, content }
+    Admitted(proto::edited::Admitted) { file, access }
 }
 
 variants! {

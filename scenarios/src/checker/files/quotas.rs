@@ -11,7 +11,7 @@ use cairn_core::id::{ChunkId, FileId};
 use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::{Change, Command};
-use cairn_core::message::{FileStatus, QuotaLimits};
+use cairn_core::message::{Edit, FileStatus, QuotaLimits};
 
 use crate::cluster::{Cluster, root};
 use crate::masters::{Records, replayable};
@@ -21,6 +21,8 @@ const NAME: &str = "overshoot";
 
 /// What one mount may have queued under a delegation, in bytes and in inodes.
 const ALLOWANCE: [u64; 2] = [68 << 20, 10_000];
+/// What the buffered writes of all mounts together may add to a byte limit.
+const BUFFERED_OVERSHOOT: u64 = 68 << 20;
 const RESOURCES: [&str; 2] = ["bytes", "inodes"];
 
 /// The open tails, by file.
@@ -124,6 +126,8 @@ impl Limited {
             let allowed = if let Change::Changes { holder, .. } = change {
                 let added = &mut self.delegated.entry(*holder).or_default()[resource];
                 ALLOWANCE[resource].saturating_sub(std::mem::replace(added, *added + excess))
+            } else if resource == 0 && is_buffered(change) {
+                (limit + BUFFERED_OVERSHOOT).saturating_sub(limit.max(self.used[resource]))
             } else if resource == 0 {
                 let is_excused =
                     |chunk: &ChunkId| self.tails.as_ref().is_none_or(|tails| tails.contains(chunk));
@@ -137,7 +141,7 @@ impl Limited {
             if excess > allowed {
                 let (from, to, what) = (self.used[resource], used[resource], RESOURCES[resource]);
                 return Err(format!(
-                    "from {from} to {to} {what}, but its limit is {limit}, and tails and delegations explain {allowed} more"
+                    "from {from} to {to} {what}, but its limit is {limit}, and tails and mounts explain {allowed} more"
                 ));
             }
         }
@@ -149,6 +153,10 @@ impl Limited {
         }
         Ok(())
     }
+}
+
+fn is_buffered(change: &Change) -> bool {
+    matches!(change, Change::Edit { edits, .. } if edits.iter().any(|edit| matches!(edit, Edit::Admit { is_buffered: true, .. })))
 }
 
 /// Returns the files below a directory, once for each name.

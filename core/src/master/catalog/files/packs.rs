@@ -245,6 +245,10 @@ impl Catalog {
                     let names = (owner.as_deref(), group.as_deref());
                     self.edit_attributes(plan.identity, *file, (*mode, *modified), names, at)
                 }
+                &Edit::Admit { file, end, appended, is_buffered } => {
+                    plan.links.buffered_file.set(is_buffered.then_some(file));
+                    self.admit_batch(plan.identity, &plan.links, file, end, appended)
+                }
                 _ => self.edit_file(plan, edit, at, &mut room, events),
             };
             done.unwrap_or_else(|error| {
@@ -339,7 +343,11 @@ impl Catalog {
     }
 
     /// Returns the node of a file that `identity` may edit now.
-    fn changeable(&self, identity: &Identity, id: FileId) -> Result<Node, MasterError> {
+    pub(in crate::master::catalog) fn changeable(
+        &self,
+        identity: &Identity,
+        id: FileId,
+    ) -> Result<Node, MasterError> {
         let missing = || MasterError::NotFound(self.name_for(identity, id));
         let in_trash = self.check_ancestors(identity, id)? && !self.is_unlinked(id);
         let node =
@@ -417,6 +425,7 @@ impl Catalog {
             }
             Edit::Make { .. }
             | Edit::Publish { .. }
+            | Edit::Admit { .. }
             | Edit::Move { .. }
             | Edit::SetAttributes { .. }
             | Edit::Stamp { .. }

@@ -3,7 +3,7 @@
 //! A change is rejected only if it makes the usage of some limited directory grow beyond the limit. Growth is net, so
 //! deleting, truncating, overwriting, replacing with something smaller and renaming within a tree always succeed.
 //! Nothing is reserved. Acknowledged data is never rejected: the seal of a tail is not checked, and neither is a
-//! delegated step within its holder's allowance.
+//! delegated step within its holder's allowance. A mount's buffered writes may exceed a limit by a fixed amount.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -50,6 +50,8 @@ pub(in crate::master::catalog) struct Growth {
     arriving: Vec<FileId>,
     /// The change itself opens a tail.
     opens_tail: bool,
+    /// The bytes by which the change may exceed a limit.
+    overshoot: u64,
 }
 
 impl Growth {
@@ -189,6 +191,7 @@ impl Catalog {
         identity: &Identity,
         (id, node): (FileId, &Node),
         length: u64,
+        overshoot: u64,
     ) -> Result<(), MasterError> {
         let more = length.saturating_sub(node.file().map_or(0, |file| file.length));
         let is_far_from_overflow =
@@ -196,23 +199,28 @@ impl Catalog {
         if more == 0 || !self.namespace.is_counted() || self.quotas.is_empty() && is_far_from_overflow() {
             return Ok(());
         }
-        let mut growth = Growth::default();
+        let mut growth = Growth { overshoot, ..Growth::default() };
         for (parent, names) in self.namespace.parents_of(id, node).iter() {
             growth.apply(*parent, Delta { bytes: i128::from(more) * i128::from(*names), ..Delta::default() });
         }
         // A deleted file is not charged, but must not grow without bound: all of it must fit where it was.
-        if let Some((_, deleted)) = self.namespace.top_of(id).and_then(|top| self.trash.of_node(top)) {
-            let above = deleted.path.rsplit_once('/').map_or("", |(above, _)| above);
-            growth.add(self.deepest_at(above).0, length, 0);
+        if let Some(directory) = self.former_directory(id) {
+            growth.add(directory, length, 0);
         }
         self.check_growth(identity, growth)
+    }
+
+    /// Returns the deepest directory that still exists on the path of a deleted file.
+    pub(super) fn former_directory(&self, id: FileId) -> Option<FileId> {
+        let (_, deleted) = self.trash.of_node(self.namespace.top_of(id)?)?;
+        Some(self.deepest_at(deleted.path.rsplit_once('/').map_or("", |(above, _)| above)).0)
     }
 
     fn check_growth(&self, identity: &Identity, growth: Growth) -> Result<(), MasterError> {
         if self.quotas.is_waived {
             return Ok(());
         }
-        let Growth { by_directory, arriving, opens_tail } = growth;
+        let Growth { by_directory, arriving, opens_tail, overshoot } = growth;
         for (id, node, delta) in self.namespace.sum_upwards(by_directory, Delta::add) {
             let (Some(limits), Some(directory)) = (self.limits_of(id), node.directory()) else { continue };
             let Weight { length, files, directories, .. } = directory.below;
@@ -232,9 +240,9 @@ impl Catalog {
                 (QuotaResource::Bytes, limits.bytes, length, bytes),
             ];
             for (resource, limit, used, more) in all {
-                if let Some(limit) =
-                    limit.filter(|limit| more > 0 && i128::from(used) + more > i128::from(*limit))
-                    && self.namespace.top_of(id) == Some(ROOT)
+                if let Some(limit) = limit.filter(|limit| {
+                    more > 0 && i128::from(used) + more > i128::from(*limit) + i128::from(overshoot)
+                }) && self.namespace.top_of(id) == Some(ROOT)
                 {
                     let (directory, needs) =
                         (self.quota_name(identity, id), u64::try_from(more).unwrap_or(u64::MAX));

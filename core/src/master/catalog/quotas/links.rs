@@ -10,7 +10,7 @@ use crate::id::FileId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::names::namespace::{NOWHERE, ROOT};
 use crate::master::catalog::names::node::Node;
-use crate::message::Identity;
+use crate::message::{BUFFERED_OVERSHOOT_BYTES, Identity};
 
 /// Once a record has visited this many links, it starts on no further file that has any.
 const MAX_LINKS_VISITED: u64 = 20_000;
@@ -21,6 +21,8 @@ pub(in crate::master::catalog) struct LinkBudget {
     visited: Cell<u64>,
     /// A length up to which the file that is being edited is known to fit its quotas.
     fits: Cell<u64>,
+    /// The file whose edits are marked as buffered.
+    pub(in crate::master::catalog) buffered_file: Cell<Option<FileId>>,
 }
 
 impl Catalog {
@@ -32,11 +34,12 @@ impl Catalog {
         (id, node): (FileId, &Node),
         length: u64,
     ) -> Result<(), MasterError> {
+        let overshoot = if budget.buffered_file.get() == Some(id) { BUFFERED_OVERSHOOT_BYTES } else { 0 };
         if !self.supports_quotas_and_acls()
             || node.parent != NOWHERE
             || self.namespace.names_of(id).next().is_none()
         {
-            return self.check_length_quota(identity, (id, node), length);
+            return self.check_length_quota(identity, (id, node), length, overshoot);
         }
         let old = node.file().map_or(0, |file| file.length);
         let is_running = self.namespace.deferred_file() == Some(id);
@@ -52,7 +55,11 @@ impl Catalog {
         budget.visited.set(budget.visited.get() + parents.values().sum::<u64>());
         let above = self.namespace.sum_upwards((*parents).clone(), u64::saturating_add);
         let fits = above.iter().filter_map(|(id, directory, names)| {
-            let free = self.limits_of(*id)?.bytes?.checked_sub(directory.directory()?.below.length);
+            let free = self
+                .limits_of(*id)?
+                .bytes?
+                .saturating_add(overshoot)
+                .checked_sub(directory.directory()?.below.length);
             Some(free.map_or(0, |free| old.saturating_add(free / names)))
         });
         // A file whose names are all deleted has another rule.
@@ -61,7 +68,7 @@ impl Catalog {
         if length <= budget.fits.get() {
             Ok(())
         } else {
-            self.check_length_quota(identity, (id, node), length)
+            self.check_length_quota(identity, (id, node), length, overshoot)
         }
     }
 }

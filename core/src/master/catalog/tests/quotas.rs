@@ -285,3 +285,36 @@ fn a_snapshot_restore_is_checked_as_a_whole_and_keeps_limited_directories() {
     fixture.ok(back("root", "/", "s", "before"));
     assert!(!fixture.fits(small_file("/q/g", 1)));
 }
+
+#[test]
+fn only_a_buffered_batch_may_exceed_the_limit_and_only_by_68_mib() {
+    let mut fixture = Fixture::limited();
+    let file = fixture.catalog.stat(&caller("ann"), "/q/f").unwrap().node;
+    for (is_buffered, room) in [(false, 10), (true, 10 + (68 << 20))] {
+        assert!(fixture.fits(Edit::Admit { file, end: 0, appended: room, is_buffered }));
+        assert!(!fixture.fits(Edit::Admit { file, end: 91, appended: room, is_buffered }));
+    }
+    let (pack, _) = fixture.open_pack("ann");
+    let admit = Edit::Admit { file, end: 0, appended: 20, is_buffered: true };
+    let append = Edit::Append { file, piece: Piece { at: 0, length: 20, crc: 0 } };
+    assert!(matches!(
+        fixture.edit("ann", pack, vec![admit, append.clone()])[1],
+        Edited::Done { length: 110, .. }
+    ));
+    assert!(!fixture.fits(append));
+}
+
+#[test]
+fn status_has_the_room_under_the_tightest_quota_and_names_the_outermost() {
+    let mut fixture = Fixture::limited();
+    fixture.put("ann", "/q/sub/f", 2, false);
+    fixture.limit("/q/sub", Some(5), None);
+    let stat = |path| fixture.catalog.stat(&caller("ann"), path).unwrap();
+    let outer = stat("/q").node;
+    for (path, expected) in [("/q/sub/f", (outer, 3)), ("/q/f", (outer, 8)), ("/out/f", (FileId(0), 0))] {
+        let mut reply = MasterReply::Status(stat(path));
+        fixture.catalog.fill_write_access(&mut reply, false);
+        let MasterReply::Status(status) = reply else { panic!("{reply:?}") };
+        assert_eq!((status.write_access.quota, status.write_access.room), expected, "{path}");
+    }
+}

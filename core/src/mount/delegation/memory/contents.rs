@@ -88,6 +88,8 @@ impl Memory {
                     now.edits.push(Edit::StampNs { file, modified: *modified });
                     continue;
                 }
+                // The delegation's allowance covers the data.
+                FileEdit::Batch { .. } => continue,
                 _ => return None,
             };
             (offset + data.len() as u64 <= MAX_FILE_BYTES).then_some(())?;
