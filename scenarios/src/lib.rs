@@ -29,6 +29,8 @@ pub mod shape;
 pub mod shrink;
 pub mod sweep;
 pub mod user;
+mod write_path;
+mod writers;
 
 pub use ::workload;
 pub use ::workload::violation;

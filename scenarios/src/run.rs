@@ -39,7 +39,7 @@ use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::{PARTS, master, perform};
 use crate::workload::posix::{self, PosixOp, execute::Editor};
 use crate::workload::shared;
-use crate::{census, hosts, masters, memory, nemesis};
+use crate::{census, hosts, masters, memory, nemesis, writers};
 
 /// A new cluster must be serving within this time.
 const STARTUP_TIMEOUT: Span = Span::from_ms(30_000);
@@ -229,6 +229,7 @@ async fn execute_plan(
     let made = snapshots::follow(&cluster, &plan, &shared_names, &recorder);
     let programs = locks::follow(&cluster, &plan, &violations);
     let hosts = hosts::follow(&cluster, &plan, &violations);
+    let writer = writers::follow(&cluster, &plan, &violations);
     let compactions = nemesis::compactor::follow(&cluster, &plan);
     if let Some(upgrade_ms) = plan.upgrade_ms {
         let upgraded = world.clone();
@@ -272,6 +273,7 @@ async fn execute_plan(
     compactions.await;
     let made = made.await;
     locks::check(&cluster, programs, &violations).await;
+    writers::check(writer.await).await;
     let mut hosts = hosts.await;
     figures.done += hosts::found(hosts.as_ref());
     hosts::check(&mut hosts, &violations).await;

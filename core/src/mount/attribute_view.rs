@@ -17,31 +17,22 @@ pub struct Sight {
 }
 
 impl Nodes {
-    /// Returns a file's attributes including local writes. `sight` informs an open file of a content id and
-    /// length, so that its later reads do not end earlier, and returns its view.
-    pub fn with_written<F>(
+    /// Returns a file's attributes including local writes. `sight` informs the open file, if there is one, of a
+    /// content id and length, so that its later reads do not end earlier, and returns its view.
+    pub fn with_written(
         &mut self,
-        (number, seen): (u64, Known),
-        open: &[F],
-        sight: impl Fn(&F, (FileId, u64)) -> Sight,
+        number: u64,
+        seen: Known,
+        sight: impl FnOnce((FileId, u64)) -> Option<Sight>,
     ) -> Known {
-        for file in open {
-            let sight = sight(file, seen.version());
-            self.stored(number, sight.stored, sight.stamp);
-        }
-        let (stored, mut written, mut end) = (self.newest(number, seen).version(), None, 0);
-        for file in open {
-            // Buffered data may have been stored since the first pass.
-            let sight = sight(file, stored);
-            self.stored(number, sight.stored, sight.stamp);
-            if let Some((at, reach)) = sight.held {
-                (written, end) = (written.max(Some(at)), end.max(reach));
-            }
-        }
+        let newest = self.newest(number, seen);
+        let Some(sight) = sight(newest.version()) else { return newest };
+        self.stored(number, sight.stored, sight.stamp);
         let mut known = self.newest(number, seen);
-        known.modified = written.unwrap_or(known.modified);
-        known.changed = written.map_or(known.changed, |written| written.max(known.changed));
-        known.length = known.length.max(end);
+        if let Some((written, end)) = sight.held {
+            (known.modified, known.changed) = (written, written.max(known.changed));
+            known.length = known.length.max(end);
+        }
         known
     }
 }

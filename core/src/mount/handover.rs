@@ -52,7 +52,8 @@ pub struct SavedMount {
     pub lock_waits: Vec<LockWait>,
 }
 
-/// A file that is open under one identity.
+/// A file that is open under one identity. An entry without handles stands for a loss that has not been reported, and `is_lost` then says whether
+/// new descriptors fail.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SavedFile {
     /// The inode number.

@@ -125,6 +125,11 @@ impl Locks {
         }
     }
 
+    /// Returns the owners whose handles are all closed, but whose locks are not released yet.
+    pub fn unreleased(&self) -> Vec<Owner> {
+        self.locks.iter().filter(|(_, handles)| handles.is_empty()).map(|(owner, _)| *owner).collect()
+    }
+
     /// Removes a closed handle, and returns the owners that locked through no other one. A process releases
     /// its locks on close, so these own open file description locks, which the kernel does not mark as such.
     pub fn orphans(&mut self, file: FileId, handle: u64) -> Vec<Owner> {

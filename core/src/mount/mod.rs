@@ -12,6 +12,7 @@ mod nodes;
 mod numbered;
 mod prefetch;
 mod write_buffer;
+pub mod write_path;
 
 pub use addressing::Naming;
 pub use attribute_view::Sight;
@@ -29,7 +30,7 @@ pub use locks::{Locks, Owner, SavedLocks};
 pub use nodes::{Known, Nodes, ROOT, Route, SavedNodes};
 pub use numbered::{numbered, split_numbered};
 pub use prefetch::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};
-pub use write_buffer::WriteBuffer;
+pub use write_buffer::{Overlay, WriteBuffer};
 
 use crate::time::UnixMs;
 

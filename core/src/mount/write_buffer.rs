@@ -101,6 +101,11 @@ impl WriteBuffer {
         self.sent().chain(self.unsent()).map(|(at, bytes)| (at, Bytes::copy_from_slice(bytes))).collect()
     }
 
+    /// Returns the number of buffered bytes.
+    pub fn len(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns whether the buffer is empty.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
@@ -124,23 +129,34 @@ impl WriteBuffer {
     /// Returns the file's length with all buffered writes, given the stored `length`, which may already
     /// include the batch in flight.
     pub fn end(&self, length: u64) -> u64 {
-        let before = if self.sent().any(|(at, _)| at.is_none()) { self.before } else { length };
-        extended(extended(before, self.sent()).max(length), self.unsent())
+        extended(extended(self.length_before_batch(length), self.sent()).max(length), self.unsent())
     }
 
-    /// Returns the buffered data within a range, oldest first and without appends, as offsets relative to the
-    /// range. Also returns how far into the range these writes extend the file.
-    pub fn within(&self, offset: u64, length: usize) -> (Vec<(usize, Bytes)>, usize) {
-        let (end, mut found, mut reach) = (offset.saturating_add(length as u64), Vec::new(), offset);
-        for (at, bytes) in self.sent().chain(self.unsent()).filter_map(|(at, bytes)| Some((at?, bytes))) {
-            let (from, to) = (at.max(offset), end.min(at + bytes.len() as u64));
-            reach = reach.max(to);
+    fn length_before_batch(&self, length: u64) -> u64 {
+        if self.sent().any(|(at, _)| at.is_none()) { self.before } else { length }
+    }
+
+    /// Returns the buffered data within a range. Appends are included only if the stored length is given, at the offsets that they get unless
+    /// another client appends first.
+    pub fn overlay(&self, offset: u64, length: usize, stored_length: Option<u64>) -> Overlay {
+        let (range_end, mut overlay) = (offset.saturating_add(length as u64), Overlay::default());
+        let mut file_end = stored_length.map(|stored| self.length_before_batch(stored));
+        for (index, (place, bytes)) in self.sent().chain(self.unsent()).enumerate() {
+            if index == self.batch.len() {
+                file_end = file_end.max(stored_length);
+            }
+            let Some(at) = place.or(file_end) else { continue };
+            let end = at + bytes.len() as u64;
+            file_end = file_end.map(|file_end| file_end.max(end));
+            overlay.is_provisional |= place.is_none();
+            let (from, to) = (at.max(offset), range_end.min(end));
+            overlay.reach = overlay.reach.max(to.saturating_sub(offset) as usize);
             if from < to {
                 let part = &bytes[(from - at) as usize..(to - at) as usize];
-                found.push(((from - offset) as usize, Bytes::copy_from_slice(part)));
+                overlay.parts.push(((from - offset) as usize, Bytes::copy_from_slice(part)));
             }
         }
-        (found, (reach - offset) as usize)
+        overlay
     }
 
     /// Returns the next batch for a file of `length` bytes, and the same one again until
@@ -182,13 +198,78 @@ impl WriteBuffer {
         batch.len()
     }
 
-    /// Discards all buffered appends. Returns whether there were any.
-    pub fn drop_appends(&mut self) -> bool {
-        self.batch.retain(|(at, _)| at.is_some());
-        self.waiting.retain(|(at, _)| at.is_some());
-        self.begun.take_if(|(at, _)| at.is_none());
-        let left = self.sent().chain(self.unsent()).map(|(_, bytes)| bytes.len()).sum();
-        core::mem::replace(&mut self.bytes, left) > left
+    /// Removes the first `stored_bytes` of the batch. The rest was not applied, and goes into the next batch.
+    pub fn complete(&mut self, mut stored_bytes: usize) {
+        if stored_bytes == self.sent().map(|(_, bytes)| bytes.len()).sum() {
+            self.stored();
+            return;
+        }
+        self.bytes -= stored_bytes;
+        let mut rest = VecDeque::new();
+        for (place, mut data) in core::mem::take(&mut self.batch) {
+            let skipped = data.split_to(stored_bytes.min(data.len())).len();
+            stored_bytes -= skipped;
+            if !data.is_empty() {
+                rest.push_back((place.map(|at| at + skipped as u64), BytesMut::from(data)));
+            }
+        }
+        rest.append(&mut self.waiting);
+        self.waiting = rest;
+    }
+
+    /// Follows a truncation to `length`, after which `stored_length` bytes are stored. No batch may be in flight.
+    pub fn truncate(&mut self, length: u64, stored_length: u64) {
+        let mut end = stored_length;
+        for (place, data) in core::mem::take(self).writes() {
+            let at = place.unwrap_or(end);
+            end = end.max(at + data.len() as u64);
+            self.write(place, &data[..length.saturating_sub(at).min(data.len() as u64) as usize]);
+        }
+        // The new end lies in the gap before a removed write.
+        if end >= length && self.end(stored_length) < length {
+            self.write(Some(length - 1), &[0]);
+        }
+    }
+}
+
+/// The buffered data within a range of a file.
+#[derive(Debug, Default)]
+pub struct Overlay {
+    /// Oldest first, at offsets relative to the range.
+    parts: Vec<(usize, Bytes)>,
+    /// How far into the range the buffered writes extend the file.
+    reach: usize,
+    /// It depends on appends whose offsets may still change.
+    pub is_provisional: bool,
+}
+
+impl Overlay {
+    /// Returns whether the range has no buffered data.
+    pub fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    /// Returns whether the buffered data replaces the first `length` bytes of the range, so that a read needs no chunkserver.
+    pub fn covers(&self, length: usize) -> bool {
+        let mut ranges: Vec<(usize, usize)> =
+            self.parts.iter().map(|(at, part)| (*at, at + part.len())).collect();
+        ranges.sort_unstable();
+        let covered =
+            ranges.into_iter().fold(0, |end, (from, to)| if from <= end { end.max(to) } else { end });
+        !self.is_empty() && covered >= length
+    }
+
+    /// Returns the stored bytes of the range with the buffered data on top.
+    pub fn apply(self, stored: Bytes) -> Bytes {
+        if self.is_empty() && self.reach <= stored.len() {
+            return stored;
+        }
+        let mut bytes = BytesMut::from(stored);
+        bytes.resize(bytes.len().max(self.reach), 0);
+        for (at, part) in self.parts {
+            bytes[at..at + part.len()].copy_from_slice(&part);
+        }
+        bytes.freeze()
     }
 }
 
@@ -233,10 +314,6 @@ mod tests {
             held.stored();
         }
         assert_eq!(lengths, [head.len(), head.len() + 4]);
-        held.write(Some(1), b"placed");
-        held.begin(None, b"added");
-        assert_eq!([held.drop_appends(), held.drop_appends()], [true, false]);
-        assert_eq!(held.end(0), 7);
     }
 
     #[test]
@@ -260,7 +337,7 @@ mod tests {
     proptest! {
         #[test]
         fn stored_and_buffered_data_together_match_all_writes(
-            steps in proptest::collection::vec((0_u8..8, proptest::option::weighted(0.9, 0_u64..60), 1_usize..20), 1..60),
+            steps in proptest::collection::vec((0_u8..10, proptest::option::weighted(0.9, 0_u64..60), 1_usize..20), 1..60),
         ) {
             let (mut held, mut stored, mut model) = (WriteBuffer::default(), Vec::new(), Vec::new());
             let mut is_unanswered = false;
@@ -270,6 +347,18 @@ mod tests {
                     0..=3 => held.write(place, &bytes),
                     4 => held.begin(place, &bytes),
                     _ if core::mem::take(&mut is_unanswered) => drop(held.stored()),
+                    5 => {
+                        model.truncate(3 * length);
+                        stored.truncate(model.len());
+                        held.truncate(model.len() as u64, stored.len() as u64);
+                    }
+                    6 => {
+                        // The master applies only the beginning of the batch.
+                        held.batch(stored.len() as u64);
+                        let Some((at, data)) = held.batch.first().cloned() else { continue };
+                        put(&mut stored, at, &data[..length.min(data.len())]);
+                        held.complete(length.min(data.len()));
+                    }
                     _ => {
                         let edits = held.batch(stored.len() as u64);
                         apply(&mut stored, edits);
@@ -280,13 +369,12 @@ mod tests {
                     put(&mut model, place, &bytes);
                 }
                 prop_assert_eq!(held.end(stored.len() as u64), model.len() as u64);
-                if !held.has_appends() {
-                    let (parts, reach) = held.within(5, 1_000);
-                    let mut read = stored.get(5..).unwrap_or_default().to_vec();
-                    read.resize(read.len().max(reach), 0);
-                    parts.iter().for_each(|(at, bytes)| put(&mut read, Some(*at as u64), bytes));
-                    prop_assert_eq!(read, model.get(5..).unwrap_or_default());
+                let overlay = held.overlay(5, 10_000, Some(stored.len() as u64));
+                let mut below = stored.get(5..).unwrap_or_default();
+                if overlay.covers(below.len()) {
+                    below = &[];
                 }
+                prop_assert_eq!(overlay.apply(Bytes::copy_from_slice(below)), model.get(5..).unwrap_or_default());
             }
         }
     }

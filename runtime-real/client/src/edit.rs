@@ -125,14 +125,12 @@ impl File {
         let state = State {
             stored: (status.id, status.length),
             pack_key: status.pack_key,
-            stamp: None,
             looked: Instant::now(),
             held: WriteBuffer::default(),
             unsent: None,
             guard: None,
             failed: None,
-            failures: 0,
-            mounted: None,
+            is_mounted: false,
             clock: cluster.clock().clone(),
         };
         Ok(File {
@@ -180,18 +178,15 @@ struct State {
     stored: (FileId, u64),
     /// Follows from the file's storage class when it was last looked at.
     pack_key: PackKey,
-    /// When that version was written, if it was through this `File`.
-    stamp: Option<SystemTime>,
     looked: Instant,
     held: WriteBuffer,
     /// The times of the first and the last buffered write.
     unsent: Option<(Instant, SystemTime)>,
     /// The holder of the locks under which the file is being changed.
     guard: Option<FileId>,
-    /// The error of the last attempt to send, and the number of failed attempts.
+    /// The error of the last attempt to send.
     failed: Option<ClientError>,
-    failures: u64,
-    mounted: Option<mounted::Mounted>,
+    is_mounted: bool,
     clock: Arc<HostClock>,
 }
 
@@ -205,7 +200,7 @@ impl State {
     fn covers(&self, offset: u64, length: usize) -> bool {
         let is_beyond = offset.saturating_add(length as u64) > self.stored.1;
         !self.held.is_empty()
-            && (is_beyond || self.held.has_appends() || !self.held.within(offset, length).0.is_empty())
+            && (is_beyond || self.held.has_appends() || !self.held.overlay(offset, length, None).is_empty())
     }
 
     /// Updates `unsent` after data was added to or removed from the buffer.
@@ -220,24 +215,20 @@ impl State {
     /// Records the version reported by the master. `before` was current when the request was sent; a version
     /// learned since then may be newer.
     fn hear(&mut self, before: (FileId, u64), now: (FileId, u64)) {
-        if now != self.stored && (self.stored == before || now > self.stored) {
-            (self.stored, self.stamp) = (now, None);
+        if self.stored == before || now > self.stored {
+            self.stored = now;
         }
         self.looked = Instant::now();
     }
 
     fn check(&self) -> Result<()> {
-        self.failed.clone().filter(|_| self.mounted.is_none()).map_or(Ok(()), Err)
+        self.failed.clone().map_or(Ok(()), Err)
     }
 }
 
 impl File {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn now(&self) -> SystemTime {
-        self.cluster.clock().system_time()
     }
 
     /// Reads `length` bytes at `offset`, or fewer at the end of the file. If buffered writes affect the
@@ -288,7 +279,7 @@ impl File {
         if data.is_empty() {
             return Ok(self.state().stored.1);
         }
-        let added = self.change(Vec::from([FileEdit::Append { data }]), self.now(), |_| {}).await;
+        let added = self.change(Vec::from([FileEdit::Append { data }]), |_| {}).await;
         added.inspect_err(|error| self.state().fail(error))
     }
 
@@ -299,7 +290,7 @@ impl File {
         let _turn = self.sent().await?;
         let (_, from) = self.look().await?;
         let edit = if length <= from { FileEdit::Cut { length } } else { FileEdit::Grow { from, length } };
-        self.change(Vec::from([edit]), self.now(), |_| {}).await.map(drop)
+        self.change(Vec::from([edit]), |_| {}).await.map(drop)
     }
 
     /// Waits until all writes are stored and visible to all clients. A failure is permanent: the file must be

@@ -12,7 +12,7 @@ use cairn_core::mount::numbered;
 pub use cairn_core::mount::{MAX_SAVED_BYTES, Negotiated, SavedMount, SavedMountError};
 pub use connection::Connection;
 
-use crate::{MountError, MountOptions, Mounted, Starting, mounted_directory};
+use crate::{MountError, MountOptions, Mounted, Starting, delegations, mounted_directory};
 
 /// What the earlier processes of a connection have left.
 #[derive(Debug)]
@@ -73,23 +73,22 @@ impl Mounted {
     /// before its successor starts; the mount stays, and calls wait for the successor.
     ///
     /// This waits for the cluster, so the caller needs a timeout. Giving up amounts to a crash.
-    pub async fn hand_over(mut self) -> Result<SavedMount, String> {
+    pub async fn hand_over(self) -> Result<SavedMount, String> {
         let mut lock_waits = Vec::new();
         // Every step can wait for the cluster, so all of them run under `stop`, which saves a rescue copy of the
-        // write-back queue if they take long.
+        // unstored changes if they take long.
         let stopping = async {
             lock_waits = tokio::select! {
                 stopped = self.kernel.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
                 _ = self.unmounted() => return self.flush().await.and(Err("the mount has ended".to_owned())),
             };
-            self.kernel.flush_open_files().await;
-            // Without write-back, a failure concerns only single files, and the state marks those as lost.
-            if self.write_back.is_some() { self.flush().await } else { Ok(()) }
+            // A failure concerns only single files. Their data is rescued, and the state marks them as lost.
+            let _ = self.writes.flush_all().await;
+            delegations::end(&self.cluster)
+                .await
+                .map_err(|error| format!("not all changes are stored: {error}"))
         };
-        self.stop(stopping).await?;
-        // A keep-alive that ends the locks must not run between saving them and saving their files.
-        self.tending.abort();
-        let _ = (&mut self.tending).await;
+        self.rescuer.stop(stopping).await?;
         Ok(self.kernel.save(lock_waits).await)
     }
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, Cluster, FileId, Identity, MasterError, MasterRequest, Result};
-use cairn_core::message::{Hold, Lock, MasterReply};
+use cairn_core::message::{Hold, Lock, MasterReply, StorageOptions};
 use cairn_core::mount::SavedHolder;
 
 use crate::files::Files;
-use crate::locks::{KEEPALIVE_INTERVAL, begin_holder};
+use crate::locks::KEEPALIVE_INTERVAL;
 use crate::{Ended, Masters};
 
 /// How long a file is open before it is held.
@@ -96,7 +96,7 @@ impl Holds {
         let mut open: Vec<(Identity, HashMap<FileId, Use>)> =
             holders.iter().map(|holder| (holder.cluster.identity(), HashMap::new())).collect();
         for handle in self.files.handles() {
-            let (file, identity) = (handle.file.node(), handle.file.cluster.identity());
+            let (file, identity) = (FileId(handle.file.number), handle.file.cluster.identity());
             // Files in snapshots cannot be held.
             if file.of_present() != file {
                 continue;
@@ -127,6 +127,15 @@ impl Holds {
                 || holder.pack.is_some_and(|(_, at)| at.elapsed() < 3 * KEEPALIVE_INTERVAL)
         });
         updated
+    }
+}
+
+/// Begins a pack that serves as a session: the master releases its holds when it ends.
+async fn begin_holder(cluster: &Cluster) -> Result<FileId> {
+    let options = StorageOptions { durability: cairn_client::Durability::Sync, ..StorageOptions::default() };
+    match cluster.master(MasterRequest::BeginPack { options }).await? {
+        MasterReply::Pack(pack) => Ok(pack.file),
+        other => unreachable!("unexpected response to BeginPack: {other:?}"),
     }
 }
 

@@ -3,7 +3,6 @@
 //! The caches and logic are in [`cairn_core::mount`]. `fuse` handles the FUSE protocol and is the only
 //! module that depends on `fuser`.
 
-mod deferred_attributes;
 mod delegations;
 mod file_mutex;
 mod files;
@@ -15,8 +14,9 @@ mod namespace;
 mod owners;
 mod process;
 mod rescue;
+mod rescuer;
 pub mod table;
-mod write_back;
+mod write_path;
 
 pub use handover::{
     Connection, MAX_SAVED_BYTES, Negotiated, Predecessor, SavedMount, SavedMountError, Takeover, take_over,
@@ -25,20 +25,20 @@ pub use namespace::{MountNamespace, mount_table};
 pub use rescue::open_default_log;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, FileStatus, MasterError};
 use cairn_core::master::levels;
+use cairn_core::mount::write_path::WritePath;
 use cairn_core::mount::{Naming, numbered};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use files::Files;
 use fuse::{Kernel, Unmounter};
-use locks::Locks;
-use write_back::WriteBack;
+use rescuer::Rescuer;
+use write_path::Writes;
 
 /// The prefix of Cairn's sources in the mount table. The file system type cannot identify them, because it is
 /// plain `fuse` for every mount by root.
@@ -105,7 +105,7 @@ pub struct MountOptions {
     pub uses_trash: bool,
     /// When changes are committed.
     pub mode: CommitMode,
-    /// Where a write-back mount saves changes that it cannot store; by default in the user's state directory.
+    /// Where the mount saves changes that it cannot store; by default in the user's state directory.
     pub rescue_dir: Option<PathBuf>,
     /// How long names and attributes are cached.
     pub timeouts: CacheTimeouts,
@@ -147,10 +147,9 @@ pub struct Mounted {
     unmounter: Unmounter,
     kernel: Arc<Kernel>,
     at: PathBuf,
-    files: Arc<Files>,
-    write_back: Option<Arc<WriteBack>>,
+    writes: Arc<Writes>,
+    rescuer: Arc<Rescuer>,
     cluster: Cluster,
-    tending: tokio::task::JoinHandle<()>,
     ended: Ended,
 }
 
@@ -180,8 +179,6 @@ async fn mounted_directory(cluster: &Cluster, path: &str) -> Result<FileStatus, 
 struct Starting {
     kernel: Arc<Kernel>,
     masters: Arc<Masters>,
-    files: Arc<Files>,
-    locks: Arc<Locks>,
 }
 
 impl Starting {
@@ -191,20 +188,20 @@ impl Starting {
         options: &MountOptions,
         extra_groups: Vec<String>,
     ) -> Result<Starting, MountError> {
+        let is_write_back = options.mode == CommitMode::WriteBack && !options.read_only;
         let masters = Arc::new(Masters {
+            writes: Writes::start(cluster.clone(), is_write_back),
             cluster: cluster.clone(),
             root: root.node,
             are_current: false.into(),
-            are_latest: false.into(),
+            level: 0.into(),
         });
         masters.ask().await?;
-        let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
-        let open = (files.clone(), locks.clone());
-        let kernel = Arc::new(Kernel::new(masters.clone(), open, (root, at), options, extra_groups).await);
-        if kernel.write_back().is_some() {
+        let kernel = Arc::new(Kernel::new(masters.clone(), (root, at), options, extra_groups).await);
+        if is_write_back {
             delegations::begin(&cluster).await?;
         }
-        Ok(Starting { kernel, masters, files, locks })
+        Ok(Starting { kernel, masters })
     }
 
     /// Connects the file system to the kernel with `attach`, and starts the background work.
@@ -213,8 +210,8 @@ impl Starting {
         at: &Path,
         attach: impl FnOnce(Arc<Kernel>, Handle, Tell) -> std::io::Result<(Unmounter, T)> + Send + 'static,
     ) -> Result<(Mounted, T), MountError> {
-        let Starting { kernel, masters, files, locks } = self;
-        let (write_back, (tell, ended)) = (kernel.write_back(), watch::channel(None));
+        let Starting { kernel, masters } = self;
+        let (rescuer, (tell, ended)) = (kernel.rescuer(), watch::channel(None));
         let (served, runtime) = (kernel.clone(), Handle::current());
         // Mounting waits for the runtime, so it must not block one of its worker threads.
         let mounting = move || attach(served, runtime, Box::new(move |end| drop(tell.send(Some(end)))));
@@ -222,14 +219,11 @@ impl Starting {
             tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|end| Err(std::io::Error::other(end)));
         let (unmounter, result) =
             mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
-        let tending = tokio::spawn(tend(files.clone(), locks, ended.clone()));
-        if let Some(write_back) = &write_back {
-            tokio::spawn(write_back.clone().watch(ended.clone()));
-        }
-        let (cluster, at) = (masters.cluster.clone(), at.to_owned());
+        tokio::spawn(kernel.clone().watch_losses(ended.clone()));
+        let (cluster, writes, at) = (masters.cluster.clone(), masters.writes.clone(), at.to_owned());
         tokio::spawn(kernel.holds().maintain(masters.clone(), ended.clone()));
         tokio::spawn(masters.await_upgrade(ended.clone()));
-        Ok((Mounted { unmounter, kernel, at, files, write_back, cluster, tending, ended }, result))
+        Ok((Mounted { unmounter, kernel, at, writes, rescuer, cluster, ended }, result))
     }
 }
 
@@ -240,7 +234,8 @@ struct Masters {
     /// The cluster's id of the mounted directory.
     root: FileId,
     are_current: AtomicBool,
-    are_latest: AtomicBool,
+    level: AtomicU32,
+    writes: Arc<Writes>,
 }
 
 impl Masters {
@@ -252,7 +247,7 @@ impl Masters {
 
     /// Returns whether the masters support precise times, holes, held and unnamed files, quotas and ACLs.
     fn are_latest(&self) -> bool {
-        self.are_latest.load(Ordering::Relaxed)
+        self.level.load(Ordering::Relaxed) >= levels::SAFETY
     }
 
     fn naming(&self) -> Naming {
@@ -265,31 +260,19 @@ impl Masters {
             Err(ClientError::Master(MasterError::InvalidPath { .. })) => {}
             Err(error) => return Err(error),
         }
-        self.are_latest.store(self.cluster.feature_level().await? >= levels::SAFETY, Ordering::Relaxed);
+        // Masters that cannot report their level count as `JOINED`, although they may be older.
+        let level = if self.are_current() { self.cluster.feature_level().await? } else { levels::MOUNTS };
+        self.writes.step(|path| path.set_level(level));
+        self.level.store(level, Ordering::Relaxed);
         Ok(())
     }
 
     /// Polls older masters until they are upgraded, so that the mount starts using the new features.
     async fn await_upgrade(self: Arc<Self>, mut ended: Ended) {
-        while !self.are_latest()
+        while self.level.load(Ordering::Relaxed) < levels::LATEST
             && tokio::time::timeout(locks::KEEPALIVE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err()
         {
             let _ = self.ask().await;
-        }
-    }
-}
-
-/// Runs a mount's background work until it ends: flushing old writes and keeping locks alive.
-async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: Ended) {
-    let look = Duration::from_secs(1);
-    let mut told = tokio::time::Instant::now();
-    while tokio::time::timeout(look, ended.wait_for(Option::is_some)).await.is_err() {
-        files.send_old();
-        if told.elapsed() >= locks::KEEPALIVE_INTERVAL {
-            told = tokio::time::Instant::now();
-            for number in locks.tell().await {
-                files.of(number).iter().for_each(|file| file.lose());
-            }
         }
     }
 }
@@ -346,15 +329,14 @@ impl Mounted {
     }
 
     async fn stop(&self, flush: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-        match &self.write_back {
-            Some(write_back) => write_back.stop(flush).await,
-            None => flush.await,
-        }
+        let stopped = self.rescuer.stop(flush).await;
+        self.rescuer.describe_losses().await.map_or(stopped, Err)
     }
 
     async fn flush(&self) -> Result<(), String> {
+        self.writes.step(WritePath::stop_buffering);
         // Both wait for the same cluster, so they share one timeout.
-        let (written, queued) = tokio::join!(self.files.send_all(), delegations::end(&self.cluster));
+        let (written, queued) = tokio::join!(self.writes.flush_all(), delegations::end(&self.cluster));
         queued.and(written).map_err(|error| format!("not all changes are stored: {error}"))
     }
 }

@@ -1,4 +1,4 @@
-//! Rescue directories: local copies of changes that a write-back mount has acknowledged and the cluster does not have.
+//! Rescue directories: local copies of changes that a mount has accepted and the cluster does not have.
 //!
 //! Only the mount's user can read one. File data is sorted by whether it can be copied back as it is, and everything is synced before a save returns.
 
@@ -14,7 +14,7 @@ use cairn_core::mount::{Location, Unsent, UnsentFile};
 use cairn_core::name;
 
 const README: &str = "\
-A Cairn mount in write-back mode saved changes here that it could not store in the cluster.
+A Cairn mount saved changes here that it could not store in the cluster.
 
 operations.txt  the changes, in the order in which programs made them
 complete/       whole files under their cluster paths; copy them back as they are
@@ -37,7 +37,7 @@ pub(crate) fn parents(chosen: Option<&Path>, mount_point: &Path) -> Vec<PathBuf>
     all.into_iter().flatten().filter(|parent| !parent.starts_with(mount_point)).collect()
 }
 
-/// Opens the default log of a write-back mount in the background, next to its rescue directories, which the log names.
+/// Opens the default log of a mount in the background, next to its rescue directories, which the log names.
 /// A log that has grown large replaces the previous one.
 ///
 /// # Errors
@@ -83,16 +83,11 @@ fn create_in(parent: &Path, unsent: &Unsent, path_of: &dyn Fn(&Location) -> Stri
         .permissions(Permissions::from_mode(0o700))
         .tempdir_in(parent)?;
     std::fs::write(directory.path().join("README.txt"), README)?;
-    add(directory.path(), unsent, path_of)?;
+    fill(directory.path(), unsent, path_of)?;
     Ok(directory.keep())
 }
 
-/// Saves further changes in a rescue directory.
-pub(crate) fn add(
-    directory: &Path,
-    unsent: &Unsent,
-    path_of: &dyn Fn(&Location) -> String,
-) -> io::Result<()> {
+fn fill(directory: &Path, unsent: &Unsent, path_of: &dyn Fn(&Location) -> String) -> io::Result<()> {
     let mut journal = String::new();
     for operation in &unsent.operations {
         let paths: Vec<String> =

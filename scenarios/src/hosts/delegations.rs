@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::client::Client;
 use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::FileId;
 use cairn_core::mount::DelegationCall;
+use cairn_core::mount::write_path::{FileCall, Target};
 
 use super::Hosts;
 use super::model::Tag;
@@ -64,8 +64,8 @@ impl Hosts {
         Ok(is_unsent)
     }
 
-    /// Does a mount's background work for delegations. Returns the open files that a loss has invalidated.
-    pub(super) async fn maintain_delegations(&mut self, host: usize) -> Result<Vec<u64>, String> {
+    /// Does a mount's background work for delegations.
+    pub(super) async fn maintain_delegations(&mut self, host: usize) -> Result<(), String> {
         self.hosts[host].mount.connect().await;
         if self.write_back[host] && !std::mem::replace(&mut self.hosts[host].changes.uses_delegations, true) {
             let begin = DelegationCall::Begin { host: format!("host{host}"), options: Default::default() };
@@ -73,12 +73,13 @@ impl Hosts {
         }
         self.update_delegation_state(host)?;
         if !self.has_unprocessed_loss(host) && !self.rng.chance(1, 8) {
-            return Ok(Vec::new());
+            return Ok(());
         }
         self.hosts[host].changes.is_fenced |= self.has_unprocessed_loss(host);
         self.write_behind_loss(host).await?;
         self.hosts[host].mount.losses = self.hosts[host].changes.losses;
-        Ok(self.hosts[host].mount.take_losses().await)
+        self.hosts[host].mount.poll_queue().await;
+        Ok(())
     }
 
     /// Acknowledges a loss at a random time, as an operator would.
@@ -122,8 +123,8 @@ impl Hosts {
     }
 
     /// Completes an `fsync` after all data has been sent.
-    pub(super) async fn sync(&mut self, host: usize, (number, file): (u64, Tag)) -> Result<(), String> {
-        let synced = self.hosts[host].mount.delegations(DelegationCall::Settle(Some(FileId(number)))).await;
+    pub(super) async fn sync(&mut self, host: usize, target: Target, file: Tag) -> Result<(), String> {
+        let synced = self.hosts[host].mount.call(target, FileCall::Sync).await;
         self.update_delegation_state(host)?;
         if self.hosts[host].changes.is_fenced && synced.is_ok() {
             return Err(format!("a sync of {file:?} succeeded after an unacknowledged loss"));

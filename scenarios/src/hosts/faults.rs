@@ -39,7 +39,8 @@ impl Hosts {
         let (world, client) = (self.cluster.world.clone(), self.clients[host].clone());
         if lock(&self.lives.0).remove(client.name()) {
             let away_until = self.hosts[host].away_until;
-            self.hosts[host] = Host::new(Mount::new(world.clone(), client.clone(), &self.root));
+            self.hosts[host] =
+                Host::new(Mount::new(&self.cluster, client.clone(), self.identity.clone(), &self.root));
             self.hosts[host].away_until = away_until;
         }
         Ok(world.is_up(client.name()) && world.now() >= self.hosts[host].away_until)

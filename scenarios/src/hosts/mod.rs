@@ -18,8 +18,10 @@ mod revocations;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::error::{ClientError, MasterError};
+use cairn_core::master::levels;
 use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
 use cairn_core::mount::ROOT;
+use cairn_core::mount::write_path::Target;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::ClientHandle;
@@ -54,6 +56,7 @@ pub struct Hosts {
     /// The time at which the programs stop.
     until: Time,
     root: FileStatus,
+    identity: Identity,
     names: [&'static str; 3],
     clients: Vec<ClientHandle>,
     lives: Lives,
@@ -119,7 +122,7 @@ pub fn follow(
         cluster.world.clone().spawn(async move {
             cluster.world.sleep(at).await;
             let until = cluster.world.now() + lasts;
-            let mut hosts = Hosts::begin(cluster, clients, rng, keeps, until).await?;
+            let mut hosts = Hosts::begin(cluster, clients, identity, rng, keeps, until).await?;
             hosts.stops_mounts = modes.is_some();
             let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
             hosts.write_back = modes.into_iter().map(|mode| mode && allows_write_back).collect();
@@ -148,6 +151,7 @@ fn is_harmless(action: &Fault) -> bool {
             | Fault::Compact { .. }
             | Fault::SetClass { .. }
             | Fault::Locks
+            | Fault::Writers
     )
 }
 
@@ -199,6 +203,7 @@ impl Hosts {
     async fn begin(
         cluster: Cluster,
         clients: Vec<ClientHandle>,
+        identity: Identity,
         rng: Rng,
         keeps: bool,
         until: Time,
@@ -213,9 +218,10 @@ impl Hosts {
             cluster.world.sleep(Span::from_ms(100)).await;
             (cluster.world.now() < until).then_some(())?;
         };
-        let names = if mount::is_upgraded(&clients[0]).await { NAMES_WITH_ESCAPE } else { NAMES };
+        let names =
+            if mount::feature_level(&clients[0]).await >= levels::SAFETY { NAMES_WITH_ESCAPE } else { NAMES };
         let mount =
-            |client: &ClientHandle| Host::new(Mount::new(cluster.world.clone(), client.clone(), &root));
+            |client: &ClientHandle| Host::new(Mount::new(&cluster, client.clone(), identity.clone(), &root));
         let (hosts, lives) = (clients.iter().map(mount).collect(), Lives::watch(&cluster.world));
         let (judge, made, handles, numbers, unsettled, torn, claims) = Default::default();
         Some(Hosts {
@@ -223,6 +229,7 @@ impl Hosts {
             rng,
             until,
             root,
+            identity,
             names,
             clients,
             lives,
@@ -350,13 +357,18 @@ impl Hosts {
                 below.push((number, tag));
                 continue;
             }
-            let told = self.hosts[0].mount.open(&status);
+            self.handles += 1;
+            let told = self.hosts[0].mount.open(self.handles, &status);
             self.learn(
                 0,
                 Call::Look(tag, Vec::new()),
                 Some(CallResult::Attributes(told.length, Some(told.modified))),
             )?;
-            match self.hosts[0].mount.read(number).await {
+            match self.hosts[0]
+                .mount
+                .read(Target { file: status.node, handle: self.handles, thread: 0 })
+                .await
+            {
                 Ok(bytes) => self.learn(0, Call::Read(tag, Vec::new()), Some(CallResult::Bytes(bytes)))?,
                 Err(error) => return Ok(Err(error)),
             }

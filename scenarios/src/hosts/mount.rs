@@ -5,18 +5,21 @@
 mod files;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cairn_core::client::ClientRequest;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::master::levels;
-use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Prefetcher, Route, Step, split_numbered};
-use cairn_core::time::UnixNs;
+use cairn_core::message::{FileKind, FileStatus, Identity, MasterReply, MasterRequest, StorageOptions};
+use cairn_core::mount::write_path::Settings;
+use cairn_core::mount::{Known, Listing, Naming, Nodes, Prefetcher, Route, Step, split_numbered};
+use cairn_core::time::{Span, UnixNs};
 use runtime_sim::{ClientHandle, World};
 
-use self::files::OpenFile;
 use super::pages::Pages;
+use crate::cluster::Cluster;
 use crate::workload::perform::{Answer, master};
+use crate::write_path::SimWrites;
 
 /// How long an unlinked file is retained if it is open on this host, and if it may be open elsewhere.
 const OPEN_LOCALLY_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -36,9 +39,9 @@ pub(super) struct Mount {
     /// The log is known to accept precise times and exchanges.
     pub(super) is_upgraded: bool,
     nodes: Nodes,
-    locks: Locks,
+    identity: Identity,
+    writes: Arc<SimWrites>,
     prefetcher: Prefetcher,
-    open: BTreeMap<u64, OpenFile>,
     /// The number of delegation losses that the mount has processed.
     pub(super) losses: u64,
     /// The kernel's page cache.
@@ -49,10 +52,12 @@ fn known(status: &FileStatus) -> Known {
     Known::of(status, (0, 0))
 }
 
-/// Whether the log accepts precise times, exchanges and escaped names.
-pub(super) async fn is_upgraded(client: &ClientHandle) -> bool {
-    let reply = master(client, MasterRequest::FeatureLevel).await;
-    matches!(reply, Ok(MasterReply::FeatureLevel { level: levels::SAFETY.. }))
+/// Returns the masters' feature level, or the lowest one that a run uses if they do not respond.
+pub(super) async fn feature_level(client: &ClientHandle) -> u32 {
+    match master(client, MasterRequest::FeatureLevel).await {
+        Ok(MasterReply::FeatureLevel { level }) => level,
+        _ => levels::JOINED,
+    }
 }
 
 fn unexpected<T>(what: impl std::fmt::Debug) -> T {
@@ -60,10 +65,19 @@ fn unexpected<T>(what: impl std::fmt::Debug) -> T {
 }
 
 impl Mount {
-    pub(super) fn new(world: World, client: ClientHandle, root: &FileStatus) -> Mount {
+    pub(super) fn new(
+        cluster: &Cluster,
+        client: ClientHandle,
+        identity: Identity,
+        root: &FileStatus,
+    ) -> Mount {
+        let world = cluster.world.clone();
         let (naming, nodes) =
             (Naming { root: root.node, by_number: true }, Nodes::new(&root.path, known(root)));
-        let (locks, open, pages) = Default::default();
+        // The model must know when data leaves the buffer, so only calls flush it. Delegations may be enabled later.
+        let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
+        let settings = Settings { flush_delay: Span(u64::MAX / 4), ..Settings::new(timeout, true) };
+        let writes = SimWrites::new(world.clone(), client.clone(), settings, levels::JOINED);
         let at_zero = world.wall_clock(client.name()).at_zero.into();
         Mount {
             world,
@@ -73,11 +87,11 @@ impl Mount {
             has_clock: false,
             is_upgraded: false,
             nodes,
-            locks,
+            identity,
+            writes,
             prefetcher: Prefetcher::default(),
-            open,
             losses: 0,
-            pages,
+            pages: BTreeMap::new(),
         }
     }
 
@@ -86,7 +100,9 @@ impl Mount {
         if !std::mem::replace(&mut self.has_clock, true) {
             let _ =
                 self.client.call(ClientRequest::SetClock { at_zero: self.at_zero, is_precise: true }).await;
-            self.is_upgraded = is_upgraded(&self.client).await;
+            let level = feature_level(&self.client).await;
+            self.writes.step(|path| path.set_level(level));
+            self.is_upgraded = level >= levels::SAFETY;
         }
     }
 
@@ -173,7 +189,7 @@ impl Mount {
 
     /// Returns whether a name refers to a file that is open on this host.
     pub(super) fn is_open(&self, (directory, name): Name) -> bool {
-        self.nodes.at(directory, name).is_some_and(|number| self.open.contains_key(&number))
+        self.nodes.at(directory, name).is_some_and(|number| self.nodes.handles(number) > 0)
     }
 
     fn keep_ms(&self, name: Name) -> Option<u64> {

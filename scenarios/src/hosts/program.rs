@@ -7,8 +7,10 @@ mod trees;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::error::{ClientError, MasterError};
+use cairn_core::id::FileId;
 use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
+use cairn_core::mount::write_path::{FileCall, Target};
 use cairn_core::time::{Span, Time};
 
 use super::delegations::Changes;
@@ -38,6 +40,12 @@ struct Handle {
     id: u64,
     number: u64,
     tag: Tag,
+}
+
+impl Handle {
+    fn target(self) -> Target {
+        Target { file: FileId(self.number), handle: self.id, thread: 0 }
+    }
 }
 
 /// A lock that the master may consider held.
@@ -91,12 +99,11 @@ impl Hosts {
     /// Makes one call, including the calls that the kernel makes for it.
     pub(super) async fn turn(&mut self, host: usize) -> Result<(), String> {
         self.hosts[host].mount.catch_up();
-        let lost = self.maintain_delegations(host).await?;
-        self.abandon(host, &lost).await;
+        self.maintain_delegations(host).await?;
+        self.abandon_stale(host).await;
         self.acknowledge_loss(host).await;
         if self.rng.chance(1, 8) {
-            let ended = self.hosts[host].mount.keep_locks().await;
-            self.abandon(host, &ended).await;
+            self.hosts[host].mount.renew_locks();
             return Ok(());
         }
         if self.rng.chance(1, 12) {
@@ -248,8 +255,8 @@ impl Hosts {
             here.directories.drain(..here.directories.len().saturating_sub(MAX_OPEN));
             return Ok(());
         }
-        let told = here.mount.open(status);
         self.handles += 1;
+        let told = here.mount.open(self.handles, status);
         here.handles.push(Handle { id: self.handles, number, tag });
         here.fresh.insert(tag);
         let oldest = here.handles.first().copied().filter(|_| here.handles.len() > MAX_OPEN);
@@ -306,17 +313,14 @@ impl Hosts {
     async fn use_file(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let (Handle { number, tag, .. }, now) = (handle, self.hosts[host].mount.wall());
         match self.rng.below(20) {
-            0..=5 => {
-                self.write(host, handle);
-                Ok(())
-            }
+            0..=5 => self.write(host, handle).await.map(drop),
             6..=9 => self.read(host, handle).await,
             10 => self.look(host, handle, false).await.map(drop),
             11 => self.send(host, (number, tag)).await.map(drop),
-            12 if self.send(host, (number, tag)).await? => self.sync(host, (number, tag)).await,
-            13 if !is_log(tag) && self.send(host, (number, tag)).await? => {
+            12 if self.send(host, (number, tag)).await? => self.sync(host, handle.target(), tag).await,
+            13 if !is_log(tag) && self.send_all(host).await? => {
                 let length = [0, self.rng.below(300)][self.rng.below(2) as usize];
-                let done = self.hosts[host].mount.resize(number, length, now).await;
+                let done = self.hosts[host].mount.resize(handle.target(), length, now).await;
                 self.changed(host, (number, tag), Call::Resize(tag, length, now), done).await.map(drop)
             }
             14 if self.send(host, (number, tag)).await? => {
@@ -333,20 +337,38 @@ impl Hosts {
         }
     }
 
-    fn write(&mut self, host: usize, Handle { number, tag, .. }: Handle) {
+    /// Returns whether the file is still usable.
+    async fn write(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
+        let Handle { number, tag, .. } = handle;
         let place = (!is_log(tag)).then(|| [0, 0, self.rng.below(300)][self.rng.below(3) as usize]);
         let bytes = vec![1 + self.rng.below(255) as u8; 1 + self.rng.below(100) as usize];
-        let now = self.hosts[host].mount.wall();
-        self.hosts[host].mount.write(number, place, &bytes, now);
-        self.hosts[host].held.entry(tag).or_default().push((place, bytes, now));
+        let write = (place, bytes, self.hosts[host].mount.wall());
+        if self.hosts[host].mount.try_write(handle.target(), &write) {
+            self.hosts[host].held.entry(tag).or_default().push(write);
+            return Ok(true);
+        }
+        if !self.send_all(host).await? || self.hosts[host].mount.is_stale(handle.target()) {
+            return Ok(false);
+        }
+        let sent = self.hosts[host].mount.write_through(handle.target(), &write).await;
+        self.changed(host, (number, tag), Call::Store(tag, vec![write]), sent.map(drop)).await
+    }
+
+    /// Sends all buffers of a host, before a call that may make the mount do so. Returns whether that succeeded.
+    async fn send_all(&mut self, host: usize) -> Result<bool, String> {
+        for Handle { number, tag, .. } in self.hosts[host].handles.clone() {
+            if !self.send(host, (number, tag)).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Writes to a file if it is open, and sends the write. Returns whether that succeeded.
     pub(super) async fn write_on(&mut self, host: usize, file: Tag) -> Result<bool, String> {
         let handle = self.hosts[host].handles.iter().copied().find(|handle| handle.tag == file);
         let Some(handle) = handle else { return Ok(false) };
-        self.write(host, handle);
-        self.send(host, (handle.number, file)).await
+        Ok(self.write(host, handle).await? && self.send(host, (handle.number, file)).await?)
     }
 
     /// Fetches and checks a file's attributes. Returns whether the request succeeded.
@@ -368,7 +390,7 @@ impl Hosts {
         if is_log(tag) && !(self.send(host, (number, tag)).await? && self.look(host, handle, false).await?) {
             return Ok(());
         }
-        let read = self.hosts[host].mount.read(number).await;
+        let read = self.hosts[host].mount.read(handle.target()).await;
         if self.is_fresh(host, tag) || is_log(tag) && !self.unsettled.contains(&tag) {
             let call = Call::Read(tag, self.held(host, tag));
             self.learn(host, call, heard(&read, |bytes| CallResult::Bytes(bytes.clone())))?;
@@ -379,9 +401,11 @@ impl Hosts {
     /// Sends a file's buffered writes. Returns whether the file is still usable.
     async fn send(&mut self, host: usize, (number, tag): Node) -> Result<bool, String> {
         let Some(writes) = self.hosts[host].held.remove(&tag) else { return Ok(true) };
-        let sent = self.hosts[host].mount.send(number).await;
-        self.torn.extend(matches!(sent, Err((_, true))).then_some(tag));
-        self.changed(host, (number, tag), Call::Store(tag, writes), sent.map_err(|(error, _)| error)).await
+        let (mount, partial) = (&self.hosts[host].mount, self.hosts[host].mount.partial_batches());
+        let sent = mount.call(FileId(number).into(), FileCall::Flush).await;
+        // After another host's truncation, the first attempt may have stored some of the writes.
+        self.torn.extend((sent.is_err() && mount.partial_batches() > partial).then_some(tag));
+        self.changed(host, (number, tag), Call::Store(tag, writes), sent.map(drop)).await
     }
 
     /// Records a change of a file's contents. On an error, the host's programs close the file.
@@ -414,10 +438,19 @@ impl Hosts {
         Ok(done.is_ok())
     }
 
+    /// Closes the files that have lost their locks or their delegation.
+    async fn abandon_stale(&mut self, host: usize) {
+        let Host { handles, mount, .. } = &self.hosts[host];
+        let stale = handles.iter().filter(|handle| mount.is_stale(handle.target()));
+        let numbers: Vec<u64> = stale.map(|handle| handle.number).collect();
+        self.abandon(host, &numbers).await;
+    }
+
     /// Closes the handles of files that have failed.
     async fn abandon(&mut self, host: usize, numbers: &[u64]) {
         let mut handles = self.hosts[host].handles.clone();
         handles.retain(|handle| numbers.contains(&handle.number));
+        numbers.iter().for_each(|number| self.hosts[host].mount.stop_file(*number));
         for handle in handles {
             self.hosts[host].held.remove(&handle.tag);
             self.release(host, handle, false).await;
@@ -435,7 +468,9 @@ impl Hosts {
     /// handle.
     async fn release(&mut self, host: usize, handle: Handle, is_sound: bool) {
         self.hosts[host].handles.retain(|other| other.id != handle.id);
-        let is_freed = self.hosts[host].mount.release(handle.number, handle.id).await.is_ok();
+        let mount = &mut self.hosts[host].mount;
+        let is_sound = is_sound && !mount.is_stale(handle.target());
+        let is_freed = mount.release(handle.target()).await.is_ok();
         self.release_claim(handle, is_freed && is_sound);
         if self.hosts[host].handles.iter().all(|other| other.tag != handle.tag) {
             self.hosts[host].changes.closed(handle.tag);
@@ -470,8 +505,7 @@ impl Hosts {
         if self.has(other, theirs)? {
             self.lock(other, theirs).await?;
         }
-        if self.has(host, handle)? {
-            self.write(host, handle);
+        if self.has(host, handle)? && self.write(host, handle).await? {
             self.send(host, (handle.number, handle.tag)).await?;
         }
         Ok(())
@@ -489,11 +523,11 @@ impl Hosts {
             return Ok(());
         }
         if self.claims.iter().any(|claim| claim.handle == id) {
-            let freed = self.hosts[host].mount.flock(number, id, false).await;
+            let freed = self.hosts[host].mount.flock(handle.target(), false).await;
             self.release_claim(handle, freed.is_ok());
             return Ok(());
         }
-        let taken = self.hosts[host].mount.flock(number, id, true).await;
+        let taken = self.hosts[host].mount.flock(handle.target(), true).await;
         let is_claimed = self.claims.iter().any(|claim| claim.file == tag);
         match taken {
             Ok(false) if is_claimed => return Ok(()),

@@ -249,6 +249,8 @@ pub enum Fault {
     WrongTime { ahead_hours: i64 },
     /// A client competes with others for file locks: see [`crate::checker::locks`].
     Locks,
+    /// Not a fault: programs on one host write to the same files through a mount, whose flushes often fail.
+    Writers,
     /// Applications use mounts on several hosts: see [`crate::hosts`]. The seed selects one mode for all.
     Hosts,
     /// As `Hosts`, and operators also stop mounts cleanly.
@@ -315,6 +317,7 @@ macro_rules! named {
             | Fault::SetClass { .. }
             | Fault::Snapshot
             | Fault::Locks
+            | Fault::Writers
             | Fault::Hosts
             | Fault::Mounts { .. }
             | Fault::PauseAllMasters

@@ -38,6 +38,7 @@ impl Fault {
         Some(match self {
             Fault::Snapshot
             | Fault::Locks
+            | Fault::Writers
             | Fault::Hosts
             | Fault::Mounts { .. }
             | Fault::Compact { .. }

@@ -73,9 +73,12 @@ impl Fault {
             | Fault::CrashPoint { .. }
             | Fault::Outage { .. } => process::injection(self, cluster),
             // These run as separate tasks, on their own schedule.
-            Fault::Snapshot | Fault::Locks | Fault::Hosts | Fault::Mounts { .. } | Fault::Compact { .. } => {
-                None
-            }
+            Fault::Snapshot
+            | Fault::Locks
+            | Fault::Writers
+            | Fault::Hosts
+            | Fault::Mounts { .. }
+            | Fault::Compact { .. } => None,
             Fault::AddServer { .. }
             | Fault::ChangeRack { .. }
             | Fault::SetClass { .. }

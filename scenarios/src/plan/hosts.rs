@@ -36,4 +36,10 @@ pub(super) fn draw(rng: &mut Rng, choices: &Choices, injections: &mut Vec<Inject
     let ends_ms = injections.iter().map(Injection::ends_ms).fold(chaos_ms, u64::max).min(super::CHAOS_MS);
     let fault = Fault::Mounts { write_back };
     insert(injections, Injection { at_ms: 0, cue: None, for_ms: ends_ms.saturating_sub(1), fault });
+    if choices.has(Feature::DefaultMounts) && rng.chance(2, 3) {
+        insert(
+            injections,
+            Injection { at_ms: 0, cue: None, for_ms: ends_ms.saturating_sub(1), fault: Fault::Writers },
+        );
+    }
 }

@@ -119,12 +119,12 @@ fn quota_shows_in_statfs_and_fails_calls_with_edquot() {
 }
 
 #[test]
-fn truncation_succeeds_although_a_buffered_write_exceeds_the_quota() {
+fn write_beyond_the_quota_fails_at_once_and_truncation_succeeds() {
     let Some((dev, mount)) = mounted() else { return };
     dev.cairn(&["quota", "set", "/", "--bytes", "8"]).ok();
     let mut file = File::create(mount.path("f")).unwrap();
     file.write_all(b"12345678").and_then(|()| file.sync_all()).unwrap();
-    file.write_all(b"9").unwrap();
+    assert_eq!(errno_of(file.write_all(b"9")), Errno::DQUOT);
     file.set_len(4).unwrap();
     dev.assert_has("/f", b"1234");
 }

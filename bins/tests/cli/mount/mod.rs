@@ -1,5 +1,6 @@
 //! Tests of the FUSE mount. Most are skipped if the user is not permitted to mount.
 
+mod accepted_writes;
 mod acls;
 mod attributes;
 mod bytes;

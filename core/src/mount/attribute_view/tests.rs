@@ -1,9 +1,5 @@
 //! Tests of the attributes of a file that is being written.
 
-use core::cell::RefCell;
-
-use alloc::vec::Vec;
-
 use super::*;
 use crate::message::FileStatus;
 use crate::mount::ROOT;
@@ -32,19 +28,17 @@ fn buffered(ms: u64, end: u64) -> Sight {
 }
 
 #[test]
-fn attributes_include_the_latest_stored_and_buffered_writes_of_all_handles() {
-    let rows: [(&[_], _); 7] = [
+fn attributes_include_the_latest_stored_and_buffered_writes() {
+    let rows: [(&[_], _); 5] = [
         (&[], (10, 100, 200)),
         (&[stored(19, 50, Some(300))], (10, 100, 200)),
         (&[stored(21, 4, Some(300))], (4, 300, 300)),
         (&[buffered(300, 5)], (10, 300, 300)),
         (&[buffered(150, 30)], (30, 150, 200)),
-        (&[buffered(400, 20), buffered(300, 30)], (30, 400, 400)),
-        (&[buffered(300, 30), buffered(400, 20)], (30, 400, 400)),
     ];
     for (open, (length, modified, changed)) in rows {
         let (mut nodes, seen) = table();
-        let known = nodes.with_written((7, seen), open, |sight, _| *sight);
+        let known = nodes.with_written(7, seen, |_| open.first().copied());
         assert_eq!(
             (known.length, known.modified, known.changed),
             (length, at(modified), at(changed)),
@@ -54,17 +48,12 @@ fn attributes_include_the_latest_stored_and_buffered_writes_of_all_handles() {
 }
 
 #[test]
-fn every_handle_learns_the_newest_version_and_a_write_stored_meanwhile_counts() {
+fn open_file_learns_the_newest_version() {
     let (mut nodes, seen) = table();
-    let told = RefCell::new(Vec::new());
-    let known = nodes.with_written((7, seen), &[1, 2], |handle, (content, length)| {
-        told.borrow_mut().push((*handle, content.0, length));
-        match told.borrow().len() {
-            2 => stored(21, 15, None),
-            4 => stored(21, 18, Some(300)),
-            _ => stored(20, 10, None),
-        }
+    nodes.stored(7, (FileId(21), 15), None);
+    let known = nodes.with_written(7, seen, |version| {
+        assert_eq!(version, (FileId(21), 15));
+        Some(stored(21, 18, Some(300)))
     });
-    assert_eq!(told.into_inner(), [(1, 20, 10), (2, 20, 10), (1, 21, 15), (2, 21, 15)]);
     assert_eq!((known.version(), known.modified), ((FileId(21), 18), at(300)));
 }

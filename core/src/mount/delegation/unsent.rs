@@ -11,6 +11,7 @@ use super::Holding;
 use super::queue::Entry;
 use crate::id::FileId;
 use crate::message::{CreationMode, DelegatedChange, Edit, FileKind};
+use crate::mount::write_path::describe_attributes;
 use crate::name;
 use crate::time::UnixNs;
 
@@ -76,6 +77,14 @@ pub struct Location {
     pub path: String,
 }
 
+impl Unsent {
+    /// Adds later changes.
+    pub fn extend(&mut self, later: Unsent) {
+        self.operations.extend(later.operations);
+        self.files.extend(later.files);
+    }
+}
+
 impl Holding {
     pub(super) fn unsent(&self) -> Unsent {
         let mut files = BTreeMap::new();
@@ -98,13 +107,8 @@ impl Holding {
             DelegatedChange::Move { from, to, .. } => ("rename".into(), Vec::from([from, to])),
             DelegatedChange::Attributes { mode, owner, group, modified, .. } => {
                 let precise = entry.step.precise.and_then(|times| times.modified);
-                let set = [
-                    mode.map(|mode| format!(" mode={mode:04o}")),
-                    owner.as_ref().map(|owner| format!(" owner={owner:?}")),
-                    group.as_ref().map(|group| format!(" group={group:?}")),
-                    precise.or(modified.map(UnixNs::from)).map(|at| format!(" mtime_ns={}", at.as_nanos())),
-                ];
-                (format!("set{}", set.into_iter().flatten().collect::<String>()), Vec::new())
+                let modified = precise.or(modified.map(UnixNs::from));
+                (describe_attributes(*mode, owner.as_ref(), group.as_ref(), modified), Vec::new())
             }
             DelegatedChange::Edits { edits } => {
                 let new = || UnsentFile {

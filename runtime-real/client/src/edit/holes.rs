@@ -56,7 +56,7 @@ impl File {
         let offset = offset.min(stored);
         if offset < end {
             let hole = FileEdit::Hole { offset, length: end - offset };
-            self.change(Vec::from([hole]), self.now(), |_| {}).await?;
+            self.change(Vec::from([hole]), |_| {}).await?;
         }
         Ok(())
     }

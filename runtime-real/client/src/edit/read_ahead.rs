@@ -79,7 +79,7 @@ impl File {
         length: usize,
     ) -> Result<Bytes> {
         let read = offset..reader.len().min(offset.saturating_add(length as u64));
-        if self.state().mounted.is_none() || read.is_empty() {
+        if !self.state().is_mounted || read.is_empty() {
             return reader.read_at(offset, length).await;
         }
         let source = self.source(reader, read.start);

@@ -7,25 +7,23 @@ use std::sync::atomic::Ordering;
 use cairn_core::mount::{SavedFile, SavedHandle};
 
 use super::{Files, OpenMode};
-use crate::locked;
 
 impl Files {
-    /// Describes all open files, after they were flushed.
+    /// Describes all open files and unreported losses, after the write path has stopped.
     pub(crate) fn save(&self) -> Vec<SavedFile> {
         let mut files = HashMap::new();
-        for (&id, handle) in locked(&self.handles).iter() {
+        for handle in self.handles() {
+            let (id, is_lost) = (handle.id, self.is_stale(&handle));
             let (file, OpenMode { reads, writes, is_direct }) = (&handle.file, handle.how);
-            let saved = files.entry(Arc::as_ptr(file)).or_insert_with(|| SavedFile {
+            let saved = files.entry((Arc::as_ptr(file), is_lost)).or_insert_with(|| SavedFile {
                 number: file.number,
                 identity: file.cluster.identity(),
-                is_lost: file.check().is_err() || file.has_unsent(),
+                is_lost,
                 handles: Vec::new(),
             });
-            // The successor could not report an earlier loss in any other way.
-            saved.is_lost |= writes && handle.told.load(Ordering::Relaxed) < file.losses().0;
             saved.handles.push(SavedHandle { id, opener: handle.opener.clone(), reads, writes, is_direct });
         }
-        files.into_values().collect()
+        files.into_values().chain(self.writes.state().loss_marks()).collect()
     }
 
     /// Makes all new handle numbers greater than `last`.
@@ -33,18 +31,8 @@ impl Files {
         self.last.fetch_max(last, Ordering::Relaxed);
     }
 
-    /// Gives a handle the number by which the kernel already knows it.
-    pub(crate) fn renumber(&self, from: u64, to: u64) {
-        let mut handles = locked(&self.handles);
-        if let Some(handle) = handles.remove(&from) {
-            handles.insert(to, handle);
-        }
-    }
-
-    /// Returns whether the rest of a split append may be about to arrive.
-    pub(crate) fn awaits_remainder(&self) -> bool {
-        let is_split =
-            |handle: &Arc<super::Handle>| locked(&handle.file.begun).is_some_and(|begun| begun.is_append);
-        self.handles().iter().any(is_split)
+    /// Returns whether any handle is left that the kernel has released.
+    pub(crate) fn has_released_handles(&self) -> bool {
+        self.handles().iter().any(|handle| handle.is_released.load(Ordering::Relaxed))
     }
 }

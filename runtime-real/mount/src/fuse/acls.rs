@@ -9,13 +9,13 @@ use cairn_core::access::acl::xattr::{self, ACCESS_NAME, DEFAULT_NAME};
 use cairn_core::access::acl::{Acl, Qualifier};
 use cairn_core::message::NodeAcls;
 use cairn_core::mount::Known;
+use cairn_core::mount::write_path::AttributeChanges;
 use cairn_core::time::UnixNs;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
 use super::Kernel;
 use super::errno::is_in_snapshot;
-use crate::deferred_attributes::Changes;
 use crate::locked;
 
 const MAX_CACHED: usize = 16_384;
@@ -139,7 +139,8 @@ impl Kernel {
                     self.settle_attributes(context, number).await?;
                     mode = self.look(context, number, None).await?.mode;
                 }
-                let wanted = Changes { mode: Some(acl.apply_to(mode)), ..Changes::default() };
+                let wanted =
+                    AttributeChanges { mode: Some(acl.apply_to(mode)), ..AttributeChanges::default() };
                 if self.set_later(context, number, &wanted).await.is_none() {
                     self.settle_attributes(context, number).await?;
                     self.set_attributes(context, number, wanted, false).await?;

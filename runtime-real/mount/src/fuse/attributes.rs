@@ -1,9 +1,9 @@
 //! Reads and changes file attributes.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest, UnixMs};
+use cairn_core::mount::write_path::AttributeChanges;
 use cairn_core::mount::{Known, NOW, ROOT};
 use cairn_core::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
@@ -11,10 +11,8 @@ use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::Kernel;
 use super::errno::{errno, is_in_snapshot};
-use super::permissions::is_root;
 use super::requests::FAST_FAIL_TIMEOUT;
-use crate::deferred_attributes::Changes;
-use crate::files::{OpenFile, is_missing};
+use crate::files::is_missing;
 use crate::{locked, process};
 
 /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
@@ -120,7 +118,7 @@ impl Kernel {
         }
         let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
         // A new access time is not stored, but it needs ownership and updates `ctime`.
-        let seen = match wanted == Changes::default() && changes.atime.is_none() {
+        let seen = match wanted == AttributeChanges::default() && changes.atime.is_none() {
             true => self.look(context, number, handle).await?,
             false => self.set_attributes(context, number, wanted, is_touch).await?,
         };
@@ -160,7 +158,7 @@ impl Kernel {
     }
 
     /// Converts all changes except the size to the form that the masters accept.
-    pub(super) async fn in_names(&self, changes: &SetAttr) -> Changes {
+    pub(super) async fn in_names(&self, changes: &SetAttr) -> AttributeChanges {
         let owner = match changes.uid {
             Some(id) => Some((id, self.owners.assigned_user_name(id).await)),
             None => None,
@@ -176,7 +174,7 @@ impl Kernel {
             Some(TimeOrNow::SpecificTime(at)) => Some(self.storable(at)),
             None => None,
         };
-        Changes { mode: changes.mode.map(|mode| mode.bits() & 0o7777), owner, group, modified }
+        AttributeChanges { mode: changes.mode.map(|mode| mode.bits() & 0o7777), owner, group, modified }
     }
 
     /// Defers attribute changes if that is allowed. Returns the attributes with them applied.
@@ -184,37 +182,33 @@ impl Kernel {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        wanted: &Changes,
+        wanted: &AttributeChanges,
     ) -> Option<Known> {
-        let made = self.deferring(number)?;
-        self.defer(&made, &self.cluster(context).await, wanted)
+        self.writes.state().may_defer(self.file(number)).then_some(())?;
+        self.defer(number, &self.cluster(context).await, wanted)
     }
 
-    /// Returns the open file, if it is new and changes of its attributes may still be deferred.
-    pub(super) fn deferring(&self, number: INodeNo) -> Option<Arc<OpenFile>> {
-        self.files.usable(number.0).into_iter().find(|file| locked(&file.later).is_allowed)
-    }
-
-    /// Like `set_later`, for the file that `deferring` returned.
-    pub(super) fn defer(&self, made: &OpenFile, caller: &Cluster, wanted: &Changes) -> Option<Known> {
-        let may_wait = wanted.may_wait(&self.known(made.number)?, is_root(caller));
-        let mut later = locked(&made.later);
-        let is_creator =
-            later.creator.as_ref().is_some_and(|creator| creator.identity() == caller.identity());
-        later.is_allowed &= may_wait && is_creator && *wanted != Changes::default();
-        later.is_allowed.then(|| later.add(wanted.clone(), caller.now()))?;
-        drop(later);
-        self.known(made.number)
+    /// Like `set_later`, given the caller's identity.
+    pub(super) fn defer(
+        &self,
+        number: INodeNo,
+        caller: &Cluster,
+        wanted: &AttributeChanges,
+    ) -> Option<Known> {
+        let (file, known, now) = (self.file(number), self.known(number.0)?, caller.now());
+        let is_deferred =
+            self.writes.step(|path| path.defer(file, &caller.identity(), &known, wanted.clone(), now));
+        is_deferred.then(|| self.known(number.0))?
     }
 
     /// Stops deferring changes to a file, because more than its mode decides who may access it.
     pub(super) fn end_deferral(&self, number: INodeNo) {
-        self.files.of(number.0).iter().for_each(|file| locked(&file.later).is_allowed = false);
+        self.writes.step(|path| path.end_deferral(self.file(number)));
     }
 
     /// Sends deferred attributes, before a request that depends on them.
     pub(super) async fn settle_attributes(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        let waits = self.files.usable(number.0).iter().any(|file| locked(&file.later).is_waiting());
+        let waits = self.writes.state().has_deferred(self.file(number));
         if waits { self.settle(context, number.0).await } else { Ok(()) }
     }
 
@@ -222,7 +216,7 @@ impl Kernel {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        wanted: Changes,
+        wanted: AttributeChanges,
         is_touch: bool,
     ) -> Result<Known> {
         if self.may_revoke_access(number, &wanted) {
@@ -261,7 +255,7 @@ impl Kernel {
         if self.has_set_id(context, number)
             && let Some(mode) = without_set_id(context, &self.look(context, number, None).await?)
         {
-            let wanted = Changes { mode: Some(mode), ..Changes::default() };
+            let wanted = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
             // The writer may have lost its permission since it opened the file.
             let (cluster, file) = (self.data_cluster(self.cluster(context).await), self.file(number));
             let set = self.answer(context, cluster.file_status(wanted.request(file))).await?;
@@ -272,11 +266,10 @@ impl Kernel {
     }
 
     async fn is_written_by_others(&self, context: &RequestContext, number: u64) -> bool {
-        let mut written = self.files.usable(number);
-        written.retain(|file| file.unsent().is_some() && !is_root(&file.cluster));
-        !written.is_empty() && {
-            let user = self.cluster(context).await.identity().user;
-            written.iter().any(|file| file.cluster.identity().user != user)
+        let writer = self.writes.state().writer(self.file(INodeNo(number))).map(|writer| writer.user.clone());
+        match writer.filter(|writer| writer != "root") {
+            Some(writer) => writer != self.cluster(context).await.identity().user,
+            None => false,
         }
     }
 

@@ -1,15 +1,36 @@
 //! Data operations on open files: read, write, sync, truncate and seek for holes.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
+use cairn_client::FileId;
 use cairn_core::mount::ROOT;
+use cairn_core::mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind};
 use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, OpenFlags, Whence};
 
 use super::Kernel;
-use super::errno::io_errno;
+use super::errno::{errno, io_errno};
 use crate::files::{Handle, OpenMode};
 use crate::{CommitMode, delegations};
+
+/// The size of a page of memory, which is 4, 16 or 64 KiB depending on the kernel.
+// SAFETY: `sysconf` has no preconditions.
+static PAGE: LazyLock<u64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64);
+/// The kernel forwards at most 256 pages per request, so it splits an unaligned write of that size. A request
+/// of at least this many pages may have a remainder; the margin allows for the unaligned ends of eight buffers.
+const SPLIT_WRITE_PAGES: u64 = 256 - 16;
+
+/// Returns whether a request is a whole write, or may be the first part of one that the kernel has split.
+pub(super) fn buffered_kind(offset: Option<u64>, bytes: &[u8]) -> WriteKind {
+    let may_have_remainder = match offset {
+        // If the first page is not cached, the kernel sends the part in that page as a separate request.
+        Some(offset) => !offset.is_multiple_of(*PAGE) && (offset + bytes.len() as u64).is_multiple_of(*PAGE),
+        None => bytes.len() as u64 >= SPLIT_WRITE_PAGES * *PAGE,
+    };
+    if may_have_remainder { WriteKind::Partial } else { WriteKind::Whole }
+}
 
 impl Kernel {
     pub(super) async fn read_bytes(
@@ -27,9 +48,14 @@ impl Kernel {
         }
         // Update the length first: the kernel treats a short read as the end of the file, or pads it with
         // zeros.
-        self.known(handle.file.number);
-        let reading = async move { files.read(thread, &handle.file, offset, size).await };
-        self.on_file(context, Box::pin(reading)).await.map(ReadResponse::new).map_err(io_errno)
+        let number = handle.file.number;
+        self.known(number);
+        let reading = async move { files.read(&handle, thread, offset, size).await };
+        let (bytes, is_provisional) = self.on_file(context, Box::pin(reading)).await.map_err(io_errno)?;
+        if is_provisional {
+            self.cached(number, |cached| cached.spoil());
+        }
+        Ok(ReadResponse::new(bytes))
     }
 
     /// `flags` are the file's open flags, or `None` if the kernel is writing back mapped pages.
@@ -40,27 +66,35 @@ impl Kernel {
         (offset, data): (u64, WriteData),
         flags: Option<OpenFlags>,
     ) -> Result<u32> {
-        let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
-        let (number, length) = (handle.file.number, data.len() as u32);
-        let end = offset.saturating_add(length.into());
-        if end > handle.file.longest {
+        let handle = self.handle(handle)?;
+        let (number, target) = (handle.file.number, handle.target(context.pid()));
+        if offset.saturating_add(data.len() as u64) > handle.file.longest {
             return Err(Errno::EFBIG);
         }
-        self.check_fence()?;
         let has = |flag: i32| flags.is_some_and(|flags| flags.0 & flag != 0);
         let place = Some(offset).filter(|_| !has(libc::O_APPEND));
         let is_direct = handle.how.is_direct && flags.is_some();
-        // The kernel itself syncs writes that go through the page cache, after all their parts.
-        let is_sync = is_direct && (has(libc::O_DSYNC) || self.mode == CommitMode::Sync);
+        let kind = match flags {
+            None => WriteKind::Mapped,
+            // The kernel itself syncs writes that go through the page cache, after all their parts.
+            Some(_) if is_direct && (has(libc::O_DSYNC) || self.mode == CommitMode::Sync) => {
+                WriteKind::Durable
+            }
+            Some(_) => buffered_kind(place, &data),
+        };
         let _busy = (!is_direct).then(|| self.pages.busy(number, context.request_id().0));
-        let writing = async move { files.write((thread, &handle), place, &data, is_sync).await };
-        let written = self.on_file(context, Box::pin(writing)).await;
-        if written.is_err() {
+        let write = Write { offset: place, modified: self.masters.cluster.now(), kind };
+        let written = self.submit_write(context, target, write, &data).await;
+        if written != Ok(Reply::Done) {
+            // The kernel has already copied the data into its pages.
             self.cached(number, |cached| cached.spoil());
-            return written.map(|()| 0).map_err(io_errno);
         }
+        let length = match written.map_err(io_errno)? {
+            Reply::ShortWrite(length) => length as u32,
+            _ => data.len() as u32,
+        };
         if !is_direct {
-            self.cached(number, |cached| cached.written(offset..end));
+            self.cached(number, |cached| cached.written(offset..offset + u64::from(length)));
         } else if self.files.find(number, |other| other.how.reads && !other.how.is_direct).is_some() {
             // The kernel is about to increase the file's length, so invalidate stale pages first.
             self.notify_from_cache(number).await;
@@ -68,38 +102,71 @@ impl Kernel {
         Ok(length)
     }
 
-    /// Sends all users' buffered writes to a file.
-    pub(super) async fn settle(&self, context: &RequestContext, number: u64) -> Result<()> {
-        if self.files.usable(number).iter().all(|file| !file.has_unsent()) {
-            return Ok(());
+    async fn submit_write(
+        &self,
+        context: &RequestContext,
+        target: Target,
+        write: Write,
+        data: &[u8],
+    ) -> Result<Reply> {
+        let is_mapped = write.kind == WriteKind::Mapped;
+        if !is_mapped {
+            self.check_fence()?;
         }
-        let (files, thread) = (self.files.clone(), context.pid());
-        let sent = self.on_file(context, Box::pin(async move { files.settle(thread, number).await })).await;
-        self.after_sending(number, sent).map_err(io_errno)
+        if self.writes.step(|path| path.try_write(target, write, data)) {
+            return Ok(Reply::Done);
+        }
+        let call = FileCall::Write(write, Bytes::copy_from_slice(data));
+        match is_mapped {
+            true => self.writes.call(target, call).await.map_err(|error| errno(&error)),
+            false => self.file_call(context, target, call).await,
+        }
+    }
+
+    /// Stores a file's buffered changes.
+    pub(super) async fn settle(&self, context: &RequestContext, number: u64) -> Result<()> {
+        let target = Target { thread: context.pid(), ..FileId(number).into() };
+        self.file_call(context, target, FileCall::Flush).await.map(drop).map_err(io_errno)
+    }
+
+    /// Like `settle`, before a file gets a new name. That must not put an incomplete file in the place of a good one.
+    pub(super) async fn settle_for_new_name(&self, context: &RequestContext, number: u64) -> Result<()> {
+        let target = Target { thread: context.pid(), ..FileId(number).into() };
+        match self.file_call(context, target, FileCall::Publish).await.map_err(io_errno) {
+            // The kernel would repeat the call.
+            Err(Errno::ESTALE) => Err(Errno::EIO),
+            result => result.map(drop),
+        }
     }
 
     pub(super) async fn sync(&self, context: &RequestContext, handle: FileHandle) -> Result<()> {
-        let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
-        let number = handle.file.number;
-        let syncing = async move {
-            handle.file.check()?;
-            handle.tell(files.settle(thread, number).await)?;
-            handle.file.await_log().await
-        };
-        self.after_sending(number, self.on_file(context, Box::pin(syncing)).await).map_err(io_errno)
+        let handle = self.handle(handle)?;
+        let synced = self.file_call(context, handle.target(context.pid()), FileCall::Sync).await;
+        if synced.is_err() && self.files.is_stale(&handle) {
+            // Only the attributes: the kernel holds back the writes of dirty pages during `fsync`. The next read asks for them, and fails.
+            let number = INodeNo(handle.file.number);
+            self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;
+        }
+        synced.map(drop).map_err(io_errno)
     }
 
-    /// Waits until a directory's changes are committed. For the mount's root, waits for all changes.
+    /// Waits until a directory's changes are committed. For the mount's root, stores all changes, and fails while any loss is unreported.
     pub(super) async fn sync_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let (cluster, directory) =
             (self.masters.cluster.clone(), (number.0 != ROOT).then(|| self.file(number)));
-        let settling = async move { delegations::settle(&cluster, directory).await };
-        self.on_file(context, Box::pin(settling)).await.map_err(io_errno)
-    }
-
-    /// Invalidates the page cache after a failed send, because it may hold data that was never stored.
-    pub(super) fn after_sending(&self, number: u64, sent: Result<()>) -> Result<()> {
-        sent.inspect_err(|_| self.cached(number, |cached| cached.spoil()))
+        let writes = self.writes.clone();
+        let settling = async move {
+            if directory.is_none() {
+                writes.flush_all().await?;
+            }
+            delegations::settle(&cluster, directory).await
+        };
+        self.on_file(context, Box::pin(settling)).await.map_err(io_errno)?;
+        if directory.is_none() && !self.writes.state().loss_marks().is_empty() {
+            Err(Errno::ESTALE)
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) async fn resize(
@@ -110,35 +177,36 @@ impl Kernel {
         handle: Option<FileHandle>,
     ) -> Result<()> {
         let identity = self.cluster(context).await.identity();
-        let may_write =
-            |open: &Handle| open.how.writes && open.file.check().is_ok() && open.opener == identity;
+        let may_write = |open: &Handle| {
+            open.how.writes
+                && open.opener == identity
+                && !open.is_released.load(Ordering::Relaxed)
+                && !self.files.is_stale(open)
+        };
         // For `O_TRUNC` the kernel passes no handle.
         let open = handle.and_then(|handle| self.files.at(handle.0));
         if let Some(open) = open.or_else(|| self.files.find(number.0, may_write)) {
             return self.cut(context, &open, size).await;
         }
+        let epoch = self.writes.state().room_epoch();
         let status = self.status_of(context, number).await?;
         self.check_access(context, &status, AccessFlags::W_OK).await?;
         let how = OpenMode { reads: false, writes: false, is_direct: true };
-        let (id, open) = self.handle_for(context, status, how).await?;
+        let open = self.handle_for(context, (&status, epoch), how).await?;
         let cut = self.cut(context, &open, size).await;
         self.known(number.0);
-        self.files.close(id);
+        self.files.close(open.id);
         cut
     }
 
     /// Sets the length of an open file.
     pub(super) async fn cut(&self, context: &RequestContext, handle: &Arc<Handle>, size: u64) -> Result<()> {
-        let (file, files, thread) = (handle.file.clone(), self.files.clone(), context.pid());
-        if size > file.longest {
+        if size > handle.file.longest {
             return Err(Errno::EFBIG);
         }
-        let cutting = async move {
-            files.flush_other_users(thread, &file).await?;
-            file.resize(thread, size).await
-        };
-        match self.on_file(context, Box::pin(cutting)).await {
-            Ok(()) => self.cached(handle.file.number, |cached| cached.resized(size)),
+        let call = FileCall::Resize(Resize::To(size), self.masters.cluster.now());
+        match self.file_call(context, handle.target(context.pid()), call).await {
+            Ok(_) => self.cached(handle.file.number, |cached| cached.resized(size)),
             Err(error @ (Errno::EACCES | Errno::EPERM)) => return Err(error),
             Err(error) => return Err(io_errno(error)),
         }
@@ -153,20 +221,41 @@ impl Kernel {
         whence: Whence,
     ) -> Result<u64> {
         let handle = self.handle(handle)?;
-        let (file, is_hole) = (handle.file.clone(), whence == Whence::Hole);
-        let found = match handle.how.reads && self.settle(context, file.number).await.is_ok() {
-            true => {
-                let seeking = async move { file.seek(offset, is_hole).await };
-                self.on_file(context, Box::pin(seeking)).await.map_err(io_errno)?
-            }
+        let (number, is_hole) = (handle.file.number, whence == Whence::Hole);
+        let found = self.seek_stored(context, &handle, offset, is_hole).await?.unwrap_or_else(|| {
             // Reporting the whole file as data is always valid.
-            false => {
-                let end = self.known(file.number).map_or(0, |known| known.length);
-                (offset < end).then_some(if is_hole { end } else { offset })
-            }
-        };
+            let end = self.known(number).map_or(0, |known| known.length);
+            (offset < end).then_some(if is_hole { end } else { offset })
+        });
         // The caller is likely to read the data next, so the kernel needs the current length.
-        self.notify_from_cache(handle.file.number).await;
+        self.notify_from_cache(number).await;
         found.ok_or(Errno::ENXIO)
+    }
+
+    /// Seeks in the stored file. Returns `None` if this host may have data where that has a hole.
+    async fn seek_stored(
+        &self,
+        context: &RequestContext,
+        handle: &Handle,
+        offset: u64,
+        is_hole: bool,
+    ) -> Result<Option<Option<u64>>> {
+        let (file, number) = (handle.file.clone(), handle.file.number);
+        if !handle.how.reads || self.settle(context, number).await.is_err() {
+            return Ok(None);
+        }
+        let accepted = || self.writes.state().accepted_if_clean(handle.target(0));
+        let Some(before) = accepted() else { return Ok(None) };
+        let seeking = async move { file.reader.seek(offset, is_hole).await };
+        let found = self.on_file(context, Box::pin(seeking)).await.map_err(io_errno)?;
+        self.files.share_version(handle);
+        // Invalidating what would be reported as a hole makes the kernel write back its dirty pages there.
+        let end = handle.file.reader.seen().1;
+        let hole =
+            if is_hole { found.map_or(0..0, |at| at..end.min(at + 1)) } else { offset..found.unwrap_or(end) };
+        if !hole.is_empty() && self.files.may_be_mapped(number) {
+            self.invalidate_pages(number, hole.start, Some(hole.end - hole.start)).await;
+        }
+        Ok((accepted() == Some(before)).then_some(found))
     }
 }

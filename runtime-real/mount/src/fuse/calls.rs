@@ -289,9 +289,6 @@ impl AsyncFilesystem for Served {
     }
 
     async fn syncfs(&self, context: &RequestContext, _number: INodeNo) -> Result<()> {
-        let files = self.files.clone();
-        let sending = async move { files.send_all().await };
-        self.on_file(context, Box::pin(sending)).await.map_err(errno::io_errno)?;
         self.sync_directory(context, INodeNo(cairn_core::mount::ROOT)).await
     }
 
@@ -336,7 +333,7 @@ impl AsyncFilesystem for Served {
         _lock_owner: Option<LockOwner>,
         _flush: bool,
     ) -> Result<()> {
-        self.release_file(number, handle).await;
+        self.kernel.release_file(number, handle).await;
         Ok(())
     }
 

@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use cairn_core::mount::LockWait;
+use cairn_core::mount::write_path::REMAINDER_TIMEOUT;
 use fuser::asynchronous::{AsyncAdapter, RequestContext, Result};
 use fuser::{Errno, Filesystem, KernelConfig, Request, RequestId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::Kernel;
-use crate::files::REMAINDER_TIMEOUT;
 use crate::handover::isolation::Isolation;
 use crate::locked;
 
@@ -34,7 +34,7 @@ type Attach = Box<dyn FnOnce() + Send>;
 
 /// The file system as one adapter sees it.
 pub(super) struct Served {
-    kernel: Arc<Kernel>,
+    pub(super) kernel: Arc<Kernel>,
     /// The request, if this adapter serves a single call that may block on a lock.
     lock_wait: Option<u64>,
 }
@@ -102,6 +102,10 @@ impl Drop for Notifying {
 }
 
 impl Calls {
+    pub(super) fn is_draining(&self) -> bool {
+        self.draining.get().is_some()
+    }
+
     pub(super) fn notifying(self: &Arc<Self>) -> Notifying {
         locked(&self.state).notifications.get_or_insert_with(|| (0, Instant::now())).0 += 1;
         Notifying(self.clone())
@@ -205,7 +209,10 @@ impl Dispatcher {
             let is_blocked =
                 state.notifications.is_some_and(|(_, since)| since.elapsed() >= SLOW_NOTIFICATION);
             // An append that the kernel has split stays atomic only if one process gets both parts.
-            if is_blocked || began.elapsed() < REMAINDER_TIMEOUT && self.kernel.files.awaits_remainder() {
+            if is_blocked
+                || began.elapsed() < Duration::from_nanos(REMAINDER_TIMEOUT.0)
+                    && self.kernel.writes.state().awaits_remainder()
+            {
                 return calls.is_reader_held.store(false, Ordering::Relaxed);
             }
             state.is_stopped = is_idle;

@@ -9,10 +9,12 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::mount::write_path::Write;
 use fuser::asynchronous::SetAttr;
 use fuser::{FileAttr, FileHandle, INodeNo, OpenFlags, Request, WriteFlags};
 
 use super::Kernel;
+use super::bytes::buffered_kind;
 use super::errno::is_in_snapshot;
 use crate::locked;
 
@@ -74,7 +76,12 @@ impl Kernel {
             && locked(&self.nodes).known(number).is_some_and(|known| known.mode & 0o6000 == 0)
             && self.check_fence().is_ok();
         let _busy = is_ordinary.then(|| self.pages.busy(number, request.request_id().0))?;
-        self.files.write_now((request.pid(), &handle), offset, data)?;
+        let write = Write {
+            offset: Some(offset),
+            modified: self.masters.cluster.now(),
+            kind: buffered_kind(Some(offset), data),
+        };
+        self.writes.step(|path| path.try_write(handle.target(request.pid()), write, data)).then_some(())?;
         self.cached(number, |cached| cached.written(offset..end));
         Some(())
     }
@@ -89,11 +96,11 @@ impl Kernel {
         if changes.size.is_some() || is_in_snapshot(self.file(number)) {
             return None;
         }
-        let made = self.deferring(number)?;
+        self.writes.state().may_defer(self.file(number)).then_some(())?;
         // These wait only for an account that is not cached.
         let caller = if_ready(self.cluster_of(request.uid().zip(request.gid()), request.pid()))?;
         let (wanted, before) = (if_ready(self.in_names(changes))?, self.known(number.0));
-        let known = self.defer(&made, &caller, &wanted)?;
+        let known = self.defer(number, &caller, &wanted)?;
         self.keep_access_time(number, changes, before);
         Some((self.timeouts.attributes, self.file_attr(number.0, &known)))
     }

@@ -56,7 +56,7 @@ impl Kernel {
     pub(super) fn begin_open(&self, number: u64, thread: u32, writes: bool) -> Instant {
         let (since, changes) = (Instant::now(), self.changes.load(Ordering::Relaxed));
         self.just_opened.forget(number);
-        if !writes && self.files.of(number).is_empty() {
+        if !writes && !self.files.has_handles(number) {
             let mut opens = locked(&self.just_opened.0);
             opens.push_back(Open { number, thread, since, changes, known: None, is_read: false });
             if opens.len() > MAX_OPENS {

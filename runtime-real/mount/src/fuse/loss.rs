@@ -1,6 +1,8 @@
-//! The extended attribute through which an operator reads and acknowledges a loss of write-back changes.
+//! Shows losses of accepted data to the kernel, and to an operator through an extended attribute.
 
 use std::ffi::OsStr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_core::mount::ROOT;
 use fuser::asynchronous::{RequestContext, Result};
@@ -8,32 +10,46 @@ use fuser::{Errno, INodeNo};
 
 use super::Kernel;
 use super::errno::errno;
-use crate::LOSS_ATTRIBUTE;
-use crate::write_back::WriteBack;
+use crate::rescuer::Rescuer;
+use crate::{Ended, LOSS_ATTRIBUTE};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn is_loss_attribute(number: INodeNo, name: &OsStr) -> bool {
     number.0 == ROOT && name == LOSS_ATTRIBUTE
 }
 
 impl Kernel {
+    /// Saves lost data until the mount ends, and keeps the kernel from serving it from the page cache.
+    pub(crate) async fn watch_losses(self: Arc<Self>, mut ended: Ended) {
+        while tokio::time::timeout(POLL_INTERVAL, ended.wait_for(Option::is_some)).await.is_err() {
+            self.rescuer.save_losses().await;
+            // During a handover, no process would answer the requests for which an invalidation can wait.
+            for number in self.rescuer.take_spoiled().into_iter().filter(|_| !self.calls.is_draining()) {
+                let kernel = self.clone();
+                tokio::spawn(async move { kernel.invalidate_pages(number, 0, None).await });
+            }
+        }
+    }
+
     /// The loss concerns all users of a shared mount, so only root and the user who mounted it may see or acknowledge it.
-    fn write_back_for(&self, context: &RequestContext) -> Result<&WriteBack> {
+    fn rescuer_for(&self, context: &RequestContext) -> Result<&Rescuer> {
         if !context.uid().is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw()) {
             return Err(Errno::EPERM);
         }
-        self.write_back.as_deref().ok_or(Errno::ENODATA)
+        Ok(&self.rescuer)
     }
 
     pub(super) async fn describe_loss(&self, context: &RequestContext) -> Result<Vec<u8>> {
-        self.write_back_for(context)?.loss().await.map(String::into_bytes).ok_or(Errno::ENODATA)
+        self.rescuer_for(context)?.describe_losses().await.map(String::into_bytes).ok_or(Errno::ENODATA)
     }
 
     pub(super) async fn acknowledge_loss(&self, context: &RequestContext) -> Result<()> {
-        self.write_back_for(context)?.acknowledge().await.map_err(|error| errno(&error))
+        self.rescuer_for(context)?.acknowledge().await.map_err(|error| errno(&error))
     }
 
-    /// Fails while a loss is not acknowledged.
+    /// Fails while a loss of the write-back queue is not acknowledged.
     pub(super) fn check_fence(&self) -> Result<()> {
-        if self.write_back.as_deref().is_some_and(WriteBack::is_fenced) { Err(Errno::ESTALE) } else { Ok(()) }
+        if self.rescuer.is_fenced() { Err(Errno::ESTALE) } else { Ok(()) }
     }
 }

@@ -44,7 +44,8 @@ use crate::files::Files;
 use crate::holds::Holds;
 use crate::locks::Locks;
 use crate::owners::Owners;
-use crate::write_back::WriteBack;
+use crate::rescuer::Rescuer;
+use crate::write_path::Writes;
 use crate::{CacheTimeouts, CommitMode, Masters, MountOptions, rescue};
 use acls::AclCache;
 use directories::Directory;
@@ -64,7 +65,8 @@ pub(crate) struct Kernel {
     /// Deleted files go to the trash.
     keeps: bool,
     mode: CommitMode,
-    write_back: Option<Arc<WriteBack>>,
+    writes: Arc<Writes>,
+    rescuer: Arc<Rescuer>,
     nodes: Arc<Mutex<Nodes>>,
     files: Arc<Files>,
     locks: Arc<Locks>,
@@ -98,7 +100,6 @@ impl std::fmt::Debug for Kernel {
 impl Kernel {
     pub(crate) async fn new(
         masters: Arc<Masters>,
-        (files, locks): (Arc<Files>, Arc<Locks>),
         (root, at): (&FileStatus, &Path),
         options: &MountOptions,
         extra_groups: Vec<String>,
@@ -113,17 +114,19 @@ impl Kernel {
         let mut nodes = Nodes::new(&root.path, known);
         nodes.set_entry_timeout(Span(options.timeouts.entries.as_nanos() as u64));
         let nodes = Arc::new(Mutex::new(nodes));
-        let write_back = (options.mode == CommitMode::WriteBack && !options.read_only).then(|| {
-            let parents = rescue::parents(options.rescue_dir.as_deref(), at);
-            let cluster = (masters.cluster.clone(), root.node);
-            Arc::new(WriteBack::new(cluster, (files.clone(), nodes.clone()), at.to_owned(), parents))
-        });
+        let writes = masters.writes.clone();
+        let files = Arc::new(Files::new(writes.clone()));
+        let locks = Arc::new(Locks::new(masters.cluster.clone(), writes.clone()));
+        let parents = rescue::parents(options.rescue_dir.as_deref(), at);
+        let rescuer =
+            Arc::new(Rescuer::new(masters.clone(), files.clone(), nodes.clone(), at.to_owned(), parents));
         Kernel {
             masters,
             serves,
             keeps: options.uses_trash,
             mode: options.mode,
-            write_back,
+            writes,
+            rescuer,
             nodes,
             holds: Arc::new(Holds::new(files.clone())),
             acls: AclCache::default(),
@@ -150,8 +153,8 @@ impl Kernel {
         self.holds.clone()
     }
 
-    pub(crate) fn write_back(&self) -> Option<Arc<WriteBack>> {
-        self.write_back.clone()
+    pub(crate) fn rescuer(&self) -> Arc<Rescuer> {
+        self.rescuer.clone()
     }
 
     /// Returns the cluster's id for an inode number.

@@ -7,16 +7,19 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterReply, MasterRequest, TrashId};
+use cairn_client::{
+    ClientError, Cluster, FileId, FileStatus, MasterError, MasterReply, MasterRequest, TrashId,
+};
 use cairn_core::message::{CreationMode, FileKind};
 use cairn_core::mount::Known;
+use cairn_core::mount::write_path::FileCall;
 use cairn_core::name;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo, Mode};
 
 use super::Kernel;
 use super::errno::{errno, is_in_snapshot};
-use super::requests::Serves;
+use super::requests::{FAST_FAIL_TIMEOUT, Serves};
 use crate::files::REMOTE_UNLINK_GRACE;
 use crate::locked;
 
@@ -194,7 +197,7 @@ impl Kernel {
             return Err(Errno::EXDEV);
         }
         // The new name must not show fewer bytes than the old one.
-        self.settle(context, number.0).await?;
+        self.settle_for_new_name(context, number.0).await?;
         let linked = self.status(context, MasterRequest::Link { file, to: path }).await?;
         let status = linked.map_err(|error| self.refusal(context, &error, &[file, self.file(to.0)]))?;
         self.names_changed();
@@ -203,7 +206,7 @@ impl Kernel {
 
     /// Returns how long to retain a file that is being unlinked. `None` is the normal trash period.
     fn keep_ms(&self, number: Option<u64>) -> Option<u64> {
-        let is_open = number.is_some_and(|number| !self.files.of(number).is_empty());
+        let is_open = number.is_some_and(|number| self.writes.state().is_open(FileId(number)));
         match number {
             Some(_) if is_open && !self.masters.are_latest() => Some(OPEN_UNLINKED_KEEP_MS),
             _ if self.keeps && !is_open => None,
@@ -211,11 +214,16 @@ impl Kernel {
         }
     }
 
-    /// Schedules the purge of a file that was unlinked while open.
-    fn lose_name(&self, cluster: &Cluster, number: Option<u64>, keep_ms: Option<u64>, entry: TrashId) {
-        if let Some(number) = number.filter(|_| entry.0 != 0 && keep_ms == Some(OPEN_UNLINKED_KEEP_MS)) {
+    /// Ends what the mount keeps for a file that has lost a name.
+    async fn lose_name(&self, cluster: &Cluster, number: Option<u64>, keep_ms: Option<u64>, entry: TrashId) {
+        let Some(number) = number else { return };
+        if entry.0 != 0 && keep_ms == Some(OPEN_UNLINKED_KEEP_MS) {
             self.files.unlink(number, cluster, entry);
         }
+        // If this fails, the file's unstored data is kept.
+        let call =
+            self.writes.call(FileId(number).into(), FileCall::Unlinked { is_restorable: keep_ms.is_none() });
+        let _ = tokio::time::timeout(FAST_FAIL_TIMEOUT, call).await;
     }
 
     /// Removes a file or an empty directory.
@@ -230,7 +238,7 @@ impl Kernel {
         let keep_ms = if directory { Some(0) } else { self.keep_ms(number) };
         let request = MasterRequest::Unlink { path, directory, keep_ms };
         match self.answer(context, cluster.master(request)).await? {
-            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, number, keep_ms, entry),
+            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, number, keep_ms, entry).await,
             Ok(other) => unreachable!("unexpected response to Unlink: {other:?}"),
             Err(error) => return Err(self.refusal(context, &error, &[self.file(name.0)])),
         }
@@ -271,8 +279,7 @@ impl Kernel {
             self.check_movable(context, (parent, name), other).await?;
             let Some(number) = locked(&self.nodes).at(parent.0, name) else { continue };
             // Each file replaces the other, so a crash must not leave it empty.
-            self.settle(context, number).await?;
-            self.files.check_no_lost_writes(number).or(Err(Errno::EIO))?;
+            self.settle_for_new_name(context, number).await?;
         }
         match self.ask(context, request).await? {
             Ok(_) => self.names().exchanged((first.0.0, first.1), (second.0.0, second.1)),
@@ -303,15 +310,12 @@ impl Kernel {
         };
         if let Some(moved) = moved {
             // Flush first, or a crash could leave an empty file in place of a good one.
-            self.settle(context, moved).await?;
-            if replaced.is_some() {
-                self.files.check_no_lost_writes(moved).or(Err(Errno::EIO))?;
-            }
+            self.settle_for_new_name(context, moved).await?;
         }
         let (cluster, keep_ms) = (self.cluster(context).await, self.keep_ms(replaced));
         let request = MasterRequest::Move { from: path, to: new_path, replace, keep_ms };
         match self.answer(context, cluster.master(request)).await? {
-            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, replaced, keep_ms, entry),
+            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, replaced, keep_ms, entry).await,
             Ok(other) => unreachable!("unexpected response to Move: {other:?}"),
             Err(error) => return Err(self.refusal(context, &error, &[self.file(from.0), self.file(to.0)])),
         }

@@ -1,19 +1,20 @@
 //! Opens, creates and closes files.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cairn_client::{FileStatus, MasterRequest};
 use cairn_core::message::FileKind;
 use cairn_core::mount::Known;
+use cairn_core::mount::write_path::{FileCall, Reply, RoomEpoch};
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 
 use super::Kernel;
 use super::errno::{io_errno, is_in_snapshot};
-use super::locking::release_locks;
+use super::immediate::if_ready;
 use super::names::Name;
 use crate::files::{Handle, OpenMode};
-use crate::locks::Owner;
 use crate::{CommitMode, locked};
 
 /// The open flag that the kernel sets for a file that is being executed.
@@ -54,17 +55,22 @@ impl Kernel {
     pub(super) async fn handle_for(
         &self,
         context: &RequestContext,
-        status: FileStatus,
+        (status, epoch): (&FileStatus, RoomEpoch),
         how: OpenMode,
-    ) -> Result<(u64, Arc<Handle>)> {
-        let (file, opener) = (status.node, self.cluster(context).await);
+    ) -> Result<Arc<Handle>> {
+        let opener = self.cluster(context).await;
         let clusters = (opener.identity(), self.data_cluster(opener));
-        let opening = self.files.open(clusters, status, how, self.masters.are_current());
-        let (id, handle) =
-            self.answer(context, opening).await?.map_err(|error| self.refusal(context, &error, &[file]))?;
-        // Locks belong to the process, whichever handle it writes through.
-        handle.file.guard(self.locks.guard(file)).await;
-        Ok((id, handle))
+        let opening = self.files.open(self.files.handle(), clusters, (status, epoch), how);
+        self.answer(context, opening).await?.map_err(|error| self.refusal(context, &error, &[status.node]))
+    }
+
+    /// Counts a handle that the kernel is about to get.
+    fn record_open(&self, handle: &Handle) {
+        let mut nodes = locked(&self.nodes);
+        nodes.opened(handle.file.number);
+        if handle.how.writes {
+            handle.file.path.get_or_init(|| nodes.path(handle.file.number));
+        }
     }
 
     pub(super) async fn open_file(
@@ -75,6 +81,7 @@ impl Kernel {
     ) -> Result<OpenResponse> {
         let since = self.begin_open(number.0, context.pid(), how(flags).writes);
         self.settle_attributes(context, number).await?;
+        let epoch = self.writes.state().room_epoch();
         let status = match self.still_named(context, number).await? {
             Some(status) => status,
             None => self.status_of(context, number).await?,
@@ -87,12 +94,12 @@ impl Kernel {
         }
         self.check_access(context, &status, needs).await?;
         let seen = self.seen(number.0, &status).await;
-        let (id, handle) = self.handle_for(context, status, how(flags)).await?;
-        locked(&self.nodes).opened(number.0);
+        let handle = self.handle_for(context, (&status, epoch), how(flags)).await?;
+        self.record_open(&handle);
         // Close-to-open consistency: an open sees what other clients have written.
         let known = self.tell(number.0, seen, true).await;
         self.just_opened.opened(number.0, since, known);
-        Ok(opened(id, handle.how))
+        Ok(opened(handle.id, handle.how))
     }
 
     pub(super) async fn create_file(
@@ -102,25 +109,24 @@ impl Kernel {
         mode: u16,
         flags: OpenFlags,
     ) -> Result<(EntryResponse, OpenResponse)> {
+        let epoch = self.writes.state().room_epoch();
         let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
         self.stale.is_over(context.pid());
         let number = status.node.0;
-        let (id, handle) = self.handle_for(context, status.clone(), how(flags)).await?;
+        let handle = self.handle_for(context, (&status, epoch), how(flags)).await?;
         if !is_new && flags.0 & libc::O_TRUNC != 0 {
-            self.cut(context, &handle, 0).await.inspect_err(|_| self.files.close(id))?;
+            self.cut(context, &handle, 0).await.inspect_err(|_| self.files.close(handle.id))?;
         }
         if is_new {
-            self.keep_creators_access(context, &status, id).await?;
+            self.keep_creators_access(context, &status, handle.id).await?;
         }
-        let may_defer = is_new && handle.how.writes && self.mode != CommitMode::Sync;
-        let creator = if may_defer { Some(self.cluster(context).await) } else { None };
-        locked(&handle.file.later).allow_for(creator);
-        // A delegation batches its steps anyway, and cannot serve that edit from memory.
-        locked(&handle.file.later).are_edits = self.mode == CommitMode::OnClose && self.masters.are_latest();
+        if is_new && handle.how.writes && self.mode != CommitMode::Sync {
+            self.writes.step(|path| path.begin_deferral(status.node, handle.opener.clone()));
+        }
         self.found(name, &status).await;
-        locked(&self.nodes).opened(number);
+        self.record_open(&handle);
         let known = self.tell(number, self.seen(number, &status).await, true).await;
-        Ok((self.entry(number, &known, false), opened(id, handle.how)))
+        Ok((self.entry(number, &known, false), opened(handle.id, handle.how)))
     }
 
     /// Handles `O_TMPFILE`.
@@ -140,19 +146,20 @@ impl Kernel {
         self.check_fence()?;
         self.check_directory(context, parent).await?;
         let (directory, options) = (self.path(parent)?, self.masters.cluster.storage());
+        let epoch = self.writes.state().room_epoch();
         let made = self.status(context, MasterRequest::MakeUnnamed { directory, mode, options }).await?;
         let status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
         self.stale.is_over(context.pid());
         let (number, known) = (status.node.0, Known::of(&status, self.owners.of(&status).await));
-        let (id, handle) = self.handle_for(context, status.clone(), how(flags)).await?;
-        self.keep_creators_access(context, &status, id).await?;
+        let handle = self.handle_for(context, (&status, epoch), how(flags)).await?;
+        self.keep_creators_access(context, &status, handle.id).await?;
         self.acls.record(&status, true);
         let mut nodes = self.names();
         // The kernel counts this as a lookup, although there is no name.
         nodes.found(number, parent.0, "", known);
         nodes.vanished(parent.0, "");
         nodes.opened(number);
-        Ok((self.entry(number, &known, false), opened(id, handle.how)))
+        Ok((self.entry(number, &known, false), opened(handle.id, handle.how)))
     }
 
     /// A program may read the file that it has just created, whatever the mode.
@@ -198,68 +205,54 @@ impl Kernel {
 
     /// Handles `flush`: a process closes one of its descriptors.
     pub(super) async fn close(&self, context: &RequestContext, id: FileHandle, process: u64) -> Result<()> {
-        let (handle, thread) = (self.handle(id)?, context.pid());
-        let number = handle.file.number;
-        let owner = Owner { file: self.file(INodeNo(number)), id: process, whole: false };
-        if !handle.how.writes && !self.locks.is_used(owner.file) {
-            return Ok(());
+        let target = self.handle(id)?.target(context.pid());
+        let closed = self.file_call(context, target, FileCall::Close { process }).await;
+        // After a failed flush the locks stay until the data is stored, so other hosts should not expect them to end.
+        if closed == Ok(Reply::Done) && self.locks.is_used(target.file) {
+            let locks = self.locks.clone();
+            let announcing = async move {
+                let _turn = locks.turn(target.file).await;
+                locks.announce_close(target.file, id.0).await;
+                Ok(())
+            };
+            self.on_file(context, Box::pin(announcing)).await?;
         }
-        let (files, locks) = (self.files.clone(), self.locks.clone());
-        // One task does it all, so that the locks are released even if the caller stops waiting.
-        let closing = async move {
-            let mut sent =
-                if handle.how.writes { handle.tell(handle.file.send(thread).await) } else { Ok(()) };
-            if locks.is_used(owner.file) {
-                let _turn = locks.turn(owner.file).await;
-                // Closing any descriptor releases all of the process's `fcntl` locks on the file.
-                if locks.has(owner) {
-                    sent = sent.and(release_locks(&files, &locks, &handle, &[owner]).await);
-                }
-                locks.announce_close(owner.file, id.0).await;
-            }
-            sent
-        };
-        let sent = self.on_file(context, Box::pin(closing)).await;
-        self.after_sending(number, sent).map_err(io_errno)
+        match closed.map_err(io_errno)? {
+            Reply::Done => Ok(()),
+            _ => Err(Errno::EIO),
+        }
     }
 
     /// Handles `release`: the last reference to a handle is gone.
-    pub(super) async fn release_file(&self, number: INodeNo, id: FileHandle) {
+    pub(super) async fn release_file(self: &Arc<Self>, number: INodeNo, id: FileHandle) {
         let Some(handle) = self.files.at(id.0) else { return };
-        let file = self.file(number);
-        let turn = self.locks.turn(file).await;
-        let owners = self.locks.orphans(file, id.0);
-        let mut sent = match owners.is_empty() {
-            true => Ok(()),
-            false => release_locks(&self.files, &self.locks, &handle, &owners).await,
-        };
-        self.locks.forget_handle(file, id.0);
+        let target = handle.target(0);
+        handle.is_released.store(true, Ordering::Relaxed);
+        let turn = self.locks.turn(target.file).await;
+        // No program waits for the result. The write path keeps the data and the locks until it has stored the data.
+        let _ = self.writes.call(target, FileCall::Release).await;
+        self.locks.forget_handle(target.file, id.0);
         drop(turn);
-        if handle.how.writes && !handle.file.is_stuck() {
-            // Mapped pages may have been written after the last close.
-            sent = sent.and(handle.file.send(0).await);
-        }
-        let is_another = |other: &Handle| {
-            other.how.writes && Arc::ptr_eq(&other.file, &handle.file) && !std::ptr::eq(other, &*handle)
-        };
-        let is_last_writer = self.files.find(number.0, is_another).is_none();
-        if let Some(write_back) = self.write_back.as_ref().filter(|_| is_last_writer && handle.how.writes) {
-            write_back.retain_unsent_on_close(&handle.file);
-        }
-        if handle.file.is_stuck() && is_last_writer {
-            // `close` has failed, so the data must not arrive later.
-            handle.file.give_up().await;
-        }
-        if handle.file.losses().0 > 0 || handle.file.check().is_err() {
-            self.cached(number.0, |cached| cached.spoil());
-        }
         if handle.how.writes {
             self.just_opened.forget(number.0);
-            locked(&handle.file.later).is_allowed = false;
         }
-        sent.unwrap_or_else(|error| tracing::warn!("cannot close a file cleanly: {error}"));
-        self.known(number.0);
-        self.files.close(id.0);
-        locked(&self.nodes).closed(number.0);
+        // The kernel has few slots for background requests, so `release` must not wait for an outage to end.
+        let mut removal = Box::pin(self.clone().remove_when_drained(handle));
+        if if_ready(&mut removal).is_none() {
+            tokio::spawn(removal);
+        }
+    }
+
+    async fn remove_when_drained(self: Arc<Self>, handle: Arc<Handle>) {
+        let number = handle.file.number;
+        let _ = self.writes.call(handle.target(0), FileCall::Drain).await;
+        if self.files.is_stale(&handle) {
+            // The rescue directory needs the file's name.
+            self.rescuer.save_losses().await;
+            self.cached(number, |cached| cached.spoil());
+        }
+        self.known(number);
+        locked(&self.nodes).closed(number);
+        self.files.close(handle.id);
     }
 }

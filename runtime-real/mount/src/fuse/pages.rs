@@ -6,8 +6,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cairn_client::FileId;
-use cairn_core::mount::{Cached, Known, Sight};
-use cairn_core::time::UnixNs;
+use cairn_core::mount::{Cached, Known};
 use fuser::{INodeNo, Notifier};
 
 use super::Kernel;
@@ -65,16 +64,12 @@ impl Pages {
 impl Kernel {
     /// Returns a file's attributes including local writes. No later read ends before that length.
     pub(super) fn with_written(&self, number: u64, seen: Known) -> Known {
-        let files = self.files.usable(number);
-        let mut nodes = locked(&self.nodes);
-        let mut known = nodes.with_written((number, seen), &files, |file, told| {
-            let sight = file.sight(told);
-            let held = sight.held.map(|(written, end)| (UnixNs::from(written), end));
-            Sight { stored: sight.stored, stamp: sight.stamp.map(UnixNs::from), held }
-        });
-        files.iter().for_each(|file| locked(&file.later).show(&mut known));
+        let (file, may_be_mapped) = (FileId(number), seen.holes > 0 && self.files.may_be_mapped(number));
+        let (mut nodes, mut writes) = (locked(&self.nodes), self.writes.state());
+        let mut known = nodes.with_written(number, seen, |version| writes.sight(file, version));
+        writes.show_deferred(file, &mut known);
         // The count of holes predates local writes, and `tar` skips the contents of a file without blocks.
-        if known.version() != seen.version() || files.iter().any(|file| file.unsent().is_some()) {
+        if known.version() != seen.version() || writes.is_dirty(file) || may_be_mapped {
             known.holes = known.holes.min(known.length.saturating_sub(1));
         }
         known
@@ -120,9 +115,13 @@ impl Kernel {
     async fn prepare(&self, number: u64, seen: Known, is_strict: bool, may_send: bool) -> Known {
         let outdated = |known: &Known| {
             let mut nodes = locked(&self.nodes);
+            let handles = nodes.handles(number);
+            let cached = nodes.cached(number).filter(|_| !known.directory)?;
             // A file without handles needs nothing now, because its first open comes through here.
-            let handles = Some(nodes.handles(number)).filter(|handles| *handles > 0 && !known.directory)?;
-            let cached = nodes.cached(number)?;
+            if handles == 0 {
+                cached.resized(cached.length().min(known.length));
+                return None;
+            }
             let is_awaited = known.length > cached.length() && (handles > 1 || !is_strict);
             Some((cached.outdated(known.version(), is_strict)?, is_awaited))
         };
@@ -134,7 +133,13 @@ impl Kernel {
         let known = self.with_written(number, seen);
         let Some((from, is_awaited)) = outdated(&known) else { return known };
         self.pages.await_idle(number).await;
-        self.notify(Box::new(move |kernel| kernel.inval_inode(INodeNo(number), from as i64, 0))).await;
+        // `sendfile` and `copy_file_range` stop at the kernel's length without asking for a new one. Storing no bytes at the end raises it.
+        let length = ((is_strict || is_awaited) && !self.is_guess(number, &known)).then_some(known.length);
+        self.notify(Box::new(move |kernel| {
+            kernel.inval_inode(INodeNo(number), from as i64, 0)?;
+            length.map_or(Ok(()), |length| kernel.store(INodeNo(number), length, &[]))
+        }))
+        .await;
         if is_awaited {
             self.extend(number, known.version(), may_send && self.is_appended_to(number)).await;
         }
@@ -156,21 +161,30 @@ impl Kernel {
     /// the reply that the kernel ignores, and their reads would otherwise end early.
     async fn extend(&self, number: u64, (content, length): (FileId, u64), sends: bool) {
         let Some(handle) = self.files.find(number, |handle| handle.how.reads) else { return };
-        let file = handle.file.clone();
         // The kernel already knows about local positioned writes.
         let is_same = || {
-            let sight = handle.file.sight(Default::default());
-            (sends || sight.held.is_none()) && sight.stored.0 == content
+            let sight = self.writes.state().sight(FileId(number), Default::default());
+            sight.is_some_and(|sight| (sends || sight.held.is_none()) && sight.stored.0 == content)
         };
         if !is_same() {
             return;
         }
-        let reading = tokio::spawn(async move { file.read_through(length - 1, 1).await });
-        let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE_TIMEOUT, reading).await else { return };
+        let files = self.files.clone();
+        let reading = tokio::spawn(async move { files.read(&handle, 0, length - 1, 1).await });
+        let Ok(Ok(Ok((last, false)))) = tokio::time::timeout(LAST_BYTE_TIMEOUT, reading).await else {
+            return;
+        };
         self.pages.await_idle(number).await;
         if is_same() && !last.is_empty() {
             self.notify(Box::new(move |kernel| kernel.store(INodeNo(number), length - 1, &last))).await;
         }
+    }
+
+    /// Drops cached pages, up to the end of the file if there is no `length`. The kernel first writes back the dirty ones.
+    pub(super) async fn invalidate_pages(&self, number: u64, offset: u64, length: Option<u64>) {
+        self.pages.await_idle(number).await;
+        let (offset, length) = (offset as i64, length.unwrap_or(0) as i64);
+        self.notify(Box::new(move |kernel| kernel.inval_inode(INodeNo(number), offset, length))).await;
     }
 
     pub(super) async fn notify(&self, news: Notification) {

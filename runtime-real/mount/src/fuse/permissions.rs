@@ -2,13 +2,13 @@
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest};
 use cairn_core::mount::Known;
+use cairn_core::mount::write_path::AttributeChanges;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo};
 
 use super::Kernel;
 use super::errno::{errno, is_in_snapshot};
 use super::requests::Serves;
-use crate::deferred_attributes::Changes;
 use crate::locked;
 
 pub(super) fn is_root(cluster: &Cluster) -> bool {
@@ -32,7 +32,7 @@ impl Kernel {
     }
 
     /// Returns whether these changes could take a permission away from a program that has a file open.
-    pub(super) fn may_revoke_access(&self, number: INodeNo, wanted: &Changes) -> bool {
+    pub(super) fn may_revoke_access(&self, number: INodeNo, wanted: &AttributeChanges) -> bool {
         let Some(Known { mode, owner, .. }) = locked(&self.nodes).known(number.0) else { return false };
         let removed = mode & !wanted.mode.unwrap_or(mode);
         let is_given_away = [(&wanted.owner, owner.0), (&wanted.group, owner.1)]
@@ -45,7 +45,7 @@ impl Kernel {
     /// Holds the open files now, if their access depends on the permissions of this file or directory.
     pub(super) async fn hold_open_files(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let is_directory = locked(&self.nodes).known(number.0).is_some_and(|known| known.directory);
-        let is_affected = is_directory || !self.files.of(number.0).is_empty();
+        let is_affected = is_directory || self.files.has_handles(number.0);
         if !is_affected || self.acts_as_root() || !self.masters.are_latest() {
             return Ok(());
         }
@@ -72,7 +72,8 @@ impl Kernel {
             true => status.permissions().could_allow(&identity.user, needs),
             false => status.permissions().allows(&identity.user, &identity.groups, needs),
         };
-        if is_allowed { Ok(()) } else { Err(Errno::EACCES) }
+        let is_denied = wanted.contains(AccessFlags::W_OK) && status.write_access.is_denied;
+        if is_allowed && !is_denied { Ok(()) } else { Err(Errno::EACCES) }
     }
 
     /// Handles `access`.

@@ -88,16 +88,17 @@ impl Kernel {
     /// Returns the content id and length of a small file that was just opened, and that no program here is writing.
     fn small_version(&self, handle: &Handle) -> Option<(FileId, u64)> {
         let number = handle.file.number;
-        let is_written = |other: &Handle| other.how.writes || other.file.has_unsent();
-        if handle.opened.elapsed() >= VERSION_TTL
-            || handle.file.check().is_err()
-            || self.files.find(number, is_written).is_some()
+        let is_clean = self.writes.state().accepted_if_clean(handle.target(0)).is_some();
+        if !is_clean
+            || handle.opened.elapsed() >= VERSION_TTL
+            || self.files.find(number, |other| other.how.writes).is_some()
         {
             return None;
         }
-        // This passes the latest known version on to the file.
         self.known(number)?;
-        Some(handle.file.seen()).filter(|(_, length)| Prefetcher::is_small(*length))
+        let stored = self.writes.state().sight(FileId(number), Default::default())?.stored;
+        handle.file.reader.observe(stored);
+        Some(stored).filter(|(_, length)| Prefetcher::is_small(*length))
     }
 
     /// Reads a small file from memory, if it was prefetched or has just been written here.
@@ -105,7 +106,7 @@ impl Kernel {
         let (version, reader) = (self.small_version(handle)?, handle.file.cluster.identity());
         let now = self.prefetching.now();
         let prefetched = locked(&self.prefetching.prefetcher).read(now, &reader, version, (offset, size));
-        prefetched.or_else(|| handle.file.recall(offset, size))
+        prefetched.or_else(|| handle.file.reader.recall(offset, size))
     }
 
     /// Handles a read that `read_cached` could not serve. Returns the bytes if a batch has brought them.

@@ -4,6 +4,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, ClusterStatus, FileStatus, MasterReply, MasterRequest, Reason};
+use cairn_core::mount::write_path::{FileCall, Reply, Target};
 use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
 
@@ -96,11 +97,27 @@ impl Kernel {
         context: &RequestContext,
         work: Work<T>,
     ) -> Result<T> {
-        match self.run_to_completion(context, work).await? {
-            Ok(done) => Ok(done),
-            Err(error) if self.is_full(&error).await => Err(Errno::ENOSPC),
-            Err(error) => Err(errno(&error)),
-        }
+        self.with_errno(self.run_to_completion(context, work).await?).await
+    }
+
+    /// Makes a call to the write path, which is cancelled if the program stops waiting.
+    pub(super) async fn file_call(
+        &self,
+        context: &RequestContext,
+        target: Target,
+        call: FileCall,
+    ) -> Result<Reply> {
+        self.with_errno(self.answer(context, self.writes.call(target, call)).await?).await
+    }
+
+    pub(super) async fn with_errno<T>(&self, result: Answer<T>) -> Result<T> {
+        let error = match result {
+            Ok(done) => return Ok(done),
+            Err(error) => error,
+        };
+        // A program that learns of a loss must find the data in the rescue directory.
+        self.rescuer.save_losses().await;
+        Err(if self.is_full(&error).await { Errno::ENOSPC } else { errno(&error) })
     }
 
     /// Returns whether the error was caused by a full cluster.

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileId, MasterError, MasterRequest};
+use cairn_core::mount::write_path::{FileCall, Target};
 use cairn_core::mount::{LockWait, SavedFile, SavedMount};
 use cairn_core::time::UnixNs;
 use fuser::asynchronous::{RequestContext, Result};
-use fuser::{FileHandle, INodeNo};
+use fuser::{Errno, FileHandle, INodeNo};
 use tokio::task::JoinSet;
 
 use super::Kernel;
@@ -21,9 +22,12 @@ use crate::locked;
 const CONCURRENT_OPENS: usize = 64;
 
 impl Kernel {
-    /// Fails for a handle of a predecessor that crashed, or that could not be reopened.
+    /// Fails for a handle of a predecessor that crashed, that could not be reopened, or whose file has lost writes or locks.
     pub(super) fn check_handle(&self, handle: Option<FileHandle>) -> Result<()> {
-        handle.map_or(Ok(()), |handle| self.handle(handle).map(drop))
+        match handle {
+            Some(handle) if self.files.is_stale(&*self.handle(handle)?) => Err(Errno::ESTALE),
+            _ => Ok(()),
+        }
     }
 
     /// Looks up an inode that only a crashed predecessor knew, for calls that rely on cached attributes.
@@ -32,22 +36,13 @@ impl Kernel {
         if is_unknown { self.look(context, number, None).await.map(drop) } else { Ok(()) }
     }
 
-    /// Stores the buffered changes of all open files. A file that keeps some is saved as lost.
-    pub(crate) async fn flush_open_files(&self) {
-        let mut flushes = JoinSet::new();
-        for file in self.files.writable() {
-            flushes.spawn(async move {
-                if let Err(error) = file.send(0).await {
-                    tracing::warn!("cannot flush {} for the handover: {error}", file.node());
-                }
-            });
-        }
-        flushes.join_all().await;
-    }
-
     /// Returns the state for a successor. No call may be running.
     pub(crate) async fn save(&self, lock_waits: Vec<LockWait>) -> SavedMount {
+        while self.files.has_released_handles() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
         let holders = self.holds.save(self.masters.are_latest()).await;
+        // In this order: if the locks expire in between, the files are saved as lost.
         let (locks, locking_handles) = self.locks.save().await;
         let files = self.files.save();
         for file in &files {
@@ -92,6 +87,11 @@ impl Kernel {
 
         let mut by_inode: BTreeMap<u64, Vec<SavedFile>> = BTreeMap::new();
         for mut file in saved.files {
+            if file.handles.is_empty() {
+                self.writes
+                    .step(|path| path.restore_loss_mark(FileId(file.number), file.identity, file.is_lost));
+                continue;
+            }
             file.is_lost |= unlocked.contains(&FileId(file.number));
             by_inode.entry(file.number).or_default().push(file);
         }
@@ -107,12 +107,7 @@ impl Kernel {
         for (file, handle) in dropped {
             locked(&self.nodes).closed(file.0);
             self.locks.forget_handle(file, handle);
-            for owner in self.locks.orphans(file, handle) {
-                self.locks
-                    .free(owner)
-                    .await
-                    .unwrap_or_else(|error| tracing::warn!("cannot unlock {file}: {error}"));
-            }
+            let _ = self.writes.call(Target { handle, ..file.into() }, FileCall::Release).await;
         }
         Ok(saved.lock_waits)
     }
@@ -120,10 +115,11 @@ impl Kernel {
     /// Reopens the handles of one inode. Returns those whose file is gone.
     async fn reopen(self: Arc<Self>, number: u64, mut files: Vec<SavedFile>) -> Answer<Vec<(FileId, u64)>> {
         let (id, mut dropped) = (FileId(number), Vec::new());
-        // A handle joins any usable file of the same identity, so the lost ones must come first.
+        // A loss affects all handles that exist at the time, so the lost ones must come first.
         files.sort_by_key(|file| !file.is_lost);
         for SavedFile { identity, is_lost, handles, .. } in files {
             let cluster = self.masters.cluster.with_identity(identity);
+            let epoch = self.writes.state().room_epoch();
             let status = match cluster.file_status(MasterRequest::StatFile { file: id }).await {
                 Ok(status) => status,
                 Err(error)
@@ -136,22 +132,14 @@ impl Kernel {
                 }
                 Err(error) => return Err(error),
             };
-            let mut file = None;
             for saved in handles {
                 let how = OpenMode { reads: saved.reads, writes: saved.writes, is_direct: saved.is_direct };
-                let (clusters, stamps) = ((saved.opener, cluster.clone()), self.masters.are_current());
-                let (temporary, handle) = self.files.open(clusters, status.clone(), how, stamps).await?;
-                self.files.renumber(temporary, saved.id);
-                file = Some(handle.file.clone());
+                self.files.open(saved.id, (saved.opener, cluster.clone()), (&status, epoch), how).await?;
             }
-            match file {
-                Some(file) if is_lost => {
-                    tracing::warn!("{id} has lost writes or locks, so its descriptors fail");
-                    file.lose();
-                    locked(&self.nodes).lost(number);
-                }
-                Some(file) => file.guard(self.locks.guard(id)).await,
-                None => {}
+            if is_lost {
+                tracing::warn!("{id} has lost writes or locks, so its descriptors fail");
+                self.writes.step(|path| path.invalidate(id));
+                locked(&self.nodes).lost(number);
             }
         }
         Ok(dropped)

@@ -3,6 +3,7 @@
 use cairn_client::{ClientError, MasterReply, MasterRequest};
 use cairn_core::message::FileSystemStatus;
 use cairn_core::mount::ROOT;
+use cairn_core::mount::write_path::{FileCall, Resize};
 use fuser::asynchronous::{RequestContext, Result, StatfsResponse};
 use fuser::{Errno, FallocateFlags, FileHandle, INodeNo};
 
@@ -69,13 +70,14 @@ impl Kernel {
             libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE if self.masters.are_latest() => true,
             _ => return Err(Errno::EOPNOTSUPP),
         };
-        let (file, files, thread) = (self.handle(handle)?.file.clone(), self.files.clone(), context.pid());
+        let handle = self.handle(handle)?;
+        let file = &handle.file;
         let (number, end) = (file.number, offset.saturating_add(length));
         if end > file.longest && !(zeroes && keeps_size) {
             return Err(Errno::EFBIG);
         }
         self.check_fence()?;
-        let new = end.saturating_sub(file.seen().1.max(offset));
+        let new = end.saturating_sub(self.known(number).map_or(0, |known| known.length).max(offset));
         if new > 0 && !zeroes {
             let space = self.space(context, INodeNo(number)).await?;
             if space.bytes.is_some_and(|quota| new > quota.limit.saturating_sub(quota.used)) {
@@ -88,17 +90,10 @@ impl Kernel {
         if keeps_size && !zeroes {
             return Ok(());
         }
-        let changing = async move {
-            file.check()?;
-            files.settle(thread, number).await?;
-            match (zeroes, keeps_size) {
-                (false, _) => file.grow(end).await,
-                (true, true) => file.punch_hole(offset, length).await,
-                (true, false) => file.zero_range(offset, length).await,
-            }
-        };
-        let changed = self.on_file(context, Box::pin(changing)).await;
-        self.after_sending(number, changed).map_err(io_errno)?;
+        let resize =
+            if zeroes { Resize::Hole { offset, end, may_extend: !keeps_size } } else { Resize::AtLeast(end) };
+        let call = FileCall::Resize(resize, self.masters.cluster.now());
+        self.file_call(context, handle.target(context.pid()), call).await.map_err(io_errno)?;
         self.notify_from_cache(number).await;
         Ok(())
     }

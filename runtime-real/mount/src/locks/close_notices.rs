@@ -60,11 +60,11 @@ impl Locks {
     /// Leaves a notice if locks would end with this handle. The caller must hold the file's turn.
     pub(crate) async fn announce_close(self: &Arc<Self>, file: FileId, handle: u64) {
         let is_needed = locked(&self.handles).get_mut(&(file, handle)).is_some_and(|used| {
-            used.owners.retain(|owner| self.has(*owner));
+            used.owners.retain(|owner| self.writes.state().locks().has(*owner));
             !used.owners.is_empty()
                 && used.notice.as_ref().is_none_or(|(since, _)| since.elapsed() >= LIFETIME / 2)
         });
-        let Some(holder) = self.guard(file).filter(|_| is_needed) else { return };
+        let Some(holder) = self.writes.state().locks().guard(file).filter(|_| is_needed) else { return };
         let owner = u64::MAX - self.notices.fetch_add(1, Ordering::Relaxed);
         let request = move |kind| MasterRequest::SetLock {
             holder,
@@ -84,7 +84,7 @@ impl Locks {
             // A release that has begun holds the turn.
             drop(locks.turn(file).await);
             while locks.cluster.master(request(LockKind::Free)).await.is_err()
-                && locked(&locks.held).holder() == Some(holder)
+                && locks.holder() == Some(holder)
             {
                 tokio::time::sleep(KEEPALIVE_INTERVAL).await;
             }

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 
 use cairn_client::{ClientError, FileId, MasterError, Result};
 use cairn_core::mount::SavedLocks;
+use cairn_core::time::Time;
 
 use super::{Locks, Owner};
 use crate::locked;
@@ -20,7 +21,7 @@ impl Locks {
             handles.into_iter().map(|((file, handle), used)| (file, handle, used.into_owners())).collect();
         // That has withdrawn the close notices. The successor would not know about any that remained.
         drop(self.open_notices.write().await);
-        (locked(&self.held).save(), handles)
+        (self.writes.state().locks().save(), handles)
     }
 
     /// Takes over a predecessor's locks. Returns the files whose locks have expired in between.
@@ -29,7 +30,7 @@ impl Locks {
         saved: SavedLocks,
         handles: LockingHandles,
     ) -> Result<HashSet<FileId>> {
-        let (mut held, mut lost) = (cairn_core::mount::Locks::restore(saved, self.now()), HashSet::new());
+        let (mut held, mut lost) = (cairn_core::mount::Locks::restore(saved, Time(0)), HashSet::new());
         // The ids of packs are never reused, so a holder that still exists has had its locks all along.
         if let Some((request, _)) = held.keep_alive_request() {
             match self.cluster.master(request).await {
@@ -38,7 +39,7 @@ impl Locks {
                 Err(error) => return Err(error),
             }
         }
-        *locked(&self.held) = held;
+        self.writes.step(|path| path.restore_locks(held.save()));
         for (file, handle, owners) in handles {
             owners.into_iter().for_each(|owner| self.note_use(handle, owner));
             locked(&self.handles).entry((file, handle)).or_default();

@@ -24,8 +24,8 @@ impl Hosts {
 
     /// Makes the calls of an unmount, and then ends the mount's process and starts a new one.
     pub(in crate::hosts) async fn stop(&mut self, host: usize) -> Result<(), String> {
-        let lost = self.maintain_delegations(host).await?;
-        self.abandon(host, &lost).await;
+        self.maintain_delegations(host).await?;
+        self.abandon_stale(host).await;
         if self.has_queued_work(host)? {
             self.cluster.injected.record("mount-stop");
         }

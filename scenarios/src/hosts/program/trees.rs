@@ -27,14 +27,14 @@ impl Hosts {
             };
             for _ in 0..1 + self.rng.below(2) {
                 if self.write_on(host, handle.tag).await? && self.rng.chance(1, 4) {
-                    self.sync(host, (handle.number, handle.tag)).await?;
+                    self.sync(host, handle.target(), handle.tag).await?;
                 }
             }
             if self.hosts[host].handles.iter().any(|open| open.id == handle.id) && self.rng.chance(1, 2) {
                 match self.rng.below(3) {
                     0 => self.use_file(host, handle).await?,
                     1 => drop(self.look(host, handle, false).await?),
-                    _ => self.sync(host, (handle.number, handle.tag)).await?,
+                    _ => self.sync(host, handle.target(), handle.tag).await?,
                 }
             }
         }
@@ -91,7 +91,7 @@ impl Hosts {
             if let Some(handle) = open
                 .filter(|handle| !self.hosts[maker].held.contains_key(&handle.tag) && self.rng.chance(1, 2))
             {
-                self.sync(maker, (handle.number, handle.tag)).await?;
+                self.sync(maker, handle.target(), handle.tag).await?;
             }
         }
         Ok(())

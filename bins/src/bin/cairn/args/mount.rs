@@ -34,7 +34,7 @@ pub(crate) struct MountArgs {
     ///
     /// `sync`: commit every `write` before it returns.
     ///
-    /// `rescue=DIR`: where a write-back mount saves changes that it cannot store (default: ~/.local/state/cairn).
+    /// `rescue=DIR`: where the mount saves changes that it cannot store (default: ~/.local/state/cairn).
     ///
     /// `trash`: move deleted files to the trash, where they can be restored.
     ///
@@ -45,7 +45,7 @@ pub(crate) struct MountArgs {
     /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the default).
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
-    /// Do not mount: let the write-back mount at this directory accept changes again after it has lost some.
+    /// Do not mount: show what the mount at this directory has lost, and let it accept changes again.
     #[arg(long, conflicts_with_all = ["path", "allow_other", "read_only", "foreground", "log", "options", "namespace"])]
     pub(crate) acknowledge_loss: bool,
 }

@@ -1,4 +1,4 @@
-//! `cairn mount --acknowledge-loss`: lets a write-back mount continue after it had to discard changes.
+//! `cairn mount --acknowledge-loss`: lets a mount continue after it has lost changes.
 
 use std::path::Path;
 

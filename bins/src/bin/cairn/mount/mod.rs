@@ -153,7 +153,7 @@ fn is_served(at: &Path, source: &str) -> Result<bool> {
 /// Opens the log file of a background mount.
 fn log_of(args: &MountArgs, options: &cairn_mount::MountOptions, at: &Path) -> Result<File> {
     if args.log.is_none()
-        && options.mode == cairn_mount::CommitMode::WriteBack
+        && !options.read_only
         && std::env::var_os(BACKGROUND_VAR).is_some()
         && let Ok(log) = cairn_mount::open_default_log(options.rescue_dir.as_deref(), at)
     {
@@ -195,7 +195,7 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
             && Errno::from_io_error(&error) != Some(Errno::NOTCONN)
         {
             let text = format!(
-                "{} is unmounted, but not all changes are stored: {error}. The mount's process retries until its timeout; a write-back mount saves what is left in its rescue directory",
+                "{} is unmounted, but not all changes are stored: {error}. The mount's process retries until its timeout, and then saves what is left in its rescue directory",
                 at.display()
             );
             return Err(Exit::Failed.because(text));

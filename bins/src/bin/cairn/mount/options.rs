@@ -86,9 +86,7 @@ pub(super) fn parse(
         read_only: args.read_only || has("ro"),
         uses_trash: has("trash"),
         mode,
-        rescue_dir: rescue_dir
-            .map(|directory| rescue_directory(Path::new(directory), mode, at))
-            .transpose()?,
+        rescue_dir: rescue_dir.map(|directory| rescue_directory(Path::new(directory), at)).transpose()?,
         timeouts: cache_timeouts(&args.options).map_err(usage)?,
         namespace: namespace.clone(),
     })
@@ -131,11 +129,8 @@ fn commit_mode(has: impl Fn(&str) -> bool) -> Result<CommitMode, String> {
 }
 
 /// Checks the directory now: when it is needed, it is too late to report a typing error.
-fn rescue_directory(directory: &Path, mode: CommitMode, at: &Path) -> Result<PathBuf> {
+fn rescue_directory(directory: &Path, at: &Path) -> Result<PathBuf> {
     let rejected = |why: &str| usage(format!("-o {RESCUE}{}: {why}", directory.display()));
-    if mode != CommitMode::WriteBack {
-        return Err(rejected("only a mount with -o writeback has changes to rescue"));
-    }
     let directory = place(directory).ok().filter(|directory| directory.is_dir());
     match directory.ok_or_else(|| rejected("no such directory; create it first"))? {
         directory if directory.starts_with(at) => {

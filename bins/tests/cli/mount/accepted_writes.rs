@@ -1,0 +1,83 @@
+//! A mount stores what `write` has accepted, or saves it and reports the loss. All ways of reading see it.
+
+use rustix::fs::{SeekFrom, seek, sendfile};
+use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+
+use super::*;
+
+#[test]
+fn appends_of_a_closed_file_are_stored_after_an_outage_longer_than_the_timeout() {
+    let Some(mut cluster) = mountable_daemons() else { return };
+    cluster.put("/log", b"");
+    let mount = Mount::at(&cluster, "here", &["--timeout", "5"]);
+    let mut log = appending(&mount, "log", OFlags::empty());
+    cluster.kill_servers();
+    log.write_all(b"accepted\n").unwrap();
+    log.sync_all().unwrap_err();
+    drop(log);
+    assert_eq!(fs::read(mount.path("log")).unwrap(), b"accepted\n");
+    cluster.start_servers();
+    until("the mount has stored the append", || cluster.json(&["stat", "/log"])["length"].as_u64() > Some(0));
+    cluster.assert_has("/log", b"accepted\n");
+}
+
+#[test]
+fn write_that_a_new_quota_overtakes_is_stored_and_the_next_one_is_refused() {
+    let Some((dev, mount)) = mounted() else { return };
+    let mut file = File::create(mount.path("f")).unwrap();
+    dev.cairn(&["quota", "set", "/", "--bytes", "4"]).ok();
+    file.write_all(b"accepted").and_then(|()| file.sync_all()).unwrap();
+    assert_eq!(errno_of(file.write_all(b"!")), Errno::DQUOT);
+    file.write_all_at(b"A", 0).and_then(|()| file.sync_all()).unwrap();
+    assert_eq!(dev.cairn(&["cat", "/f"]).ok(), "Accepted");
+}
+
+#[test]
+fn default_mount_that_must_stop_rescues_its_buffers_and_fails() {
+    let Some(mut cluster) = mountable_daemons() else { return };
+    let (mount, rescue) = (Mount::to_be(&cluster, cluster.directory("here")), cluster.directory("rescue"));
+    let options = format!("rescue={}", rescue.display());
+    let mut process = served(cluster.cairn_command(&[
+        "--timeout",
+        "5",
+        "mount",
+        "-f",
+        "-o",
+        &options,
+        mount.at.to_str().unwrap(),
+    ]));
+    cluster.kill_servers();
+    fs::write(mount.path("f"), b"accepted").unwrap();
+    assert_ne!(process.end(Signal::TERM), 0);
+    let [saved] = &names(&rescue)[..] else { panic!("{:?}", names(&rescue)) };
+    assert_eq!(fs::read(rescue.join(saved).join("complete/f")).unwrap(), b"accepted");
+}
+
+#[test]
+fn sendfile_sees_the_length_that_open_found() {
+    let Some((dev, there)) = mounted() else { return };
+    let here = Mount::at(&dev, "cached", &["-o", "actimeo=3600"]);
+    for length in [1_000, 9_000, 10, 5_000] {
+        fs::write(there.path("f"), noise(1, length)).unwrap();
+        let (source, copy) = (File::open(here.path("f")).unwrap(), dev.home().join("copy"));
+        let target = File::create(&copy).unwrap();
+        while sendfile(&target, &source, None, MIB).unwrap() > 0 {}
+        assert!(fs::read(copy).unwrap() == noise(1, length), "the copy of {length} bytes differs");
+    }
+}
+
+#[test]
+fn seek_data_does_not_skip_a_dirty_mapped_page() {
+    let Some((_dev, mount)) = mounted() else { return };
+    let file = File::create_new(mount.path("f")).unwrap();
+    file.set_len(MIB as u64).unwrap();
+    // SAFETY: the write is within the new mapping, which nothing else uses.
+    let found = unsafe {
+        let map = mmap(std::ptr::null_mut(), MIB, ProtFlags::WRITE, MapFlags::SHARED, &file, 0).unwrap();
+        map.cast::<u8>().add(MIB / 2).write(1);
+        let found = seek(&file, SeekFrom::Data(0));
+        munmap(map, MIB).unwrap();
+        found
+    };
+    assert!(found.is_ok_and(|offset| offset <= MIB as u64 / 2), "{found:?}");
+}

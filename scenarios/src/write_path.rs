@@ -1,0 +1,144 @@
+//! Runs the production [write path](cairn_core::mount::write_path) of a mount on a simulated client. It decides nothing itself.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex};
+use std::task::{Poll, Waker};
+
+use cairn_core::client::{ClientResponse, ClientResult};
+use cairn_core::error::ClientError;
+use cairn_core::id::{CallId, FileId};
+use cairn_core::mount::write_path::{FileCall, Output, Reply, Settings, TICK_INTERVAL, Target, WritePath};
+use runtime_sim::{ClientHandle, World};
+
+use crate::cluster::lock;
+use crate::workload::perform::Answer;
+
+/// Dropping it ends all retries, as the exit of a mount's process does.
+pub(crate) struct SimWrites {
+    world: World,
+    client: ClientHandle,
+    state: Mutex<State>,
+}
+
+struct State {
+    path: WritePath,
+    replies: BTreeMap<CallId, Answer<Reply>>,
+    callers: BTreeMap<CallId, Waker>,
+    partial_batches: u64,
+    is_ticking: bool,
+    has_crashed: bool,
+}
+
+/// Cancels a call whose future is dropped.
+struct CallGuard<'a>(&'a Arc<SimWrites>, FileId, CallId);
+
+impl Drop for CallGuard<'_> {
+    fn drop(&mut self) {
+        // The next tick continues from here. A step could spawn a task while the run is shutting down.
+        let mut state = lock(&self.0.state);
+        if state.callers.remove(&self.2).is_some() {
+            state.path.cancel(self.1, self.2);
+        }
+    }
+}
+
+impl SimWrites {
+    pub(crate) fn new(world: World, client: ClientHandle, settings: Settings, level: u32) -> Arc<SimWrites> {
+        let (path, (replies, callers)) = (WritePath::new(settings, level), Default::default());
+        let state = Mutex::new(State {
+            path,
+            replies,
+            callers,
+            partial_batches: 0,
+            is_ticking: false,
+            has_crashed: false,
+        });
+        Arc::new(SimWrites { world, client, state })
+    }
+
+    /// Returns whether the client's process has died under a request.
+    pub(crate) fn has_crashed(&self) -> bool {
+        lock(&self.state).has_crashed
+    }
+
+    /// Returns how many batches the master has applied only in part.
+    pub(crate) fn partial_batches(&self) -> u64 {
+        lock(&self.state).partial_batches
+    }
+
+    /// Passes an input to the state machine, and carries out what it asks for.
+    pub(crate) fn step<T>(self: &Arc<Self>, input: impl FnOnce(&mut WritePath) -> T) -> T {
+        let now = self.world.clock(self.client.name());
+        let mut state = lock(&self.state);
+        let (result, outputs) = state.path.step(now, input);
+        if state.has_crashed {
+            return result;
+        }
+        for output in outputs {
+            match output {
+                Output::Request(id, request) => {
+                    let (writes, client) = (Arc::downgrade(self), self.client.clone());
+                    self.world.spawn(async move {
+                        let result = client.call(request).await;
+                        writes.upgrade().inspect(|writes| writes.on_response(id, result));
+                    });
+                }
+                Output::Reply(call, result) => {
+                    state.replies.insert(call, result);
+                    state.callers.remove(&call).into_iter().for_each(Waker::wake);
+                }
+                Output::Retrying(file, error) => {
+                    self.world
+                        .note(format_args!("{} keeps the buffer of {file}: {error}", self.client.name()));
+                }
+                Output::Stored(_) => {}
+            }
+        }
+        if state.path.needs_ticks() && !std::mem::replace(&mut state.is_ticking, true) {
+            let (writes, world) = (Arc::downgrade(self), self.world.clone());
+            self.world.spawn(async move {
+                world.sleep(TICK_INTERVAL).await;
+                if let Some(writes) = writes.upgrade() {
+                    lock(&writes.state).is_ticking = false;
+                    writes.step(WritePath::on_tick);
+                }
+            });
+        }
+        result
+    }
+
+    fn on_response(self: &Arc<Self>, id: CallId, result: ClientResult) {
+        match &result {
+            Err(ClientError::Closed) => return self.crash(),
+            Ok(ClientResponse::Batch(batch)) if batch.refusal.is_some() && batch.stored_bytes > 0 => {
+                lock(&self.state).partial_batches += 1;
+            }
+            _ => {}
+        }
+        self.step(|path| path.on_response(id, result));
+    }
+
+    fn crash(&self) {
+        let mut state = lock(&self.state);
+        state.has_crashed = true;
+        std::mem::take(&mut state.callers).into_values().for_each(Waker::wake);
+    }
+
+    pub(crate) async fn call(self: &Arc<Self>, target: Target, call: FileCall) -> Answer<Reply> {
+        let id = self.step(|path| path.call(target, call));
+        let _guard = CallGuard(self, target.file, id);
+        poll_fn(|context| {
+            let mut state = lock(&self.state);
+            match state.replies.remove(&id) {
+                Some(reply) => Poll::Ready(reply),
+                None if state.has_crashed => Poll::Ready(Err(ClientError::Closed)),
+                None => {
+                    state.callers.insert(id, context.waker().clone());
+                    Poll::Pending
+                }
+            }
+        })
+        .await
+    }
+}
