@@ -148,7 +148,8 @@ async fn execute_plan(
     watch: impl FnOnce(&Cluster),
 ) -> Figures {
     if plan.upgrade_ms.is_some() {
-        world.set_max_level(levels::LATEST - 1);
+        // The level of the oldest release, so that the run covers the transitions to all later levels.
+        world.set_max_level(levels::JOINED);
     }
     let mut cluster = Cluster::start(&world, &plan.shape).await;
     cluster.injected = injected;
