@@ -392,6 +392,7 @@ impl Appender {
         self.progress = cx.now;
         self.last_failure = None;
         self.empty_tails = 0;
+        self.attempt = 0;
         if let Phase::Open { rejoined, filled, .. } = &mut self.phase {
             (*rejoined, *filled) = (false, mark.end);
         }
@@ -411,7 +412,8 @@ impl Appender {
                     self.answer(cx, call, Err(error.clone()));
                 }
             }
-            ChunkError::Busy(_) => {
+            // After the deadline, the seal shows whether an earlier attempt was stored.
+            ChunkError::Busy(_) if cx.now < self.progress + cx.timeout() => {
                 *again = Some(cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng));
                 self.attempt += 1;
             }

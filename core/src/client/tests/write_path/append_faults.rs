@@ -92,6 +92,29 @@ fn busy_primary_gets_the_batch_again_after_growing_pauses() {
 }
 
 #[test]
+fn busy_primary_is_retried_only_until_the_deadline() {
+    let busy = ChunkError::Busy("queue".into());
+    let refused = ClientError::WriteRefused(std::format!("no chunkserver accepts the append: {busy}"));
+    for (mark, outcome) in [(None, error(1, refused)), (Some((1, 10)), appended(1, 500))] {
+        let mut f = in_flight();
+        f.jump(60_000);
+        assert_eq!(decline(&mut f, 1, busy.clone()), sealing(1));
+        assert_eq!(f.respond(tail_end(&f, 1, mark)), [outcome]);
+    }
+}
+
+#[test]
+fn stored_batch_resets_the_pause_for_a_busy_primary() {
+    let mut f = in_flight();
+    for number in 1..=3 {
+        assert_eq!(decline(&mut f, number, ChunkError::Busy("queue".into())), []);
+        assert_eq!(f.after_pause(100), [batch(1, number, 0..10)]);
+        f.placed(1, number, number * 10);
+        f.call(number + 1, append(0..10));
+    }
+}
+
+#[test]
 fn unacknowledged_batch_ends_the_tail_after_the_append_timeout() {
     for (quorum, avoid) in [(2, &[1][..]), (3, &[1, 2, 3])] {
         let mut f = opened(status());
