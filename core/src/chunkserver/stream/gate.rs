@@ -6,13 +6,14 @@
 //! contiguously, and READY lengths, votes and commits end on batch boundaries. A batch is acknowledged to its
 //! writer only once it is committed, also on a retry (chunk protocol, rule 10).
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
 use crate::chunkserver::context::Context;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, Peer, WriterId};
+use crate::master::command::MAX_WRITER_SEQUENCES;
 use crate::message::{AppendMessage, ReadMessage, WriterMark};
 use crate::payload::{MAX_BATCH, MAX_PAYLOAD, Payload};
 use crate::reached;
@@ -36,6 +37,9 @@ pub(in crate::chunkserver) struct Gate {
     /// Each writer's last batch that is not READY here yet: its sequence number, and its end offset once
     /// assigned.
     taken: BTreeMap<WriterId, (u64, Option<u64>)>,
+    /// The writers that have a batch in the tail. The seal record must list them all, because a writer that
+    /// it omits would append its last batch again.
+    contributors: BTreeSet<WriterId>,
     /// Batches that have an offset but are not committed, in order.
     placed: VecDeque<WriterMark>,
     /// Batches that expected a different offset: the actual end, the writer and the sequence number. The
@@ -185,7 +189,9 @@ impl Gate {
                 self.declined.push_back((end, writer, number));
                 continue;
             }
-            if batch.length > capacity - end {
+            let has_too_many_writers =
+                self.contributors.len() >= MAX_WRITER_SEQUENCES && !self.contributors.contains(&writer);
+            if batch.length > capacity - end || has_too_many_writers {
                 reached!("gate.chunk_full");
                 self.taken.remove(&writer);
                 let error = ChunkError::OutOfBounds(chunk);
@@ -193,6 +199,7 @@ impl Gate {
                 answers.extend(self.writers.get(&writer).map(|peer| (peer.clone(), declined)));
                 continue;
             }
+            self.contributors.insert(writer);
             end += batch.length;
             parts.extend(batch.parts);
             let mark = WriterMark { writer, number, end };

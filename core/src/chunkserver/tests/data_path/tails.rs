@@ -180,6 +180,25 @@ fn batch_that_does_not_fit_is_declined_without_stopping_the_tail() {
 }
 
 #[test]
+fn tail_accepts_no_more_writers_than_its_seal_can_list() {
+    let max = crate::master::command::MAX_WRITER_SEQUENCES as u64;
+    let mut s = tail(|_| ());
+    for writer in 1..=max {
+        s.join(writer, writer);
+        s.batch(writer, 1, 1);
+        s.ready(&[writer, writer]);
+    }
+    s.join(max + 1, max + 1);
+    s.clear();
+    s.batch(max + 1, 1, 1);
+    assert_eq!(s.sent(), ["c1025 declined 1025.1: OutOfBounds"]);
+    s.batch(1, 1, 1);
+    assert_eq!(s.sent(), ["c1 placed 1.1@1"]);
+    s.batch(1, 2, 1);
+    assert_eq!(s.sent(), ["cs1 merged 1025 1024..1025 committed 1024 [1.2@1025]"]);
+}
+
+#[test]
 fn frames_that_do_not_continue_the_batch_are_ignored() {
     let mut s = tail(|_| ());
     s.frame((1, 1), 6, None, payload(3..6));
