@@ -175,6 +175,28 @@ fn a_received_checkpoint_replaces_an_unreadable_log_and_is_renamed_last() {
     assert_eq!((fixture.outcome().opened, fixture.log.last()), (true, 9));
 }
 
+/// `require_formatted` admits such a directory, because an installation removes the identity file first.
+#[test]
+fn a_directory_with_only_a_corrupt_received_checkpoint_is_never_formatted() {
+    let mut intact = Fixture::on(MemoryDisk::new(), ONE_SEGMENT);
+    intact.store_checkpoint(9, files::received_name);
+    for offset in 0..intact.bytes_in(".taken") as usize {
+        for (truncates, joins) in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut fixture = intact.restarted();
+            match truncates {
+                true => fixture.disk.edit(".taken").truncate(offset),
+                false => fixture.disk.edit(".taken")[offset] ^= 1,
+            }
+            for _restart in 0..2 {
+                fixture.log = Oplog::new(CLUSTER, (1, Vec::new()), ONE_SEGMENT, joins);
+                assert!(!fixture.run().contains(&"write cairn-master.new".into()), "byte {offset}");
+                let outcome = fixture.outcome();
+                assert!(outcome.unreadable.is_some() || joins && outcome.blank, "byte {offset}");
+            }
+        }
+    }
+}
+
 #[test]
 fn an_interrupted_installation_is_resumed_at_startup() {
     for step in ["remove 2.tree", "remove segment-3", "write segment-10", "write cairn-master"] {
