@@ -81,6 +81,10 @@ pub(in crate::master) struct Outcome {
 pub(in crate::master) struct Segment {
     pub(in crate::master) path: DiskPath,
     pub(in crate::master) first_index: u64,
+    /// The next segment must start above this index: the first index of this one, or the highest index at
+    /// which it ended before records were replaced. An older copy of this segment then leaves a gap, which
+    /// recovery detects.
+    pub(in crate::master) rotation_floor: u64,
     /// The offset of the next batch.
     pub(in crate::master) end: u64,
     /// Everything below is on stable storage.
@@ -96,7 +100,15 @@ impl Segment {
     /// Returns a segment that contains only its header.
     pub(super) fn blank(first_index: u64) -> Segment {
         let (path, end) = (path(&segment_name(first_index)), HEADER_BYTES);
-        Segment { path, first_index, end, durable_end: end, marked: true, decides: false }
+        let rotation_floor = first_index;
+        Segment { path, first_index, rotation_floor, end, durable_end: end, marked: true, decides: false }
+    }
+
+    /// Records that the segment continues with record `index`, where `next_index` would have followed.
+    pub(super) fn continue_at(&mut self, index: u64, next_index: u64) {
+        if index < next_index {
+            self.rotation_floor = self.rotation_floor.max(next_index);
+        }
     }
 }
 
@@ -424,7 +436,7 @@ impl Oplog {
         let is_over = self.segment.end >= self.segment_bytes || self.decides && !self.segment.decides;
         // Segments are ordered by their first index, so a new one must start at a higher index. It must also
         // continue the log: if it replaced records, they could hide its loss from recovery.
-        if is_over && next > self.segment.first_index && next == self.next_index {
+        if is_over && next > self.segment.rotation_floor && next == self.next_index {
             reached!("oplog.rotate");
             self.rotate(outcome);
         } else if !self.queue.is_empty() {
@@ -461,6 +473,7 @@ impl Oplog {
 
     fn write_batch(&mut self, outcome: &mut Outcome) {
         let first = self.queue.front().map_or(self.next_index, |entry| entry.index);
+        self.segment.continue_at(first, self.next_index);
         let Segment { end, durable_end, decides, .. } = self.segment;
         let mut group = match decides {
             true => {

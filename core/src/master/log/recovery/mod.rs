@@ -1,6 +1,7 @@
 //! Opens the operation log at startup: formats an empty directory, loads a checkpoint, replays the segments
 //! and truncates a torn tail. Refuses to open a log that is damaged, incomplete or from another cluster.
 
+mod anchor;
 mod format;
 mod received;
 
@@ -10,6 +11,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use self::anchor::Anchor;
 use self::format::{Format, NEW_IDENTITY};
 use super::checkpoint::CheckpointReader;
 use super::oplog::{Segment, path, segment_header, segment_name};
@@ -149,6 +151,7 @@ pub(in crate::master) struct Recovery {
     unusable: Vec<String>,
     /// The last log index in the loaded checkpoint.
     known: u64,
+    anchor: Option<Anchor>,
     closed: Vec<(u64, u64)>,
     /// The offset in the last segment from which no later batch proves the data durable.
     unconfirmed_from: Option<u64>,
@@ -367,6 +370,7 @@ impl Recovery {
         match reader.finish() {
             Ok(catalog) => {
                 reached!("checkpoint.loaded");
+                self.anchor = Anchor::of(&catalog);
                 self.found.catalog = Some(Box::new(catalog));
                 self.known = index;
                 self.first_segment()
@@ -452,6 +456,10 @@ impl Recovery {
 
     fn take_records(&mut self, scan: &mut Scan) {
         while let Some(record) = scan.next_record() {
+            self.segment.continue_at(record.0, self.next_index);
+            if let Some(anchor) = self.anchor.as_mut().filter(|_| record.0 == self.known) {
+                anchor.compare(record.1, &record.2);
+            }
             // A batch that overwrites records after the checkpoint may start at an index that the checkpoint
             // covers.
             let replaces = record.0 < self.next_index && self.next_index > self.known + 1;
@@ -559,6 +567,14 @@ impl Recovery {
 
     /// Finishes recovery once the whole log has been read and is durable.
     fn end(&mut self) -> Step {
+        if self.anchor.as_ref().is_some_and(Anchor::is_contradicted) {
+            return self.damaged(format!(
+                "record {} of the operation log is not the one at which {} was made: a segment is an older \
+                 copy; put the current one back, or restore a backup",
+                self.known,
+                checkpoint::name(self.known)
+            ));
+        }
         match self.waiting.take_if(|_| self.next_index > self.known) {
             Some(index) => self.read_received(index),
             None => self.opened(),

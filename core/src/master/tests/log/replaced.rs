@@ -42,12 +42,12 @@ fn uncommitted_records_do_not_hide_a_missing_segment() {
         let (mut log, _) = open(&mut disk);
         write_batch(&mut log, &mut disk, 2..10);
         write_batch(&mut log, &mut disk, 10..20);
-        for first in (replaced..).step_by(3).take(5) {
+        for first in (replaced..).step_by(3).take(10) {
             write_batch(&mut log, &mut disk, first..first + 3);
         }
         let (reopened, outcome) = open(&mut disk.clone());
         assert!(outcome.opened, "{:?}", outcome.unreadable);
-        assert_eq!(reopened.last(), replaced + 14);
+        assert_eq!(reopened.last(), replaced + 29);
 
         let segments = disk.find(".log");
         assert!(segments.len() >= 3, "{segments:?}");
@@ -57,6 +57,26 @@ fn uncommitted_records_do_not_hide_a_missing_segment() {
             let (_, outcome) = open(&mut disk);
             assert!(outcome.unreadable.is_some(), "replaced from {replaced}, opened without {missing:?}");
         }
+    }
+}
+
+#[test]
+fn older_copy_of_a_closed_segment_is_rejected() {
+    for (replaced, restarts) in (2..20).flat_map(|index| [(index, false), (index, true)]) {
+        let mut disk = MemoryDisk::new();
+        let (mut log, _) = open(&mut disk);
+        write_batch(&mut log, &mut disk, 2..10);
+        write_batch(&mut log, &mut disk, 10..20);
+        let older = disk.edit(&segment_name(10)).clone();
+        for index in replaced..25 {
+            write_batch(&mut log, &mut disk, index..index + 1);
+            if restarts {
+                log = open(&mut disk).0;
+            }
+        }
+        assert!(open(&mut disk).1.opened);
+        *disk.edit(&segment_name(10)) = older;
+        assert!(open(&mut disk).1.unreadable.is_some(), "replaced from {replaced}, restarts: {restarts}");
     }
 }
 

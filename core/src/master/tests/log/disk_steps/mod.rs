@@ -142,7 +142,12 @@ impl Fixture {
 
     /// Stores a checkpoint of the first `index` records under the name that `name` gives it.
     fn store_checkpoint(&mut self, index: u64, name: fn(u64) -> String) {
-        let (head, mut writer) = files::begin(&catalog_at(index));
+        self.store_catalog(&catalog_at(index), name);
+    }
+
+    fn store_catalog(&mut self, catalog: &Catalog, name: fn(u64) -> String) {
+        let index = catalog.applied();
+        let (head, mut writer) = files::begin(catalog);
         let mut data = vec![head];
         data.extend(core::iter::from_fn(|| writer.next_piece(files::PIECE)).map(Bytes::from));
         self.disk

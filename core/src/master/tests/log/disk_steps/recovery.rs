@@ -226,3 +226,32 @@ fn reopening_keeps_the_counters_and_does_not_reuse_operation_ids() {
     assert_eq!(fixture.run(), ["list"]);
     assert!(fixture.outcome().blank, "a reopened log never formats its directory");
 }
+
+#[test]
+fn an_older_copy_of_the_last_segment_does_not_continue_a_newer_checkpoint() {
+    let write = |fixture: &mut Fixture, index: u64, at: u64, change: Change| {
+        let command = Command { origin: None, at: UnixMs(at), change, time: None };
+        let (op, payload) = command.encode();
+        fixture.log.append(Entry { index, term: 0, op, payload: payload.into() });
+        fixture.run();
+        command
+    };
+    for uncommitted in [Change::Tell {}, Change::Lead { term: 2 }] {
+        let (mut fixture, mut catalog) = (Fixture::with_records(1, ONE_SEGMENT), catalog_at(1));
+        let raise = Change::Raise { level: crate::master::levels::LATEST, clients: 1 };
+        catalog.apply(&write(&mut fixture, 2, 10, raise));
+        write(&mut fixture, 3, 20, uncommitted);
+        write(&mut fixture, 4, 20, Change::Tell {});
+        write(&mut fixture, 5, 20, Change::Tell {});
+        let older = fixture.disk.edit(".log").clone();
+        for (index, change) in [(3, Change::Lead { term: 3 }), (4, Change::Start {})] {
+            catalog.apply(&write(&mut fixture, index, 30, change));
+            fixture.store_catalog(&catalog, files::name);
+            let (mut current, mut overwritten) = (fixture.restarted(), fixture.restarted());
+            *overwritten.disk.edit(".log") = older.clone();
+            current.run();
+            overwritten.run();
+            assert!(current.outcome().opened && overwritten.outcome().unreadable.is_some(), "{index}");
+        }
+    }
+}
