@@ -13,6 +13,8 @@ use crate::time::{Span, Time};
 
 /// A disk that takes this long for one write is too slow for a leader.
 const SLOW_WRITE_THRESHOLD: Span = Span::from_ms(1_500);
+/// Restarted masters wait this long for a write of the master with the newest log.
+const HUNG_WRITE_TIMEOUT: Span = Span::from_ms(10_000);
 /// A disk stops counting as slow after this long without a slow write.
 const SLOW_DISK_TTL: Span = Span::from_ms(30_000);
 /// How long a [`PeerMessage::Electable`] stays valid. Its sender repeats it every second.
@@ -102,6 +104,16 @@ impl Group {
         let hangs =
             self.writing.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
         (hangs || view.log.is_full()) && !self.others_can_elect(view)
+    }
+
+    /// Returns whether this master keeps restarted masters from electing a leader: they vote only for the newest
+    /// log, but its disk cannot record a candidacy.
+    pub(super) fn blocks_election(&self, view: View<'_>) -> bool {
+        let standing = self.consensus.standing();
+        self.writing.front().is_some_and(|oldest| view.now >= oldest.since + HUNG_WRITE_TIMEOUT)
+            && !standing.leads
+            && !self.follows(view.now)
+            && self.live_voters(view).any(|(_, status)| !status.vouched && status.end < standing.end)
     }
 
     /// Records which followers have completed this leader's oldest write in flight.

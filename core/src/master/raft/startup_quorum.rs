@@ -136,8 +136,8 @@ impl Group {
 
     /// Returns the other voters that are alive.
     pub(super) fn live_voters(&self, view: View<'_>) -> impl Iterator<Item = (u64, &PeerStatus)> {
-        // A master that was started with `--accept-backup` reports no last term, and is not part of the
-        // group.
+        // A master that was started with `--accept-backup` or whose disk hangs reports no last term, and
+        // takes no part in elections.
         let here = self.startup.stands.here(view.now).filter(|(_, stand)| stand.end.0 > 0);
         here.filter(move |(master, _)| view.catalog.has_vote(*master))
     }
@@ -237,7 +237,9 @@ impl Group {
         let (servers, server_reports) = self.server_reports(view);
         PeerStatus {
             term: standing.term,
-            end: standing.end,
+            // Without a last term, masters of every release count this one as stopped, so they need the
+            // chunkservers as witnesses. They still respect its commit position.
+            end: if self.blocks_election(view) { (0, standing.end.1) } else { standing.end },
             decided: if self.membership.runs_raft {
                 view.catalog.position()
             } else {

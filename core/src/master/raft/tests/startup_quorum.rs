@@ -100,6 +100,40 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
     }
 }
 
+/// Returns the status of a former leader whose last write has been in flight for `ms`.
+fn status_with_hung_write(ms: u64, others_restarted: bool) -> PeerStatus {
+    let mut f = Fixture::starting();
+    f.start_write(APPLIED + 1, Change::Tell {});
+    f.pass(ms);
+    [1, 3].into_iter().for_each(|master| f.report(master, |status| status.vouched = !others_restarted));
+    f.standing(|standing| (standing.vouched, standing.end.1) = (true, APPLIED + 1));
+    f.run(|group, view, _| group.own_status(view))
+}
+
+#[test]
+fn restarted_masters_elect_a_leader_without_one_whose_disk_hangs() {
+    let rows: [(_, _, &[u64], _, _); 4] = [
+        ("the write hangs", 10_000, &[0, 0], 0, true),
+        ("the write may be slow", 9_999, &[0, 0], 0, false),
+        ("too few witnesses", 10_000, &[0], 0, false),
+        ("only the hung master has a committed record", 10_000, &[0, 0], 1, false),
+    ];
+    for (name, ms, servers, committed, is_elected) in rows {
+        let mut f = Fixture::starting();
+        let hung = PeerStatus { decided: Some(f.position(committed)), ..status_with_hung_write(ms, true) };
+        f.report(3, |status| *status = PeerStatus { answers: status.answers, ..hung });
+        f.report(1, |status| {
+            (status.vouched, status.server_reports, status.lacks) =
+                (false, servers.len() as u32, committed > 0);
+        });
+        f.servers_report(servers);
+        f.tick();
+        let trust = f.raft.get().trust.take().unwrap();
+        assert_eq!((trust.stands, trust.votes_for.contains(&1)), (is_elected, is_elected), "{name}");
+    }
+    assert_eq!(status_with_hung_write(10_000, false).end, (TERM, APPLIED + 1));
+}
+
 #[test]
 fn only_masters_that_responded_recently_can_confirm_this_one() {
     let rows: [(_, &[u64]); 4] = [(1_999, &[1, 3]), (2_000, &[1]), (2_499, &[1]), (2_500, &[])];
