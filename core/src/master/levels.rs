@@ -45,6 +45,7 @@ pub const JOINED: u32 = 6;
 pub const SAFETY: u32 = 7;
 
 /// Edits that a mount has already accepted into its buffer may exceed a quota by a bounded amount.
+/// An accepted backup disowns the incomplete chunks that a master released before chunkservers confirmed its log.
 pub const DURABILITY: u32 = 8;
 
 /// The level of this release.

@@ -451,6 +451,7 @@ impl Catalog {
             Plan::Start => {
                 self.epoch += 1;
                 self.history.begin(self.applied, at);
+                self.track_unconfirmed_releases();
                 self.abandon_pending_stripes(events);
             }
             Plan::SkipChunkIds(drawn) => self.chunks.skip(Leap::Drawn { at, drawn }),
@@ -460,7 +461,9 @@ impl Catalog {
                 let by_time = Leap::ByTime { at, level: self.rules.level };
                 let leap = drawn.map_or(by_time, |drawn| Leap::Drawn { at, drawn });
                 self.epoch = leap.epoch(self.epoch);
+                let released = self.take_unconfirmed_releases();
                 self.chunks.skip(leap);
+                released.into_iter().for_each(|chunk| self.chunks.disown(chunk));
                 self.namespace.skip(leap);
                 self.uploads.skip(leap);
                 self.skip_generations(drawn.unwrap_or(at.0));
@@ -536,6 +539,8 @@ impl Catalog {
                 self.newly_accepted = false;
                 self.start_generations(rules.level);
                 self.rules = rules;
+                // A master that starts on a directory of an earlier release raises its level first.
+                self.track_unconfirmed_releases();
                 self.dedup.keep(rules.clients);
                 self.stamp_snapshots();
                 if self.supports_quotas_and_acls() {

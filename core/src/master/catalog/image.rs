@@ -11,6 +11,7 @@ use super::files::ages::Ages;
 use super::files::chunks::ChunkTable;
 use super::files::packs::Packs;
 use super::files::snapshot_only::SnapshotOnly;
+use super::files::strays::UnconfirmedReleases;
 use super::files::stripes::Stripes;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
@@ -43,6 +44,7 @@ use crate::tree::image::Image;
 /// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
 ///   delegation exists.
 /// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
+/// - 10: [`UnconfirmedReleases`]. Written from level 8.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -63,6 +65,9 @@ type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later)
 
 /// The recount cursors of the live state and of each snapshot, the quotas, and the allowances of delegations.
 type Limits = (FileId, Vec<FileId>, Quotas, Allowances);
+
+/// All of version 9 except the trees.
+type Version9 = (Version8, Generations, Revoked, Holds, Limits);
 
 /// The number of trees of the live state. The trees of snapshots follow them.
 const TREES: usize = 11;
@@ -117,6 +122,9 @@ impl Catalog {
                 &self.allowances,
             )));
         }
+        if self.image_version() >= 10 {
+            rest.extend(codec::encode(&self.unconfirmed));
+        }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
         let (stored, groups) = (&self.classes.stored, &self.chunks.groups.rows);
@@ -134,7 +142,7 @@ impl Catalog {
             &self.namespace.acls.0,
         ];
         let count = match self.image_version() {
-            9 => 11,
+            9.. => 11,
             8 => 9,
             7 => 8,
             6 => 7,
@@ -150,6 +158,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub(in crate::master) fn image_version(&self) -> u32 {
         match self.has_members() {
+            _ if self.rules.level >= levels::DURABILITY => 10,
             _ if self.rules.level >= levels::SAFETY => 9,
             _ if self.has_cold() || !self.delegations.is_empty() => 8,
             _ if self.has_joined_level() => 7,
@@ -197,6 +206,7 @@ impl Catalog {
         let (mut cold, mut delegations, mut revoked) = <(Cold, Delegations, Revoked)>::default();
         let (mut generations, mut holds) = <(Generations, Holds)>::default();
         let mut limits = Limits::default();
+        let mut unconfirmed = UnconfirmedReleases::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -239,12 +249,14 @@ impl Catalog {
                 rest
             }
             _ => {
+                let base: Version9;
+                if version == 9 {
+                    base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                } else {
+                    (base, unconfirmed) = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                }
                 let rest;
-                ((rest, changed, latest_part, cold, delegations), generations, revoked, holds, limits) =
-                    codec::decode::<(Version8, Generations, Revoked, Holds, Limits), MAX_DECODED_BYTES>(
-                        &image.rest,
-                    )
-                    .ok()?;
+                ((rest, changed, latest_part, cold, delegations), generations, revoked, holds, limits) = base;
                 rest
             }
         };
@@ -279,6 +291,7 @@ impl Catalog {
             dedup,
             draining,
             history,
+            unconfirmed,
             places,
             masters,
             members,

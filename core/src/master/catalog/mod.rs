@@ -186,6 +186,7 @@ pub struct Catalog {
     /// Servers that are being drained.
     draining: BTreeSet<ServerId>,
     history: History,
+    unconfirmed: files::strays::UnconfirmedReleases,
     places: Places,
     masters: Masters,
     members: Members,
@@ -323,6 +324,9 @@ impl Catalog {
         }
         if self.memory_only || self.windows {
             (self.memory_only, self.windows).hash(&mut hasher);
+        }
+        if self.rules.level >= super::levels::DURABILITY {
+            self.unconfirmed.hash(&mut hasher);
         }
         hasher.finish()
     }

@@ -28,7 +28,7 @@ use crate::tree::image::{ImageReader, ImageWriter};
 
 const MAGIC: &[u8; 8] = b"CAIRNCKP";
 /// The newest supported format version. New checkpoints use [`Catalog::image_version`].
-const VERSION: u32 = 9;
+const VERSION: u32 = 10;
 /// Magic, version, cluster id, last log index, checksum.
 pub(in crate::master) const HEADER_BYTES: usize = 32;
 /// Temporary name of the checkpoint being written.

@@ -119,3 +119,28 @@ fn chunk_that_the_log_never_allocated_is_not_dropped() {
         "a majority of servers shows that the log is outdated"
     );
 }
+
+#[test]
+fn upload_aborted_on_an_outdated_master_keeps_its_chunk_after_the_acceptance() {
+    for backup_level in [crate::master::levels::SAFETY, crate::master::levels::LATEST] {
+        let config = MasterConfig { max_level: backup_level, ..fast_start_config() };
+        let mut rig = Rig::started(MemoryDisk::new(), config);
+        (1..=3).for_each(|n| rig.register(n, n));
+        let (upload, grant) = rig.open_chunk("/f", 2);
+        rig.config = fast_start_config();
+        rig.restart();
+        rig.pass(rig.config.dead_after_ms + 1_000, &[]);
+        rig.call(MasterRequest::AbortUpload { upload }).unwrap();
+
+        let mut restored = rig.adopting(7).copied(Time(9_000_000_000));
+        restored.settle();
+        let completed = SealedChunk { chunk: grant.chunk, version: ChunkVersion(2), length: 3, crc: 4 };
+        for n in 1..=3 {
+            assert!(returns(&mut restored, n, None));
+            restored.report(n, 1, &[completed]);
+        }
+        restored.pass(30_000, &[1, 2, 3]);
+        assert_eq!(restored.drops(1), []);
+        restored.mkdir("/served").unwrap();
+    }
+}

@@ -12,7 +12,7 @@ pub(super) mod missing_data;
 pub(super) mod packs;
 pub(super) mod publish;
 pub(super) mod snapshot_only;
-mod strays;
+pub(super) mod strays;
 pub(super) mod stripes;
 pub(super) mod tails;
 pub(super) mod uploads;

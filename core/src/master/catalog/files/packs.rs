@@ -177,6 +177,7 @@ impl Catalog {
         at: UnixMs,
         events: &mut Vec<Event>,
     ) {
+        self.record_pack_release(pack);
         self.packs.remove(&pack);
         self.locks.end(pack);
         self.end_holds(pack);

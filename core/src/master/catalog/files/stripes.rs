@@ -343,6 +343,7 @@ impl Catalog {
     /// have sealed some of them, and this log must not delete their parity.
     pub(in crate::master::catalog) fn abandon_pending_stripes(&mut self, events: &mut Vec<Event>) {
         for (name, group) in core::mem::take(&mut self.chunks.groups.begun) {
+            group.parity_chunks(name).for_each(|chunk| self.record_release(chunk));
             group.parity_chunks(name).for_each(|chunk| self.chunks.disown(chunk));
             let chunks = group.parity_chunks(name).filter(|chunk| self.has_allocated(*chunk)).collect();
             events.push(Event::ChunksRemoved { chunks, at_once: false });

@@ -79,3 +79,25 @@ fn pack_chunks_without_files_become_strays() {
     assert_disowned(&fixture, open);
     assert!(fixture.catalog.has_allocated(used) && fixture.catalog.chunk(used).is_none());
 }
+
+#[test]
+fn chunks_released_after_a_start_become_strays_unless_the_log_was_confirmed() {
+    for is_confirmed in [false, true] {
+        let mut fixture = Fixture::raised();
+        let upload = fixture.begin("ann", "/f", false);
+        let uploaded = fixture.grant(upload, 0);
+        let (pack, packed) = fixture.open_pack("ann");
+        fixture.seal_tail(packed, 20);
+        fixture.ok(Change::Start {});
+        fixture.ok(Change::ExpireUpload { upload });
+        fixture.ok(Change::EndPack { identity: as_root(), pack });
+        fixture.empty_trash();
+        fixture.catalog = fixture.checkpointed();
+        fixture.ok(Change::Start {});
+        if is_confirmed {
+            fixture.open_pack("ann");
+        }
+        fixture.ok(Change::Accept { drawn: 1 });
+        assert_eq!([uploaded, packed].map(|chunk| fixture.catalog.has_allocated(chunk)), [is_confirmed; 2]);
+    }
+}
