@@ -26,6 +26,9 @@ pub struct RequestHeader {
     /// The client's clock, for the timestamps of the files that the request changes. Without it, the master uses its own.
     #[prost(message, optional, tag = "200")]
     pub time: ::core::option::Option<UnixNs>,
+    /// For the retry of a change: the time since its first attempt. The master rejects a retry that is older than its memory of requests.
+    #[prost(uint64, tag = "225")]
+    pub age_ms: u64,
 }
 /// A time with nanosecond precision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4847,6 +4850,7 @@ pub enum ErrorReason {
     NotLeader = 11,
     QuotaExceeded = 12,
     UsageUnknown = 13,
+    OutcomeUnknown = 16,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4869,6 +4873,7 @@ impl ErrorReason {
             Self::NotLeader => "ERROR_REASON_NOT_LEADER",
             Self::QuotaExceeded => "ERROR_REASON_QUOTA_EXCEEDED",
             Self::UsageUnknown => "ERROR_REASON_USAGE_UNKNOWN",
+            Self::OutcomeUnknown => "ERROR_REASON_OUTCOME_UNKNOWN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4888,6 +4893,7 @@ impl ErrorReason {
             "ERROR_REASON_NOT_LEADER" => Some(Self::NotLeader),
             "ERROR_REASON_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
             "ERROR_REASON_USAGE_UNKNOWN" => Some(Self::UsageUnknown),
+            "ERROR_REASON_OUTCOME_UNKNOWN" => Some(Self::OutcomeUnknown),
             _ => None,
         }
     }

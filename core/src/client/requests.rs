@@ -13,7 +13,7 @@ use self::stale::Staleness;
 use super::action::{Context, Origin};
 use super::retry::pause;
 use crate::config::ms;
-use crate::error::{ClientError, MasterError};
+use crate::error::{ClientError, MasterError, Reason};
 use crate::id::{Address, ClientId, Peer, RequestId};
 use crate::masters::Masters;
 use crate::message::{Identity, MasterReply, MasterRequest, Message};
@@ -99,6 +99,7 @@ struct Pending {
     body: MasterRequest,
     then: Origin,
     deadline: Time,
+    first_sent: Time,
     attempt: u32,
     /// The master to which the request was sent, and when; `None` during backoff.
     asked: Option<(Address, Time)>,
@@ -166,6 +167,7 @@ impl Requests {
             body,
             then,
             deadline,
+            first_sent: cx.now,
             attempt: 0,
             asked,
             referred: false,
@@ -199,7 +201,9 @@ impl Requests {
                 }
                 None
             }
-            Err(error @ (MasterError::Unavailable(_) | MasterError::Busy(_))) => {
+            Err(error @ (MasterError::Unavailable(_) | MasterError::Busy(_)))
+                if error.reason() != Some(Reason::OutcomeUnknown) =>
+            {
                 if self.pending.get_mut(&request).and_then(|pending| pending.age_ms.take()).is_some() {
                     self.stale.forget(Some(master));
                 }
@@ -232,7 +236,7 @@ impl Requests {
                     self.learn_at = Some(cx.now + REFRESH_INTERVAL);
                     self.start(cx, MasterRequest::Masters, Origin::Masters, cx.now + REFRESH_INTERVAL);
                 }
-                Some((pending.then, result.map_err(ClientError::Master)))
+                Some((pending.then, result.map_err(ClientError::from_response)))
             }
         }
     }
@@ -484,12 +488,14 @@ impl Requests {
             let time = UnixNs::from_nanos(at_zero.as_nanos() + i128::from(cx.now.0));
             if is_precise { time } else { time.to_ms().into() }
         });
+        let is_deduplicated = pending.body.rules().is_deduplicated();
         let message = Message::MasterRequest {
             client: self.client,
             request,
             identity: (*pending.identity).clone(),
             stale_ms,
             time,
+            age_ms: if is_deduplicated { cx.now.since(pending.first_sent).as_ms() } else { 0 },
             body: pending.body.clone(),
         };
         cx.send(Peer::Dial(master), message);

@@ -43,6 +43,8 @@ pub enum Reason {
     QuotaExceeded,
     /// The master has no totals for this tree, so the caller must walk it.
     UsageUnknown,
+    /// The master no longer knows whether it executed this request, so retrying it cannot succeed.
+    OutcomeUnknown,
 }
 
 /// For each reason of an invalid argument: its released ending, and the ending that is displayed instead.
@@ -83,6 +85,7 @@ const ENDINGS: [(Reason, &str, &str); 10] = [
     ),
 ];
 pub(super) const QUOTA_ADVICE: &str = "; delete something there, or ask for a higher quota";
+const OUTCOME_UNKNOWN: &str = "the request is too old to tell whether it was executed";
 const IN_TRASH: &str = " in the trash";
 const LEADER: (&str, &str) = ("the master at ", " leads");
 /// How [`MasterError::NotEnoughServers`] is displayed when a client error quotes it as its cause.
@@ -99,6 +102,11 @@ impl MasterError {
         MasterError::NotFound(format!("{path}{IN_TRASH}"))
     }
 
+    /// Returns the error for a retry whose outcome the master has forgotten.
+    pub(crate) fn outcome_unknown() -> MasterError {
+        MasterError::Unavailable(OUTCOME_UNKNOWN.into())
+    }
+
     /// Returns the typed reason, if the error has one.
     pub fn reason(&self) -> Option<Reason> {
         match self {
@@ -111,6 +119,7 @@ impl MasterError {
             }
             MasterError::NotFound(what) => what.ends_with(IN_TRASH).then_some(Reason::NotInTrash),
             MasterError::NotEnoughServers { .. } => Some(Reason::NotEnoughServers),
+            MasterError::Unavailable(text) if text == OUTCOME_UNKNOWN => Some(Reason::OutcomeUnknown),
             MasterError::Unavailable(_) => self.leader().map(|_| Reason::NotLeader),
             _ => None,
         }
@@ -143,6 +152,7 @@ impl MasterError {
             }
             (MasterError::NotFound(what), Reason::NotInTrash, _) => what.push_str(IN_TRASH),
             (MasterError::Unavailable(text), Reason::NotLeader, Some(leader)) => *text = redirect(leader),
+            (MasterError::Unavailable(text), Reason::OutcomeUnknown, _) => *text = OUTCOME_UNKNOWN.into(),
             _ => {}
         }
         self
@@ -150,10 +160,22 @@ impl MasterError {
 }
 
 impl ClientError {
+    /// Converts a master's final error. An unknown outcome becomes a timeout, because callers take any other
+    /// error to mean that nothing has changed.
+    pub(crate) fn from_response(error: MasterError) -> ClientError {
+        match error.reason() {
+            Some(Reason::OutcomeUnknown) => {
+                ClientError::Timeout(format!("{OUTCOME_UNKNOWN}; check its effect before you repeat it"))
+            }
+            _ => ClientError::Master(error),
+        }
+    }
+
     /// Returns the typed reason of the error, or of the error that made the client give up.
     pub fn reason(&self) -> Option<Reason> {
         match self {
             ClientError::Master(error) => error.reason(),
+            ClientError::Timeout(cause) if cause.starts_with(OUTCOME_UNKNOWN) => Some(Reason::OutcomeUnknown),
             ClientError::Timeout(cause) | ClientError::WriteRefused(cause) => {
                 cause.contains(NOT_ENOUGH_SERVERS).then_some(Reason::NotEnoughServers)
             }
@@ -216,6 +238,7 @@ mod tests {
             (MasterError::PermissionDenied { path: text(), needs: text() }, Reason::NotOwner),
             (MasterError::NotFound(text()), Reason::NotInTrash),
             (MasterError::Unavailable(text()), Reason::NotLeader),
+            (MasterError::Unavailable(text()), Reason::OutcomeUnknown),
         ] {
             assert_eq!(error.reason(), None);
             assert_eq!(error.with_reason(reason, Some("b:1")).reason(), Some(reason));

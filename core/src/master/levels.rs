@@ -46,6 +46,7 @@ pub const SAFETY: u32 = 7;
 
 /// Edits that a mount has already accepted into its buffer may exceed a quota by a bounded amount.
 /// An accepted backup disowns the incomplete chunks that a master released before chunkservers confirmed its log.
+/// The retries of a client that was evicted from the deduplication table are rejected.
 pub const DURABILITY: u32 = 8;
 
 /// The level of this release.

@@ -59,6 +59,8 @@ pub enum Message {
         stale_ms: u64,
         /// When the client made the request, by its own clock. It becomes the timestamp of the files that the request changes.
         time: Option<crate::time::UnixNs>,
+        /// For the retry of a change: the time since its first attempt. Otherwise 0.
+        age_ms: u64,
         body: MasterRequest,
     },
     /// Master to client.

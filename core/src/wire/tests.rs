@@ -190,6 +190,7 @@ fn controls() -> Vec<(&'static str, Message)> {
     let request = Message::MasterRequest {
         client: ClientId(9),
         stale_ms: 0,
+        age_ms: 0,
         request: RequestId(2),
         identity: Identity { user: "ann".into(), groups: vec!["staff".into()] },
         body: MasterRequest::Mkdir { path: "/d".into(), parents: true, mode: 0o755 },

@@ -100,11 +100,11 @@ impl<I: Inbox> Outgoing<I> {
     /// Sends a request or session message to the node at `address`. Must be called on the tokio runtime.
     pub fn send(&mut self, address: Address, message: Message) {
         match message {
-            Message::MasterRequest { client, request, identity, stale_ms, time, body } => {
+            Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
                 self.call(
                     address,
                     request,
-                    control::request_to_proto(client, request, &identity, stale_ms, time, &body),
+                    control::request_to_proto(client, request, &identity, stale_ms, time, age_ms, &body),
                 );
             }
             Message::FromServer(message) => self.tell(address, message),

@@ -121,6 +121,7 @@ fn request(number: u64, body: MasterRequest) -> Message {
     Message::MasterRequest {
         client: ClientId(7),
         stale_ms: 0,
+        age_ms: 0,
         request: RequestId(number),
         identity: Identity { user: "ann".into(), groups: vec!["staff".into()] },
         body,

@@ -110,6 +110,7 @@ async fn look(calls: &Calls) -> Result<ClusterStatus, MasterError> {
     let question = Message::MasterRequest {
         client: ClientId(0),
         stale_ms: 0,
+        age_ms: 0,
         request: RequestId(0),
         identity,
         body,

@@ -174,7 +174,15 @@ pub fn reply(read: u64, length: usize) -> Message {
 
 pub fn request(number: u64, body: MasterRequest) -> Message {
     let (client, request) = (ClientId(1), RequestId(number));
-    Message::MasterRequest { client, stale_ms: 0, request, identity: Default::default(), body, time: None }
+    Message::MasterRequest {
+        client,
+        stale_ms: 0,
+        age_ms: 0,
+        request,
+        identity: Default::default(),
+        body,
+        time: None,
+    }
 }
 
 pub async fn tell(world: &World, name: &str, order: Order) -> Option<Answer> {

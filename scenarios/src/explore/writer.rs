@@ -102,6 +102,7 @@ impl Writer {
         let message = Message::MasterRequest {
             client: ClientId(u64::from(self.number) + 1),
             stale_ms: 0,
+            age_ms: 0,
             request: RequestId(request),
             identity: root(),
             body,

@@ -251,7 +251,7 @@ impl Plan {
             .iter()
             .any(|it| choices.has(*it))
         {
-            // These add clients. The retry of a client that the master has evicted may be executed again.
+            // These add clients. The retry of a client that the master has evicted does not get its outcome.
             shape.master.remembered_clients *= 4;
         }
         if choices.has(Feature::PosixWorkload) {

@@ -129,7 +129,15 @@ async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
     say(
         world,
         MASTER,
-        Message::MasterRequest { client, stale_ms: 0, request, identity: root(), body, time: None },
+        Message::MasterRequest {
+            client,
+            stale_ms: 0,
+            age_ms: 0,
+            request,
+            identity: root(),
+            body,
+            time: None,
+        },
     )
     .await;
     pass(world, 1).await;

@@ -311,3 +311,16 @@ fn unset_storage_options_come_from_the_configuration() {
     let filled = StorageOptions { replication: 5, quorum: 4, chunk_bytes: 1 << 20, ..set };
     assert_eq!(client.options(StorageOptions::default()), filled);
 }
+
+#[test]
+fn retry_carries_its_age_and_ends_when_the_master_has_forgotten_the_outcome() {
+    let mut d = Driver::new(ClientConfig::default(), &["m1"]);
+    d.pass(7);
+    let call = d.call(chmod());
+    assert!(matches!(d.one().message, Message::MasterRequest { age_ms: 0, .. }));
+    let (retry, waited) = d.wait();
+    assert!(matches!(retry.message, Message::MasterRequest { age_ms, .. } if age_ms == waited));
+    d.reply(&retry, Err(MasterError::outcome_unknown()));
+    assert!(matches!(d.error(call), ClientError::Timeout(_)));
+    assert_eq!(d.error(call).reason(), Some(crate::error::Reason::OutcomeUnknown));
+}

@@ -161,6 +161,7 @@ impl Catalog {
         self.sample_chunk_age(command.at);
         if let Some((client, request)) = command.origin {
             self.dedup.remember(client, request, reply.clone(), self.applied);
+            self.dedup.evicted.iter_mut().for_each(|evicted| evicted.rotate_if_full(command.at));
         }
         Applied { reply, events }
     }
@@ -519,7 +520,10 @@ impl Catalog {
             Plan::Delete(plan) => return MasterReply::Trashed(self.commit_discard(&plan, at)),
             Plan::DeleteFiles(plan) => return self.commit_delete_files(&plan, at),
             Plan::Purge(entries) => entries.iter().for_each(|entry| self.trash.purge(*entry)),
-            Plan::StepClock { forward, by_ms } => self.trash.step_clock(forward, by_ms),
+            Plan::StepClock { forward, by_ms } => {
+                self.trash.step_clock(forward, by_ms);
+                self.dedup.evicted.iter_mut().for_each(|evicted| evicted.step_clock(forward, by_ms));
+            }
             Plan::Restore(plan) => return self.commit_restore(plan, at),
             Plan::Begin(upload) => return self.commit_begin(*upload, events),
             Plan::Grant(upload, open, goal) => return self.commit_grant(upload, open, goal, events),
@@ -541,6 +545,9 @@ impl Catalog {
                 self.rules = rules;
                 // A master that starts on a directory of an earlier release raises its level first.
                 self.track_unconfirmed_releases();
+                if rules.level >= levels::DURABILITY {
+                    self.dedup.evicted.get_or_insert_default();
+                }
                 self.dedup.keep(rules.clients);
                 self.stamp_snapshots();
                 if self.supports_quotas_and_acls() {

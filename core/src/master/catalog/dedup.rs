@@ -3,20 +3,25 @@
 //!
 //! It is bounded: 64 outcomes per client, for a number of clients that is recorded in the log. The client
 //! that has been idle for the most log records is evicted first. A request whose id is not above the client's
-//! last evicted one is rejected, because it may already have been applied.
+//! last evicted one is rejected, because it may already have been applied. From feature level 8, that also holds
+//! after the client itself was evicted.
 //!
 //! The catalog has one such table for logged requests. A single master keeps its rejections in a second,
 //! volatile one. That one need not survive a restart: connections end with the process, so the next process
 //! sees a rejected request again only if its client is still waiting for the response.
+
+mod evicted;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
+use self::evicted::Evicted;
 use crate::error::MasterError;
 use crate::id::{ClientId, RequestId};
 use crate::message::{MasterReply, Message};
+use crate::time::UnixMs;
 use crate::wire::control::{decode_control, encode_control};
 
 const MAX_OUTCOMES_PER_CLIENT: usize = 64;
@@ -54,6 +59,9 @@ pub(in crate::master) struct Dedup {
     by_use: BTreeMap<u64, ClientId>,
     /// The maximum number of clients in the table.
     max: u32,
+    /// Present from feature level 8. A checkpoint stores it separately.
+    #[serde(skip)]
+    pub(super) evicted: Option<Evicted>,
 }
 
 impl Default for Dedup {
@@ -64,7 +72,7 @@ impl Default for Dedup {
 
 impl Dedup {
     pub(in crate::master) fn new(max: u32) -> Dedup {
-        Dedup { clients: BTreeMap::new(), by_use: BTreeMap::new(), max }
+        Dedup { clients: BTreeMap::new(), by_use: BTreeMap::new(), max, evicted: None }
     }
 
     /// Sets the maximum number of clients, evicting any excess.
@@ -78,19 +86,29 @@ impl Dedup {
             && let Some((_, quiet)) = self.by_use.pop_first()
         {
             crate::reached!("requests.client_forgotten");
-            self.clients.remove(&quiet);
+            if let (Some(window), Some(evicted)) = (self.clients.remove(&quiet), &mut self.evicted) {
+                evicted.insert(quiet, window.outcomes.into_keys().fold(window.floor, Ord::max));
+            }
         }
     }
 
     pub(in crate::master) fn outcome_of(&self, client: ClientId, request: RequestId) -> Option<Outcome> {
-        let window = self.clients.get(&client)?;
+        let Some(window) = self.clients.get(&client) else {
+            let floor = self.evicted.as_ref()?.floor(client)?;
+            return (request <= floor).then(|| Err(MasterError::outcome_unknown()));
+        };
         match window.outcomes.get(&request) {
             Some(outcome) => Some(read(outcome)),
-            None if request <= window.floor => Some(Err(MasterError::Unavailable(
-                "the request is too old to tell whether it was executed".into(),
-            ))),
+            None if request <= window.floor => Some(Err(MasterError::outcome_unknown())),
             None => None,
         }
+    }
+
+    /// Returns whether a request that was first sent `age_ms` before `now` may have been executed although
+    /// [`Dedup::outcome_of`] knows nothing of it. A first attempt has the age 0.
+    pub(in crate::master) fn may_have_forgotten(&self, now: UnixMs, age_ms: u64) -> bool {
+        let first_sent = UnixMs(now.0.saturating_sub(age_ms));
+        age_ms > 0 && self.evicted.as_ref().is_some_and(|evicted| first_sent < evicted.horizon())
     }
 
     /// Returns the sizes of the client table and of its LRU index.
@@ -106,7 +124,10 @@ impl Dedup {
         outcome: Outcome,
         index: u64,
     ) {
-        let window = self.clients.entry(client).or_default();
+        let window = self.clients.entry(client).or_insert_with(|| {
+            let floor = self.evicted.as_mut().and_then(|evicted| evicted.remove(client));
+            Window { floor: floor.unwrap_or_default(), ..Window::default() }
+        });
         self.by_use.remove(&window.last_used);
         window.last_used = index;
         self.by_use.insert(window.last_used, client);
@@ -123,6 +144,7 @@ impl Dedup {
 impl Hash for Dedup {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.by_use.hash(state);
+        self.evicted.iter().for_each(|evicted| evicted.hash(state));
         for (client, window) in &self.clients {
             (client, window.floor).hash(state);
             for (request, outcome) in &window.outcomes {

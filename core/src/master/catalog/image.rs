@@ -44,7 +44,7 @@ use crate::tree::image::Image;
 /// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
 ///   delegation exists.
 /// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
-/// - 10: [`UnconfirmedReleases`]. Written from level 8.
+/// - 10: [`UnconfirmedReleases`] and the floors of evicted clients. Written from level 8.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -123,7 +123,7 @@ impl Catalog {
             )));
         }
         if self.image_version() >= 10 {
-            rest.extend(codec::encode(&self.unconfirmed));
+            rest.extend(codec::encode(&(&self.unconfirmed, &self.dedup.evicted)));
         }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
@@ -206,7 +206,7 @@ impl Catalog {
         let (mut cold, mut delegations, mut revoked) = <(Cold, Delegations, Revoked)>::default();
         let (mut generations, mut holds) = <(Generations, Holds)>::default();
         let mut limits = Limits::default();
-        let mut unconfirmed = UnconfirmedReleases::default();
+        let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -253,14 +253,16 @@ impl Catalog {
                 if version == 9 {
                     base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else {
-                    (base, unconfirmed) = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                    (base, unconfirmed, evicted) = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 }
                 let rest;
                 ((rest, changed, latest_part, cold, delegations), generations, revoked, holds, limits) = base;
                 rest
             }
         };
-        let (head, mut namespace, mut chunks, uploads, trash, tails, dedup, draining, history, places) = rest;
+        let (head, mut namespace, mut chunks, uploads, trash, tails, mut dedup, draining, history, places) =
+            rest;
+        dedup.evicted = evicted;
         (namespace.nodes, namespace.entries, namespace.extents.rows) = (nodes, entries, extents);
         (chunks.chunks, namespace.notes, namespace.contents) = (table, notes, contents);
         namespace.links = links;

@@ -119,8 +119,8 @@ impl Machine for Master {
 impl Master {
     fn on_message(&mut self, now: Time, from: Peer, message: Message, fx: &mut Fx) {
         match message {
-            Message::MasterRequest { client, request, identity, stale_ms, time, body } => {
-                self.on_request(now, from, (client, request), identity, (stale_ms, time), body, fx);
+            Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
+                self.on_request(now, from, (client, request), identity, (stale_ms, time, age_ms), body, fx);
             }
             Message::FromServer(message) => {
                 self.delegations.note_contact(&self.cx);

@@ -27,7 +27,7 @@ impl Master {
         from: Peer,
         asked: (ClientId, RequestId),
         identity: Identity,
-        (stale_ms, time): (u64, Option<UnixNs>),
+        (stale_ms, time, age_ms): (u64, Option<UnixNs>, u64),
         mut body: MasterRequest,
         fx: &mut Fx,
     ) {
@@ -78,6 +78,9 @@ impl Master {
             })
         {
             return;
+        }
+        if self.cx.catalog.outcomes().may_have_forgotten(at, age_ms) && body.rules().is_deduplicated() {
+            return self.reply(from, asked.1, Err(MasterError::outcome_unknown()), fx);
         }
         self.clients.note_time(asked, time);
         self.execute_request(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);

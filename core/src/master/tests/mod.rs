@@ -11,6 +11,7 @@ mod consistency;
 mod delegations;
 mod deletes;
 mod drain;
+mod evicted_clients;
 mod folders;
 mod growing;
 mod log;

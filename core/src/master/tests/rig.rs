@@ -314,7 +314,7 @@ impl Rig {
         let (client, request) = asked;
         self.message(
             conn(n),
-            Message::MasterRequest { client, stale_ms: 0, request, identity, body, time: None },
+            Message::MasterRequest { client, stale_ms: 0, age_ms: 0, request, identity, body, time: None },
         );
     }
 

@@ -20,7 +20,8 @@ plain_enum!(
         NotEnoughServers,
         NotLeader,
         QuotaExceeded,
-        UsageUnknown
+        UsageUnknown,
+        OutcomeUnknown
     }
 );
 

@@ -213,8 +213,10 @@ pub fn to_server_from_proto(message: proto::ToServer) -> Result<ToServer, Conver
 pub fn encode_control(message: &Message) -> Result<Vec<u8>, ConvertError> {
     use proto::envelope::{Body, Reply, reply::Outcome};
     let body = match message {
-        Message::MasterRequest { client, request, identity, stale_ms, time, body } => {
-            Body::MasterRequest(request_to_proto(*client, *request, identity, *stale_ms, *time, body))
+        Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
+            Body::MasterRequest(request_to_proto(
+                *client, *request, identity, *stale_ms, *time, *age_ms, body,
+            ))
         }
         Message::MasterReply { request, result } => {
             let outcome = match result {

@@ -30,7 +30,7 @@ fn header(
     client: ClientId,
     request: RequestId,
     identity: &Identity,
-    (stale_ms, time): (u64, Option<UnixNs>),
+    (stale_ms, time, age_ms): (u64, Option<UnixNs>, u64),
 ) -> proto::RequestHeader {
     proto::RequestHeader {
         client_id: client.put(),
@@ -40,6 +40,7 @@ fn header(
         stale_ms,
         masked_bits: Default::default(),
         time: time.put(),
+        age_ms,
     }
 }
 
@@ -55,6 +56,7 @@ fn message(header: Option<proto::RequestHeader>, mut body: MasterRequest) -> Res
         },
         stale_ms: header.stale_ms,
         time: Wire::take(header.time, "time")?,
+        age_ms: header.age_ms,
         body,
     })
 }
@@ -76,11 +78,12 @@ macro_rules! rpcs {
             identity: &Identity,
             stale_ms: u64,
             time: Option<UnixNs>,
+            age_ms: u64,
             body: &MasterRequest,
         ) -> proto::MasterRequest {
             use proto::master_request::Body;
             let (body, masked_bits) = split_umasks(body);
-            let header = Some(proto::RequestHeader { masked_bits, ..header(client, request, identity, (stale_ms, time)) });
+            let header = Some(proto::RequestHeader { masked_bits, ..header(client, request, identity, (stale_ms, time, age_ms)) });
             let body = match &*body {
                 $(MasterRequest::$core { $($field),* } => {
                     Body::$rpc(proto::$request { header, $($field: Wire::put($field)),* })

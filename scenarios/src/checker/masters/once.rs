@@ -1,11 +1,12 @@
 //! Checks that no change is executed twice: each client request occurs at most once in the master's log
-//! (invariant 37), unless the master may have evicted its client from the deduplication table in between.
+//! (invariant 37). Below feature level 8, the master may repeat the request of a client that it has evicted from
+//! the deduplication table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::id::{ClientId, RequestId};
-use cairn_core::master::Master;
 use cairn_core::master::command::{Change, Command};
+use cairn_core::master::{Master, levels};
 use cairn_core::message::{DelegatedChange, Step};
 
 use crate::census;
@@ -23,13 +24,16 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     let mut borrowed = BTreeSet::new();
     let mut clients = BTreeMap::new();
     let mut repeats = BTreeSet::new();
+    let mut strict_from = u64::MAX;
     let upto = cluster.master(Master::applied_index).unwrap_or(u64::MAX);
     for name in cluster.masters() {
         for (index, (op, payload)) in cluster.records(&name).range(..=upto) {
             census::record(*op);
-            let Ok(Command { origin: Some(origin), change, .. }) = Command::decode(*op, payload) else {
-                continue;
-            };
+            let Ok(Command { origin, change, .. }) = Command::decode(*op, payload) else { continue };
+            if matches!(change, Change::Raise { level, .. } if level >= levels::DURABILITY) {
+                strict_from = strict_from.min(*index);
+            }
+            let Some(origin) = origin else { continue };
             if let Change::Changes { steps, .. } = &change
                 && matches!(
                     steps[..],
@@ -52,7 +56,9 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
         let was_rejected = borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..first).next().is_some();
         let others: BTreeSet<&ClientId> =
             clients.range(first..again).map(|(_, other)| other).filter(|other| **other != client).collect();
-        if !was_rejected && others.len() < cluster.shape.master.remembered_clients as usize {
+        let is_remembered =
+            first > strict_from || others.len() < cluster.shape.master.remembered_clients as usize;
+        if !was_rejected && is_remembered {
             let text = format!("{request} of {client} is in the log as record {first}, and again as {again}");
             violations.add(NAME, text);
         }

@@ -56,7 +56,7 @@ impl Calls {
     async fn request_as(&self, caller: u64, body: MasterRequest) -> Result<MasterReply> {
         macro_rules! dispatch {
             ($($rpc:ident($request:ident)),*) => {
-                match control::request_to_proto(ClientId(caller), self.next(), &self.identity, 0, None, &body).body {
+                match control::request_to_proto(ClientId(caller), self.next(), &self.identity, 0, None, 0, &body).body {
                     $(Some(Body::$rpc(request)) => {
                         let reply = self.unary(<proto::$request as Rpc>::PATH, request.encode_to_vec().into()).await?;
                         let reply = <proto::$request as Rpc>::Reply::decode(reply)?;

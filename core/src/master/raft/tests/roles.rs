@@ -122,7 +122,8 @@ impl Node {
 
     fn request(&mut self, n: u64, body: MasterRequest) {
         let (client, request, identity) = (ClientId(n), RequestId(1), user("root"));
-        let message = Message::MasterRequest { client, request, identity, stale_ms: 0, time: None, body };
+        let message =
+            Message::MasterRequest { client, request, identity, stale_ms: 0, age_ms: 0, time: None, body };
         self.feed(Input::Message { from: conn(n), message });
     }
 

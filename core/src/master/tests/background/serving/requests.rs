@@ -54,8 +54,15 @@ fn change_gets_the_time_that_its_client_sent() {
     let mut rig = without_servers(config());
     let time = UnixNs { seconds: 1_001, nanos: 7 };
     let (client, request, body) = (ClientId(5), RequestId(1), mkdir("/precise"));
-    let message =
-        Message::MasterRequest { client, request, identity: root(), stale_ms: 0, time: Some(time), body };
+    let message = Message::MasterRequest {
+        client,
+        request,
+        identity: root(),
+        stale_ms: 0,
+        age_ms: 0,
+        time: Some(time),
+        body,
+    };
     rig.message(conn(7), message);
     rig.mkdir("/plain").unwrap();
     assert_eq!(rig.stat("/precise").modified_ns, Some(time));
