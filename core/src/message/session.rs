@@ -311,7 +311,8 @@ pub enum ToServer {
         awaits: u64,
     },
     /// Orders a fenced replica that is too short to copy the missing bytes from a longer one, verify and
-    /// persist them, and vote again.
+    /// persist them, and vote again. A damaged replica instead restores its acknowledged bytes, from `sources` if
+    /// there are any, and otherwise from its own file.
     Complete {
         /// The id of the chunk.
         chunk: ChunkId,

@@ -14,6 +14,7 @@ use super::fence::Fencing;
 use super::flush::Flushing;
 use super::pull::{Pull, Pulls};
 use super::reconstruct::VerifyingParity;
+use super::restore::Restoring;
 use super::seal::Sealing;
 use crate::chunkserver::context::Context;
 use crate::chunkserver::event::Waiter;
@@ -235,4 +236,4 @@ macro_rules! tasks {
     };
 }
 
-tasks!(Fencing, Completing, Sealing, Copying, Dropping, Flushing, VerifyingParity);
+tasks!(Fencing, Completing, Restoring, Sealing, Copying, Dropping, Flushing, VerifyingParity);

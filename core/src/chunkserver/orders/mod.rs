@@ -9,6 +9,7 @@ mod flush;
 pub(super) mod job;
 mod pull;
 mod reconstruct;
+mod restore;
 mod seal;
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -22,6 +23,7 @@ use self::fence::{Fencing, Granted};
 use self::job::{Job, JobContext, JobEvent, Task, Waits};
 use self::pull::Pulls;
 use self::reconstruct::{ShardComputation, VerifyingParity};
+use self::restore::Restoring;
 use self::seal::Sealing;
 use super::context::Context;
 use super::quarantine::Quarantine;
@@ -172,6 +174,10 @@ impl Jobs {
             }
             ToServer::Complete { version, incarnation, length, crc, sources, tokens, marks, .. } => {
                 let granted = Granted { chunk, version, incarnation };
+                if let Some(volume) = restore::damaged_volume(env, granted) {
+                    return Restoring::start(env, Job { volume, ..job }, granted, length, (sources, tokens))
+                        .map(Task::Restoring);
+                }
                 Completing::start_complete(env, job, granted, length, crc, ((sources, tokens), marks))
                     .map(Task::Completing)
             }

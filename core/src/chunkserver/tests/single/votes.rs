@@ -232,3 +232,37 @@ fn failed_sync_of_a_pending_write_causes_a_damaged_vote() {
     s.expect_only(&["Alarm", "replica", "vote"], &[alarm, "replica 5 Damaged v1; vote Damaged"]);
     assert_eq!(s.table("orders"), 0);
 }
+
+#[test]
+fn replica_whose_sync_failed_votes_again_after_rewriting_its_acknowledged_bytes() {
+    let mut s = Server::new();
+    let grant = s.open(5, Durability::Sync, b"by");
+    s.fail("sync data5", io());
+    s.append(5, 2, 2, b"tes");
+    s.fail("sync data5", io());
+    s.clear();
+    for vote in ["vote Damaged", "vote 2"] {
+        complete(&mut s, &grant, b"", &[]);
+        s.expect_only(&["write data", "sync data", "vote"], &["write data5 0+2; sync data5", vote]);
+    }
+    s.power_cycle();
+    assert_eq!(s.state(5), Some(ReplicaState::Fenced));
+}
+
+#[test]
+fn corrupt_replica_is_restored_only_to_its_full_acknowledged_length() {
+    for (source, vote) in [
+        (&b""[..], "vote Damaged"),
+        (b"by", "vote Damaged"),
+        (b"other", "vote Damaged"),
+        (b"bytes!", "vote 5"),
+    ] {
+        let (mut s, grant) = fenced(b"bytes");
+        s.corrupt("data5", 3);
+        s.restart();
+        s.clear();
+        complete(&mut s, &grant, source, &[]);
+        s.serve_all(source);
+        s.expect_only(&["vote"], &[vote]);
+    }
+}
