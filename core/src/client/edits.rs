@@ -133,6 +133,8 @@ struct Job {
     missing: Option<usize>,
     /// The job is being retried because its first pack ended.
     is_again: bool,
+    /// When the job first lost a pack while its data was being appended.
+    displaced: Option<Time>,
 }
 
 impl Job {
@@ -171,7 +173,17 @@ impl Client {
         fx: &mut Fx,
     ) {
         let number = self.packs.next();
-        let job = Job { number, call, file, key, changes, parts: Vec::new(), missing: None, is_again: false };
+        let job = Job {
+            number,
+            call,
+            file,
+            key,
+            changes,
+            parts: Vec::new(),
+            missing: None,
+            is_again: false,
+            displaced: None,
+        };
         self.enqueue(now, identity, options, job, fx);
     }
 
@@ -300,9 +312,14 @@ impl Client {
             (error, _) => error,
         };
         pack.is_full = true;
-        let (whole, lacking): (VecDeque<Job>, VecDeque<Job>) =
+        let (whole, mut lacking): (VecDeque<Job>, VecDeque<Job>) =
             core::mem::take(&mut pack.jobs).into_iter().partition(|job| job.missing == Some(0));
         pack.jobs = whole;
+        // The master ends a pack whose chunkservers fail, which can happen to several packs in a row.
+        for job in &mut lacking {
+            job.is_again &=
+                now >= *job.displaced.get_or_insert(now) + Span::from_ms(self.config.operation_deadline_ms);
+        }
         let (identity, options) = (pack.identity.clone(), pack.options);
         let is_lacking = |place: &Place| lacking.iter().any(|job| job.number == place.job);
         self.packs.pieces.retain(|_, place| !is_lacking(place));
