@@ -1676,6 +1676,60 @@ pub struct FinishRestoreRequest {
     pub header: ::core::option::Option<RequestHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverLogRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    /// Ignored if `chunk` is set.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub chunk: ::core::option::Option<u64>,
+    /// Gives up all bytes beyond this length, provided that it is still `longest`.
+    #[prost(uint64, optional, tag = "4")]
+    pub accept: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoverLogReply {
+    #[prost(oneof = "recover_log_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<recover_log_reply::Outcome>,
+}
+/// Nested message and enum types in `RecoverLogReply`.
+pub mod recover_log_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        LogRecovery(super::LogRecovery),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogRecovery {
+    /// Absent if the file has no open chunk.
+    #[prost(uint64, optional, tag = "1")]
+    pub chunk: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "2")]
+    pub replicas: ::prost::alloc::vec::Vec<TailReplica>,
+    /// The length of the longest intact replica, once the master can do nothing more without an operator.
+    #[prost(uint64, optional, tag = "3")]
+    pub longest: ::core::option::Option<u64>,
+    /// The chunk's length, once it is sealed.
+    #[prost(uint64, optional, tag = "4")]
+    pub sealed: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TailReplica {
+    #[prost(fixed64, tag = "1")]
+    pub server: u64,
+    #[prost(string, optional, tag = "2")]
+    pub address: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub connected: bool,
+    /// Absent if the replica is damaged or has not responded.
+    #[prost(uint64, optional, tag = "4")]
+    pub length: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
@@ -3598,6 +3652,16 @@ pub struct ClusterStatus {
     /// Some append logs wait for `FinishRestore`. Their tails are counted in `missing`.
     #[prost(bool, tag = "220")]
     pub awaits_finish_restore: bool,
+    #[prost(message, repeated, tag = "221")]
+    pub stuck_tails: ::prost::alloc::vec::Vec<StuckTail>,
+}
+/// An open chunk that waits for its chunkservers or for `RecoverLog`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StuckTail {
+    #[prost(uint64, tag = "1")]
+    pub chunk: u64,
+    #[prost(string, optional, tag = "2")]
+    pub path: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The cluster's authentication status.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4349,7 +4413,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -4529,6 +4593,8 @@ pub mod master_request {
         PublishNew(super::PublishNewRequest),
         #[prost(message, tag = "221")]
         FinishRestore(super::FinishRestoreRequest),
+        #[prost(message, tag = "222")]
+        RecoverLog(super::RecoverLogRequest),
     }
 }
 /// Any successful reply.
@@ -4536,7 +4602,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 30, 32, 33, 34, 180, 181, 182"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -4608,6 +4674,8 @@ pub mod master_reply {
         Held(super::Held),
         #[prost(message, tag = "220")]
         SmallFiles(super::SmallFiles),
+        #[prost(message, tag = "221")]
+        LogRecovery(super::LogRecovery),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]

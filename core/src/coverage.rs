@@ -6,9 +6,10 @@ use core::sync::atomic::{AtomicU64, Ordering};
 /// All coverage marks, sorted by name. `build.rs` collects them.
 pub const COVERAGE_MARKS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
-/// Marks that no random sweep can reach. They need either a fault outside the simulation's fault model (a
-/// lying peer, a damaged log, a master that lost logged records, a copied data directory) or a protocol
-/// feature that writers do not use yet. A directed test reaches each of them.
+/// Marks that a random sweep need not reach. They need a fault outside the simulation's fault model (a
+/// lying peer, a damaged log, a master that lost logged records, a copied data directory), the loss of several
+/// replicas of one open chunk, or a protocol feature that writers do not use yet.
+/// A directed test reaches each of them.
 pub const DIRECTED: &[&str] = &[
     "append.gap",
     "catalog.retry_applied",
@@ -26,9 +27,14 @@ pub const DIRECTED: &[&str] = &[
     "recovery.identity_damaged",
     "recovery.identity_missing",
     "requests.copy_after_seal",
+    "restore.failed",
+    "restore.succeeded",
     "seal.conflict",
     "seal.file_cut_short",
+    "seal.new_incarnation",
     "seal.other_bytes",
+    "seal.pack_abandoned",
+    "seal.recovered",
     "seal.superseded_vote",
     "seal.vote_shrinks",
     "seal.vote_too_long",

@@ -63,7 +63,7 @@ pub enum MasterError {
     /// Too few replicas are reachable to determine a chunk's final length.
     #[error(
         "{chunk} can't be sealed safely: {needed} of its replicas must respond, but {answered} did; \
-            bring its chunkservers back (see `cairn fsck`)"
+            start any chunkservers that are down, or see `cairn status` and `cairn admin recover-log`"
     )]
     QuorumLost {
         /// The affected chunk.

@@ -47,6 +47,7 @@ pub const SAFETY: u32 = 7;
 /// Edits that a mount has already accepted into its buffer may exceed a quota by a bounded amount.
 /// An accepted backup disowns the incomplete chunks that a master released before chunkservers confirmed its log.
 /// The retries of a client that was evicted from the deduplication table are rejected.
+/// The open chunk of a pack records how far edits refer to it.
 pub const DURABILITY: u32 = 8;
 
 /// The level of this release.

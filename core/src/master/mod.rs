@@ -238,6 +238,11 @@ impl Master {
         self.cx.catalog.applied()
     }
 
+    /// Returns the tails that this leader's status lists as stuck.
+    pub fn stuck_tails(&self) -> Vec<crate::message::StuckTail> {
+        self.seals.stuck_tails(&self.cx, &self.cluster, &catalog::as_root())
+    }
+
     /// Returns whether this leader has received [`crate::message::MasterRequest::FinishRestore`].
     pub fn is_restore_finished(&self) -> bool {
         self.cluster.is_restore_finished

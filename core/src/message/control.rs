@@ -335,6 +335,8 @@ pub enum MasterReply {
     },
     /// The locations of the small files of a directory.
     SmallFiles(super::SmallFiles),
+    /// The state of an open chunk that an operator is recovering.
+    LogRecovery(super::LogRecovery),
 }
 
 /// Attributes of a file or directory.

@@ -134,6 +134,9 @@ impl Display for MasterReply {
             }
             MasterReply::FileSystem(status) => write!(f, "FileSystem available={}", status.available_bytes),
             MasterReply::FeatureLevel { level } => write!(f, "FeatureLevel {level}"),
+            MasterReply::LogRecovery(state) => {
+                write!(f, "LogRecovery longest={:?} sealed={:?}", state.longest, state.sealed)
+            }
             MasterReply::SmallFiles(found) => {
                 write!(f, "SmallFiles count={} extents={}", found.files.len(), found.plan.extents.len())
             }

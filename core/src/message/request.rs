@@ -1199,6 +1199,21 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [],
     }
+    /// Starts to seal the last chunk of an append log or a pack, and reports the state of its replicas (root
+    /// only). Repeat it until the chunk is sealed. → [`MasterReply::LogRecovery`]
+    RecoverLog {
+        /// The path of the log. Ignored if `chunk` is set.
+        path: String,
+        /// The chunk, from an earlier response or from the cluster's status.
+        chunk: Option<ChunkId>,
+        /// Gives up all bytes beyond this length, provided that it is still [`super::LogRecovery::longest`].
+        accept: Option<u64>,
+    } => {
+        rpc: RecoverLog(RecoverLogRequest) -> RecoverLogReply, recover_log_reply { LogRecovery },
+        line: ("RecoverLog path={path:?} chunk={chunk:?} accept={accept:?}"),
+        rules: Rules { caller: AllowedCallers::Root, ..READ },
+        paths: [path],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -116,6 +116,8 @@ pub struct ClusterStatus {
     pub usage: Option<Box<super::UsageSummary>>,
     /// Whether any append log waits for [`MasterRequest::FinishRestore`]. Its tail is counted in `missing`.
     pub awaits_finish_restore: bool,
+    /// Up to 100 open chunks that wait for their chunkservers or for [`super::MasterRequest::RecoverLog`].
+    pub stuck_tails: Vec<super::StuckTail>,
 }
 
 impl ClusterStatus {

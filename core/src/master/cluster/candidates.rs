@@ -53,6 +53,17 @@ impl Cluster {
         avoid: &[ServerId],
         wanted: impl Fn(ServerId) -> bool,
     ) -> Vec<Candidate> {
+        self.candidates_among(floor, class, avoid, |id, is_draining| !is_draining && wanted(id))
+    }
+
+    /// Like `candidates_with`, but `wanted` also learns whether a server is draining, and may accept it.
+    pub(in crate::master) fn candidates_among(
+        &mut self,
+        floor: u64,
+        class: StorageClass,
+        avoid: &[ServerId],
+        wanted: impl Fn(ServerId, bool) -> bool,
+    ) -> Vec<Candidate> {
         let is_memory_durable = self.locations.is_memory_durable();
         let (rng, standing) = (&mut self.rng, self.locations.index());
         let candidate = |(id, server): (ServerId, &Server)| {
@@ -72,7 +83,7 @@ impl Cluster {
                 tier: best,
             })
         };
-        let could = |(id, _): &(ServerId, &Server)| !standing.is_draining(*id) && wanted(*id);
+        let could = |(id, _): &(ServerId, &Server)| wanted(*id, standing.is_draining(*id));
         self.servers.usable().filter(could).filter_map(candidate).collect()
     }
 

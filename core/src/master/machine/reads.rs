@@ -171,6 +171,7 @@ impl Master {
             MasterRequest::ClusterStatus => {
                 let mut status = self.report().cluster_status();
                 status.usage = Some(self.cx.catalog.usage_summary(identity).into());
+                status.stuck_tails = self.seals.stuck_tails(&self.cx, &self.cluster, identity);
                 if let Some(access) = status.access.as_mut().filter(|_| identity.user != ROOT_USER) {
                     access.strangers.clear();
                 }

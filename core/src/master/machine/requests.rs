@@ -250,6 +250,19 @@ impl Master {
                 }
                 self.reply(from, asked.1, Ok(MasterReply::Done), fx);
             }
+            MasterRequest::RecoverLog { path, chunk, accept } => {
+                let result = self.run(fx, |m, out| {
+                    m.seals.recover_log(
+                        &m.cx,
+                        &mut m.cluster,
+                        &m.tails,
+                        identity,
+                        (&path, chunk, accept),
+                        out,
+                    )
+                });
+                self.reply(from, asked.1, result.map(MasterReply::LogRecovery), fx);
+            }
             MasterRequest::FinishRestore => {
                 let result = self.run(fx, |m, out| finish_restore(&m.cx, &mut m.cluster, identity, out));
                 self.reply(from, asked.1, result, fx);

@@ -199,6 +199,7 @@ pub(in crate::master) fn to_change(
         | MasterRequest::SealTail { .. }
         | MasterRequest::ReportBadReplica { .. }
         | MasterRequest::FinishRestore
+        | MasterRequest::RecoverLog { .. }
         | MasterRequest::ListParts { .. }
         | MasterRequest::FindUsers { .. }
         | MasterRequest::WeighSnapshots { .. }

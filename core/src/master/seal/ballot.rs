@@ -53,7 +53,15 @@ pub(super) enum Timeouts {
 
 /// Decides the next action. The first `members` ballots belong to the granted replicas, and only those count
 /// towards the required votes. The others belong to stand-ins, which only add durable copies.
-pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, stage: Timeouts) -> Decision {
+///
+/// With `sufficient`, one prefix of at least that length replaces the required votes (rules 21 and 22).
+pub(super) fn decide(
+    ballots: &[Ballot],
+    members: usize,
+    quorum: u8,
+    sufficient: Option<u64>,
+    stage: Timeouts,
+) -> Decision {
     let votes: Vec<(usize, u64, u32)> = ballots
         .iter()
         .enumerate()
@@ -65,9 +73,14 @@ pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, stage: Time
     let answered = votes.iter().filter(|vote| vote.0 < members).count();
     let needed = members.saturating_sub(usize::from(quorum)) + 1;
     let wait = Decision::Wait { needed: needed as u8, answered: answered as u8 };
-    let waiting = ballots.contains(&Ballot::Waiting);
-    if answered < needed || (waiting && stage == Timeouts::Waiting) {
+    let is_covered = sufficient.is_some_and(|end| end == 0 || votes.iter().any(|vote| vote.1 >= end));
+    // A granted replica whose disk hangs must not delay a seal that does not need its vote.
+    let waiting = ballots[if is_covered { members } else { 0 }..].contains(&Ballot::Waiting);
+    if (answered < needed && !is_covered) || (waiting && stage == Timeouts::Waiting) {
         return wait;
+    }
+    if votes.is_empty() && is_covered {
+        return Decision::Seal { length: 0, crc: 0, holders: Vec::new() };
     }
     let Some(length) = votes.iter().map(|(_, length, _)| *length).max() else { return wait };
     let holders: Vec<usize> = votes.iter().filter(|v| v.1 == length).map(|v| v.0).collect();
@@ -138,8 +151,8 @@ mod tests {
         ];
         let line = |(text, quorum): &(&str, u8)| {
             let ballots = parse(text);
-            let early = decide(&ballots, ballots.len(), *quorum, Timeouts::Waiting);
-            let late = decide(&ballots, ballots.len(), *quorum, Timeouts::GraceOver);
+            let early = decide(&ballots, ballots.len(), *quorum, None, Timeouts::Waiting);
+            let late = decide(&ballots, ballots.len(), *quorum, None, Timeouts::GraceOver);
             let same =
                 if early == late { String::new() } else { format!("\n{:>18}after the grace: {late:?}", "") };
             format!("{text:>10}  W={quorum}  {early:?}{same}")
@@ -149,7 +162,7 @@ mod tests {
 
     #[test]
     fn sole_holder_gets_a_stand_in_when_other_replicas_are_lost() {
-        let decide = |text, members, stage| decide(&parse(text), members, 2, stage);
+        let decide = |text, members, stage| decide(&parse(text), members, 2, None, stage);
         for text in ["9 x", "9 -"] {
             assert!(matches!(decide(text, 2, Timeouts::GraceOver), Decision::Wait { .. }), "{text}");
             assert_eq!(decide(text, 2, Timeouts::Over), Decision::StandIn { length: 9 }, "{text}");
@@ -187,7 +200,7 @@ mod tests {
                 if *away { Ballot::Away } else { Ballot::Prefix { length: *end, crc: *end as u32 } }
             }).collect();
             let stage = if grace { Timeouts::GraceOver } else { Timeouts::Waiting };
-            match decide(&ballots, ballots.len(), quorum, stage) {
+            match decide(&ballots, ballots.len(), quorum, None, stage) {
                 Decision::Seal { length, holders, .. } => {
                     prop_assert!(length >= committed);
                     prop_assert!(length == 0 || holders.len() >= usize::from(quorum.min(2)));

@@ -1,5 +1,5 @@
 //! Seals an open chunk: fences its replicas, collects their votes, extends short replicas, and logs the
-//! length (chunk protocol, rules 1 to 9, 16, 20).
+//! length (chunk protocol, rules 1 to 9, 16, 20 to 22).
 //!
 //! The decision itself is the pure function `decide`. A task lives while a client waits for it or the master
 //! wants the chunk sealed. A vote is durable on its chunkserver, so each replica needs to vote only once per
@@ -8,6 +8,9 @@
 pub(super) mod backup;
 mod ballot;
 mod outcome;
+mod packs;
+mod recovery;
+mod stand_ins;
 mod votes;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -72,6 +75,18 @@ struct SealTask {
     asked: BTreeMap<usize, Time>,
     /// The replicas that responded to a completion order with their old length.
     failed_completions: BTreeSet<usize>,
+    /// The servers that have yet to respond to an order to restore their damaged replica.
+    restoring: BTreeSet<ServerId>,
+    /// When each server may get that order again.
+    next_restore: BTreeMap<ServerId, Time>,
+    /// A prefix of at least this length may be sealed without the required votes.
+    sufficient: Option<u64>,
+    /// When an operator last requested the state of the replicas.
+    examined: Option<Time>,
+    /// The length that an operator has accepted.
+    accepted: Option<u64>,
+    /// Whether the end of the chunk's pack is proposed.
+    is_ending_pack: bool,
     /// Set once the seal is proposed to the log, with the replicas that hold the full length.
     proposed: Option<Vec<usize>>,
     conflict: bool,
@@ -357,6 +372,7 @@ impl Seals {
         for chunk in self.seals_of(server) {
             if let Some(task) = self.tasks.get_mut(&chunk) {
                 task.reset_sent_orders(server);
+                task.reset_reuse(server);
                 let Some(known) = cluster.servers.by_id(server) else { continue };
                 // Discard void votes, whose cause may have been temporary, such as a failed volume or an
                 // unmounted disk.
@@ -385,6 +401,9 @@ impl Seals {
         chunk: ChunkId,
         out: &mut Outbox,
     ) {
+        if let Some(task) = self.tasks.get_mut(&chunk).filter(|task| cx.now >= presumed_lost_at(cx, task)) {
+            task.sufficient = task.accepted.or_else(|| cx.catalog.needed_length(chunk));
+        }
         let Some(task) = self.tasks.get(&chunk) else { return };
         if task.proposed.is_some() {
             return;
@@ -408,6 +427,7 @@ impl Seals {
             true => wait_for_all(task),
             false => votes::decision(cx, cluster, task, &ballots, stage),
         };
+        let uses_any_prefix = task.examined.is_some() || task.sufficient.is_some();
         self.request_votes(cx, cluster, chunk, &ballots, out);
         let (needed, answered) = match decision {
             Decision::Seal { length, crc, holders } => {
@@ -432,9 +452,16 @@ impl Seals {
                 (ballots.len() as u8, 0)
             }
             Decision::Wait { needed, answered } => {
+                if uses_any_prefix {
+                    self.add_new_incarnations(cx, cluster, chunk, out);
+                }
+                if stage == Timeouts::Over && answered < needed {
+                    self.restore_damaged(cx, cluster, chunk, 0, out);
+                }
                 (needed.max(answered + u8::from(answered >= needed)), answered)
             }
         };
+        self.abandon_blocked_pack(cx, cluster, chunk, &ballots, out);
         self.fail_expired_waiters(cx, chunk, needed, answered, out);
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
         task.enough_at = Some(grace_end).filter(|end| *end < task.started + grace);
@@ -494,9 +521,9 @@ fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot
     latest.min(cx.now + cx.now.since(task.started) + Span(grace.0 / 100))
 }
 
-/// Returns the time after which an absent server is presumed lost.
+/// Returns the time after which an absent server is presumed lost. An operator need not wait for that.
 fn presumed_lost_at(cx: &Context, task: &SealTask) -> Time {
-    task.started + loss_timeout(cx)
+    task.started + if task.examined.is_some() { ms(cx.config.seal_grace_ms) } else { loss_timeout(cx) }
 }
 
 fn loss_timeout(cx: &Context) -> Span {

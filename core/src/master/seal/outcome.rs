@@ -166,7 +166,7 @@ impl Seals {
 
 /// Remembers the rejection of a parked request, so that a delayed duplicate is not executed after the client
 /// has given up.
-fn fail_waiter(waiter: Waiter, error: MasterError, out: &mut Outbox) {
+pub(super) fn fail_waiter(waiter: Waiter, error: MasterError, out: &mut Outbox) {
     match waiter.wants {
         Wants::Next { identity, body, .. } if body.rules().is_deduplicated() => {
             out.push(ComponentEvent::Reject((waiter.peer, waiter.asked, identity, body), error))

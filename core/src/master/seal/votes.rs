@@ -6,17 +6,13 @@ use super::backup::may_have_moved;
 use super::ballot::{Ballot, Decision, Timeouts, decide};
 use super::{ABSENT, RESEND_INTERVAL, SealTask, Seals, loss_timeout};
 use crate::id::{ChunkId, ChunkVersion, Incarnation, ServerId};
-use crate::master::cluster::{Cluster, placement};
+use crate::master::cluster::Cluster;
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::tails::OpenTails;
 use crate::message::{Member, StorageClass, ToServer, Vote, WriterMark};
 use crate::reached;
 use crate::time::Time;
-
-/// Failed completions add no stand-ins beyond this many. If these fail too, the holder is the likely cause, and
-/// every further server would fail as well.
-const MAX_STAND_INS: usize = 2;
 
 impl Seals {
     pub(in crate::master) fn on_vote(
@@ -32,7 +28,8 @@ impl Seals {
         let Some(task) = self.tasks.get_mut(&chunk).filter(|task| task.version == version) else {
             return;
         };
-        let Some(i) = task.grant.members.iter().position(|m| m.server == server) else { return };
+        let Some(i) = task.slot_of(server) else { return };
+        task.restoring.remove(&server);
         let granted = task.grant.members[i].incarnation();
         let stands = granted.stands(task.grant.durability, incarnation);
         if stands && vote == Vote::OtherIncarnation && task.votes[i] == Some(ABSENT) {
@@ -105,46 +102,6 @@ impl Seals {
         }
     }
 
-    /// Returns whether a stand-in should take over from the `short` replicas.
-    pub(super) fn needs_stand_in(
-        &self,
-        cluster: &Cluster,
-        chunk: ChunkId,
-        ballots: &[Ballot],
-        short: &[usize],
-    ) -> bool {
-        let Some(task) = self.tasks.get(&chunk) else { return false };
-        task.votes.len() < task.members + MAX_STAND_INS
-            && is_completion_failing(cluster, task, ballots, short)
-    }
-
-    /// Adds a server outside the grant to hold the prefix that only one surviving replica has. If the seal
-    /// depended on a single disk, its failure would also lose data that other replicas still have.
-    pub(super) fn add_stand_in(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        chunk: ChunkId,
-        length: u64,
-        out: &mut Outbox,
-    ) {
-        let Some(task) = self.tasks.get(&chunk) else { return };
-        let known: Vec<ServerId> = task.grant.members.iter().map(|member| member.server).collect();
-        let candidates =
-            cluster.candidates(cx, length, class_of(cx, chunk), &known, |id| !known.contains(&id));
-        let racks = cluster.racks_of(known.iter().copied());
-        let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);
-        let Some(member) = chosen.first().and_then(|candidate| cluster.member(candidate)) else { return };
-        reached!("seal.stand_in");
-        let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        task.grant.members.push(member);
-        task.votes.push(None);
-        // The keys of `asked` depend on the number of replicas.
-        task.asked.clear();
-        let ballots = alloc::vec![Ballot::Void; task.votes.len() - 1];
-        self.request_votes(cx, cluster, chunk, &[&ballots[..], &[Ballot::Waiting]].concat(), out);
-    }
-
     pub(super) fn request_votes(
         &mut self,
         cx: &Context,
@@ -196,7 +153,10 @@ impl Seals {
             // Completion orders have their own keys, so that one can follow the vote immediately.
             let key = members.len() + i;
             let due = task.asked.get(&key).is_none_or(|at| cx.now >= *at + RESEND_INTERVAL);
-            let Some(peer) = cluster.servers.peer(members[i].server).filter(|_| due && !sources.is_empty())
+            let Some(peer) = cluster
+                .servers
+                .peer(members[i].server)
+                .filter(|_| due && (length == 0 || !sources.is_empty()))
             else {
                 continue;
             };
@@ -218,7 +178,12 @@ impl Seals {
 
 /// Returns whether each of the `short` replicas is dead or has failed to copy the missing bytes, for example to
 /// a full or failing disk.
-fn is_completion_failing(cluster: &Cluster, task: &SealTask, ballots: &[Ballot], short: &[usize]) -> bool {
+pub(super) fn is_completion_failing(
+    cluster: &Cluster,
+    task: &SealTask,
+    ballots: &[Ballot],
+    short: &[usize],
+) -> bool {
     let has_failed = |i: &usize| {
         task.failed_completions.contains(i) || cluster.servers.is_dead(task.grant.members[*i].server)
     };
@@ -233,9 +198,17 @@ fn tries_shorter_prefix(cx: &Context, task: &SealTask, stage: Timeouts) -> bool 
 }
 
 /// Returns the replicas that voted for a prefix of this length.
-fn holders_of(ballots: &[Ballot], length: u64) -> impl Iterator<Item = usize> {
+pub(super) fn holders_of(ballots: &[Ballot], length: u64) -> impl Iterator<Item = usize> {
     let holds = move |i: &usize| matches!(ballots[*i], Ballot::Prefix { length: its, .. } if its == length);
     (0..ballots.len()).filter(holds)
+}
+
+/// Returns the checksum of the voted prefix of this length.
+pub(super) fn crc_of(ballots: &[Ballot], length: u64) -> u32 {
+    match holders_of(ballots, length).next().map(|holder| ballots[holder]) {
+        Some(Ballot::Prefix { crc, .. }) => crc,
+        _ => 0,
+    }
 }
 
 /// Ignores the votes for a prefix of at least this length. That is safe: either the other votes contain all
@@ -248,7 +221,7 @@ fn without_prefix(ballots: &[Ballot], length: u64) -> Vec<Ballot> {
     ballots.iter().map(ignore).collect()
 }
 
-fn class_of(cx: &Context, chunk: ChunkId) -> StorageClass {
+pub(super) fn class_of(cx: &Context, chunk: ChunkId) -> StorageClass {
     cx.catalog.chunk(chunk).map_or(StorageClass::Standard, |entry| entry.class)
 }
 
@@ -281,6 +254,16 @@ pub(super) fn decision(
     stage: Timeouts,
 ) -> Decision {
     let first = decide_among_live(cluster, task, ballots, stage);
+    if let Decision::StandIn { length } = first
+        && task.accepted.is_some()
+    {
+        // An operator does not wait for a second holder. Repair adds one as soon as it can.
+        return Decision::Seal {
+            length,
+            crc: crc_of(ballots, length),
+            holders: holders_of(ballots, length).collect(),
+        };
+    }
     if let Decision::Complete { length, short, .. } = &first
         && tries_shorter_prefix(cx, task, stage)
         && is_completion_failing(cluster, task, ballots, short)
@@ -304,7 +287,7 @@ pub(super) fn decide_among_live(
     let is_dead = |i: &usize| cluster.servers.is_dead(task.grant.members[*i].server);
     let mut ballots = ballots.to_vec();
     loop {
-        let decision = decide(&ballots, task.members, task.grant.quorum, stage);
+        let decision = decide(&ballots, task.members, task.grant.quorum, task.sufficient, stage);
         let (Decision::Complete { length, .. } | Decision::StandIn { length }) = decision else {
             return decision;
         };

@@ -150,6 +150,7 @@ impl Report<'_> {
             next_repair_ms: self.next_repair().map(|at| at.since(self.cx.now).as_ms()),
             recalls: self.delegations.recalls(self.cx),
             usage: None,
+            stuck_tails: Vec::new(),
             awaits_finish_restore: self.seals.awaits_finish_restore(self.cx, self.cluster),
         }
     }

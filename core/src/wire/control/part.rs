@@ -15,7 +15,9 @@ use crate::message::{
     StripeRisk, Term, Traffic, TrashEntry, UnauthenticatedPeer, UserKind, VolumeCondition, VolumeStatus,
     Vote, WriterMark, Xattr,
 };
-use crate::message::{DecodePlan, Decoder, FileVersion, Hold, SmallFiles, StepTimes, WriteAccess};
+use crate::message::{
+    DecodePlan, Decoder, FileVersion, Hold, LogRecovery, SmallFiles, StepTimes, StuckTail, TailReplica, WriteAccess,
+};
 use crate::time::UnixNs;
 use crate::wire::{proto, shape};
 
@@ -243,9 +245,13 @@ record!(
         corrupt,
         next_repair_ms,
         usage,
-        awaits_finish_restore
+        awaits_finish_restore,
+        stuck_tails
     }
 );
+record!(StuckTail = proto::StuckTail { chunk, path });
+record!(LogRecovery = proto::LogRecovery { chunk, replicas, longest, sealed });
+record!(TailReplica = proto::TailReplica { server, address, connected, length });
 record!(ServerStatus = proto::ServerStatus {
     server, address, rack, live, last_heartbeat_ms, replicas, total_bytes, free_bytes, volumes, connected,
     draining, needed_for, traffic, paths, pace, slow, reported

@@ -39,6 +39,9 @@ pub struct Chunk {
     pub class: StorageClass,
     /// The stripe that the chunk is a shard of, and its role there.
     pub group: Option<(ChunkId, ShardRole)>,
+    /// For the open chunk of a pack: the end of the last range that any edit has referred to. `None` if the chunk
+    /// was granted before [`crate::master::levels::DURABILITY`].
+    pub referenced_end: Option<u64>,
 }
 
 /// Whether a chunk can still grow.
@@ -288,6 +291,7 @@ impl ChunkTable {
             in_parts: flags & PARTIALLY_REFERENCED != 0,
             class,
             group,
+            referenced_end: if flags & OPEN != 0 { take(row) } else { None },
         })
     }
 
@@ -324,6 +328,8 @@ impl ChunkTable {
             put(&mut row, *length);
             row.extend_from_slice(&crc.to_le_bytes());
             put_each(&mut row, chunk.group.map(|(group, _)| group.0));
+        } else {
+            put_each(&mut row, chunk.referenced_end);
         }
         self.chunks.insert(&key(id.0), &row);
     }
@@ -400,7 +406,8 @@ impl ChunkTable {
         self.open.insert(id, open.clone());
         let state = ChunkState::Open(open);
         let refs = u64::from(!in_parts);
-        self.put(id, &Chunk { state, owner, version: ChunkVersion(1), refs, goal, in_parts, class, group });
+        let (version, referenced_end) = (ChunkVersion(1), None);
+        self.put(id, &Chunk { state, owner, version, refs, goal, in_parts, class, group, referenced_end });
         id
     }
 

@@ -265,7 +265,8 @@ impl Catalog {
                 Edited::Refused(error.unwrap_or_else(|| MasterError::Changed(String::new())))
             })
         };
-        let edits = plan.edits.iter().map(edit).collect();
+        let edits: Vec<Edited> = plan.edits.iter().map(edit).collect();
+        self.raise_referenced_end(plan.pack, plan.edits, &edits);
         self.namespace.settle_lengths();
         self.move_in_snapshots(past);
         self.keep_moved(plan, moved, at);

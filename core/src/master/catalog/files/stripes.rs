@@ -154,6 +154,7 @@ pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, ShardRole)) -> Chunk
         in_parts: false,
         class: StorageClass::Cold,
         group: Some(group),
+        referenced_end: None,
     }
 }
 

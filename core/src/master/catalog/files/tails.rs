@@ -292,6 +292,7 @@ impl Catalog {
         let GrantTail { file, open, goal } = plan;
         let chunk = self.chunks.grant(open, goal, Owner::File(file), self.packs.contains(&file));
         self.tails.files.entry(file).or_default().chunk = Some(chunk);
+        self.track_referenced_end(chunk);
         events.push(Event::ChunkGranted(chunk));
         self.tail_reply(file, chunk).expect("the chunk was just granted")
     }

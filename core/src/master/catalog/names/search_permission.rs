@@ -137,7 +137,7 @@ impl Catalog {
 
     /// Returns the name of a file for use in messages to `identity`. That is its path if the caller could
     /// list every directory on it and, for a deleted file, see the trash entry. Otherwise it is the id.
-    pub(in crate::master::catalog) fn name_for(&self, identity: &Identity, id: FileId) -> String {
+    pub(in crate::master) fn name_for(&self, identity: &Identity, id: FileId) -> String {
         let name = self.namespace.named(id);
         let (mut top, mut next) = (name, self.namespace.node(name).map(|node| node.parent));
         let mut is_shown = true;

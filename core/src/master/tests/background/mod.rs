@@ -11,6 +11,7 @@ mod encoding;
 mod fixture;
 mod invariants;
 mod leadership;
+mod lost_quorum;
 mod repair;
 mod scan_queries;
 mod seal_outcomes;
