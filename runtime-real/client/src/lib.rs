@@ -71,9 +71,10 @@ pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{
     Backlog, Capacity, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, ColdStatus,
     CreationMode, Difference, DifferenceKind, FaultTolerance, FileKind, FileStatus, FileSystemStatus,
-    Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping, MasterReply, MasterRequest,
-    MemberStatus, NodeAcls, Period, PeriodKind, QuotaLimits, QuotaStatus, Replaces, Schedule, ScheduleStatus,
-    SnapshotStatus, StorageClass, Stray, StripeRisk, TrashEntry, Usage, UserKind, Xattr,
+    Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping, LogRecovery, MasterReply,
+    MasterRequest, MemberStatus, NodeAcls, Period, PeriodKind, QuotaLimits, QuotaStatus, Replaces, Schedule,
+    ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, StuckTail, TailReplica, TrashEntry,
+    Usage, UserKind, Xattr,
 };
 pub use cairn_core::name;
 pub use cairn_core::time::{UnixMs, UnixNs};

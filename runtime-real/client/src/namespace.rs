@@ -5,8 +5,8 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId};
 use cairn_core::message::{
     ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, FileKind, FileStatus, FileToDelete, Finding,
-    MasterReply, MasterRequest, Replaces, Schedule, ScheduleStatus, SnapshotStatus, StorageClass,
-    StorageOptions, Stray, TrashEntry,
+    LogRecovery, MasterReply, MasterRequest, Replaces, Schedule, ScheduleStatus, SnapshotStatus,
+    StorageClass, StorageOptions, Stray, TrashEntry,
 };
 use cairn_core::time::UnixMs;
 
@@ -333,6 +333,21 @@ impl Cluster {
     /// lost. Append logs whose last chunk is on none of the connected ones then continue without its records.
     pub async fn finish_restore(&self) -> Result<()> {
         self.done(MasterRequest::FinishRestore).await
+    }
+
+    /// Starts to seal `chunk`, or else the last chunk of the append log at `path`, and returns its state. Poll
+    /// until it is sealed. If the state has a [`LogRecovery::longest`], the chunk cannot be sealed safely: passing
+    /// that length as `accept` gives up any records beyond it. Only root may call this.
+    pub async fn recover_log(
+        &self,
+        path: impl Into<String>,
+        chunk: Option<ChunkId>,
+        accept: Option<u64>,
+    ) -> Result<LogRecovery> {
+        match self.master(MasterRequest::RecoverLog { path: path.into(), chunk, accept }).await? {
+            MasterReply::LogRecovery(state) => Ok(state),
+            other => unreachable!("unexpected response to RecoverLog: {other:?}"),
+        }
     }
 
     /// Adds the master that is waiting at `address` (`host:port`) with an empty data directory. It becomes a

@@ -10,6 +10,8 @@ use super::health::{condition_label, headline, health, server_state};
 /// Converts a cluster's status to JSON. Random ids are strings, because parsers that use floating point would
 /// round them.
 pub fn cluster_json(status: &ClusterStatus) -> Value {
+    let stuck_tails: Vec<Value> =
+        status.stuck_tails.iter().map(|tail| json!({ "chunk": tail.chunk.0, "path": tail.path })).collect();
     let servers: Vec<Value> = status
         .servers
         .iter()
@@ -61,6 +63,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "moves": status.moves, "bytes_to_move": status.bytes_to_move, "move_rate": status.move_rate,
         "lost_scratch": status.lost_scratch, "classes_pending": status.classes_pending,
         "awaits_finish_restore": status.awaits_finish_restore,
+        "stuck_tails": stuck_tails,
         "cold": cold_json(status), "usage": usage_json(status),
         "snapshots": status.snapshots, "snapshot_bytes": status.snapshot_bytes,
         "snapshot_trouble": status.snapshot_trouble,

@@ -79,6 +79,8 @@ pub(super) fn missing(status: &ClusterStatus) -> String {
     };
     let advice = if away.is_empty() && disks.is_empty() && status.awaits_finish_restore {
         "they may be on chunkservers that joined after the restored backup".to_owned()
+    } else if away.is_empty() && disks.is_empty() && !status.stuck_tails.is_empty() {
+        "run `cairn admin recover-log` for the stuck logs, and then `cairn fsck`".to_owned()
     } else if away.is_empty() && disks.is_empty() {
         "all chunkservers are connected, so restore the files that `cairn fsck` lists from a backup"
             .to_owned()

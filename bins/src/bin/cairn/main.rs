@@ -32,7 +32,7 @@ use crate::connect::Connection;
 use crate::copy::{cat, get, put, server_copy, sync};
 use crate::logs::{append, tail};
 use crate::names::{acl, attributes, class, edit, find, links, list, show, snapshot, times, trash};
-use crate::operate::{doctor, drain, health, keys, masters, principals, quota, restore, stats};
+use crate::operate::{doctor, drain, health, keys, masters, principals, quota, recover_log, restore, stats};
 
 /// How long a master may be unresponsive before the user is notified.
 const SILENCE_NOTICE_DELAY: Duration = Duration::from_secs(2);
@@ -170,7 +170,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     } else if result.is_ok() {
         connect::remember_masters(&cluster, &options.masters).await;
     }
-    result
+    recover_log::name_stuck_log(&cluster, result).await
 }
 
 /// Reports each reason for which the command is blocked once, with a hint.
@@ -274,6 +274,9 @@ async fn client_command(
             masters::masters(cluster, out, command, timeout).await
         }
         Command::Admin(AdminCommand::FinishRestore) => restore::finish(cluster, out).await,
+        Command::Admin(AdminCommand::RecoverLog(args)) => {
+            recover_log::recover(cluster, out, args, timeout).await
+        }
         Command::Admin(AdminCommand::S3Key { command }) => keys::keys(cluster, out, command).await,
         Command::Admin(AdminCommand::S3Public(args)) => keys::public(cluster, out, args).await,
         Command::Admin(AdminCommand::S3Lifecycle(args)) => keys::lifecycle(cluster, out, args).await,

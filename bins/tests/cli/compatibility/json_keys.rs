@@ -118,6 +118,7 @@ fn released_json_keys_are_still_printed_with_their_types() {
             "stats --html page.html",
             "admin masters",
             "admin finish-restore",
+            "admin recover-log /d/tree/file",
             "admin s3-public synced",
             "put --replication 4 tree/file /lacking",
         ],

@@ -24,7 +24,9 @@ pub(crate) use names::{
     ChecksumArgs, ChmodArgs, ChownArgs, CleanArgs, DfArgs, DuArgs, FindArgs, KindArg, LsArgs, MkdirArgs,
     MvArgs, Paths, RestoreArgs, RmArgs, Size, TouchArgs, TruncateArgs, Units, WriteArgs,
 };
-pub(crate) use operate::{AdminCommand, DoctorArgs, DrainArgs, FsckArgs, StatsArgs, StatusArgs};
+pub(crate) use operate::{
+    AdminCommand, DoctorArgs, DrainArgs, FsckArgs, RecoverLogArgs, StatsArgs, StatusArgs,
+};
 pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
 pub(crate) use s3::{LifecycleArgs, PublicArgs, S3KeyCommand, ScopeArgs};
 pub(crate) use sharing::{Entries, GetfaclArgs, QuotaCommand, SetfaclArgs};

@@ -73,6 +73,18 @@ pub(crate) struct DrainArgs {
     pub(crate) wait: bool,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct RecoverLogArgs {
+    /// The path of the log, or a chunk that `cairn status` lists as stuck, such as `chunk-17`.
+    pub(crate) path: String,
+    /// Show the replicas, and seal the chunk only if that is safe.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Continue although no intact replica has any data, which discards the whole chunk.
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) force: bool,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     /// List, add or remove masters.
@@ -85,6 +97,12 @@ pub(crate) enum AdminCommand {
     /// Append logs whose last chunk is on none of them then continue without the records in that chunk. Check
     /// first that `cairn status` lists the chunkservers that were added after the backup.
     FinishRestore,
+    /// Make an append log usable again whose last chunk cannot be sealed safely.
+    ///
+    /// Shows the verified length of each replica of that chunk, and seals it at the longest. Records that only
+    /// lost or unreachable replicas hold are discarded permanently, so first start every chunkserver that can
+    /// return. `cairn status` lists the logs that need this. Only root may run it.
+    RecoverLog(RecoverLogArgs),
     /// Create, list and revoke S3 access keys.
     S3Key {
         #[command(subcommand)]

@@ -15,7 +15,7 @@ pub(crate) use runtime_real::status::{away, usable};
 use serde_json::json;
 
 use crate::args::{CleanArgs, DfArgs, StatusArgs, Units};
-use crate::operate::{cold, masters, quota, tolerance};
+use crate::operate::{cold, masters, quota, recover_log, tolerance};
 
 /// Interval between status polls while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -119,6 +119,9 @@ fn status_text(status: &ClusterStatus) -> String {
     }
     text.push_str(&cold::lines(status));
     text.extend(status.usage.as_deref().map(quota::status_lines));
+    for tail in &status.stuck_tails {
+        text.push_str(&format!("\nstuck         {}", recover_log::advice(tail)));
+    }
     if status.lost_scratch > 0 {
         let lost = status.lost_scratch;
         text.push_str(&format!("\nscratch       {lost} chunks were only in memory and are lost"));
@@ -487,11 +490,15 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
             let value = json!({
                 "chunk": finding.chunk.0, "path": finding.path, "problem": problem,
                 "good": finding.good, "goal": finding.goal,
+                "stuck": status.stuck_tails.iter().any(|tail| tail.chunk == finding.chunk),
                 "corrupt": finding.corrupt, "tolerance": finding.tolerance.map(tolerance_json),
                 "away": if finding.problem == Problem::Missing { away.clone() } else { Vec::new() },
             });
             out.result(&text, &value)?;
         }
+    }
+    for tail in &status.stuck_tails {
+        out.note(&recover_log::advice(tail))?;
     }
     if missing > 0 && !away.is_empty() {
         out.note(&format!(

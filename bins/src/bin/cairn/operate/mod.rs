@@ -8,6 +8,7 @@ pub(crate) mod keys;
 pub(crate) mod masters;
 pub(crate) mod principals;
 pub(crate) mod quota;
+pub(crate) mod recover_log;
 pub(crate) mod restore;
 pub(crate) mod stats;
 mod tolerance;
