@@ -43,6 +43,10 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("request.Join", MEMBERS),
     ("request.ListClasses", "the storage class checker reads the catalog directly"),
     ("request.ListMembers", MEMBERS),
+    (
+        "request.RecoverLog",
+        "few runs lose two replicas of one open chunk; covered by `directed::lost_quorum`",
+    ),
     ("request.RemoveMaster", "lost masters are removed in outdated-disk runs, of which CI has only a few"),
     ("request.Revoke", MEMBERS),
     ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),

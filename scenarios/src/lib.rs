@@ -19,6 +19,7 @@ pub mod masters;
 mod memory;
 pub mod mutants;
 pub mod nemesis;
+pub mod operator;
 mod parallel;
 mod per_node;
 pub mod plan;

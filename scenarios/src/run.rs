@@ -26,6 +26,7 @@ use crate::checker::{
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
 use crate::nemesis::Injected;
+use crate::operator;
 use crate::plan::{Feature, Phase, Plan};
 use crate::user::Account;
 use crate::violation::{Violation, Violations};
@@ -248,6 +249,7 @@ async fn execute_plan(
         return Figures::default();
     }
     masters::readd_abandoned_masters(&cluster).await;
+    world.spawn(operator::recover_stuck_logs(cluster.clone()));
     let watchdog = world.spawn(progress.clone().watchdog(world.clone(), violations.clone()));
     let mut figures = Figures::default();
     let mut all_files = Vec::new();
@@ -270,7 +272,7 @@ async fn execute_plan(
     progress.over();
     // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
-    convergence::cancel_blocking_drains(&cluster).await;
+    operator::restore_write_quorum(&cluster).await;
     compactions.await;
     let made = made.await;
     locks::check(&cluster, programs, &violations).await;

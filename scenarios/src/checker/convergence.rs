@@ -73,21 +73,6 @@ async fn short(cluster: &Cluster) -> u64 {
     status.and_then(Result::ok).map_or(0, |status| status.under_replicated)
 }
 
-/// Cancels all drains if they leave too few chunkservers for a write quorum, or for a stand-in beside the
-/// two replicas of a tail. The request that ends a `Drain` fault can be lost, or overtake the one that starts it.
-pub async fn cancel_blocking_drains(cluster: &Cluster) {
-    let Some(client) = cluster.clients.first() else { return };
-    let needed = cluster.shape.storages.iter().map(|storage| usize::from(storage.quorum)).fold(3, usize::max);
-    let draining = cluster.catalog(|catalog| {
-        let present = catalog.places().filter(|(_, place)| !cluster.is_lost(&place.address.0));
-        present.map(|(server, _)| server).filter(|server| catalog.is_draining(*server)).collect::<Vec<_>>()
-    });
-    for server in draining.filter(|all| cluster.server_count() < needed + all.len()).unwrap_or_default() {
-        // If the request fails, the checkers report what the drain blocks.
-        let _ = master(client, MasterRequest::Drain { server, draining: false }).await;
-    }
-}
-
 /// Cancels the unfinished drain of a server that is not lost, as an operator would.
 async fn cancel_drains(
     cluster: &Cluster,

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use self::incidents::Incident;
 use self::weights::Choices;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::profile::{Profile, confine_sync_errors, suit_old_disks};
+use crate::profile::{Profile, suit_old_disks};
 use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
@@ -282,7 +282,6 @@ impl Plan {
             upgrade_ms: None,
         };
         plan.add_features(&choices, is_calm);
-        confine_sync_errors(&plan.shape, &mut plan.injections);
         if profile == Profile::OldDisks {
             // The consequences of outdated disks appear soon after the fault.
             chaos_ms = (plan.faults_end_ms() + AFTER_OLD_DISKS_MS).min(CHAOS_MS);

@@ -3,8 +3,7 @@
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Injection, Moment, victim};
-use crate::shape::Shape;
+use crate::plan::{Injection, Moment};
 
 impl Draw<'_> {
     /// Flips bits. Half of the time the server crashes after detecting the corruption, and must not forget
@@ -213,70 +212,4 @@ fn failing_reads(target: Target, read_per_million: u32, chunks_only: bool) -> Fa
 
 pub(super) fn sync_errors(target: Target, sync_per_million: u32, chunks_only: bool) -> Fault {
     Fault::DiskErrors { target, read_per_million: 0, write_per_million: 0, sync_per_million, chunks_only }
-}
-
-/// Moves all failing syncs of chunkservers to the victim, if it loses data. A failed sync damages an open
-/// replica, and a tail with a quorum of two that also loses a second replica can never be sealed. Nor can a
-/// tail that loses its only replica. With a write quorum of one, the master may open a tail on a single server, so
-/// no chunkserver fails syncs then.
-pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
-    if shape.storages.iter().any(|storage| storage.quorum == 1) {
-        for injection in injections.iter_mut().filter(|injection| !injection.hits_cued_master()) {
-            if let Fault::DiskErrors { target, sync_per_million, .. } = &mut injection.fault
-                && !target.is_master()
-            {
-                *sync_per_million = 0;
-            }
-        }
-    }
-    let Some(victim) = victim(shape, injections) else { return };
-    for Injection { cue, fault, .. } in
-        injections.iter_mut().filter(|injection| !injection.hits_cued_master())
-    {
-        let Fault::DiskErrors { target, sync_per_million: 1.., .. } = fault else { continue };
-        if *target == Target::Cued {
-            let Some(moment) = cue else { continue };
-            moment.at = Some(victim);
-        } else if target.is_master() {
-            continue;
-        }
-        *target = Target::Server(victim);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::Plan;
-
-    #[test]
-    fn only_the_victim_fails_syncs_if_it_loses_data() {
-        let plan = |first: Fault, place: usize, at: Option<usize>| {
-            let injection = |cue, fault| Injection { at_ms: 0, cue, for_ms: 1, fault };
-            let fence = Some(Moment { what: Cue::Fence, at, after_us: 0 });
-            vec![
-                injection(None, first),
-                injection(None, sync_errors(Target::Server(place), 1, false)),
-                injection(fence, sync_errors(at.map_or(Target::Cued, Target::Server), 1, false)),
-                injection(None, sync_errors(Target::Master, 1, false)),
-                injection(None, failing_reads(Target::Server(0), 1, false)),
-            ]
-        };
-        let confined = |quorum: u8, first: Fault| {
-            let mut shape = Plan::tiny(1).shape;
-            shape.storages[0].quorum = quorum;
-            let mut injections = plan(first, 0, None);
-            confine_sync_errors(&shape, &mut injections);
-            injections
-        };
-        let loss = || Fault::Remove { target: Target::Server(2) };
-        let kill = || Fault::Kill { target: Target::Server(2) };
-        assert_eq!(confined(2, loss()), plan(loss(), 2, Some(2)));
-        assert_eq!(confined(3, loss()), plan(loss(), 2, Some(2)));
-        assert_eq!(confined(2, kill()), plan(kill(), 0, None));
-        let fails_syncs =
-            |it: &Injection| matches!(it.fault, Fault::DiskErrors { sync_per_million: 1.., .. });
-        let failing: Vec<bool> = confined(1, kill()).iter().map(fails_syncs).collect();
-        assert_eq!(failing, [false, false, false, true, false], "only the master's syncs still fail");
-    }
 }

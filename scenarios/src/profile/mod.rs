@@ -15,7 +15,6 @@ use std::str::FromStr;
 use cairn_core::rng::Rng;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::disk::confine_sync_errors;
 use self::kind::{Draw, Kind};
 pub(crate) use self::old_disks::suit as suit_old_disks;
 use crate::nemesis::{Fault, Target};

@@ -9,6 +9,7 @@ mod limits;
 mod links;
 mod logs;
 mod lonely;
+mod lost_quorum;
 mod marks;
 mod masters;
 mod memory;

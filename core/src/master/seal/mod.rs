@@ -466,7 +466,7 @@ impl Seals {
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
         task.enough_at = Some(grace_end).filter(|end| *end < task.started + grace);
         let deadlines = task.waiters.iter().map(|w| w.deadline);
-        let later = (grace_end > cx.now).then_some(grace_end);
+        let later = [grace_end, presumed_lost_at(cx, task)].into_iter().filter(|at| *at > cx.now);
         task.wake = deadlines
             .chain(later)
             .chain([cx.now + RESEND_INTERVAL])
@@ -485,6 +485,8 @@ impl Seals {
             Ballot::Away => cluster.servers.is_dead(member.server),
         };
         let is_stuck = task.grant.members.iter().zip(&ballots).all(is_lost)
+            // The first attempts to restore a replica are likely to succeed. Later ones must not hide the tail.
+            && (task.restoring.is_empty() || cx.now >= presumed_lost_at(cx, task) + loss_timeout(cx))
             && !awaits_seal_since_backup(cx, cluster, chunk);
         let votes = match votes::decide_among_live(cluster, task, &ballots, Timeouts::Over) {
             Decision::Wait { needed, answered } => (needed, answered),

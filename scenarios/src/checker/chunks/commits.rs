@@ -1,9 +1,11 @@
 //! Checks that the sealed chunk contains everything that a primary declared committed, and that only one
-//! process commits in each version (invariant 14).
+//! process commits in each version (invariant 14). Of a pack that had ended, the chunk must contain the committed
+//! bytes that files refer to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_core::id::{ChunkId, ChunkVersion, Peer, ProcessId};
+use cairn_core::id::{ChunkId, ChunkVersion, FileId, Peer, ProcessId};
+use cairn_core::master::Master;
 use cairn_core::message::{AppendMessage, MasterReply, Message, SealedChunk, ToServer, WriterMark};
 use cairn_core::time::Time;
 
@@ -25,6 +27,8 @@ struct Memory {
     cluster: Cluster,
     committed: BTreeMap<(ChunkId, ChunkVersion), Committed>,
     sealed: BTreeMap<ChunkId, SealedChunk>,
+    /// The chunks whose pack had ended when their seal was proposed.
+    of_ended_packs: BTreeSet<ChunkId>,
 }
 
 impl Memory {
@@ -61,7 +65,7 @@ impl Memory {
         let Some(sealed) = self.sealed.get(&chunk) else { return };
         let before = (chunk, ChunkVersion(0))..(chunk, sealed.version);
         for ((_, version), Committed { end, server, since, .. }) in self.committed.range(before) {
-            if *end > sealed.length && !self.misled(*since) {
+            if *end > sealed.length && !self.misled(*since) && !self.is_rest_unused(chunk) {
                 violations.add(
                     NAME,
                     format!(
@@ -71,6 +75,18 @@ impl Memory {
                 );
             }
         }
+    }
+
+    /// Returns whether the chunk belongs to an ended pack, and no file has an extent beyond its sealed length.
+    fn is_rest_unused(&self, chunk: ChunkId) -> bool {
+        let cuts_a_file = || {
+            self.cluster.catalog(|catalog| {
+                let page = |first| catalog.files_with_missing_data(first, usize::MAX, |_, _| true);
+                let pages = std::iter::successors(Some(page(FileId(0))), |(_, next)| next.map(page));
+                pages.flat_map(|(files, _)| files).any(|(_, short)| short == chunk)
+            })
+        };
+        self.of_ended_packs.contains(&chunk) && cuts_a_file() != Some(true)
     }
 
     /// Returns whether undetectable journal corruption may have made a replica vote for less than it had
@@ -83,8 +99,16 @@ impl Memory {
 /// Tracks the commits that primaries send, whether or not they arrive, and the seals.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (committed, sealed) = (BTreeMap::new(), BTreeMap::new());
-    let memory = Memory { cluster: cluster.clone(), committed, sealed };
+    let memory = Memory { cluster: cluster.clone(), committed, sealed, of_ended_packs: BTreeSet::new() };
     let memory = std::sync::Arc::new(std::sync::Mutex::new(memory));
+    let proposed = memory.clone();
+    cluster.world.observe(move |_, _, master: &Master| {
+        for (chunk, _) in
+            master.proposed_seals().filter(|(chunk, _)| master.catalog().is_tail_of_ended_pack(*chunk))
+        {
+            lock(&proposed).of_ended_packs.insert(chunk);
+        }
+    });
     let (seen, found) = (memory.clone(), violations.clone());
     cluster.world.observe_sends(move |_, from, process, to: &Peer, message| {
         if let (

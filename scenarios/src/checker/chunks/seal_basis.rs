@@ -1,13 +1,16 @@
 //! Checks that a seal is based on enough valid votes (invariant 36). Of the M granted replicas, M − W + 1
 //! have voted for no more than the sealed length, under an incarnation that still exists, and min(W, 2)
 //! servers hold the sealed bytes.
+//!
+//! The tail of a pack that had ended needs only the holders; `commits` checks its length. A length that an
+//! operator has accepted needs one holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
 use cairn_core::master::Master;
-use cairn_core::message::{FromServer, Grant, Message, ToServer, Vote};
+use cairn_core::message::{FromServer, Grant, MasterRequest, Message, ToServer, Vote};
 
 use super::grants::{granted, remember};
 use super::registered::{Registered, Session};
@@ -32,6 +35,10 @@ struct Known {
     stand_ins: BTreeMap<Version, Votes>,
     /// The votes that were valid at each decision, of any master.
     decisions: BTreeMap<Version, Vec<Votes>>,
+    /// The chunks whose pack had ended when a master decided.
+    of_ended_packs: BTreeSet<ChunkId>,
+    /// The shortest length that an operator has accepted for each chunk.
+    accepted: BTreeMap<ChunkId, u64>,
 }
 
 impl Known {
@@ -48,10 +55,12 @@ impl Known {
     fn check_votes(&self, grant: &Grant, votes: &Votes, length: u64) -> Result<(), String> {
         let (chunk, version) = (grant.chunk, grant.version);
         let (contained, needed) = (votes.values().filter(|vote| **vote <= length).count(), needed(grant));
-        let stand_ins = self.stand_ins.get(&(chunk, version)).into_iter().flat_map(BTreeMap::values);
-        let holders = votes.values().chain(stand_ins).filter(|held| **held >= length).count();
-        let safe = usize::from(grant.quorum.min(2));
-        if contained < needed {
+        let stand_ins = self.stand_ins.get(&(chunk, version)).into_iter().flatten();
+        let holders = votes.iter().chain(stand_ins).filter(|(_, held)| **held >= length);
+        let holders = holders.map(|(server, _)| server).collect::<BTreeSet<_>>().len();
+        let is_accepted = self.accepted.get(&chunk).is_some_and(|accepted| length >= *accepted);
+        let safe = if is_accepted { 1 } else { usize::from(grant.quorum.min(2)) };
+        if contained < needed && !is_accepted && !self.of_ended_packs.contains(&chunk) {
             return Err(format!(
                 "{chunk} {version} is sealed at {length} bytes, which must cover {needed} of {votes:?}"
             ));
@@ -80,19 +89,19 @@ impl Heard {
         let FromServer::Vote { chunk, version, incarnation, vote, .. } = told else { return };
         let what = (*chunk, *version);
         let Some(grant) = known.grants.get(&what) else { return };
-        let Some(member) = grant.members.iter().find(|member| member.server == server) else {
-            if let Vote::Prefix { length, .. } = vote {
-                known.stand_ins.entry(what).or_default().insert(server, *length);
-            }
-            return;
-        };
+        let member = grant.members.iter().find(|member| member.server == server);
+        let is_granted =
+            member.is_some_and(|member| member.incarnation().stands(grant.durability, *incarnation));
+        if let (false, Vote::Prefix { length, .. }) = (is_granted, vote) {
+            known.stand_ins.entry(what).or_default().insert(server, *length);
+        }
         let votes = self.votes.entry(what).or_default();
         let length = match vote {
             Vote::Prefix { length, .. } if *length <= grant.capacity => Some(*length),
             Vote::Absent => Some(0),
             _ => None,
         };
-        match length.filter(|_| member.incarnation().stands(grant.durability, *incarnation)) {
+        match length.filter(|_| is_granted) {
             // A shorter vote never retracts a longer one.
             Some(length) => {
                 let known = votes.entry(server).or_default();
@@ -121,7 +130,8 @@ impl Heard {
         let (count, needed) = (votes.len(), needed(known.grants.get(&what)?));
         self.decided.insert(what);
         known.decisions.entry(what).or_default().push(votes);
-        (count < needed).then(|| {
+        let needs_votes = !known.of_ended_packs.contains(&chunk) && !known.accepted.contains_key(&chunk);
+        (needs_votes && count < needed).then(|| {
             format!("{chunk} {version} is being sealed on {count} valid votes, but {needed} are needed")
         })
     }
@@ -149,6 +159,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             return;
         }
         let (known, masters) = &mut *lock(&heard);
+        if let Message::MasterRequest { body, .. } = message
+            && let MasterRequest::RecoverLog { chunk: Some(chunk), accept: Some(length), .. } = *body
+        {
+            known.accepted.entry(chunk).and_modify(|known| *known = length.min(*known)).or_insert(length);
+        }
         let master = masters.of(to);
         if master.registered.begins(process) {
             master.votes.clear();
@@ -198,6 +213,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let now: BTreeSet<Version> = master.proposed_seals().collect();
         let (known, masters) = &mut *lock(&memory);
         for what in now.difference(deciding) {
+            if master.catalog().is_tail_of_ended_pack(what.0) {
+                known.of_ended_packs.insert(what.0);
+            }
             if let Some(text) = masters.of(name).on_decided(known, *what) {
                 violations.add(NAME, text);
             }

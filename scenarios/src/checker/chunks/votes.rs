@@ -149,9 +149,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     _ => return,
                 };
                 let grant = memory.grants.get(chunk);
-                if grant.is_some_and(|grant| grant.members.iter().all(|m| m.volume != incarnation.volume)) {
-                    // The voter replaces a lost replica. It may be that replica's own server on a new disk,
-                    // and is then no longer bound by its acknowledgements.
+                let is_granted = |grant: &Grant| {
+                    grant.members.iter().any(|m| m.incarnation().stands(grant.durability, *incarnation))
+                };
+                if grant.is_some_and(|grant| !is_granted(grant)) {
+                    // The voter replaces a lost replica. It may be that replica's own server on a new disk
+                    // or after a reboot, and is then no longer bound by its acknowledgements.
                     return;
                 }
                 let durability = grant.map_or(Durability::Async, |grant| grant.durability);
