@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_core::error::{ClientError, MasterError};
+use cairn_core::error::{ClientError, MasterError, Reason};
 use cairn_core::mount::write_path::LostFile;
 
 /// Each write is one record, which holds the number of its call.
@@ -109,7 +109,8 @@ impl Ledger {
             }
             ClientError::Master(MasterError::PermissionDenied { .. }) => self.was_revoked,
             ClientError::Closed => self.was_stopped,
-            _ => false,
+            // The master has forgotten this client.
+            other => other.reason() == Some(Reason::OutcomeUnknown),
         };
         if is_justified { Ok(()) } else { Err(format!("the mount gave up data because of: {}", lost.cause)) }
     }

@@ -28,6 +28,10 @@ pub(super) struct SentEdits {
 }
 
 impl SentEdits {
+    pub(super) fn has_appends(&self) -> bool {
+        extent_of(&self.edits).1 > 0
+    }
+
     pub(super) fn has_attributes(&self) -> bool {
         matches!(self.edits.last(), Some(FileEdit::SetAttributes { .. }))
     }

@@ -9,7 +9,7 @@ use super::inode::Inode;
 use super::losses::{is_permanent, is_permanent_refusal};
 use super::{Output, REMAINDER_TIMEOUT, Requester, WritePath};
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
-use crate::error::{ClientError, MasterError};
+use crate::error::{ClientError, MasterError, Reason};
 use crate::id::{CallId, FileId};
 use crate::master::levels;
 use crate::message::{Identity, MasterReply, MasterRequest};
@@ -168,6 +168,12 @@ impl WritePath {
                 if is_permanent_refusal(&error) || may_be_truncated(&error) =>
             {
                 self.lose_attributes(inode, error.into());
+            }
+            // Positioned writes can be repeated, but an append could then be stored twice.
+            (InFlight::Batch(sent), Err(error))
+                if sent.has_appends() && error.reason() == Some(Reason::OutcomeUnknown) =>
+            {
+                self.lose(inode, error);
             }
             (_, Err(error)) if is_permanent(&error) => self.lose(inode, error),
             (_, Err(error)) => {

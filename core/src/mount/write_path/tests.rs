@@ -344,3 +344,15 @@ fn attributes_that_are_rejected_in_the_background_are_a_loss() {
     assert_eq!(mount.path.take_lost()[0].unsent.operations[0].action, "set mode=0700");
     assert_eq!(mount.result(file, FileCall::Close { process: 1 }), Some(Err(stale())));
 }
+
+#[test]
+fn append_with_an_unknown_outcome_is_rescued_but_a_positioned_write_is_repeated() {
+    for (offset, rescued, buffered) in [(None, "data", 0), (Some(0), "", 4)] {
+        let mut mount = Fixture::at_level(levels::LATEST);
+        let file = mount.open(&status(FILE));
+        mount.call(file, write(offset, "data", WriteKind::Whole));
+        mount.wait(5_000);
+        mount.respond(Err(ClientError::from_response(MasterError::outcome_unknown())));
+        assert_eq!((mount.rescued(), mount.path.buffered_bytes()), (rescued.into(), buffered));
+    }
+}

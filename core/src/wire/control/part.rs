@@ -16,7 +16,8 @@ use crate::message::{
     Vote, WriterMark, Xattr,
 };
 use crate::message::{
-    DecodePlan, Decoder, FileVersion, Hold, LogRecovery, SmallFiles, StepTimes, StuckTail, TailReplica, WriteAccess,
+    DecodePlan, Decoder, FileVersion, Hold, LogRecovery, SmallFiles, StepTimes, StuckTail, TailReplica,
+    WriteAccess,
 };
 use crate::time::UnixNs;
 use crate::wire::{proto, shape};
