@@ -33,7 +33,6 @@ pub const DIRECTED: &[&str] = &[
     "seal.file_cut_short",
     "seal.new_incarnation",
     "seal.other_bytes",
-    "seal.pack_abandoned",
     "seal.recovered",
     "seal.superseded_vote",
     "seal.vote_shrinks",

@@ -43,6 +43,8 @@ const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
 const KEEPALIVE_INTERVAL: Span = Span::from_ms(3_000);
 /// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
 const MAX_PACK_BYTES: u64 = 256 << 20;
+/// A job fails once this many packs have ended while its data was being appended.
+const MAX_LOST_PACKS: u8 = 4;
 /// The maximum number of edits per request.
 const MAX_EDITS: usize = 1_000;
 /// The maximum total length of the paths and object metadata in one request. Masters accept requests of up to 1 MiB.
@@ -133,8 +135,8 @@ struct Job {
     missing: Option<usize>,
     /// The job is being retried because its first pack ended.
     is_again: bool,
-    /// When the job first lost a pack while its data was being appended.
-    displaced: Option<Time>,
+    /// The number of packs that failed while the job's data was being appended.
+    lost_packs: u8,
 }
 
 impl Job {
@@ -182,7 +184,7 @@ impl Client {
             parts: Vec::new(),
             missing: None,
             is_again: false,
-            displaced: None,
+            lost_packs: 0,
         };
         self.enqueue(now, identity, options, job, fx);
     }
@@ -317,8 +319,8 @@ impl Client {
         pack.jobs = whole;
         // The master ends a pack whose chunkservers fail, which can happen to several packs in a row.
         for job in &mut lacking {
-            job.is_again &=
-                now >= *job.displaced.get_or_insert(now) + Span::from_ms(self.config.operation_deadline_ms);
+            job.lost_packs = job.lost_packs.saturating_add(1);
+            job.is_again &= job.lost_packs >= MAX_LOST_PACKS;
         }
         let (identity, options) = (pack.identity.clone(), pack.options);
         let is_lacking = |place: &Place| lacking.iter().any(|job| job.number == place.job);

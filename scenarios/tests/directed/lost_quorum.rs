@@ -13,6 +13,7 @@ fn run_on(servers: usize, scenario: impl AsyncFnOnce(Stage) + Send + 'static) {
     shape.servers = (0..servers).map(|_| ServerShape::new(0, 1)).collect();
     // The journal must not repair what a test does to a chunk file.
     shape.chunkserver.small_write_bytes = 0;
+    shape.chunkserver.tail_idle_ms = 20_000;
     run_scenario_on(71, shape, true, async move |stage| {
         let violations = Violations::default();
         for watch in [commits::watch, seal_basis::watch, votes::watch] {

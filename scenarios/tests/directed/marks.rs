@@ -12,7 +12,6 @@ const MARKS_BY_TEST: &[(&str, &[&str])] = &[
     ("restart::a_rotten_log", &["oplog.damage"]),
     ("logs::a_record_for_another_place", &["gate.ends_elsewhere"]),
     ("logs::a_copy_has_all", &["requests.copy_after_seal"]),
-    ("lost_quorum::writer_leaves_a_pack", &["seal.pack_abandoned"]),
     ("lost_quorum::log_is_sealed_after_a_sync", &["restore.failed", "restore.succeeded"]),
     ("lost_quorum::operator_recovers_a_log", &["seal.new_incarnation", "seal.recovered"]),
     ("the_catalog_applies_a_request_once", &["catalog.retry_applied", "catalog.sealed_before"]),

@@ -110,7 +110,7 @@ fn expired_packs_are_not_reported_as_a_missing_file() {
     let result = cluster.ask(write(b"data"));
     assert!(matches!(result, Err(ClientError::Master(MasterError::UploadGone(_)))), "{result:?}");
     let is_begin = |message: &Message| matches!(body(message), Some(MasterRequest::BeginPack { .. }));
-    assert_eq!(cluster.count(is_begin), 2, "the client tries a second pack");
+    assert_eq!(cluster.count(is_begin), 4, "the client tries three more packs");
 }
 
 #[test]

@@ -93,14 +93,13 @@ fn calls_of_an_expired_pack_move_to_a_new_one_once() {
 }
 
 #[test]
-fn call_whose_packs_end_during_its_append_moves_on_until_the_deadline() {
+fn call_whose_packs_end_during_its_append_moves_on_three_times() {
     let mut f = with_pack(100);
     f.call(2, add(1, slice(0..10)));
     for next in 91..94 {
         assert!(f.reject(GONE).contains(&begin_pack()));
         f.respond_to(begin_pack(), Ok(pack(next, 100)));
     }
-    f.jump(Cluster::config().operation_deadline_ms);
     assert!(f.reject(GONE).contains(&error(2, GONE)));
 }
 
