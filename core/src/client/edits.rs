@@ -12,6 +12,7 @@ mod parts;
 pub(super) mod small_files;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -137,6 +138,8 @@ struct Job {
     is_again: bool,
     /// The number of packs that failed while the job's data was being appended.
     lost_packs: u8,
+    /// When the master first rejected the job as busy.
+    busy_since: Option<Time>,
 }
 
 impl Job {
@@ -185,6 +188,7 @@ impl Client {
             missing: None,
             is_again: false,
             lost_packs: 0,
+            busy_since: None,
         };
         self.enqueue(now, identity, options, job, fx);
     }
@@ -409,13 +413,17 @@ impl Client {
         // Once a log record rejects one edit of a file, it rejects that file's later edits too. Those may be
         // valid, so retry them.
         let (mut waits, mut unmade) = (VecDeque::new(), BTreeSet::new());
-        for job in jobs {
+        let timeout = Span::from_ms(self.config.operation_deadline_ms);
+        for mut job in jobs {
             // Consume all results of this job, including those after a rejection: the following ones belong
             // to another call.
             let answers: Vec<Edited> = edits.by_ref().take(job.parts.len()).collect();
             let result = outcome(&job, answers);
             let is_behind = job.file.0 != 0 && result.is_err() && !unmade.insert(job.file);
             match result {
+                Err(error @ MasterError::Busy(_)) if now >= *job.busy_since.get_or_insert(now) + timeout => {
+                    fx.reply(job.call, Err(ClientError::Timeout(error.to_string())));
+                }
                 Err(error) if is_behind || matches!(error, MasterError::Busy(_)) => waits.push_back(job),
                 result => {
                     // The master makes progress, so the remaining edits need no longer pause.

@@ -65,6 +65,20 @@ impl WriteBuffer {
         self.begun = Some((place, BytesMut::from(bytes)));
     }
 
+    /// Overwrites data in place, if the latest buffered write to this range is not sent yet and contains all of it. Returns whether it did.
+    pub fn replace(&mut self, offset: u64, bytes: &[u8]) -> bool {
+        let end = offset + bytes.len() as u64;
+        let mut newest_first = self.waiting.iter_mut().chain(&mut self.begun).rev();
+        match newest_first.find(|(at, data)| at.is_none_or(|at| at < end && offset < at + data.len() as u64))
+        {
+            Some((Some(at), data)) if *at <= offset && end <= *at + data.len() as u64 => {
+                data[(offset - *at) as usize..][..bytes.len()].copy_from_slice(bytes);
+                true
+            }
+            _ => false,
+        }
+    }
+
     /// Treats the partial write as complete.
     pub fn finish(&mut self) {
         if let Some((place, bytes)) = self.begun.take() {
@@ -132,7 +146,8 @@ impl WriteBuffer {
         extended(extended(self.length_before_batch(length), self.sent()).max(length), self.unsent())
     }
 
-    fn length_before_batch(&self, length: u64) -> u64 {
+    /// Returns the offset at which the appends in flight were expected to land, or else the stored `length`.
+    pub(super) fn length_before_batch(&self, length: u64) -> u64 {
         if self.sent().any(|(at, _)| at.is_none()) { self.before } else { length }
     }
 
@@ -344,6 +359,7 @@ mod tests {
             for (mark, (step, place, length)) in steps.into_iter().enumerate() {
                 let bytes = vec![mark as u8 + 1; length];
                 match step {
+                    0 if place.is_some_and(|offset| held.replace(offset, &bytes)) => {}
                     0..=3 => held.write(place, &bytes),
                     4 => held.begin(place, &bytes),
                     _ if core::mem::take(&mut is_unanswered) => drop(held.stored()),

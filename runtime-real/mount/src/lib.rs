@@ -31,7 +31,6 @@ use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, FileStatus, MasterError};
 use cairn_core::master::levels;
-use cairn_core::mount::write_path::WritePath;
 use cairn_core::mount::{Naming, numbered};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -334,7 +333,7 @@ impl Mounted {
     }
 
     async fn flush(&self) -> Result<(), String> {
-        self.writes.step(WritePath::stop_buffering);
+        self.writes.step(|path| path.set_synchronous(true));
         // Both wait for the same cluster, so they share one timeout.
         let (written, queued) = tokio::join!(self.writes.flush_all(), delegations::end(&self.cluster));
         queued.and(written).map_err(|error| format!("not all changes are stored: {error}"))

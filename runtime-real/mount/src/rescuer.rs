@@ -143,6 +143,9 @@ impl Rescuer {
         let state = self.state.lock().await;
         match (&state.queue_loss, &state.copy) {
             (Some(text), _) => Err(text.clone()),
+            _ if !state.unsaved.is_empty() => {
+                Err("changes were lost, and no rescue directory could be written".to_owned())
+            }
             (None, Some(copy)) => {
                 flushed.map_err(|why| format!("{why}. The unsent changes are saved in {}", copy.display()))
             }
@@ -168,6 +171,9 @@ impl Rescuer {
         {
             tracing::error!("the changes that could not be saved earlier are now in {}", directory.display());
             state.unsaved.pop();
+            if state.unsaved.is_empty() && state.phase == Phase::Serving {
+                writes.step(|path| path.set_synchronous(false));
+            }
         }
         let queued = match delegations::poll(&self.masters.cluster, is_stopping).await {
             QueueReport::Lost(loss) => return self.on_queue_lost(state, loss).await,
@@ -257,7 +263,7 @@ impl Rescuer {
             }
             Err(error) => {
                 // They stay in memory, so the mount must not accept more.
-                self.masters.writes.step(WritePath::stop_buffering);
+                self.masters.writes.step(|path| path.set_synchronous(true));
                 state.unsaved.push(rescue);
                 let older = older.map(|copy| format!("; an earlier copy is in {}", copy.display()));
                 format!(

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::error::{ClientError, MasterError, Reason};
 use cairn_core::id::FileId;
+use cairn_core::master::levels;
 use cairn_core::message::{Identity, MasterReply, MasterRequest, QuotaLimits, StorageOptions};
 use cairn_core::mount::write_path::{FileCall, Settings, WritePath};
 use cairn_core::rng::Rng;
@@ -39,7 +40,7 @@ const KEEPALIVE_INTERVAL: Span = Span::from_ms(1_500);
 const DRAIN_TIMEOUT: Span = Span::from_ms(90_000);
 
 /// A host with a default mount, and the record of its programs' calls.
-pub struct Host {
+pub(crate) struct Host {
     cluster: Cluster,
     client: ClientHandle,
     operator: ClientHandle,
@@ -79,7 +80,9 @@ async fn prepare(operator: &ClientHandle, quota: Option<u64>) -> Option<(Vec<Fil
         let Ok(MasterReply::Status(status)) = master(operator, request).await else { return None };
         files.push(status.node);
     }
-    set_quota(operator, quota).await.ok()?;
+    if quota.is_some() {
+        set_quota(operator, quota).await.ok()?;
+    }
     let Ok(MasterReply::FeatureLevel { level }) = master(operator, MasterRequest::FeatureLevel).await else {
         return None;
     };
@@ -87,7 +90,7 @@ async fn prepare(operator: &ClientHandle, quota: Option<u64>) -> Option<(Vec<Fil
 }
 
 /// Starts the writers of a plan. The future completes when their faults have ended.
-pub fn follow(
+pub(crate) fn follow(
     cluster: &Cluster,
     plan: &Plan,
     violations: &Violations,
@@ -104,6 +107,8 @@ pub fn follow(
             let until = world.now() + duration;
             let constant_quota = rng.chance(1, 3).then(|| rng.between(10, 50) * RECORD_BYTES);
             let (files, level) = prepare(&operator, constant_quota).await?;
+            // A mount that has not noticed an upgrade sends what older masters understand.
+            let level = if rng.chance(1, 4) { level.min(levels::SAFETY) } else { level };
             let max_buffered_bytes = (rng.between(4, 40) * RECORD_BYTES) as usize;
             let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
             let settings = Settings { max_buffered_bytes, ..Settings::new(timeout, false) };
@@ -139,7 +144,7 @@ pub fn follow(
 }
 
 /// Checks, after healing, that the mount stores all that it has kept, without any further call.
-pub async fn check(host: Option<Arc<Host>>) {
+pub(crate) async fn check(host: Option<Arc<Host>>) {
     let Some(host) = host else { return };
     let (world, writes) = (&host.cluster.world, &host.writes);
     let deadline = world.now() + DRAIN_TIMEOUT;

@@ -53,9 +53,9 @@ impl WritePath {
         self.update(target.file, attempt) == Some(true)
     }
 
-    /// Makes all further writes synchronous, before the last flush of a mount that is stopping.
-    pub fn stop_buffering(&mut self) {
-        self.is_stopping = true;
+    /// Sets whether all writes are synchronous, as they must be while the mount is stopping or cannot rescue data.
+    pub fn set_synchronous(&mut self, is_synchronous: bool) {
+        self.is_synchronous = is_synchronous;
     }
 
     pub(super) fn admit(&self, inode: &Inode, target: Target, write: &Write, length: usize) -> Admission {
@@ -68,7 +68,8 @@ impl WritePath {
             return Admission::Wait;
         }
         if !inode.buffer.is_empty()
-            && (inode.expired_session.is_some() || inode.identity_of(target.handle) != inode.writer)
+            && (inode.expired_session.is_some()
+                || !is_mapped && inode.identity_of(target.handle) != inode.writer)
         {
             return Admission::WaitForFlush;
         }
@@ -80,11 +81,14 @@ impl WritePath {
         if is_behind && !is_remainder {
             return Admission::Wait;
         }
-        let is_synchronous = write.kind == WriteKind::Durable || inode.access.is_blocked || self.is_stopping;
+        let is_synchronous =
+            write.kind == WriteKind::Durable || inode.access.is_blocked || self.is_synchronous;
         if !is_mapped && (is_synchronous || !self.has_room(inode, growth)) {
             return Admission::Synchronous;
         }
-        if self.buffered_bytes + inode.buffer.len() + length <= self.settings.max_buffered_bytes {
+        // The last part of the memory is kept for remainders, so that a split write is not sent in two pieces.
+        let reserve = if is_remainder { 0 } else { self.settings.max_buffered_bytes / 64 };
+        if self.buffered_bytes + inode.buffer.len() + length + reserve <= self.settings.max_buffered_bytes {
             return Admission::Buffer;
         }
         // Data that one quota refuses must not stop the writers of other files.
@@ -97,6 +101,16 @@ impl WritePath {
     }
 
     pub(super) fn accept(&mut self, inode: &mut Inode, target: Target, write: &Write, data: &[u8]) {
+        // The kernel writes the same pages back again and again, which would fill the buffers during a long outage.
+        let may_replace = write.kind == WriteKind::Mapped && inode.failure.is_some();
+        inode.modified = write.modified;
+        inode.attributes.on_write();
+        if may_replace && write.offset.is_some_and(|offset| inode.buffer.replace(offset, data)) {
+            return;
+        }
+        if inode.buffer.is_empty() {
+            inode.writer = inode.identity_of(target.handle);
+        }
         if inode.buffer.is_empty() || inode.flush_barrier == inode.accepted {
             inode.flush_at = self.now + self.settings.flush_delay;
         }
@@ -104,8 +118,6 @@ impl WritePath {
         inode.buffered_end = inode.end() + growth;
         inode.buffered_growth += growth;
         inode.accepted += data.len() as u64;
-        (inode.writer, inode.modified) = (inode.identity_of(target.handle), write.modified);
-        inode.attributes.on_write();
         if write.kind == WriteKind::Partial {
             inode.partial = Some(PartialWrite {
                 thread: target.thread,

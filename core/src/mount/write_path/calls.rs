@@ -105,6 +105,19 @@ impl Task {
         self.reply.is_some() && !self.steps.back().is_some_and(is_unbounded)
     }
 
+    pub(super) fn lock_requests(&self) -> impl Iterator<Item = &Lock> {
+        self.steps.iter().filter_map(|step| if let Step::SetLock(lock, _) = step { Some(lock) } else { None })
+    }
+
+    /// Returns whether all that is left of the call is an unlock that is already queued. A program may repeat a failed unlock indefinitely.
+    fn is_redundant(&self, earlier: &[Task]) -> bool {
+        let mut detached =
+            earlier.iter().rev().take_while(|other| other.reply.is_none() && other.sent.is_none());
+        self.reply.is_none()
+            && self.sent.is_none()
+            && detached.any(|other| other.lock_requests().eq(self.lock_requests()))
+    }
+
     /// Drops the steps that only the caller needed. Locks are still released, after the data is stored.
     fn detach(&mut self) {
         let in_flight = self.sent.and_then(|_| self.steps.pop_front());
@@ -160,6 +173,7 @@ impl WritePath {
             FileCall::Read if inode.buffer.has_appends() => vec![Step::TryAwait(inode.request_flush(thread))],
             FileCall::Read => Vec::new(),
             FileCall::Flush => vec![flush(inode)],
+            FileCall::TryFlush => vec![Step::TryAwait(inode.request_flush(thread))],
             FileCall::Publish => vec![Step::CheckLoss, flush(inode)],
             FileCall::Sync => {
                 vec![Step::ReportLoss, Step::CheckDescriptor, flush(inode), Step::Commit, Step::ReportLoss]
@@ -227,7 +241,7 @@ impl WritePath {
                 self.reply(&mut task, Err(error));
                 self.runnable.insert(inode.file);
             }
-            if !task.steps.is_empty() {
+            if !task.steps.is_empty() && !task.is_redundant(&inode.tasks[..index]) {
                 inode.tasks.insert(index, task);
                 index += 1;
             } else if let Some(reply) = task.reply.clone() {

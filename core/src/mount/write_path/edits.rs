@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::admission::RoomEpoch;
 use super::calls::{Progress, Step, Task};
-use super::flush::{InFlight, may_be_truncated};
+use super::flush::{InFlight, may_be_outdated};
 use super::inode::Inode;
 use super::{Output, Reply, Requester, Resize, Stored, Write, WritePath};
 use crate::client::{BatchOutcome, ClientRequest, ClientResponse, ClientResult, FileEdit};
@@ -223,7 +223,7 @@ impl WritePath {
                 (Some(_), _) if outcome.stored_bytes > 0 => {
                     task.reply = task.reply.take().and(Some(Reply::ShortWrite(outcome.stored_bytes)));
                 }
-                (Some(refusal), step) if may_be_truncated(&refusal) && !task.is_retry => {
+                (Some(refusal), step) if may_be_outdated(&refusal) && !task.is_retry => {
                     task.is_retry = true;
                     task.prepend(vec![Step::Stat, step]);
                 }

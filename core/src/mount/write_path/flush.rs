@@ -57,8 +57,8 @@ pub(super) struct Failure {
     needs_probe: bool,
 }
 
-/// Returns whether a refusal may mean that another client has truncated the file below the offset of a write.
-pub(super) fn may_be_truncated(error: &MasterError) -> bool {
+/// Returns whether a refusal may mean that another client has truncated the file below the offset of a write, or has raised its replication.
+pub(super) fn may_be_outdated(error: &MasterError) -> bool {
     matches!(error, MasterError::InvalidArgument(_)) && error.reason().is_none()
 }
 
@@ -165,7 +165,7 @@ impl WritePath {
             }
             (InFlight::Attributes, Ok(_)) => (inode.attributes, inode.failure) = Default::default(),
             (InFlight::Attributes, Err(ClientError::Master(error)))
-                if is_permanent_refusal(&error) || may_be_truncated(&error) =>
+                if is_permanent_refusal(&error) || may_be_outdated(&error) =>
             {
                 self.lose_attributes(inode, error.into());
             }
@@ -193,8 +193,9 @@ impl WritePath {
                     .for_each(|failure| (failure.needs_probe, failure.retry_at) = (false, self.now));
             }
             (InFlight::Length(before), Ok(ClientResponse::Master(MasterReply::Status(status))))
-                if (status.id, status.length) != before =>
+                if (status.id, status.length) != before || status.replication != inode.replication =>
             {
+                (inode.replication, inode.pack_key) = (status.replication, status.pack_key);
                 inode.observe_response(before, (status.id, status.length));
                 inode.recount();
             }
@@ -219,7 +220,9 @@ impl WritePath {
         inode.buffer.complete(outcome.stored_bytes);
         inode.recount();
         if outcome.stored_bytes > 0 {
-            inode.failure = None;
+            if inode.failure.take().is_some() {
+                inode.delayed_barrier = inode.accepted;
+            }
             inode.tasks.iter_mut().for_each(|task| task.since = self.now);
         }
         match outcome.refusal {
@@ -227,7 +230,7 @@ impl WritePath {
             None => {}
             // Only the attributes were rejected. They get a request of their own.
             Some(_) if outcome.stored_bytes == batch_bytes => {}
-            Some(refusal) if may_be_truncated(&refusal) => {
+            Some(refusal) if may_be_outdated(&refusal) => {
                 let request = MasterRequest::StatFile { file: inode.file };
                 self.send_to_master(inode, InFlight::Length(before), inode.writer.clone(), request);
             }

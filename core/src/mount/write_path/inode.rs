@@ -36,7 +36,7 @@ pub(super) struct Inode {
     pub(super) needs_room: bool,
 
     pub(super) buffer: WriteBuffer,
-    /// The identity under which the buffer is sent. Another identity writes only to an empty buffer.
+    /// The identity under which the buffer is sent. Another identity's `write` waits until it is empty.
     pub(super) writer: Arc<Identity>,
     /// The time of the last buffered write.
     pub(super) modified: UnixNs,
@@ -55,6 +55,8 @@ pub(super) struct Inode {
     /// At most one request changes the file at a time, which keeps its changes in order.
     pub(super) request: Option<InFlight>,
     pub(super) failure: Option<Failure>,
+    /// The barrier of the data that the last failure has delayed. Reads may not have waited for it.
+    pub(super) delayed_barrier: u64,
     /// The buffer was written under the locks of a session that has probably expired. The master decides whether it has.
     pub(super) expired_session: Option<FileId>,
 

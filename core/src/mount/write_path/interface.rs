@@ -56,6 +56,8 @@ pub enum FileCall {
     Read,
     /// Stores all earlier changes.
     Flush,
+    /// Like `Flush`, but succeeds as soon as flushing fails.
+    TryFlush,
     /// Like `Flush`, but also fails while the file has an unreported loss. It precedes a rename or a link.
     Publish,
     /// `fsync`: makes all earlier changes durable, or reports their loss.

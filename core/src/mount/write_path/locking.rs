@@ -116,11 +116,11 @@ impl WritePath {
         lock: &Lock,
         had_locks: &mut bool,
     ) -> Progress {
-        // Requests keep their order, so that a delayed unlock cannot undo a later lock.
-        let is_ahead = |other: &Task| {
-            other.id < task.id && other.steps.iter().any(|step| matches!(step, Step::SetLock(..)))
-        };
+        // Requests keep their order, so that a delayed unlock cannot undo a later lock. Other owners do not wait behind a failed flush.
         let file = inode.file;
+        let precedes =
+            |earlier: &Lock| inode.failure.is_none() || Owner::of(file, earlier) == Owner::of(file, lock);
+        let is_ahead = |other: &Task| other.id < task.id && other.lock_requests().any(precedes);
         if inode.tasks.iter().any(is_ahead) || self.now < self.session.retry_at {
             return Progress::Waiting;
         }

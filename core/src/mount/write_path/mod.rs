@@ -57,8 +57,8 @@ pub struct WritePath {
     settings: Settings,
     /// The masters' feature level.
     level: u32,
-    /// The mount is about to exit, so it buffers no further writes.
-    is_stopping: bool,
+    /// The mount buffers no further writes.
+    is_synchronous: bool,
     now: Time,
     inodes: BTreeMap<FileId, Box<Inode>>,
     /// The inodes that have unstored changes or unfinished calls. Ticks visit only these.
@@ -88,7 +88,7 @@ impl WritePath {
         WritePath {
             settings,
             level,
-            is_stopping: false,
+            is_synchronous: false,
             now: Time(0),
             inodes: BTreeMap::new(),
             active: BTreeSet::new(),
@@ -229,7 +229,16 @@ impl WritePath {
     ) -> Result<(Overlay, Option<(FileId, u64)>), ClientError> {
         let inode = self.inodes.get(&target.file).ok_or(ClientError::BadHandle)?;
         inode.check_io(target.handle)?;
-        let overlay = inode.buffer.overlay(offset, length, inode.failure.as_ref().map(|_| inode.stored.1));
+        let shows_appends = inode.failure.is_some() || !inode.has_reached(inode.delayed_barrier);
+        let append_offset = inode.buffer.length_before_batch(inode.stored.1);
+        if let Some(failure) = &inode.failure
+            && append_offset != inode.stored.1
+            && offset.saturating_add(length as u64) > append_offset
+        {
+            // The file has grown by the unanswered append or by another client's, and only the response tells which.
+            return Err(failure.error.clone());
+        }
+        let overlay = inode.buffer.overlay(offset, length, shows_appends.then_some(inode.stored.1));
         let stored_bytes = inode.stored.1.saturating_sub(offset).min(length as u64) as usize;
         let version = (!overlay.covers(stored_bytes)).then_some(inode.stored);
         Ok((overlay, version))

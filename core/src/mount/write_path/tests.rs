@@ -276,6 +276,9 @@ fn unlock_that_has_timed_out_is_sent_once_the_data_is_stored() {
     mount.respond(Err(outage()));
     mount.wait(TIMEOUT_MS);
     assert_eq!((mount.reply(unlock), mount.requests.len()), (Some(Err(outage())), 1));
+    let repeated = mount.call(file, FileCall::Lock(lock.clone()));
+    mount.step(|path| path.cancel(FILE, repeated));
+    assert_eq!(mount.path.inodes[&FILE].tasks.len(), 1);
     mount.store(4);
     let request = mount.respond_as_master(MasterReply::Done);
     assert_eq!(request, ClientRequest::Master(MasterRequest::SetLock { holder: SESSION, file: FILE, lock }));
@@ -355,4 +358,32 @@ fn append_with_an_unknown_outcome_is_rescued_but_a_positioned_write_is_repeated(
         mount.respond(Err(ClientError::from_response(MasterError::outcome_unknown())));
         assert_eq!((mount.rescued(), mount.path.buffered_bytes()), (rescued.into(), buffered));
     }
+}
+
+#[test]
+fn pages_that_are_written_back_repeatedly_during_a_failure_take_their_memory_once() {
+    let (mut mount, file) = Fixture::dirty();
+    mount.refuse_flush(over_quota());
+    for _ in 0..100 {
+        assert_eq!(mount.result(file, write(Some(0), "page", WriteKind::Mapped)), DONE);
+    }
+    assert_eq!(mount.path.buffered_bytes(), 8);
+}
+
+#[test]
+fn unanswered_append_does_not_hide_what_another_host_may_have_appended() {
+    let (mut mount, file) = Fixture::dirty();
+    mount.call(file, FileCall::Sync);
+    mount.wait(2 * TIMEOUT_MS);
+    assert!(mount.path.read(file, 0, 4).is_ok());
+    mount.path.sight(FILE, (FILE, 4));
+    assert!(mount.path.read(file, 0, 4).is_err());
+}
+
+#[test]
+fn batch_is_resent_with_the_raised_replication_of_its_file() {
+    let (mut mount, _) = Fixture::dirty();
+    mount.refuse_flush(MasterError::InvalidArgument("too few replicas".into()));
+    mount.respond_as_master(MasterReply::Status(FileStatus { replication: 5, ..status(FILE) }));
+    assert!(matches!(mount.requests[0].1, ClientRequest::Edit { storage: (5, 0), .. }));
 }

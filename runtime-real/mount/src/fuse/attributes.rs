@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest, UnixMs};
-use cairn_core::mount::write_path::AttributeChanges;
+use cairn_core::mount::write_path::{AttributeChanges, FileCall};
 use cairn_core::mount::{Known, NOW, ROOT};
 use cairn_core::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
@@ -105,7 +105,10 @@ impl Kernel {
             self.keep_access_time(number, changes, before);
             return Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)));
         }
-        self.settle_attributes(context, number).await?;
+        match wanted == AttributeChanges::default() {
+            true => self.try_settle_attributes(context, number).await?,
+            false => self.settle_attributes(context, number).await?,
+        }
         // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
         if drops_set_id
             && wanted.mode.is_none()
@@ -210,6 +213,17 @@ impl Kernel {
     pub(super) async fn settle_attributes(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let waits = self.writes.state().has_deferred(self.file(number));
         if waits { self.settle(context, number.0).await } else { Ok(()) }
+    }
+
+    /// Like `settle_attributes`, for opening and truncating, which must work while the file's data cannot be stored.
+    pub(super) async fn try_settle_attributes(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+    ) -> Result<()> {
+        let file = self.file(number);
+        let waits = self.writes.state().has_deferred(file);
+        if waits { self.file_call(context, file.into(), FileCall::TryFlush).await.map(drop) } else { Ok(()) }
     }
 
     pub(super) async fn set_attributes(

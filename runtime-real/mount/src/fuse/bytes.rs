@@ -150,7 +150,7 @@ impl Kernel {
         synced.map(drop).map_err(io_errno)
     }
 
-    /// Waits until a directory's changes are committed. For the mount's root, stores all changes, and fails while any loss is unreported.
+    /// Waits until a directory's changes are committed. For the mount's root, stores all changes.
     pub(super) async fn sync_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let (cluster, directory) =
             (self.masters.cluster.clone(), (number.0 != ROOT).then(|| self.file(number)));
@@ -161,12 +161,7 @@ impl Kernel {
             }
             delegations::settle(&cluster, directory).await
         };
-        self.on_file(context, Box::pin(settling)).await.map_err(io_errno)?;
-        if directory.is_none() && !self.writes.state().loss_marks().is_empty() {
-            Err(Errno::ESTALE)
-        } else {
-            Ok(())
-        }
+        self.on_file(context, Box::pin(settling)).await.map_err(io_errno)
     }
 
     pub(super) async fn resize(

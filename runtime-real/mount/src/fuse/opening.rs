@@ -80,7 +80,7 @@ impl Kernel {
         flags: OpenFlags,
     ) -> Result<OpenResponse> {
         let since = self.begin_open(number.0, context.pid(), how(flags).writes);
-        self.settle_attributes(context, number).await?;
+        self.try_settle_attributes(context, number).await?;
         let epoch = self.writes.state().room_epoch();
         let status = match self.still_named(context, number).await? {
             Some(status) => status,

@@ -186,7 +186,7 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
         // belongs to another user.
         let mounted = if args.lazy { None } else { std::fs::File::open(&at).ok() };
         let synced = mounted.map_or(Ok(()), |mounted| mounted.sync_all());
-        let loss = if synced.is_err() { loss::describe(&at).ok().flatten() } else { None };
+        let loss = if args.lazy { None } else { loss::describe(&at).ok().flatten() };
         unmount_with_fallback(&at, args.lazy)?;
         if let Some(loss) = loss {
             return Err(Exit::Failed.because(format!("{} is unmounted, but {loss}", at.display())));

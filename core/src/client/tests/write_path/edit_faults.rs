@@ -177,3 +177,14 @@ fn end_of_a_timed_out_pack_releases_edits_that_wait_in_other_packs() {
     out.retain(|one| *one != end_pack(PACK));
     assert_eq!(out, [error(1, no_response(1_000)), cuts(91, &[(1, 5)])]);
 }
+
+#[test]
+fn busy_edit_is_retried_only_until_its_deadline() {
+    let config = ClientConfig { operation_deadline_ms: 1_000, ..Cluster::config() };
+    let mut f = batched(config, &[(2, 0), (3, 0)]);
+    assert_eq!(f.respond(results([busy(), busy()])), []);
+    assert_eq!(f.after_pause(100), [cuts(PACK, &[(2, 0), (3, 0)])]);
+    f.jump(1_000);
+    let timeout = ClientError::Timeout(MasterError::Busy("fill".into()).to_string());
+    assert_eq!(f.respond(results([APPLIED, busy()])), [edited(2), error(3, timeout)]);
+}
