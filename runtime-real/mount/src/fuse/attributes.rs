@@ -11,6 +11,7 @@ use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::Kernel;
 use super::errno::{errno, is_in_snapshot};
+use super::pages::Occasion;
 use super::requests::FAST_FAIL_TIMEOUT;
 use crate::files::is_missing;
 use crate::{locked, process};
@@ -80,7 +81,7 @@ impl Kernel {
             Some(seen) => seen,
             None => self.look(context, number, handle).await?,
         };
-        let known = self.tell(number.0, seen, false).await;
+        let known = self.tell(number.0, seen, Occasion::Stat).await;
         let mut attributes = self.file_attr(number.0, &known);
         attributes.ino = INodeNo(locked(&self.nodes).shown(number.0, &known));
         let ttl = if self.is_guess(number.0, &known) { Duration::ZERO } else { self.timeouts.attributes };
@@ -127,7 +128,7 @@ impl Kernel {
         };
         let known = match changes.size {
             Some(_) => self.with_written(number.0, seen),
-            None => self.tell(number.0, seen, false).await,
+            None => self.tell(number.0, seen, Occasion::Stat).await,
         };
         self.keep_access_time(number, changes, before);
         Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)))

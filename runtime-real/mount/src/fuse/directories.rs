@@ -15,6 +15,7 @@ use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 use super::Kernel;
 use super::errno::errno;
 use super::names::Name;
+use super::pages::Occasion;
 use super::requests::Answer;
 use crate::files::is_missing;
 use crate::locked;
@@ -200,7 +201,7 @@ impl Kernel {
                         let found = status.node.0;
                         self.acls.record(status, false);
                         let seen = Known::of(status, self.owners.of(status).await);
-                        let known = if is_plus { self.tell(found, seen, false).await } else { seen };
+                        let known = if is_plus { self.tell(found, seen, Occasion::Stat).await } else { seen };
                         let is_old = self.is_guess(found, &known) || !is_contradicted && self.is_old(as_of);
                         let bytes = name::unescape(name);
                         if !add(Listed {

@@ -7,6 +7,7 @@ use fuser::{Errno, INodeNo};
 
 use super::Kernel;
 use super::errno::errno;
+use super::pages::Occasion;
 use crate::files::is_missing;
 use crate::locked;
 
@@ -56,7 +57,7 @@ impl Kernel {
         self.acls.record(status, true);
         let seen = Known::of(status, self.owners.of(status).await);
         locked(&self.nodes).found_without_name(number, seen);
-        let known = self.tell(number, self.seen(number, status).await, false).await;
+        let known = self.tell(number, self.seen(number, status).await, Occasion::Stat).await;
         self.entry(number, &known, true)
     }
 }

@@ -11,6 +11,7 @@ use fuser::{Errno, FileHandle, INodeNo, LockType};
 
 use super::Kernel;
 use super::errno::io_errno;
+use super::pages::Occasion;
 use crate::locks::Owner;
 
 /// The first and the maximum interval at which a blocked caller retries a lock.
@@ -93,7 +94,7 @@ impl Kernel {
         if lock.kind != LockKind::Free {
             // The page cache may predate what other clients wrote under their locks.
             let seen = self.look(context, number, Some(id)).await?;
-            self.tell(number.0, seen, true).await;
+            self.tell(number.0, seen, Occasion::Lock).await;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use fuser::{AccessFlags, Errno, INodeNo, Mode};
 
 use super::Kernel;
 use super::errno::{errno, is_in_snapshot};
+use super::pages::Occasion;
 use super::requests::{FAST_FAIL_TIMEOUT, Serves};
 use crate::files::REMOTE_UNLINK_GRACE;
 use crate::locked;
@@ -82,7 +83,7 @@ impl Kernel {
         self.acls.record(status, true);
         let seen = Known::of(status, self.owners.of(status).await);
         let known = self.names().found(status.node.0, parent.0, name, seen);
-        let known = self.tell(status.node.0, known, false).await;
+        let known = self.tell(status.node.0, known, Occasion::Stat).await;
         self.entry(status.node.0, &known, self.is_guess(status.node.0, &known))
     }
 

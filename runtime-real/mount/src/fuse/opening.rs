@@ -14,6 +14,7 @@ use super::Kernel;
 use super::errno::{io_errno, is_in_snapshot};
 use super::immediate::if_ready;
 use super::names::Name;
+use super::pages::Occasion;
 use crate::files::{Handle, OpenMode};
 use crate::{CommitMode, locked};
 
@@ -97,7 +98,7 @@ impl Kernel {
         let handle = self.handle_for(context, (&status, epoch), how(flags)).await?;
         self.record_open(&handle);
         // Close-to-open consistency: an open sees what other clients have written.
-        let known = self.tell(number.0, seen, true).await;
+        let known = self.tell(number.0, seen, Occasion::Open).await;
         self.just_opened.opened(number.0, since, known);
         Ok(opened(handle.id, handle.how))
     }
@@ -125,7 +126,7 @@ impl Kernel {
         }
         self.found(name, &status).await;
         self.record_open(&handle);
-        let known = self.tell(number, self.seen(number, &status).await, true).await;
+        let known = self.tell(number, self.seen(number, &status).await, Occasion::Open).await;
         Ok((self.entry(number, &known, false), opened(handle.id, handle.how)))
     }
 

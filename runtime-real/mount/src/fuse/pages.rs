@@ -23,6 +23,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// A notification for the kernel. It is boxed so that one task type serves all of them.
 type Notification = Box<dyn FnOnce(&Notifier) -> std::io::Result<()> + Send>;
 
+/// Why the kernel gets a file's attributes. An open and a lock must see all that other clients have stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occasion {
+    Stat,
+    Open,
+    Lock,
+}
+
 #[derive(Default)]
 pub(super) struct Pages {
     turns: Turns,
@@ -91,13 +99,12 @@ impl Kernel {
         locked(&self.nodes).cached(number).map(note);
     }
 
-    /// Invalidates stale pages and returns the attributes to report to the kernel. `is_strict` is set on open
-    /// and lock.
+    /// Invalidates stale pages and returns the attributes to report to the kernel.
     ///
     /// This waits for locked pages, so it must not be called for requests during which the kernel holds some:
     /// reads, writes through the page cache, and size changes.
-    pub(super) async fn tell(&self, number: u64, seen: Known, is_strict: bool) -> Known {
-        self.prepare(number, seen, is_strict, true).await
+    pub(super) async fn tell(&self, number: u64, seen: Known, occasion: Occasion) -> Known {
+        self.prepare(number, seen, occasion, true).await
     }
 
     /// Returns whether a length includes unsent appends. Another client may append first, and the length
@@ -112,7 +119,7 @@ impl Kernel {
     }
 
     /// `may_send` is set if a read is about to follow, which would flush the appends anyway.
-    async fn prepare(&self, number: u64, seen: Known, is_strict: bool, may_send: bool) -> Known {
+    async fn prepare(&self, number: u64, seen: Known, occasion: Occasion, may_send: bool) -> Known {
         let outdated = |known: &Known| {
             let mut nodes = locked(&self.nodes);
             let handles = nodes.handles(number);
@@ -122,25 +129,30 @@ impl Kernel {
                 cached.resized(cached.length().min(known.length));
                 return None;
             }
-            let is_awaited = known.length > cached.length() && (handles > 1 || !is_strict);
-            Some((cached.outdated(known.version(), is_strict)?, is_awaited))
+            let has_grown = known.length > cached.length();
+            let from = cached.outdated(known.version(), occasion != Occasion::Stat)?;
+            Some((from, has_grown, handles > 1 || occasion != Occasion::Open))
         };
         let known = self.with_written(number, seen);
-        if outdated(&known).is_none() {
+        // An open always takes its turn, so that its descriptor cannot read the placeholder below.
+        if occasion != Occasion::Open && outdated(&known).is_none() {
             return known;
         }
         let _turn = self.pages.turns.take(number).await;
         let known = self.with_written(number, seen);
-        let Some((from, is_awaited)) = outdated(&known) else { return known };
+        let Some((from, has_grown, is_in_use)) = outdated(&known) else { return known };
         self.pages.await_idle(number).await;
-        // `sendfile` and `copy_file_range` stop at the kernel's length without asking for a new one. Storing no bytes at the end raises it.
-        let length = ((is_strict || is_awaited) && !self.is_guess(number, &known)).then_some(known.length);
         self.notify(Box::new(move |kernel| {
-            kernel.inval_inode(INodeNo(number), from as i64, 0)?;
-            length.map_or(Ok(()), |length| kernel.store(INodeNo(number), length, &[]))
+            let invalidate = || kernel.inval_inode(INodeNo(number), from as i64, 0);
+            // `sendfile` and `copy_file_range` stop at the kernel's length without asking for a new one. Storing
+            // the last byte raises it. While no descriptor exists, a placeholder saves reading that byte.
+            if has_grown && !is_in_use {
+                let _ = invalidate().and_then(|()| kernel.store(INodeNo(number), known.length - 1, &[0]));
+            }
+            invalidate()
         }))
         .await;
-        if is_awaited {
+        if has_grown && is_in_use {
             self.extend(number, known.version(), may_send && self.is_appended_to(number)).await;
         }
         self.cached(number, |cached| cached.dropped(from, known.version()));
@@ -153,7 +165,7 @@ impl Kernel {
     /// Like `tell`, but from cached attributes, so the kernel's next request still goes to the master.
     pub(super) async fn notify_from_cache(&self, number: u64) {
         let Some(known) = locked(&self.nodes).known(number) else { return };
-        self.prepare(number, known, false, false).await;
+        self.prepare(number, known, Occasion::Stat, false).await;
         locked(&self.pages.dropped).remove(&number);
     }
 
