@@ -120,9 +120,7 @@ fn open_files_accept_writes_again_after_an_outage() {
         eventually("the next write succeeds", || file.write_all(b"next\n").ok());
         file.sync_all().unwrap();
     }
-    // A failed positional write is kept, because the program's later writes follow it. A failed append is
-    // dropped.
-    for (path, text) in [("/placed", "taken\nnext\n"), ("/added", "next\n"), ("/synced", "next\n")] {
+    for (path, text) in [("/placed", "taken\nnext\n"), ("/added", "taken\nnext\n"), ("/synced", "next\n")] {
         assert_eq!(cluster.cairn(&["cat", path]).ok(), text);
     }
 }
