@@ -154,6 +154,8 @@ pub struct Mounted {
 
 /// How long to keep serving a mount that is still in use after it was unmounted.
 const UNMOUNT_GRACE: Duration = Duration::from_secs(3);
+/// How long such a mount then waits for the dirty pages of its programs' mappings.
+const MAPPINGS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Mounts a directory of the cluster at `at`, a directory that exists.
 pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result<Mounted, MountError> {
@@ -321,6 +323,9 @@ impl Mounted {
                     || Err("the mount is still in use; programs that use it lose access now".to_owned());
                 ended =
                     tokio::time::timeout(UNMOUNT_GRACE, self.unmounted()).await.unwrap_or_else(|_| in_use());
+            }
+            if ended.is_err() && !self.kernel.write_back_mappings(MAPPINGS_TIMEOUT).await {
+                ended = ended.map_err(|why| format!("{why}; unsynced changes to mapped files may be lost"));
             }
             self.flush().await.and(ended)
         };

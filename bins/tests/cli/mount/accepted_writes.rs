@@ -81,3 +81,33 @@ fn seek_data_does_not_skip_a_dirty_mapped_page() {
     };
     assert!(found.is_ok_and(|offset| offset <= MIB as u64 / 2), "{found:?}");
 }
+
+#[test]
+fn stopping_mount_stores_dirty_mapped_pages() {
+    let Some(cluster) = mountable_daemons() else { return };
+    let mount = Mount::to_be(&cluster, cluster.directory("here"));
+    let mut process = served(cluster.cairn_command(&["mount", "-f", mount.at.to_str().unwrap()]));
+    let file = File::create_new(mount.path("f")).unwrap();
+    file.set_len(1).unwrap();
+    // SAFETY: the write is within the new mapping, which nothing else uses.
+    unsafe {
+        let map = mmap(std::ptr::null_mut(), 1, ProtFlags::WRITE, MapFlags::SHARED, &file, 0).unwrap();
+        drop(file);
+        map.cast::<u8>().write(b'x');
+        process.end(Signal::TERM);
+        munmap(map, 1).unwrap();
+    }
+    assert_eq!(cluster.cairn(&["cat", "/f"]).ok(), "x");
+}
+
+#[test]
+fn open_file_that_is_renamed_into_a_quota_cannot_outgrow_it() {
+    let Some((dev, mount)) = mounted() else { return };
+    fs::create_dir(mount.path("team")).unwrap();
+    dev.cairn(&["quota", "set", "/team", "--bytes", "1000"]).ok();
+    let mut file = File::create_new(mount.path("f")).unwrap();
+    fs::rename(mount.path("f"), mount.path("team/f")).unwrap();
+    assert_eq!(errno_of(file.write(&[1; 1001])), Errno::DQUOT);
+    file.write_all(&[1; 1000]).unwrap();
+    file.sync_all().unwrap();
+}

@@ -131,6 +131,14 @@ impl WritePath {
         }
     }
 
+    /// Records that a file has got a name in another directory, where other quotas may apply.
+    pub fn on_moved(&mut self, file: FileId) {
+        self.update(file, |path, inode| {
+            inode.needs_room |= path.level >= levels::SAFETY
+                && inode.descriptors.values().any(|descriptor| descriptor.writes);
+        });
+    }
+
     /// Returns whether a file can grow within its quotas, beside all that the mount has already accepted under them.
     pub(super) fn has_room(&self, inode: &Inode, growth: u64) -> bool {
         if growth == 0 || inode.access.quota == FileId(0) {

@@ -32,7 +32,7 @@ pub(super) struct Inode {
     pub(super) access: WriteAccess,
     /// The room in `access` reflects all growth up to this epoch.
     pub(super) access_epoch: RoomEpoch,
-    /// The masters do not state the room in their responses, and it is yet to be requested.
+    /// No response has stated the current room, so it must be requested.
     pub(super) needs_room: bool,
 
     pub(super) buffer: WriteBuffer,

@@ -202,6 +202,7 @@ impl Kernel {
         let linked = self.status(context, MasterRequest::Link { file, to: path }).await?;
         let status = linked.map_err(|error| self.refusal(context, &error, &[file, self.file(to.0)]))?;
         self.names_changed();
+        self.writes.step(|path| path.on_moved(file));
         Ok(self.found(to, &FileStatus { node: file, ..status }).await)
     }
 
@@ -319,6 +320,9 @@ impl Kernel {
             Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, replaced, keep_ms, entry).await,
             Ok(other) => unreachable!("unexpected response to Move: {other:?}"),
             Err(error) => return Err(self.refusal(context, &error, &[self.file(from.0), self.file(to.0)])),
+        }
+        if let Some(moved) = moved.filter(|_| from.0 != to.0) {
+            self.writes.step(|path| path.on_moved(FileId(moved)));
         }
         if moved != replaced || moved.is_none() {
             self.names().moved(old, new);

@@ -2,7 +2,7 @@
 //! other. See [`Cached`](cairn_core::mount::Cached).
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairn_client::FileId;
@@ -197,6 +197,17 @@ impl Kernel {
         self.pages.await_idle(number).await;
         let (offset, length) = (offset as i64, length.unwrap_or(0) as i64);
         self.notify(Box::new(move |kernel| kernel.inval_inode(INodeNo(number), offset, length))).await;
+    }
+
+    /// Makes the kernel write back the dirty pages of all shared mappings. Returns false if that takes longer than `timeout`.
+    pub(crate) async fn write_back_mappings(self: &Arc<Self>, timeout: Duration) -> bool {
+        let open: BTreeSet<u64> = self.files.handles().iter().map(|handle| handle.file.number).collect();
+        let mut tasks = tokio::task::JoinSet::new();
+        for number in open.into_iter().filter(|number| self.files.may_be_mapped(*number)) {
+            let kernel = self.clone();
+            tasks.spawn(async move { kernel.invalidate_pages(number, 0, None).await });
+        }
+        tokio::time::timeout(timeout, tasks.join_all()).await.is_ok()
     }
 
     pub(super) async fn notify(&self, news: Notification) {
