@@ -2,6 +2,7 @@
 
 mod close_notices;
 mod saved;
+mod shared_memory;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -17,6 +18,7 @@ use tokio::sync::OwnedMutexGuard;
 use crate::file_mutex::Turns;
 use crate::write_path::Writes;
 use close_notices::HandleLocks;
+pub(crate) use shared_memory::is_liveness_lock;
 
 /// How often the mount sends a keep-alive for its locks.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,12 +34,14 @@ pub(crate) struct Locks {
     notices: AtomicU64,
     /// Held for reading until a close notice is removed from the master.
     open_notices: Arc<tokio::sync::RwLock<()>>,
+    /// The file of the last refused liveness lock, whose retries are not logged.
+    last_refused: AtomicU64,
 }
 
 impl Locks {
     pub(crate) fn new(cluster: Cluster, writes: Arc<Writes>) -> Locks {
-        let (turns, handles, notices, open_notices) = Default::default();
-        Locks { cluster, writes, turns, handles, notices, open_notices }
+        let (turns, handles, notices, open_notices, last_refused) = Default::default();
+        Locks { cluster, writes, turns, handles, notices, open_notices, last_refused }
     }
 
     fn holder(&self) -> Option<FileId> {

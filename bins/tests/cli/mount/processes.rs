@@ -37,7 +37,11 @@ fn only_a_fatal_signal_interrupts_a_call() {
 
 /// Locks one byte with an open file description (OFD) lock.
 fn lock_byte(file: &File, byte: i64) -> rustix::io::Result<()> {
-    let lock = libc::flock { l_type: libc::F_WRLCK as _, l_whence: 0, l_start: byte, l_len: 1, l_pid: 0 };
+    set_byte_lock(file, byte, libc::F_WRLCK)
+}
+
+fn set_byte_lock(file: &File, byte: i64, kind: libc::c_int) -> rustix::io::Result<()> {
+    let lock = libc::flock { l_type: kind as _, l_whence: 0, l_start: byte, l_len: 1, l_pid: 0 };
     // SAFETY: the descriptor is open, and the lock outlives the call.
     match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &lock) } {
         0 => Ok(()),
@@ -129,4 +133,18 @@ fn single_user_mount_checks_that_users_permissions() {
     // SAFETY: the path outlives the call.
     assert_eq!(unsafe { libc::truncate(path.as_ptr(), 0) }, -1);
     assert_eq!(fs::read(mount.path("own")).unwrap(), b"bytes");
+}
+
+#[test]
+fn shared_memory_of_a_database_is_joined_only_on_the_mount_that_rebuilt_it() {
+    let Some((_dev, here, there)) = mounted_twice() else { return };
+    for (name, byte, elsewhere) in
+        [("db-shm", 128, Err(Errno::NOLCK)), ("lock.mdb", 0, Err(Errno::NOLCK)), ("other", 128, Ok(()))]
+    {
+        let first = File::create_new(here.path(name)).unwrap();
+        lock_byte(&first, byte).unwrap();
+        set_byte_lock(&first, byte, libc::F_RDLCK).unwrap();
+        let join = |mount: &Mount| set_byte_lock(&File::open(mount.path(name)).unwrap(), byte, libc::F_RDLCK);
+        assert_eq!([join(&here), join(&there)], [Ok(()), elsewhere], "{name}");
+    }
 }

@@ -12,7 +12,8 @@ use fuser::{Errno, FileHandle, INodeNo, LockType};
 use super::Kernel;
 use super::errno::io_errno;
 use super::pages::Occasion;
-use crate::locks::Owner;
+use crate::locked;
+use crate::locks::{Owner, is_liveness_lock};
 
 /// The first and the maximum interval at which a blocked caller retries a lock.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -64,16 +65,26 @@ impl Kernel {
     ) -> Result<()> {
         let (target, file) = (self.handle(id)?.target(context.pid()), self.file(number));
         let (mut pause, mut is_retry) = (MIN_RETRY_INTERVAL, false);
+        let name = locked(&self.nodes).place(number.0).map(|(_, name)| name);
+        let shared_memory = name.filter(|name| is_liveness_lock(name, &lock));
         loop {
             let attempt = async {
+                let mut _held_turn = None;
                 // An unlock must reach the write path even if the caller stops waiting.
                 if lock.kind != LockKind::Free {
-                    let _turn = self.locks.turn(file).await;
+                    let turn = self.locks.turn(file).await;
+                    if let Some(name) = &shared_memory {
+                        if self.locks.joins_another_mount(file, name, &lock) {
+                            return Ok(None);
+                        }
+                        _held_turn = Some(turn);
+                    }
                     self.locks.note_use(id.0, Owner::of(file, &lock));
                 }
-                self.writes.call(target, FileCall::Lock(lock.clone())).await
+                self.writes.call(target, FileCall::Lock(lock.clone())).await.map(Some)
             };
-            match self.with_errno(self.answer(context, attempt).await?).await.map_err(io_errno)? {
+            let reply = self.answer(context, attempt).await?.transpose().ok_or(Errno::ENOLCK)?;
+            match self.with_errno(reply).await.map_err(io_errno)? {
                 Reply::Done | Reply::ShortWrite(_) => break,
                 Reply::LockFailed(error) => return Err(no_lock(error)),
                 Reply::Conflict if non_blocking => {
