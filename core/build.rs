@@ -13,9 +13,11 @@ use std::path::Path;
 use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed=src");
     let mut names = BTreeSet::new();
-    find(Path::new("src"), &mut names)?;
+    for part in ["types", "catalog", "master", "chunkserver", "client", "mount"] {
+        println!("cargo::rerun-if-changed={part}/src");
+        find(&Path::new(part).join("src"), &mut names)?;
+    }
     let out = env::var_os("OUT_DIR").unwrap_or_default();
     fs::write(Path::new(&out).join("marks.rs"), format!("{:?}", Vec::from_iter(names)))
 }

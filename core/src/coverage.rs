@@ -1,7 +1,7 @@
 //! Coverage marks: named rare branches, so that a simulation sweep can show that it reached them. See
 //! `docs/internals/testing/invariants.md#coverage-marks`.
 
-use core::sync::atomic::{AtomicU64, Ordering};
+pub use cairn_core_types::coverage::Mark;
 
 /// All coverage marks, sorted by name. `build.rs` collects them.
 pub const COVERAGE_MARKS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/marks.rs"));
@@ -41,8 +41,16 @@ pub const DIRECTED: &[&str] = &[
     "servers.refused",
 ];
 
-/// How often each mark was reached in this process; all zero without the feature `marks`.
-pub static COUNTS: [AtomicU64; COVERAGE_MARKS.len()] = [const { AtomicU64::new(0) }; COVERAGE_MARKS.len()];
+/// The counter of each of the [`COVERAGE_MARKS`].
+pub static COUNTS: [Mark; COVERAGE_MARKS.len()] = {
+    let mut marks = [Mark::new(""); COVERAGE_MARKS.len()];
+    let mut i = 0;
+    while i < marks.len() {
+        marks[i] = Mark::new(COVERAGE_MARKS[i]);
+        i += 1;
+    }
+    marks
+};
 
 /// Returns the index of `name` in [`COVERAGE_MARKS`].
 ///
@@ -51,7 +59,7 @@ pub static COUNTS: [AtomicU64; COVERAGE_MARKS.len()] = [const { AtomicU64::new(0
 pub const fn index(name: &str) -> usize {
     let mut i = 0;
     while i < COVERAGE_MARKS.len() {
-        if same(COVERAGE_MARKS[i].as_bytes(), name.as_bytes()) {
+        if COUNTS[i].is(name) {
             return i;
         }
         i += 1;
@@ -59,34 +67,23 @@ pub const fn index(name: &str) -> usize {
     panic!("unknown mark")
 }
 
-const fn same(a: &[u8], b: &[u8]) -> bool {
-    if a.len() != b.len() {
-        return false;
-    }
-    let mut i = 0;
-    while i < a.len() {
-        if a[i] != b[i] {
-            return false;
-        }
-        i += 1;
-    }
-    true
-}
-
-/// Counts one hit of a mark. Called by `reached!`.
-#[inline]
+/// Counts one hit of the mark at `index`.
 pub fn count(index: usize) {
-    if cfg!(feature = "marks") {
-        COUNTS[index].fetch_add(1, Ordering::Relaxed);
-    }
+    COUNTS[index].hit();
 }
 
-/// Records that a rare branch was reached. Names have the form `mechanism.event`. Costs nothing without the
-/// feature `marks`.
-#[macro_export]
-macro_rules! reached {
-    ($name:literal) => {{
-        const INDEX: usize = $crate::coverage::index($name);
-        $crate::coverage::count(INDEX);
-    }};
+#[cfg(test)]
+mod tests {
+    use alloc::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_mark_has_its_own_counter() {
+        let counters: BTreeSet<_> = COUNTS.iter().map(|mark| mark.as_ptr()).collect();
+        assert_eq!(counters.len(), COVERAGE_MARKS.len());
+        for name in DIRECTED {
+            assert_eq!(COUNTS[index(name)].as_ptr(), Mark::new(name).as_ptr());
+        }
+    }
 }

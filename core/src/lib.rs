@@ -1,50 +1,43 @@
 //! Cairn's master, chunkserver and client as pure, deterministic state machines.
 //!
-//! This crate never opens a file, reads a clock, starts a thread or uses system randomness. Time is an
-//! argument, randomness comes from a seed, and I/O is returned as values. The crate is `no_std`, so the
-//! compiler enforces this. Start reading at [`machine`].
+//! They never open a file, read a clock, start a thread or use system randomness. Time is an argument,
+//! randomness comes from a seed, and I/O is returned as values. Their crates are `no_std`, so the compiler
+//! enforces this. Start reading at [`machine`].
+//!
+//! This crate re-exports the `cairn-core-*` crates. Code that needs only some of them depends on those directly.
 #![no_std]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
-#[cfg(any(test, feature = "std"))]
+#[cfg(test)]
 extern crate std;
 
-pub mod access;
-pub mod chunkserver;
-pub mod client;
-pub mod codec;
-pub mod config;
-pub mod consensus;
 pub mod coverage;
-pub mod disk;
-pub mod driver;
-pub mod erasure;
-pub mod error;
-#[cfg(any(test, feature = "std"))]
-mod foreign;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-pub mod id;
-pub mod limits;
-pub mod log;
-pub mod machine;
-pub mod master;
-pub mod masters;
-pub mod message;
-pub mod mount;
-pub mod name;
-pub mod payload;
-pub mod requests;
-pub mod rng;
-pub mod stats;
-#[cfg(test)]
-mod testkit;
-pub mod time;
-pub mod trace;
-pub mod tree;
-pub mod wire;
+
+pub use cairn_core_catalog::tree;
+pub use cairn_core_chunkserver as chunkserver;
+pub use cairn_core_client as client;
+pub use cairn_core_types::*;
+
+/// The master, with its catalog and the commands of its log.
+pub mod master {
+    pub use cairn_core_catalog::{self as catalog, command};
+    pub use cairn_core_master::*;
+    pub use cairn_core_types::levels;
+}
+
+/// A mount's caches and write path, with the delegations and the paths that it uses.
+pub mod mount {
+    pub use cairn_core_client::delegation::{
+        Delegated, DelegationCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile,
+    };
+    pub use cairn_core_mount::*;
+    pub use cairn_core_types::path::*;
+    pub use cairn_core_types::time::NOW;
+}
 
 // The released name.
 #[doc(hidden)]
-pub use erasure as code;
+pub use cairn_core_types::erasure as code;

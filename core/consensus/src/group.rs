@@ -3,10 +3,10 @@
 use std::hash::Hasher;
 
 use bytes::Bytes;
-use cairn_core::consensus::{
+use cairn_core_types::consensus::{
     Ballot, Consensus, DivergedLeader, Entry, RaftMessage, Standing, Start, Trust, Work,
 };
-use cairn_core::rng::Rng;
+use cairn_core_types::rng::Rng;
 use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};

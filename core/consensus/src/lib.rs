@@ -13,7 +13,7 @@ mod validate;
 use std::hash::Hasher;
 
 use bytes::Bytes;
-use cairn_core::consensus::{Alone, Consensus, Entry, Standing, Start, Trust, Work};
+use cairn_core_types::consensus::{Alone, Consensus, Entry, Standing, Start, Trust, Work};
 use raft::eraftpb::MessageType;
 
 use self::group::Group;

@@ -2,8 +2,8 @@
 //! crate's decoder.
 
 use bytes::Bytes;
-use cairn_core::codec;
-use cairn_core::consensus::Entry;
+use cairn_core_types::codec;
+use cairn_core_types::consensus::Entry;
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{self, Message, MessageType};
 use serde::{Deserialize, Serialize};

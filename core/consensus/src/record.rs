@@ -2,8 +2,8 @@
 //! become configuration changes.
 
 use bytes::Bytes;
-use cairn_core::consensus::{Entry, MembershipChange};
-use cairn_core::master::command::membership_change;
+use cairn_core_catalog::command::membership_change;
+use cairn_core_types::consensus::{Entry, MembershipChange};
 use protobuf::Message;
 use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType};
 
@@ -69,9 +69,9 @@ pub(crate) fn data(op: u8, payload: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_core::id::Address;
-    use cairn_core::master::command::{Change, Command, Role};
-    use cairn_core::time::UnixMs;
+    use cairn_core_catalog::command::{Change, Command, Role};
+    use cairn_core_types::id::Address;
+    use cairn_core_types::time::UnixMs;
 
     #[test]
     fn records_round_trip_and_membership_changes_are_recognized() {

@@ -4,7 +4,7 @@
 //! copy or its snapshot is rolled back, so each message is first compared with the local log. Invariant: an
 //! entry that this master knows to be committed is never overwritten, even by a leader that lacks it.
 
-use cairn_core::consensus::DivergedLeader;
+use cairn_core_types::consensus::DivergedLeader;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::group::Group;

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::catch_unwind;
 
 use cairn_consensus::Member;
-use cairn_core::consensus::{Ballot, Consensus, Entry, MembershipChange, RaftMessage, Start, Trust, Work};
-use cairn_core::id::Address;
-use cairn_core::master::command::{Change, Command, Role, membership_change};
-use cairn_core::rng::Rng;
-use cairn_core::time::UnixMs;
+use cairn_core_catalog::command::{Change, Command, Role, membership_change};
+use cairn_core_types::consensus::{
+    Ballot, Consensus, Entry, MembershipChange, RaftMessage, Start, Trust, Work,
+};
+use cairn_core_types::id::Address;
+use cairn_core_types::rng::Rng;
+use cairn_core_types::time::UnixMs;
 
 /// Simulated time in milliseconds.
 type Time = u64;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairn_consensus::Member;
-use cairn_core::consensus::{Ballot, Consensus, Entry, RaftMessage, Start, Trust};
+use cairn_core_types::consensus::{Ballot, Consensus, Entry, RaftMessage, Start, Trust};
 
 const LEADER: usize = 0;
 const FOLLOWER: usize = 1;

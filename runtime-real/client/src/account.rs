@@ -5,7 +5,7 @@
 
 use std::ffi::CString;
 
-use cairn_core::message::Identity;
+use cairn_core_types::message::Identity;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, getgroups};
 
 const HAS_NSS: bool = !cfg!(all(target_env = "gnu", target_feature = "crt-static"));

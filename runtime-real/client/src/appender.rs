@@ -6,9 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use cairn_core::client::{AppendMode, Caller, ClientRequest, ClientResponse};
-use cairn_core::error::ClientError;
-use cairn_core::id::{Durability, FileId, HandleId};
+use cairn_core_client::{AppendMode, Caller, ClientRequest, ClientResponse};
+use cairn_core_types::error::ClientError;
+use cairn_core_types::id::{Durability, FileId, HandleId};
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 

@@ -1,10 +1,10 @@
 //! Precise times, ACLs and extended attributes.
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::FileId;
-use cairn_core::master::levels;
-use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, NodeAcls, Xattr};
-use cairn_core::time::UnixNs;
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
+use cairn_core_types::message::{FileKind, FileStatus, MasterReply, MasterRequest, NodeAcls, Xattr};
+use cairn_core_types::time::UnixNs;
 
 use super::{Cluster, Result};
 

@@ -4,8 +4,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cairn_core::client::{Client, ClientRequest};
-use cairn_core::time::UnixNs;
+use cairn_core_client::{Client, ClientRequest};
+use cairn_core_types::time::UnixNs;
 use cairn_node::environment::Clock;
 use cairn_node::mailbox::Mailbox;
 

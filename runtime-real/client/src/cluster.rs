@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_core::client::compaction::{self, Cleaned};
-use cairn_core::client::{Caller, Client, ClientRequest, ClientResponse, ClientSetup};
-use cairn_core::config::ClientConfig;
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::Address;
-use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
-use cairn_core::time::UnixNs;
+use cairn_core_client::compaction::{self, Cleaned};
+use cairn_core_client::{Caller, Client, ClientRequest, ClientResponse, ClientSetup};
+use cairn_core_types::config::ClientConfig;
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::Address;
+use cairn_core_types::message::{FileStatus, Identity, MasterReply, MasterRequest};
+use cairn_core_types::time::UnixNs;
 
 use cairn_settings::{ClientOptions, ConfigError};
 

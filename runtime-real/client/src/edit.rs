@@ -16,11 +16,11 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use cairn_core::client::FileEdit;
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::FileId;
-use cairn_core::message::{FileKind, FileStatus, MasterRequest, PackKey};
-use cairn_core::mount::WriteBuffer;
+use cairn_core_client::FileEdit;
+use cairn_core_mount::WriteBuffer;
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, PackKey};
 use tokio::sync::Mutex;
 
 use self::failed_reads::MIN_RETRY_TIMEOUT;

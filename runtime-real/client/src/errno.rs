@@ -1,6 +1,6 @@
 //! Maps errors to the errno values of Linux.
 
-use cairn_core::error::{ClientError, MasterError, Reason};
+use cairn_core_types::error::{ClientError, MasterError, Reason};
 use nix::errno::Errno;
 
 /// Returns the errno that describes an error best. It is `ENOENT` only if the master has said that the file does not exist.

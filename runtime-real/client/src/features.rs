@@ -3,9 +3,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::master::levels;
-use cairn_core::message::{MasterReply, MasterRequest};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::levels;
+use cairn_core_types::message::{MasterReply, MasterRequest};
 
 use super::{Cluster, Result};
 

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cairn_core::client::{Caller, ClientRequest, ClientResponse};
-use cairn_core::error::ClientError;
+use cairn_core_client::{Caller, ClientRequest, ClientResponse};
+use cairn_core_types::error::ClientError;
 
 use super::{FileReader, Result};
 

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{Durability, FileId, HandleId};
-use cairn_core::master::levels;
-use cairn_core::message::{Hold, Identity, Lock, MasterReply, MasterRequest, StorageOptions};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{Durability, FileId, HandleId};
+use cairn_core_types::levels;
+use cairn_core_types::message::{Hold, Identity, Lock, MasterReply, MasterRequest, StorageOptions};
 
 use super::{Cluster, Result};
 

@@ -2,7 +2,7 @@
 //!
 //! If the C library cannot look the user up, `/etc/passwd` and `/etc/group` are read instead.
 
-use cairn_core::message::Identity;
+use cairn_core_types::message::Identity;
 use cairn_settings::ClientOptions;
 use nix::unistd::{Gid, Uid};
 

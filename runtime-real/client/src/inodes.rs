@@ -1,7 +1,7 @@
 //! Operations that separate a file from its names: hard links, exchanges, unnamed files and open files.
 
-use cairn_core::id::FileId;
-use cairn_core::message::{FileStatus, Hold, MasterReply, MasterRequest};
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{FileStatus, Hold, MasterReply, MasterRequest};
 
 use super::{Cluster, Result};
 

@@ -62,14 +62,14 @@ mod writer;
 pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
-pub use cairn_core::access::acl::{Acl, ExtendedAcl};
-pub use cairn_core::client::compaction::Cleaned;
-pub use cairn_core::config::ClientConfig;
-pub use cairn_core::erasure::Code;
-pub use cairn_core::error::{ClientError, MasterError, QuotaResource, QuotaViolation, Reason};
-pub use cairn_core::id::Durability;
-pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
-pub use cairn_core::message::{
+pub use cairn_core_client::compaction::Cleaned;
+pub use cairn_core_types::access::acl::{Acl, ExtendedAcl};
+pub use cairn_core_types::config::ClientConfig;
+pub use cairn_core_types::erasure::Code;
+pub use cairn_core_types::error::{ClientError, MasterError, QuotaResource, QuotaViolation, Reason};
+pub use cairn_core_types::id::Durability;
+pub use cairn_core_types::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
+pub use cairn_core_types::message::{
     Backlog, Capacity, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, ColdStatus,
     CreationMode, Difference, DifferenceKind, FaultTolerance, FileKind, FileStatus, FileSystemStatus,
     Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping, LogRecovery, MasterReply,
@@ -77,8 +77,8 @@ pub use cairn_core::message::{
     ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, StuckTail, TailReplica, TrashEntry,
     Usage, UserKind, Xattr,
 };
-pub use cairn_core::name;
-pub use cairn_core::time::{UnixMs, UnixNs};
+pub use cairn_core_types::name;
+pub use cairn_core_types::time::{UnixMs, UnixNs};
 pub use cairn_settings::{ClientOptions, ConfigError};
 pub use cluster::{Cluster, ClusterBuilder};
 pub use edit::{File, FileStream, OpenEdit};

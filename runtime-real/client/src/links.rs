@@ -1,10 +1,10 @@
 //! Resolves symbolic links in the client. The master only follows a link that is the last component of a path
 //! opened for reading.
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::message::{FileKind, FileStatus};
-use cairn_core::mount::{MAX_LINKS, target_of};
-use cairn_core::name::{escape_target, target_as_path, unescape};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::message::{FileKind, FileStatus};
+use cairn_core_types::name::{escape_target, target_as_path, unescape};
+use cairn_core_types::path::{MAX_LINKS, target_of};
 
 use super::{Boxed, Cluster, Result};
 

@@ -1,6 +1,6 @@
 //! Looks up the principals of a secure cluster, for programs that act on their behalf.
 
-use cairn_core::message::{Identity, MasterReply, MasterRequest, MemberStatus};
+use cairn_core_types::message::{Identity, MasterReply, MasterRequest, MemberStatus};
 
 use super::{Cluster, Result};
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_core::access::{Proof, Role, Secret};
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::ServerId;
-use cairn_core::message::{MasterReply, MasterRequest};
+use cairn_core_types::access::{Proof, Role, Secret};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::ServerId;
+use cairn_core_types::message::{MasterReply, MasterRequest};
 use cairn_settings::{ClientOptions, ConfigError, is_loopback};
 use cairn_trust::{Authority, Credentials, Identity, Invitation, Key, random_secret};
 

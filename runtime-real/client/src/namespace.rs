@@ -1,14 +1,14 @@
 //! Namespace operations: directories, attributes, storage classes, the trash, and cluster administration.
 
-use cairn_core::client::compaction::{self, Cleaned};
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId};
-use cairn_core::message::{
+use cairn_core_client::compaction::{self, Cleaned};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{Address, ChunkId, FileId, ServerId, TrashId};
+use cairn_core_types::message::{
     ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, FileKind, FileStatus, FileToDelete, Finding,
     LogRecovery, MasterReply, MasterRequest, Replaces, Schedule, ScheduleStatus, SnapshotStatus,
     StorageClass, StorageOptions, Stray, TrashEntry,
 };
-use cairn_core::time::UnixMs;
+use cairn_core_types::time::UnixMs;
 
 use super::{Boxed, Cluster, Result};
 

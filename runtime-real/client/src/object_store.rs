@@ -11,8 +11,8 @@ use std::pin::Pin;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_core::error::MasterError;
-use cairn_core::message::FileStatus;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::message::FileStatus;
 use chrono::{DateTime, Utc};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use object_store::path::Path;

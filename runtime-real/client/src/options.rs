@@ -1,6 +1,6 @@
 //! Options shared by the builders of writers, appenders and editable files.
 
-use cairn_core::message::{CreationMode, StorageOptions};
+use cairn_core_types::message::{CreationMode, StorageOptions};
 
 use super::{ClientConfig, Cluster};
 

@@ -1,7 +1,9 @@
 //! Directory usage, quotas and available space.
 
-use cairn_core::id::FileId;
-use cairn_core::message::{FileSystemStatus, MasterReply, MasterRequest, QuotaLimits, QuotaStatus, Usage};
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{
+    FileSystemStatus, MasterReply, MasterRequest, QuotaLimits, QuotaStatus, Usage,
+};
 
 use super::{Cluster, Result};
 

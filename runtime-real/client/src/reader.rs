@@ -7,10 +7,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use cairn_core::client::{Caller, ClientRequest, ClientResponse};
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{FileId, HandleId};
-use cairn_core::message::MasterRequest;
+use cairn_core_client::{Caller, ClientRequest, ClientResponse};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{FileId, HandleId};
+use cairn_core_types::message::MasterRequest;
 use tokio::io::{AsyncRead, AsyncSeek, ReadBuf};
 use tokio::sync::oneshot;
 

@@ -4,9 +4,9 @@ mod fallback;
 
 use std::time::Duration;
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{FileId, TrashId, UploadId};
-use cairn_core::message::{DiffPlace, Difference, MasterReply, MasterRequest, StorageOptions};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{FileId, TrashId, UploadId};
+use cairn_core_types::message::{DiffPlace, Difference, MasterReply, MasterRequest, StorageOptions};
 
 use super::{Cluster, Result};
 

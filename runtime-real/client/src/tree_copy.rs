@@ -9,9 +9,9 @@ mod entry;
 
 use std::collections::{BTreeMap, HashMap};
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::FileId;
-use cairn_core::message::FileStatus;
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::FileStatus;
 use tokio::task::JoinSet;
 
 use self::entry::{Entry, Outcome, Task};

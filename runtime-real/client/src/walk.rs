@@ -1,7 +1,7 @@
 //! Lists a directory tree, several directories at a time.
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::message::FileStatus;
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::message::FileStatus;
 use tokio::task::JoinSet;
 
 use super::{Cluster, Result};

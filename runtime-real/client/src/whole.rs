@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::client::{Caller as _, ClientRequest, ClientResponse, SmallFile};
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::master::levels;
-use cairn_core::message::{FileStatus, MasterRequest, PackKey};
+use cairn_core_client::{Caller as _, ClientRequest, ClientResponse, SmallFile};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::levels;
+use cairn_core_types::message::{FileStatus, MasterRequest, PackKey};
 use tokio::io::AsyncReadExt as _;
 
 use super::options::DEFAULT_DIRECTORY_MODE;

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use cairn_core::client::{Caller, ClientRequest, ClientResponse};
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{Durability, HandleId, UploadId};
-use cairn_core::message::{FileStatus, MasterRequest, PackKey};
+use cairn_core_client::{Caller, ClientRequest, ClientResponse};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{Durability, HandleId, UploadId};
+use cairn_core_types::message::{FileStatus, MasterRequest, PackKey};
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 

@@ -2,8 +2,8 @@
 
 use cairn_client::StorageClass;
 use cairn_client::StorageClass::{Cold, Hot, Scratch, Standard};
-use cairn_core::config::MAX_REPLICATION;
-use cairn_core::message::QuotaLimits;
+use cairn_core_types::config::MAX_REPLICATION;
+use cairn_core_types::message::QuotaLimits;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 

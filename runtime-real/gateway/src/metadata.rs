@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::{HeaderName, HeaderValue};
 use cairn_client::FileStatus;
-use cairn_core::config::MAX_OBJECT_METADATA_BYTES;
+use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
 use s3s::dto::{ChecksumType, ETag, Timestamp};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,10 @@
 //! Maps S3 keys to paths. A bucket is a directory in the gateway's root, and a key is a path inside it.
 //!
 //! Every key either maps to a path from which it can be recovered exactly, or is rejected. A name that is
-//! not UTF-8, or has a control character, appears in a key in the escaped form of [`cairn_core::name`].
+//! not UTF-8, or has a control character, appears in a key in the escaped form of [`cairn_core_types::name`].
 
-use cairn_core::config::MAX_NAME_BYTES;
-use cairn_core::name;
+use cairn_core_types::config::MAX_NAME_BYTES;
+use cairn_core_types::name;
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::ids;

@@ -1,7 +1,7 @@
 //! Permissions: maps S3 canned ACLs to permission bits, checks access to buckets, and makes buckets public.
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, Replaces};
-use cairn_core::message::CreationMode;
+use cairn_core_types::message::CreationMode;
 use s3s::dto::{BucketCannedACL, ObjectCannedACL};
 use s3s::{S3Result, s3_error};
 

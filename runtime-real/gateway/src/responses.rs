@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
-use cairn_core::message::{MasterReply, MasterRequest};
+use cairn_core_types::message::{MasterReply, MasterRequest};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 

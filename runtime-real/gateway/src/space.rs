@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_client::{ClientError, MasterError, MasterReply, MasterRequest};
-use cairn_core::message::QuotaStatus;
+use cairn_core_types::message::QuotaStatus;
 use s3s::S3Result;
 
 use crate::access::User;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use cairn_client::{
     ClientError, Cluster, FileKind, FileStatus, FileWriter, MasterError, MasterRequest, Replaces,
 };
-use cairn_core::access::acl::Acl;
-use cairn_core::message::PackKey;
+use cairn_core_types::access::acl::Acl;
+use cairn_core_types::message::PackKey;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Semaphore;
@@ -358,7 +358,7 @@ pub(crate) async fn set_mode(
 
 /// Sets a file's modification time to now. Write permission is enough for that.
 pub(crate) async fn touch(cluster: &Cluster, status: &FileStatus) -> cairn_client::Result<FileStatus> {
-    let modified = Some(cairn_core::mount::NOW);
+    let modified = Some(cairn_core_types::time::NOW);
     cluster
         .file_status(MasterRequest::SetAttributes {
             file: status.node,

@@ -1,11 +1,11 @@
-//! Calls of a mount to the [delegation state machine](cairn_core::mount::Delegated) in its client.
+//! Calls of a mount to the [delegation state machine](cairn_core_client::delegation::Delegated) in its client.
 //! Outside write-back mode each one returns at once.
 
 use std::time::Duration;
 
 use cairn_client::{Cluster, FileId, Result};
-use cairn_core::client::{Caller, ClientRequest, ClientResponse};
-use cairn_core::mount::{DelegationCall, QueueReport};
+use cairn_core_client::delegation::{DelegationCall, QueueReport};
+use cairn_core_client::{Caller, ClientRequest, ClientResponse};
 
 /// The master revokes delegations that a stopping mount has not returned in this time, once another client needs them.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);

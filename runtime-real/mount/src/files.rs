@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::{ClientError, Cluster, File, FileId, FileStatus, Identity, MasterError, Result, TrashId};
-use cairn_core::config::MAX_EDITED_EXTENTS;
-use cairn_core::mount::write_path::{FileCall, RoomEpoch, Target};
-use cairn_core::payload::MAX_BATCH;
+use cairn_core_mount::write_path::{FileCall, RoomEpoch, Target};
+use cairn_core_types::config::MAX_EDITED_EXTENTS;
+use cairn_core_types::payload::MAX_BATCH;
 
 use crate::locked;
 use crate::write_path::Writes;

@@ -8,8 +8,8 @@ use std::io;
 use std::path::Path;
 
 use cairn_client::{Cluster, FileId};
-use cairn_core::mount::numbered;
-pub use cairn_core::mount::{MAX_SAVED_BYTES, Negotiated, SavedMount, SavedMountError};
+pub use cairn_core_mount::{MAX_SAVED_BYTES, Negotiated, SavedMount, SavedMountError};
+use cairn_core_types::path::numbered;
 pub use connection::Connection;
 
 use crate::{MountError, MountOptions, Mounted, Starting, delegations, mounted_directory};

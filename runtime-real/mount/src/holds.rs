@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, Cluster, FileId, Identity, MasterError, MasterRequest, Result};
-use cairn_core::message::{Hold, MasterReply};
-use cairn_core::mount::SavedHolder;
+use cairn_core_mount::SavedHolder;
+use cairn_core_types::message::{Hold, MasterReply};
 
 use crate::files::Files;
 use crate::locks::KEEPALIVE_INTERVAL;

@@ -1,6 +1,6 @@
 //! Mounts a directory of a Cairn cluster through FUSE.
 //!
-//! The caches and logic are in [`cairn_core::mount`]. `fuse` handles the FUSE protocol and is the only
+//! The caches and logic are in [`cairn_core_mount`]. `fuse` handles the FUSE protocol and is the only
 //! module that depends on `fuser`.
 
 mod delegations;
@@ -30,8 +30,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, FileStatus, MasterError};
-use cairn_core::master::levels;
-use cairn_core::mount::{Naming, numbered};
+use cairn_core_mount::Naming;
+use cairn_core_types::levels;
+use cairn_core_types::path::numbered;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

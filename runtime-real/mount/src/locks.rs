@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::{Cluster, FileId, MasterReply, MasterRequest, Result};
-use cairn_core::message::Lock;
-pub(crate) use cairn_core::mount::Owner;
-use cairn_core::mount::write_path::{FileCall, Reply};
+pub(crate) use cairn_core_mount::Owner;
+use cairn_core_mount::write_path::{FileCall, Reply};
+use cairn_core_types::message::Lock;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::file_mutex::Turns;

@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use cairn_core::mount::{Location, Unsent, UnsentFile};
-use cairn_core::name;
+use cairn_core_client::delegation::{Location, Unsent, UnsentFile};
+use cairn_core_types::name;
 
 const README: &str = "\
 A Cairn mount saved changes here that it could not store in the cluster.

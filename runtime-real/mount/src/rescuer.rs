@@ -11,9 +11,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::{ClientError, FileId, Result};
-use cairn_core::mount::write_path::{LostFile, WritePath};
-use cairn_core::mount::{DelegationCall, Location, Loss, Nodes, QueueReport, ROOT, Unsent};
-use cairn_core::name;
+use cairn_core_client::delegation::{DelegationCall, Location, Loss, QueueReport, Unsent};
+use cairn_core_mount::write_path::{LostFile, WritePath};
+use cairn_core_mount::{Nodes, ROOT};
+use cairn_core_types::name;
 
 use crate::files::Files;
 use crate::{Masters, delegations, locked, rescue};

@@ -1,14 +1,14 @@
-//! Runs the [write path](cairn_core::mount::write_path) on tokio. It decides nothing itself.
+//! Runs the [write path](cairn_core_mount::write_path) on tokio. It decides nothing itself.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, Cluster, FileId, Result};
-use cairn_core::client::Caller;
-use cairn_core::id::CallId;
-use cairn_core::mount::write_path::{FileCall, Output, Reply, Settings, TICK_INTERVAL, Target, WritePath};
-use cairn_core::time::{Span, Time};
+use cairn_core_client::Caller;
+use cairn_core_mount::write_path::{FileCall, Output, Reply, Settings, TICK_INTERVAL, Target, WritePath};
+use cairn_core_types::id::CallId;
+use cairn_core_types::time::{Span, Time};
 use tokio::sync::oneshot;
 
 use crate::locked;

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use cairn_core::payload::MAX_PAYLOAD;
+use cairn_core_types::payload::MAX_PAYLOAD;
 
 use crate::huge_page::HalfPage;
 

@@ -10,8 +10,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::message::Message;
-use cairn_core::wire::frame::{self, FrameError, PREFIX_BYTES, Prefix};
+use cairn_core_types::message::Message;
+use cairn_core_types::wire::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use cairn_trust::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -46,7 +46,8 @@ impl Budget {
     pub fn new(all: u64, each: u64) -> Budget {
         // The limit must fit at least one frame.
         let bytes = |limit: u64| {
-            limit.clamp(u64::from(cairn_core::payload::MAX_PAYLOAD), Semaphore::MAX_PERMITS as u64) as usize
+            limit.clamp(u64::from(cairn_core_types::payload::MAX_PAYLOAD), Semaphore::MAX_PERMITS as u64)
+                as usize
         };
         Budget {
             pool: Arc::default(),
@@ -237,9 +238,9 @@ async fn write_all(stream: &mut (impl AsyncWrite + Unpin), parts: &mut Vec<Bytes
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::id::{ChunkId, ChunkVersion, WriterId};
-    use cairn_core::message::{AppendMessage, ReadMessage};
-    use cairn_core::payload::Payload;
+    use cairn_core_types::id::{ChunkId, ChunkVersion, WriterId};
+    use cairn_core_types::message::{AppendMessage, ReadMessage};
+    use cairn_core_types::payload::Payload;
 
     use super::*;
 

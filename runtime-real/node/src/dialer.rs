@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_core::id::{Address, ServerId};
+use cairn_core_types::id::{Address, ServerId};
 use tokio::sync::mpsc;
 
 use super::connection::{self, Budget};
@@ -52,7 +52,7 @@ impl Dialer {
 }
 
 /// Returns a sink that feeds `queue`, which [`connection::serve`] drains.
-pub fn sink(queue: mpsc::UnboundedSender<cairn_core::message::Message>) -> Sink {
+pub fn sink(queue: mpsc::UnboundedSender<cairn_core_types::message::Message>) -> Sink {
     Box::new(move |message| {
         // Messages to a closed connection are dropped. The state machine is notified of the close separately.
         let _ = queue.send(message);

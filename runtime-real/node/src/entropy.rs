@@ -1,6 +1,6 @@
 //! Random seeds and ids, which the deterministic state machines cannot generate themselves.
 
-use cairn_core::id::ProcessId;
+use cairn_core_types::id::ProcessId;
 
 /// Returns 64 cryptographically random bits.
 pub fn random_u64() -> u64 {

@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use cairn_core::disk::{DiskError, DiskRequest};
-use cairn_core::driver::{Environment, Next, drive};
-use cairn_core::id::{Address, CallId, ConnId, OpId, Peer};
-use cairn_core::machine::{Effect, Effects, Input, Level, Machine};
-use cairn_core::message::{FromServer, Message};
-use cairn_core::time::{Time, UnixMs, WallClock};
+use cairn_core_types::disk::{DiskError, DiskRequest};
+use cairn_core_types::driver::{Environment, Next, drive};
+use cairn_core_types::id::{Address, CallId, ConnId, OpId, Peer};
+use cairn_core_types::machine::{Effect, Effects, Input, Level, Machine};
+use cairn_core_types::message::{FromServer, Message};
+use cairn_core_types::time::{Time, UnixMs, WallClock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::connection::Budget;
@@ -426,7 +426,7 @@ mod tests {
             }
         }
 
-        fn next_wake(&self) -> Option<(Time, cairn_core::machine::WakeReason)> {
+        fn next_wake(&self) -> Option<(Time, cairn_core_types::machine::WakeReason)> {
             Some((Time::ZERO, "always"))
         }
     }

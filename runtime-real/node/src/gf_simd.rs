@@ -1,7 +1,7 @@
 //! SIMD multiply-accumulate in GF(2^8) for erasure coding. It is not in `core`, because CPU feature detection
 //! needs `std` and the intrinsics need `unsafe`.
 
-use cairn_core::erasure::GfKernel;
+use cairn_core_types::erasure::GfKernel;
 
 /// Returns the fastest implementation, which daemons and clients use.
 pub fn quickest() -> GfKernel {
@@ -26,7 +26,7 @@ mod avx2 {
         _mm256_shuffle_epi8, _mm256_srli_epi16, _mm256_storeu_si256, _mm256_xor_si256,
     };
 
-    use cairn_core::erasure::{STRIDE, times};
+    use cairn_core_types::erasure::{STRIDE, times};
 
     /// Register width in bytes.
     const WIDE: usize = 32;
@@ -75,7 +75,7 @@ mod avx2 {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::rng::Rng;
+    use cairn_core_types::rng::Rng;
 
     use super::*;
 

@@ -5,7 +5,7 @@
 
 use std::ptr::NonNull;
 
-use cairn_core::payload::MAX_PAYLOAD;
+use cairn_core_types::payload::MAX_PAYLOAD;
 
 const HALF: usize = MAX_PAYLOAD as usize;
 const HUGE_PAGE: usize = 2 * HALF;

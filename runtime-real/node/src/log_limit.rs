@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_core::time::{Span, Time};
+use cairn_core_types::time::{Span, Time};
 use tokio::time::Instant;
 
 /// A persistent failure is logged at this interval.

@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_core::access::Proof;
-use cairn_core::id::{Address, ConnId, OpId, Peer};
-use cairn_core::machine::{Input, Machine};
-use cairn_core::message::Message;
+use cairn_core_types::access::Proof;
+use cairn_core_types::id::{Address, ConnId, OpId, Peer};
+use cairn_core_types::machine::{Input, Machine};
+use cairn_core_types::message::Message;
 use tokio::sync::{mpsc, oneshot};
 
 use super::outgoing::Inbox;
@@ -107,7 +107,7 @@ impl<M: Machine> Mailbox<M> {
     }
 
     /// Reports that a disk operation completed.
-    pub fn disk_done(&self, op: OpId, result: cairn_core::disk::DiskResult) {
+    pub fn disk_done(&self, op: OpId, result: cairn_core_types::disk::DiskResult) {
         self.put(Event::Input(Input::DiskDone { op, result }));
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::id::ServerId;
+use cairn_core_types::id::ServerId;
 use cairn_trust::{Credentials, Stream};
 use tokio::time::timeout;
 

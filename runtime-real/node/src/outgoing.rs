@@ -8,11 +8,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::error::MasterError;
-use cairn_core::id::{Address, ConnId, Peer, RequestId};
-use cairn_core::message::{FromServer, MasterReply, Message};
-use cairn_core::wire::control::{self, MAX_CONTROL_BYTES, Rpc};
-use cairn_core::wire::proto::{self, master_request::Body};
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{Address, ConnId, Peer, RequestId};
+use cairn_core_types::message::{FromServer, MasterReply, Message};
+use cairn_core_types::wire::control::{self, MAX_CONTROL_BYTES, Rpc};
+use cairn_core_types::wire::proto::{self, master_request::Body};
 use cairn_trust::Stream;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
@@ -221,7 +221,7 @@ async fn ask(
             }
         };
     }
-    let ((path, request), reply) = cairn_core::each_rpc!(dispatch);
+    let ((path, request), reply) = cairn_core_types::each_rpc!(dispatch);
     reply(unary(channel, path, request).await?)
 }
 

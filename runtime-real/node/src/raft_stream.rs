@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_core::id::Address;
-use cairn_core::wire::proto;
+use cairn_core_types::id::Address;
+use cairn_core_types::wire::proto;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

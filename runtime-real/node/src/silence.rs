@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_core::error::MasterError;
-use cairn_core::id::Address;
-use cairn_core::message::MasterReply;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::Address;
+use cairn_core_types::message::MasterReply;
 
 /// Shared between the code that sends requests and the code that reports the wait.
 #[derive(Clone, Debug, Default)]

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use cairn_core::config::SettingError;
+use cairn_core_types::config::SettingError;
 use serde::de::DeserializeOwned;
 
 use super::reader::{self, Notes, OutOfRange, Shown};

@@ -19,9 +19,9 @@ mod values;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig, SettingError};
-use cairn_core::message::Medium;
-use cairn_core::payload::MAX_PAYLOAD;
+use cairn_core_types::config::{ChunkserverConfig, ClientConfig, MasterConfig, SettingError};
+use cairn_core_types::message::Medium;
+use cairn_core_types::payload::MAX_PAYLOAD;
 use serde::{Deserialize, Serialize};
 
 pub use address::{check as check_address, is_any, is_loopback};

@@ -1,6 +1,6 @@
 //! Tests of configuration parsing for all three roles, with files as people write them.
 
-use cairn_core::id::Durability;
+use cairn_core_types::id::Durability;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

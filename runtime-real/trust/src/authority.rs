@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use cairn_core::access::Proof;
+use cairn_core_types::access::Proof;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData, SanType, SignatureAlgorithm,

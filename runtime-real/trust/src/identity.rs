@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_core::access::Proof;
-use cairn_core::id::ServerId;
+use cairn_core_types::access::Proof;
+use cairn_core_types::id::ServerId;
 use rcgen::{KeyPair, PublicKeyData as _};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! The names in a certificate: a URI that describes the principal, and a fixed DNS name for TLS. Neither is
 //! ever resolved.
 
-use cairn_core::access::{Proof, Role};
-use cairn_core::id::ServerId;
+use cairn_core_types::access::{Proof, Role};
+use cairn_core_types::id::ServerId;
 
 /// The TLS server name of every master.
 pub(crate) const MASTER: &str = "master.cairn";

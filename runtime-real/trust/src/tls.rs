@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::access::Proof;
+use cairn_core_types::access::Proof;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -242,8 +242,8 @@ impl Authenticator {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::access::Role;
-    use cairn_core::id::ServerId;
+    use cairn_core_types::access::Role;
+    use cairn_core_types::id::ServerId;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

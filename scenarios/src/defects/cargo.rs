@@ -19,6 +19,10 @@ use super::{Defect, changes, complaints};
 const DEFECTS: &str = "source";
 const PACKAGE: &[&str] = &["--package", "scenarios", "--features", "planted"];
 
+/// The cargo arguments for the unit tests of the state machines. Optimizing them would take longer than it saves.
+pub const STATE_MACHINES: &[&str] =
+    &["--package", "cairn-core*", "--package", "cairn-consensus", "--profile", "dev"];
+
 /// Builds the copy's `cairn-sim` and replaces this process with it, passing the same arguments. Returns only
 /// on failure.
 pub fn exec_mutant_build() -> anyhow::Error {
@@ -36,9 +40,9 @@ pub fn exec_mutant_build() -> anyhow::Error {
 /// # Errors
 /// A mutant does not apply to the sources, or does not compile.
 pub fn build_program() -> anyhow::Result<PathBuf> {
-    build(&[&["build", "--bin", "cairn-sim"], PACKAGE].concat())?;
-    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
-    Ok(directory().join("build").join(profile).join("cairn-sim"))
+    let mut built = build(&[&["build", "--bin", "cairn-sim"], PACKAGE].concat())?;
+    let (_, program) = built.executables.pop().context("cairn-sim was not built")?;
+    Ok(program)
 }
 
 /// Returns, for each mutant, whether the test that it names passes without it and fails with it.
@@ -46,12 +50,15 @@ pub fn build_program() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// A mutant does not apply to the sources, or does not compile.
 pub fn try_named_tests(defects: &[Defect]) -> anyhow::Result<Vec<bool>> {
-    let built = build(&["test", "--no-run", "--package", "cairn-core", "--lib"])?;
-    let (_, program) = built.executables.first().context("the tests of core were not built")?;
+    let built = build(&[&["test", "--no-run", "--lib"], STATE_MACHINES].concat())?;
     let passes = |test: &str, number: u32| {
-        let mut command = Command::new(program);
-        command.arg(test).env("CAIRN_PLANTED", number.to_string());
-        anyhow::Ok(command.output().context("starting the tests of core")?.status.success())
+        for (name, program) in &built.executables {
+            let output = Command::new(program).arg(test).env("CAIRN_PLANTED", number.to_string()).output();
+            if !output.with_context(|| format!("starting the tests of {name}"))?.status.success() {
+                return anyhow::Ok(false);
+            }
+        }
+        Ok(true)
     };
     let is_caught = |defect: &Defect| match defect.test() {
         Some(test) => Ok(passes(test, 0)? && !passes(test, defect.number())?),
@@ -80,8 +87,8 @@ fn directory() -> PathBuf {
 fn cargo(copy: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments);
-    if !cfg!(debug_assertions) && !arguments.contains(&"--profile") {
-        command.arg("--release");
+    if !arguments.contains(&"--profile") {
+        command.args(["--profile", if env!("BASE_PROFILE") == "release" { "release" } else { "test" }]);
     }
     command.current_dir(directory().join(copy)).env("CARGO_TARGET_DIR", directory().join("build"));
     command

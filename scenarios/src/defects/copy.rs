@@ -21,7 +21,7 @@ pub const REPORT_ENTRIES: u32 = u32::MAX;
 
 /// Path and source of the module that tells mutated functions which mutant is enabled.
 const SWITCH: (&str, &str) = (
-    "core/src/planted.rs",
+    "core/types/src/planted.rs",
     "//! Which planted change is on in this thread.
 extern crate std;
 
@@ -64,7 +64,7 @@ pub fn plant(number: u32) {
 );
 
 /// The root of the crate that contains that module.
-const ROOT: &str = "core/src/lib.rs";
+const ROOT: &str = "core/types/src/lib.rs";
 
 /// A change that cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,8 +87,13 @@ pub fn planted<'a>(changes: &[Change<'a>]) -> Result<BTreeMap<&'a str, Planted>,
     let mut planted = BTreeMap::new();
     let mut complaints = Vec::new();
     for (file, places) in by_file {
-        let switch =
-            if file.starts_with("core/src/") { "crate::planted::is" } else { "cairn_core::planted::is" };
+        let switch = if file.starts_with("core/types/") {
+            "crate::planted::is"
+        } else if file.starts_with("core/") {
+            "cairn_core_types::planted::is"
+        } else {
+            "cairn_core::planted::is"
+        };
         let own: Vec<Change<'_>> = places.iter().map(|i| changes[*i]).collect();
         let result = match fs::read_to_string(workspace().join(file)) {
             Ok(source) => plant(&source, switch, &own),
@@ -120,9 +125,11 @@ pub fn write(to: &Path, planted: &BTreeMap<&str, Planted>) -> io::Result<bool> {
             Some(source) => source.text.clone().into_bytes(),
             None => fs::read(workspace.join(file))?,
         };
-        if file == Path::new(ROOT) {
+        if file.starts_with("core") && file.ends_with("src/lib.rs") {
             // Duplicated function bodies would repeat every warning.
             bytes.splice(0..0, *b"#![allow(warnings)]\n");
+        }
+        if file == Path::new(ROOT) {
             bytes.extend_from_slice(b"pub mod planted;\n");
         }
         differs |= write_if_new(&to.join(file), &bytes)?;

@@ -15,7 +15,7 @@ use cairn_core::rng::Rng;
 use serde::Serialize;
 
 pub use self::runner::{MutantTestSettings, Verdict};
-use crate::defects::cargo::{Built, compile};
+use crate::defects::cargo::{Built, STATE_MACHINES, compile};
 use crate::defects::copy::{planted, workspace};
 use crate::defects::inject::{Change, Planted};
 
@@ -163,13 +163,11 @@ impl Copy {
 
 /// Builds `cairn-sim` and the state machines' tests, stopping at the first step that fails.
 fn build_all(sources: &BTreeMap<&str, Planted>, only_check: bool) -> anyhow::Result<Built> {
-    // Optimizing the tests would take longer than it saves.
-    let machines = ["--package", "cairn-core", "--package", "cairn-consensus", "--profile", "dev"];
     let steps = [
         // The fastest way to find what does not compile.
-        [&["check"], &machines[..]].concat(),
+        [&["check"], STATE_MACHINES].concat(),
         ["build", "--package", "scenarios", "--bin", "cairn-sim"].to_vec(),
-        [&["test", "--no-run"], &machines[..]].concat(),
+        [&["test", "--no-run"], STATE_MACHINES].concat(),
     ];
     let mut all = Built::default();
     for arguments in steps {

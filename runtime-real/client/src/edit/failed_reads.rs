@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_core::error::ClientError;
+use cairn_core_types::error::ClientError;
 use tokio::time::Instant;
 
 use crate::Result;
@@ -66,7 +66,7 @@ impl FailedReads {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::id::ChunkId;
+    use cairn_core_types::id::ChunkId;
     use tokio::time::sleep;
 
     use super::*;

@@ -6,10 +6,10 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::PoisonError;
 
-use cairn_core::client::FileEdit;
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::ChunkId;
-use cairn_core::message::{ExtentPlan, MasterReply, MasterRequest};
+use cairn_core_client::FileEdit;
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::ChunkId;
+use cairn_core_types::message::{ExtentPlan, MasterReply, MasterRequest};
 
 use super::{File, PIECE_BYTES, TRIES};
 use crate::{FileReader, Result};

@@ -1,8 +1,8 @@
-//! The use of a [`File`] as a mount's reader. A mount writes through [`cairn_core::mount::write_path`] instead.
+//! The use of a [`File`] as a mount's reader. A mount writes through [`cairn_core_mount::write_path`] instead.
 
 use bytes::Bytes;
-use cairn_core::id::FileId;
-use cairn_core::mount::write_path::Stored;
+use cairn_core_mount::write_path::Stored;
+use cairn_core_types::id::FileId;
 
 use super::{File, STATUS_TTL};
 use crate::{Cluster, Result};

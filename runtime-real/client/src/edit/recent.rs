@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use cairn_core::client::FileEdit;
-use cairn_core::id::FileId;
+use cairn_core_client::FileEdit;
+use cairn_core_types::id::FileId;
 
 const MAX_BYTES: usize = 64 << 20;
 /// A larger batch is treated as streaming and is not cached, because it would evict everything else.
@@ -115,7 +115,7 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_core::rng::Rng;
+    use cairn_core_types::rng::Rng;
 
     const FIRST: FileId = FileId(5);
     const SECOND: FileId = FileId(6);

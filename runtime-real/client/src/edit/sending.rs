@@ -1,7 +1,7 @@
 //! Sends a [`File`]'s buffered writes to the cluster, and handles failures.
 
-use cairn_core::client::{Caller, ClientRequest, ClientResponse, FileEdit};
-use cairn_core::error::{ClientError, MasterError};
+use cairn_core_client::{Caller, ClientRequest, ClientResponse, FileEdit};
+use cairn_core_types::error::{ClientError, MasterError};
 use tokio::sync::MutexGuard;
 
 use super::{File, State};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use cairn_core::error::{ClientError, MasterError};
+use cairn_core_types::error::{ClientError, MasterError};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 use tokio::task::{JoinError, JoinHandle};
 

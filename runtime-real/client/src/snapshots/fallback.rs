@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{FileId, TrashId};
-use cairn_core::message::{Difference, DifferenceKind, FileStatus};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{FileId, TrashId};
+use cairn_core_types::message::{Difference, DifferenceKind, FileStatus};
 
 use crate::{Cluster, Result};
 

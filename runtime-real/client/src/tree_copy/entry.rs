@@ -1,9 +1,9 @@
 //! The requests that copy one entry of a tree. An entry is accessible only to its owner until it has its final
 //! attributes.
 
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::FileId;
-use cairn_core::message::{FileKind, FileStatus, MasterRequest, Replaces, StorageOptions};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, Replaces, StorageOptions};
 
 use super::{CopyError, check_distinct};
 use crate::attributes::has_id;

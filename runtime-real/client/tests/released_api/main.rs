@@ -9,11 +9,11 @@
 use cairn_client::membership::{Admission, Membership};
 use cairn_client::*;
 // Types that programs reach through fields and results, but cannot name. When one is renamed, import it here under its released name.
-use cairn_core::access::{Proof, Right, Role, Secret, TOKEN_BYTES, Token, Tokens};
-use cairn_core::config::SettingError;
-use cairn_core::id::*;
-use cairn_core::message::*;
-use cairn_core::requests::Rules;
+use cairn_core_types::access::{Proof, Right, Role, Secret, TOKEN_BYTES, Token, Tokens};
+use cairn_core_types::config::SettingError;
+use cairn_core_types::id::*;
+use cairn_core_types::message::*;
+use cairn_core_types::requests::Rules;
 // The listing writes the library's own alias as `cairn_client::Result`.
 use std::result::Result;
 

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cairn_client::Cluster;
 use cairn_client::membership::{self, Membership};
-use cairn_core::access::Role;
-use cairn_core::message::ClusterStatus;
+use cairn_core_types::access::Role;
+use cairn_core_types::message::ClusterStatus;
 use cairn_trust::{Authority, Credentials, Identity, Invitation, Key, random_secret};
 
 use super::api::Object;

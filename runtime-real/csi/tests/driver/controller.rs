@@ -4,7 +4,7 @@ use cairn_client::{
     Acl, ClientError, ExtendedAcl, FileKind, MasterError, MasterRequest, NodeAcls, QuotaLimits, Reason,
     StorageClass, UnixNs,
 };
-use cairn_core::message::StorageOptions;
+use cairn_core_types::message::StorageOptions;
 
 use super::*;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, TrashId};
-use cairn_core::access::acl::{Acl, ExtendedAcl};
+use cairn_core_types::access::acl::{Acl, ExtendedAcl};
 use s3s::S3Result;
 use s3s::dto::ObjectCannedACL;
 

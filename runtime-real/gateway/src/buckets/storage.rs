@@ -4,7 +4,7 @@
 //! Settings that fit are the file's object metadata, so that reading and changing them needs no chunkserver.
 
 use cairn_client::{ClientError, FileId, FileStatus, Identity, MasterError, MasterRequest, Replaces};
-use cairn_core::config::MAX_OBJECT_METADATA_BYTES;
+use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
 use s3s::xml::{Deserializer, Serializer};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};

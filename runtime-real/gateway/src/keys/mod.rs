@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, Cluster, Identity, MasterError, MemberStatus};
-use cairn_core::access::Role;
+use cairn_core_types::access::Role;
 use futures_util::future::BoxFuture;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};

@@ -95,7 +95,7 @@ impl Progress {
     /// Stores the progress and renews the lease. Returns the master's time.
     pub(super) async fn save(&self, cluster: &Cluster, path: &str) -> cairn_client::Result<u64> {
         let mut text = serde_json::to_string(self).unwrap_or_default();
-        if text.len() > cairn_core::config::MAX_OBJECT_METADATA_BYTES {
+        if text.len() > cairn_core_types::config::MAX_OBJECT_METADATA_BYTES {
             // Only the cursor can be this long. Without it, a gateway that takes over starts again.
             text = serde_json::to_string(&Progress { cursor: String::new(), ..self.clone() })
                 .unwrap_or_default();

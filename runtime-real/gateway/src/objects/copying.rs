@@ -2,7 +2,7 @@
 
 use axum::http::Extensions;
 use cairn_client::{FileStatus, Replaces};
-use cairn_core::message::PackKey;
+use cairn_core_types::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use cairn_client::{ClientError, FileStatus, MasterError, MasterReply, MasterRequest, Replaces};
-use cairn_core::master::levels;
-use cairn_core::message::CreationMode;
+use cairn_core_types::levels;
+use cairn_core_types::message::CreationMode;
 use futures_util::{StreamExt as _, stream};
 use s3s::{S3Result, s3_error};
 

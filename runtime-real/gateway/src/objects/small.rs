@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::{ClientError, FileStatus, Identity, MasterError, MasterReply, MasterRequest};
-use cairn_core::client::SmallFile;
-use cairn_core::message::PackKey;
+use cairn_core_client::SmallFile;
+use cairn_core_types::message::PackKey;
 use s3s::{S3Error, S3Result};
 use tokio::sync::OnceCell;
 

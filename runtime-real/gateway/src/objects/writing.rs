@@ -2,7 +2,7 @@
 
 use axum::http::header::EXPECT;
 use cairn_client::FileStatus;
-use cairn_core::message::PackKey;
+use cairn_core_types::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 

@@ -9,7 +9,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_client::{ClientError, Cluster, FileId, FileStatus, MasterError, Replaces};
-use cairn_core::message::PackKey;
+use cairn_core_types::message::PackKey;
 use s3s::dto::CompletedPart;
 use s3s::{S3Error, S3Result, s3_error};
 

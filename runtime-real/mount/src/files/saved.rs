@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cairn_core::mount::{SavedFile, SavedHandle};
+use cairn_core_mount::{SavedFile, SavedHandle};
 
 use super::{Files, OpenMode};
 

@@ -5,12 +5,12 @@ use std::ffi::{OsStr, OsString};
 use std::sync::Mutex;
 
 use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, account};
-use cairn_core::access::acl::xattr::{self, ACCESS_NAME, DEFAULT_NAME};
-use cairn_core::access::acl::{Acl, Qualifier};
-use cairn_core::message::NodeAcls;
-use cairn_core::mount::Known;
-use cairn_core::mount::write_path::AttributeChanges;
-use cairn_core::time::UnixNs;
+use cairn_core_mount::Known;
+use cairn_core_mount::write_path::AttributeChanges;
+use cairn_core_types::access::acl::xattr::{self, ACCESS_NAME, DEFAULT_NAME};
+use cairn_core_types::access::acl::{Acl, Qualifier};
+use cairn_core_types::message::NodeAcls;
+use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 

@@ -3,10 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest, UnixMs};
-use cairn_core::access::acl::{self, SET_ID};
-use cairn_core::mount::write_path::{AttributeChanges, FileCall};
-use cairn_core::mount::{Known, NOW, ROOT};
-use cairn_core::time::UnixNs;
+use cairn_core_mount::write_path::{AttributeChanges, FileCall};
+use cairn_core_mount::{Known, ROOT};
+use cairn_core_types::access::acl::{self, SET_ID};
+use cairn_core_types::time::NOW;
+use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
 use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
 

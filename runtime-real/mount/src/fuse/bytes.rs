@@ -5,8 +5,8 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use cairn_client::FileId;
-use cairn_core::mount::ROOT;
-use cairn_core::mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind};
+use cairn_core_mount::ROOT;
+use cairn_core_mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind};
 use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, OpenFlags, Whence};
 

@@ -4,9 +4,9 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use cairn_core::config::MAX_PATH_BYTES;
-use cairn_core::message::{FileKind, Lock, LockPlace};
-use cairn_core::name;
+use cairn_core_types::config::MAX_PATH_BYTES;
+use cairn_core_types::message::{FileKind, Lock, LockPlace};
+use cairn_core_types::name;
 use fuser::asynchronous::{
     AsyncFilesystem, AttrResponse, DirEntList, DirEntListBuilder, DirEntPlusList, DirEntPlusListBuilder,
     EntryResponse, LockResponse, OpenResponse, ReadResponse, RequestContext, Result, SetAttr, StatfsResponse,
@@ -289,7 +289,7 @@ impl AsyncFilesystem for Served {
     }
 
     async fn syncfs(&self, context: &RequestContext, _number: INodeNo) -> Result<()> {
-        self.sync_directory(context, INodeNo(cairn_core::mount::ROOT)).await
+        self.sync_directory(context, INodeNo(cairn_core_mount::ROOT)).await
     }
 
     async fn fallocate(

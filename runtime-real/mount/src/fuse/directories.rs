@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use cairn_client::{FileStatus, MasterReply, MasterRequest};
-use cairn_core::mount::{Known, Listing, ROOT, Step};
-use cairn_core::name;
+use cairn_core_mount::{Known, Listing, ROOT, Step};
+use cairn_core_types::name;
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use cairn_core::mount::LockWait;
-use cairn_core::mount::write_path::REMAINDER_TIMEOUT;
+use cairn_core_mount::LockWait;
+use cairn_core_mount::write_path::REMAINDER_TIMEOUT;
 use fuser::asynchronous::{AsyncAdapter, RequestContext, Result};
 use fuser::{Errno, Filesystem, KernelConfig, Request, RequestId};
 use tokio::runtime::Handle;

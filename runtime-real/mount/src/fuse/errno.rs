@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileId, MasterError};
-use cairn_core::message::FileKind;
-use cairn_core::mount::Known;
+use cairn_core_mount::Known;
+use cairn_core_types::message::FileKind;
 use fuser::asynchronous::EntryResponse;
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 

@@ -1,7 +1,7 @@
 //! Lookups of `.` and `..`. The kernel sends them when `open_by_handle_at` names an inode that it no longer caches.
 
 use cairn_client::{FileStatus, MasterRequest};
-use cairn_core::mount::{Known, ROOT};
+use cairn_core_mount::{Known, ROOT};
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
 

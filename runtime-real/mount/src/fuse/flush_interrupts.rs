@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use cairn_core::mount::LockWait;
+use cairn_core_mount::LockWait;
 use fuser::asynchronous::SetAttr;
 use fuser::{
     AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, Forget, INodeNo, KernelConfig, LockOwner, Mode,

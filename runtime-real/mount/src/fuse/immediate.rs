@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::mount::write_path::Write;
+use cairn_core_mount::write_path::Write;
 use fuser::asynchronous::SetAttr;
 use fuser::{FileAttr, FileHandle, INodeNo, OpenFlags, Request, WriteFlags};
 

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cairn_core::mount::Known;
+use cairn_core_mount::Known;
 use fuser::{FileAttr, INodeNo};
 
 use super::Kernel;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use cairn_client::ClientError;
-use cairn_core::message::{Lock, LockKind};
-use cairn_core::mount::write_path::{FileCall, Reply};
+use cairn_core_mount::write_path::{FileCall, Reply};
+use cairn_core_types::message::{Lock, LockKind};
 use fuser::asynchronous::{LockResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, INodeNo, LockType};
 

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::mount::ROOT;
+use cairn_core_mount::ROOT;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 

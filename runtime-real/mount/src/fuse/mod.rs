@@ -36,8 +36,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use cairn_client::{FileId, FileStatus, current_identity};
-use cairn_core::mount::{Known, Nodes};
-use cairn_core::time::Span;
+use cairn_core_mount::{Known, Nodes};
+use cairn_core_types::time::Span;
 use fuser::{INodeNo, Notifier};
 
 use crate::files::Files;

@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering;
 use cairn_client::{
     ClientError, Cluster, FileId, FileStatus, MasterError, MasterReply, MasterRequest, TrashId,
 };
-use cairn_core::message::{CreationMode, FileKind};
-use cairn_core::mount::Known;
-use cairn_core::mount::write_path::FileCall;
-use cairn_core::name;
+use cairn_core_mount::Known;
+use cairn_core_mount::write_path::FileCall;
+use cairn_core_types::message::{CreationMode, FileKind};
+use cairn_core_types::name;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo, Mode};
 

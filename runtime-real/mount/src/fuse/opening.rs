@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_client::{FileStatus, MasterRequest};
-use cairn_core::message::FileKind;
-use cairn_core::mount::Known;
-use cairn_core::mount::write_path::{FileCall, Reply, RoomEpoch};
+use cairn_core_mount::Known;
+use cairn_core_mount::write_path::{FileCall, Reply, RoomEpoch};
+use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 

@@ -1,12 +1,12 @@
 //! Keeps the length reported to the kernel, the results of reads and the page cache consistent with each
-//! other. See [`Cached`](cairn_core::mount::Cached).
+//! other. See [`Cached`](cairn_core_mount::Cached).
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairn_client::FileId;
-use cairn_core::mount::{Cached, Known};
+use cairn_core_mount::{Cached, Known};
 use fuser::{INodeNo, Notifier};
 
 use super::Kernel;

@@ -6,8 +6,8 @@
 use std::sync::MutexGuard;
 
 use cairn_client::{ClientError, FileStatus, MasterError, MasterRequest};
-use cairn_core::mount::{Nodes, Route};
-use cairn_core::time::Time;
+use cairn_core_mount::{Nodes, Route};
+use cairn_core_types::time::Time;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 

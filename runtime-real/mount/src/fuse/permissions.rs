@@ -1,8 +1,8 @@
 //! Permission checks. They happen when a file is opened, and an open file keeps its access.
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest};
-use cairn_core::mount::Known;
-use cairn_core::mount::write_path::AttributeChanges;
+use cairn_core_mount::Known;
+use cairn_core_mount::write_path::AttributeChanges;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo};
 

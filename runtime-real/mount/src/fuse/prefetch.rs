@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::{Cluster, FileId};
-use cairn_core::mount::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};
-use cairn_core::time::Time;
+use cairn_core_mount::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};
+use cairn_core_types::time::Time;
 use fuser::INodeNo;
 use tokio::sync::Notify;
 

@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_core::mount::{LockWait, Negotiated};
+use cairn_core_mount::{LockWait, Negotiated};
 use fuser::Session;
 use rustix::io::{DupFlags, read, retry_on_intr, write};
 use rustix::net::{AddressFamily, SocketFlags, SocketType};

@@ -4,7 +4,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, ClusterStatus, FileStatus, MasterReply, MasterRequest, Reason};
-use cairn_core::mount::write_path::{FileCall, Reply, Target};
+use cairn_core_mount::write_path::{FileCall, Reply, Target};
 use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileId, MasterError, MasterRequest};
-use cairn_core::mount::write_path::{FileCall, Target};
-use cairn_core::mount::{LockWait, SavedFile, SavedMount};
-use cairn_core::time::UnixNs;
+use cairn_core_mount::write_path::{FileCall, Target};
+use cairn_core_mount::{LockWait, SavedFile, SavedMount};
+use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, FileHandle, INodeNo};
 use tokio::task::JoinSet;

@@ -1,9 +1,9 @@
 //! Reports free space and quotas, and implements `fallocate`.
 
 use cairn_client::{ClientError, MasterReply, MasterRequest};
-use cairn_core::message::FileSystemStatus;
-use cairn_core::mount::ROOT;
-use cairn_core::mount::write_path::{FileCall, Resize};
+use cairn_core_mount::ROOT;
+use cairn_core_mount::write_path::{FileCall, Resize};
+use cairn_core_types::message::FileSystemStatus;
 use fuser::asynchronous::{RequestContext, Result, StatfsResponse};
 use fuser::{Errno, FallocateFlags, FileHandle, INodeNo};
 

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 
 use cairn_client::{ClientError, Cluster, MasterError, MasterReply, MasterRequest};
-use cairn_core::message::Xattr;
+use cairn_core_types::message::Xattr;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 

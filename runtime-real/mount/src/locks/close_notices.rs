@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_client::{FileId, MasterRequest, Result};
-use cairn_core::message::{Lock, LockKind, LockPlace};
+use cairn_core_types::message::{Lock, LockKind, LockPlace};
 use tokio::sync::oneshot;
 
 use super::{KEEPALIVE_INTERVAL, Locks, Owner};

@@ -4,8 +4,8 @@
 use std::collections::HashSet;
 
 use cairn_client::{ClientError, FileId, MasterError, Result};
-use cairn_core::mount::SavedLocks;
-use cairn_core::time::Time;
+use cairn_core_mount::SavedLocks;
+use cairn_core_types::time::Time;
 
 use super::{Locks, Owner};
 use crate::locked;
@@ -30,7 +30,7 @@ impl Locks {
         saved: SavedLocks,
         handles: LockingHandles,
     ) -> Result<HashSet<FileId>> {
-        let (mut held, mut lost) = (cairn_core::mount::Locks::restore(saved, Time(0)), HashSet::new());
+        let (mut held, mut lost) = (cairn_core_mount::Locks::restore(saved, Time(0)), HashSet::new());
         // The ids of packs are never reused, so a holder that still exists has had its locks all along.
         if let Some((request, _)) = held.keep_alive_request() {
             match self.cluster.master(request).await {

@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering;
 
 use cairn_client::FileId;
-use cairn_core::message::{Lock, LockKind, LockPlace};
+use cairn_core_types::message::{Lock, LockKind, LockPlace};
 
 use super::Locks;
 

@@ -11,7 +11,7 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Source files and folders to mutate, such as core/src/client.
+    /// Source files and folders to mutate, such as core/client/src.
     #[arg(required = true)]
     places: Vec<PathBuf>,
     /// Number of mutants.

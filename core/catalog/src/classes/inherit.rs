@@ -1,0 +1,62 @@
+//! What a file takes over from the file that it replaces, or that a snapshot restore recreates.
+
+use super::Classes;
+use crate::Catalog;
+use crate::tree::number::key;
+use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
+use cairn_core_types::message::{Keeping, StorageOptions};
+
+impl Catalog {
+    /// Returns the class that is set on the file at `path`, which a new file there may take over.
+    pub(super) fn class_of_replaced(&self, path: &str) -> Option<Keeping> {
+        let file = self.file_at(path).filter(|_| self.rules.level >= levels::SAFETY)?;
+        self.classes.assigned.get(&file).copied()
+    }
+
+    /// Passes the class that was set on `from` to the file `to`, which has replaced it.
+    pub(crate) fn inherit_class(&mut self, from: FileId, to: FileId) {
+        self.inherit_class_from(from, to, true);
+    }
+
+    /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved the file there.
+    pub(crate) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
+        // A class is set on a file. Only earlier levels passed it to a hard link.
+        let file =
+            |name| if self.rules.level >= levels::SAFETY { self.namespace.file_at(name) } else { name };
+        let source = |id: FileId| Some((id, *self.classes.assigned.get(&id)?));
+        let to = file(to);
+        if let Some(source) = source(file(from)).or_else(|| source(from))
+            && self.may_inherit(source, to, is_by_owner)
+        {
+            self.copy_class(source.0, to);
+        }
+    }
+
+    /// Gives `to` the class that is set on `from`, unless it has its own.
+    pub(crate) fn copy_class(&mut self, from: FileId, to: FileId) {
+        let Classes { assigned, ages, .. } = &mut self.classes;
+        if let Some(keeping) = assigned.get(&from).copied().filter(|_| !assigned.contains_key(&to)) {
+            assigned.insert(to, keeping);
+            let age = ages.assigned.get(&from).copied();
+            ages.assigned.extend(age.map(|age| (to, age)));
+        }
+    }
+
+    /// Copies the original storage options of `from` to its recreation `to`, which lacks them if its snapshot was
+    /// taken at an earlier feature level.
+    pub(crate) fn inherit_stored(&mut self, from: FileId, to: FileId) {
+        let original = |id| {
+            let StorageOptions { replication, quorum, .. } =
+                self.classes.as_stored(id, self.namespace.node(id)?.file()?);
+            Some([replication, quorum].to_vec())
+        };
+        let row = match self.rules.level >= levels::SAFETY {
+            true => original(from).filter(|live| original(to).as_ref() != Some(live)),
+            false => self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec),
+        };
+        if let Some(row) = row {
+            self.classes.stored.insert(&key(to.0), &row);
+        }
+    }
+}

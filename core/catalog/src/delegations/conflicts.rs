@@ -1,0 +1,233 @@
+//! The conflict check: finds the delegations that must be recalled before a request can run. A request
+//! conflicts with a delegated tree that it enters, or that lies below a directory that it copies, moves,
+//! restricts or deletes.
+//!
+//! A holder's own client may read in its trees, and may change the data and attributes of files there,
+//! because it first sends its queue and drops its cached state of those files. It changes names only through
+//! steps.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::Catalog;
+use crate::command::{Change, Touch};
+use crate::names::namespace::ROOT;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ClientId, FileId};
+use cairn_core_types::message::{Edit, MasterRequest};
+use cairn_core_types::path::MAX_LINKS;
+use cairn_core_types::requests::Subject;
+
+/// Collects the delegated directories that a request touches.
+struct ConflictCheck<'a> {
+    catalog: &'a Catalog,
+    client: Option<ClientId>,
+    /// The directories to check against, and their holders.
+    delegated: &'a BTreeMap<FileId, FileId>,
+    touched: BTreeSet<FileId>,
+}
+
+impl ConflictCheck<'_> {
+    fn file(&mut self, id: FileId) {
+        self.touched.extend(self.catalog.ancestry(id).filter(|id| self.delegated.contains_key(id)));
+    }
+
+    fn path(&mut self, path: &str) {
+        self.file(self.catalog.deepest_at(path).0);
+    }
+
+    /// Like `path`, but also follows symbolic links at the end of the path.
+    fn followed(&mut self, path: &str) {
+        let Catalog { namespace, .. } = self.catalog;
+        let target = |path: &String| {
+            namespace.node(namespace.file_at(self.catalog.node_at(path)?))?.symlink_target(path)
+        };
+        let way: Vec<String> =
+            core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect();
+        way.iter().for_each(|path| self.path(path));
+    }
+
+    fn tree(&mut self, id: FileId) {
+        let Catalog { namespace, .. } = self.catalog;
+        self.file(id);
+        if namespace.node(id).is_some_and(|node| node.directory().is_some()) {
+            self.touched
+                .extend(self.delegated.keys().filter(|delegated| namespace.is_below(**delegated, id)));
+        }
+    }
+
+    fn tree_at(&mut self, path: &str) {
+        match self.catalog.deepest_at(path) {
+            (id, true) => self.tree(id),
+            (id, false) => self.file(id),
+        }
+    }
+
+    /// A listing shows the entry count and times of each subdirectory, which queued changes in a delegated one alter.
+    fn entries(&mut self, path: &str) {
+        let Some(listed) = self.catalog.node_at(path) else { return };
+        let is_entry =
+            |id: &&FileId| self.catalog.namespace.node(**id).is_some_and(|node| node.parent == listed);
+        self.touched.extend(self.delegated.keys().filter(is_entry));
+    }
+
+    /// Drops the conflicts found so far with delegations of the requesting client.
+    fn ignore_own_delegations(&mut self) {
+        let holders = &self.catalog.delegations.holders;
+        let client_of = |directory: &FileId| Some(holders.get(self.delegated.get(directory)?)?.client);
+        self.touched.retain(|directory| client_of(directory) != self.client);
+    }
+
+    /// Checks a change of a node's attributes. A change of permissions affects the whole tree below it.
+    fn attributes(&mut self, id: FileId, are_rights: bool) {
+        if are_rights {
+            self.tree(id)
+        } else {
+            self.file(id)
+        }
+        if self.catalog.namespace.node(id).is_some_and(|node| node.directory().is_none()) {
+            self.ignore_own_delegations();
+        }
+    }
+
+    fn edits(&mut self, edits: &[Edit]) {
+        // Compaction moves do not change any file's content.
+        let changes = edits.iter().filter(|edit| !matches!(edit, Edit::Move { .. }));
+        changes.filter_map(Edit::file).for_each(|file| self.file(file));
+        self.ignore_own_delegations();
+        for edit in edits {
+            if let Some(path) = edit.created_path() {
+                self.path(path);
+            }
+        }
+    }
+
+    fn change(&mut self, change: &Change) {
+        change.for_each_touch(&mut |touch| match touch {
+            Touch::Path(path) => self.path(path),
+            Touch::TreeAt(path) => self.tree_at(path),
+            Touch::File(file) => self.file(file),
+            Touch::Tree(directory) => self.tree(directory),
+            Touch::Attributes { file, permissions } => self.attributes(file, permissions),
+            Touch::Upload(upload) => {
+                self.catalog.upload(upload).into_iter().for_each(|upload| self.path(&upload.path));
+            }
+            Touch::RestoreTarget { entry, path, to } => {
+                let deleted = entry.and_then(|entry| self.catalog.trash.entry(entry));
+                self.path(to.or(deleted.map(|deleted| &*deleted.path)).unwrap_or(path));
+            }
+            Touch::Edits(edits) => self.edits(edits),
+        });
+    }
+
+    fn read(&mut self, request: &MasterRequest) {
+        match request.rules().tells {
+            Subject::Nothing => {}
+            Subject::Path(path) => self.path(path),
+            Subject::Target(path) => self.followed(path),
+            Subject::Tree(path) => self.tree_at(path),
+            Subject::File(file) => {
+                self.file(self.catalog.file_of(file));
+            }
+        }
+        match request {
+            MasterRequest::List { path, .. } => self.entries(path),
+            // Any holder may have queued deletions.
+            MasterRequest::ListTrash { .. } => self.touched.extend(self.delegated.keys()),
+            _ => {}
+        }
+        self.ignore_own_delegations();
+    }
+}
+
+impl Catalog {
+    /// Returns the holders that must return their delegations before `change` can be applied.
+    pub fn conflicting_holders(&self, client: Option<ClientId>, change: &Change) -> BTreeSet<FileId> {
+        self.find_conflicts(client, |door| door.change(change))
+    }
+
+    /// Returns the holders that must return their delegations before a read request can be served.
+    pub fn conflicting_holders_for_read(
+        &self,
+        client: ClientId,
+        request: &MasterRequest,
+    ) -> BTreeSet<FileId> {
+        self.find_conflicts(Some(client), |door| door.read(request))
+    }
+
+    /// Returns the permission error of a change, if no holder's steps could alter it. This keeps an
+    /// unauthorized caller from triggering a recall.
+    pub fn denied_anyway(&self, change: &Change) -> Option<MasterError> {
+        let is_outside =
+            |path: &str| path.starts_with('/') && self.holder_above(self.deepest_at(path).0).is_none();
+        self.check(change)
+            .err()
+            .filter(|error| matches!(error, MasterError::PermissionDenied { path, .. } if is_outside(path)))
+    }
+
+    /// Those of `directories` that a change of a client other than their holder's touches.
+    pub(super) fn touched_by_others(
+        &self,
+        directories: &BTreeMap<FileId, FileId>,
+        client: Option<ClientId>,
+        change: &Change,
+    ) -> BTreeSet<FileId> {
+        self.touched(directories, client, |door| {
+            door.change(change);
+            door.ignore_own_delegations();
+        })
+    }
+
+    fn find_conflicts(
+        &self,
+        client: Option<ClientId>,
+        ask: impl FnOnce(&mut ConflictCheck<'_>),
+    ) -> BTreeSet<FileId> {
+        let delegated = &self.delegations.delegated;
+        self.touched(delegated, client, ask).iter().map(|directory| delegated[directory]).collect()
+    }
+
+    fn touched(
+        &self,
+        delegated: &BTreeMap<FileId, FileId>,
+        client: Option<ClientId>,
+        ask: impl FnOnce(&mut ConflictCheck<'_>),
+    ) -> BTreeSet<FileId> {
+        let mut door = ConflictCheck { catalog: self, client, delegated, touched: BTreeSet::new() };
+        if !delegated.is_empty() {
+            ask(&mut door);
+        }
+        door.touched
+    }
+
+    /// Returns the holder of the delegation that covers a node. There is at most one: delegations never nest,
+    /// and they end before a file gets a second name.
+    pub(super) fn holder_above(&self, id: FileId) -> Option<FileId> {
+        self.ancestry(id).find_map(|id| self.delegations.delegated.get(&id).copied())
+    }
+
+    /// Iterates over a node and then its ancestors.
+    pub(crate) fn ancestry(&self, id: FileId) -> impl Iterator<Item = FileId> + '_ {
+        core::iter::successors(Some(id), |id| Some(self.namespace.node(*id)?.parent))
+    }
+
+    /// Returns the deepest existing node on `path`, ignoring permissions, and whether it is the path's last
+    /// component.
+    pub(crate) fn deepest_at(&self, path: &str) -> (FileId, bool) {
+        let (mut at, rest) = self.start_of(path).unwrap_or((ROOT, path));
+        for name in rest.split('/').filter(|name| !name.is_empty()) {
+            match self.namespace.entry(at, name) {
+                Some(next) => at = next,
+                None => return (at, false),
+            }
+        }
+        (at, true)
+    }
+
+    /// Resolves `path`, ignoring permissions.
+    pub(crate) fn node_at(&self, path: &str) -> Option<FileId> {
+        let (id, is_end) = self.deepest_at(path);
+        is_end.then_some(id)
+    }
+}

@@ -1,0 +1,613 @@
+//! The chunk table: the version, state, replication target and owner of every chunk (chunk protocol, rules 1,
+//! 8 and 19).
+//!
+//! A *wholly referenced* chunk counts references, and the table knows all its files. A *partially referenced*
+//! chunk, such as a chunk of a pack, counts referenced bytes instead. A chunk leaves the table with its last
+//! reference, unless a snapshot or its stripe may still need it.
+
+use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use crate::files::snapshot_only::SnapshotOnly;
+use crate::files::stripes::{ShardRole, Stripes, unowned};
+use crate::id_skip::Leap;
+use crate::tree::Tree;
+use crate::tree::number::{key, put, put_each, take, take_key};
+use cairn_core_types::id::{ChunkId, ChunkVersion, Durability, ExclusiveWriter, FileId, UploadId};
+use cairn_core_types::message::{Keeping, Member, SealedChunk, StorageClass};
+
+/// An entry of the chunk table.
+#[derive(Clone, Debug, PartialEq, Hash)]
+pub struct Chunk {
+    /// Open or sealed.
+    pub state: ChunkState,
+    /// The upload or file that refers to the chunk; one of them if there are several.
+    pub owner: Owner,
+    /// The version under which the chunk is open, or the version that its seal assigned.
+    pub version: ChunkVersion,
+    /// The number of references from extents and uploads. For a partially referenced chunk, the sum of the
+    /// referenced bytes.
+    pub refs: u64,
+    /// The replication target, which applies unless the chunk is erasure-coded.
+    pub goal: u8,
+    /// Whether the chunk is partially referenced: extents may cover any range of it.
+    pub in_parts: bool,
+    /// The storage class, which determines where the replicas are placed.
+    pub class: StorageClass,
+    /// The stripe that the chunk is a shard of, and its role there.
+    pub group: Option<(ChunkId, ShardRole)>,
+    /// For the open chunk of a pack: the end of the last range that any edit has referred to. `None` if the chunk
+    /// was granted before [`cairn_core_types::levels::DURABILITY`].
+    pub referenced_end: Option<u64>,
+}
+
+/// Whether a chunk can still grow.
+#[derive(Clone, Debug, PartialEq, Hash)]
+pub enum ChunkState {
+    /// Granted to a writer.
+    Open(Arc<OpenChunk>),
+    /// Permanently immutable.
+    Sealed {
+        /// Length in bytes.
+        length: u64,
+        /// CRC32 of the content.
+        crc: u32,
+    },
+}
+
+/// A grant as logged (chunk protocol, rule 1).
+#[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
+pub struct OpenChunk {
+    /// The replicas in pipeline order. Only these count toward a quorum.
+    pub members: Vec<Member>,
+    /// Replicas that must be READY before a commit (W).
+    pub quorum: u8,
+    /// The durability that READY guarantees.
+    pub durability: Durability,
+    /// Capacity in bytes.
+    pub capacity: u64,
+    /// For a file's tail: the exclusive writer for which it was opened, or 0 if any client may append.
+    pub term: ExclusiveWriter,
+}
+
+/// The upload or file that refers to a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Owner {
+    /// An upload in progress.
+    Upload(UploadId),
+    /// A file, visible or in the trash.
+    File(FileId),
+}
+
+impl Chunk {
+    /// Returns the chunk's class and replication target.
+    pub fn keeping(&self) -> Keeping {
+        Keeping { class: self.class, replicas: self.goal }
+    }
+
+    /// Whether this is an open chunk that was granted to fewer servers than its replication target.
+    pub fn lacks_members(&self) -> bool {
+        self.open().is_some_and(|open| open.members.len() < usize::from(self.replicas()))
+    }
+
+    /// Whether this is a data chunk that is protected by parity instead of additional replicas.
+    pub fn is_encoded(&self) -> bool {
+        self.class == StorageClass::Cold && matches!(self.group, Some((_, ShardRole::Data)))
+    }
+
+    /// Whether files or snapshots may refer to the chunk. False for parity and for dead shards.
+    pub fn is_live_data(&self) -> bool {
+        self.group.is_none_or(|(_, role)| role.is_live_data())
+    }
+
+    /// Limits `keeping` to what this chunk allows. A shard must stay on disk, because the other shards depend
+    /// on it.
+    pub(crate) fn may_be(&self, keeping: Keeping) -> Keeping {
+        let must_last = self.group.is_some() && keeping.class == StorageClass::Scratch;
+        if must_last { Keeping { class: StorageClass::Standard, ..keeping } } else { keeping }
+    }
+
+    /// Returns the number of replicas that the chunk should have now.
+    pub fn replicas(&self) -> u8 {
+        if self.is_encoded() { 1 } else { self.goal }
+    }
+
+    /// The chunk's identity, if it is sealed.
+    pub fn sealed(&self, chunk: ChunkId) -> Option<SealedChunk> {
+        match self.state {
+            ChunkState::Sealed { length, crc } => {
+                Some(SealedChunk { chunk, version: self.version, length, crc })
+            }
+            ChunkState::Open(_) => None,
+        }
+    }
+
+    /// Returns the disk space at the chunk's replication target, or 0 if it is open.
+    pub fn bytes(&self) -> u64 {
+        match &self.state {
+            ChunkState::Sealed { length, .. } => length * u64::from(self.goal),
+            ChunkState::Open(_) => 0,
+        }
+    }
+
+    /// Returns the disk space if the chunk belongs to an upload, and otherwise 0.
+    fn upload_bytes(&self) -> u64 {
+        if matches!(self.owner, Owner::Upload(_)) { self.bytes() } else { 0 }
+    }
+
+    /// Returns 1 for a sealed chunk of class `scratch`, and otherwise 0.
+    fn scratch(&self) -> u64 {
+        u64::from(self.open().is_none() && self.class == StorageClass::Scratch)
+    }
+
+    /// Returns the disk space of the chunk's unreferenced bytes.
+    fn dead_bytes(&self) -> u64 {
+        match &self.state {
+            ChunkState::Sealed { length, .. } if self.in_parts => {
+                length.saturating_sub(self.refs) * u64::from(self.goal)
+            }
+            _ => 0,
+        }
+    }
+
+    /// The grant, if it is open.
+    pub fn open(&self) -> Option<&OpenChunk> {
+        match &self.state {
+            ChunkState::Open(open) => Some(open),
+            ChunkState::Sealed { .. } => None,
+        }
+    }
+}
+
+// Flags at the start of a row.
+const OPEN: u64 = 1;
+const OWNED_BY_UPLOAD: u64 = 2;
+const PARTIALLY_REFERENCED: u64 = 4;
+const HOT: u64 = 8;
+const SCRATCH: u64 = 16;
+const COLD: u64 = 32;
+/// The bits from this position up hold the chunk's role in its stripe, if any. The stripe id is at the end of
+/// the row.
+const ROLE: u32 = 6;
+
+/// The table entry of a sealed, partially referenced chunk.
+pub(crate) struct Parts {
+    /// The sum of all referenced bytes.
+    pub(crate) refs: u64,
+    pub(crate) length: u64,
+    pub(crate) goal: u8,
+    pub(crate) owner: FileId,
+}
+
+impl Parts {
+    pub(crate) fn of(chunks: &Tree, chunk: ChunkId) -> Option<Parts> {
+        let row = &mut chunks.get(&key(chunk.0))?;
+        let (flags, _, owner) = (take(row)?, take(row)?, FileId(take(row)?));
+        let (refs, goal) = (take(row)?, take(row)? as u8);
+        (flags & (PARTIALLY_REFERENCED | OPEN) == PARTIALLY_REFERENCED)
+            .then(|| Some(Parts { refs, length: take(row)?, goal, owner }))?
+    }
+}
+
+/// All referenced chunks, and the chunk id allocator.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(crate) struct ChunkTable {
+    #[serde(skip)]
+    pub(crate) chunks: Tree,
+    next: ChunkId,
+    /// Sorted, half-open ranges of ids that this log does not own. The last one was skipped when an operator
+    /// accepted this log as a backup. Earlier entries include single disowned chunks.
+    gaps: Vec<(ChunkId, ChunkId)>,
+    /// The grants of the open chunks.
+    open: BTreeMap<ChunkId, Arc<OpenChunk>>,
+    /// Disk space of the sealed chunks of uploads.
+    upload_bytes: u64,
+    /// The files other than its owner that refer to a chunk, with their reference counts. Only chunks that
+    /// copies share have entries.
+    sharers: BTreeMap<(ChunkId, FileId), u32>,
+    /// The disk space that the references in `sharers` would take as separate chunks.
+    shared_bytes: u64,
+    /// Disk space of unreferenced bytes.
+    #[serde(skip)]
+    pub(crate) dead_bytes: u64,
+    /// The number of sealed chunks of class `scratch`.
+    #[serde(skip)]
+    pub(crate) scratch: u64,
+    #[serde(skip)]
+    pub(crate) kept: SnapshotOnly,
+    #[serde(skip)]
+    pub(crate) groups: Stripes,
+}
+
+impl Default for ChunkTable {
+    fn default() -> ChunkTable {
+        ChunkTable {
+            chunks: Tree::default(),
+            next: ChunkId(1),
+            gaps: Vec::new(),
+            open: BTreeMap::new(),
+            upload_bytes: 0,
+            sharers: BTreeMap::new(),
+            shared_bytes: 0,
+            dead_bytes: 0,
+            scratch: 0,
+            kept: SnapshotOnly::default(),
+            groups: Stripes::default(),
+        }
+    }
+}
+
+impl ChunkTable {
+    pub(crate) fn chunk(&self, chunk: ChunkId) -> Option<Chunk> {
+        self.read(chunk, self.chunks.get(&key(chunk.0))?)
+    }
+
+    pub(crate) fn after(&self, after: Option<ChunkId>) -> impl Iterator<Item = (ChunkId, Chunk)> + '_ {
+        let mut rows = self.chunks.from(&key(after.map_or(0, |after| after.0 + 1)));
+        core::iter::from_fn(move || {
+            let (mut key, row) = rows.next()?;
+            let id = ChunkId(take_key(&mut key)?);
+            Some((id, self.read(id, row)?))
+        })
+    }
+
+    fn read(&self, id: ChunkId, mut row: &[u8]) -> Option<Chunk> {
+        let row = &mut row;
+        let (flags, version, owner) = (take(row)?, ChunkVersion(take(row)? as u32), take(row)?);
+        let owner = if flags & OWNED_BY_UPLOAD != 0 {
+            Owner::Upload(UploadId(owner))
+        } else {
+            Owner::File(FileId(owner))
+        };
+        let (refs, goal) = (take(row)?, take(row)? as u8);
+        let state = if flags & OPEN != 0 {
+            ChunkState::Open(self.open.get(&id)?.clone())
+        } else {
+            let length = take(row)?;
+            ChunkState::Sealed { length, crc: u32::from_le_bytes(*row.first_chunk()?) }
+        };
+        let group = match (flags >> ROLE).checked_sub(1) {
+            Some(role) => Some((ChunkId(take(&mut row.get(4..)?)?), *ShardRole::ALL.get(role as usize)?)),
+            None => None,
+        };
+        let class = match flags & (HOT | SCRATCH | COLD) {
+            0 => StorageClass::Standard,
+            HOT => StorageClass::Hot,
+            COLD => StorageClass::Cold,
+            _ => StorageClass::Scratch,
+        };
+        Some(Chunk {
+            state,
+            owner,
+            version,
+            refs,
+            goal,
+            in_parts: flags & PARTIALLY_REFERENCED != 0,
+            class,
+            group,
+            referenced_end: if flags & OPEN != 0 { take(row) } else { None },
+        })
+    }
+
+    pub(super) fn put(&mut self, id: ChunkId, chunk: &Chunk) {
+        if chunk.group.is_some() {
+            if let Some(before) = self.chunk(id) {
+                self.groups.bytes.count(&before, u64::saturating_sub);
+            }
+            self.groups.bytes.count(chunk, u64::saturating_add);
+        }
+        if chunk.in_parts {
+            self.kept.changes += 1;
+            self.dead_bytes -= self.chunk(id).map_or(0, |before| before.dead_bytes());
+            self.dead_bytes += chunk.dead_bytes();
+        }
+        let (of_upload, owner) = match chunk.owner {
+            Owner::Upload(upload) => (OWNED_BY_UPLOAD, upload.0),
+            Owner::File(file) => (0, file.0),
+        };
+        let is_open = if chunk.open().is_some() { OPEN } else { 0 };
+        let in_parts = if chunk.in_parts { PARTIALLY_REFERENCED } else { 0 };
+        let class = match chunk.class {
+            StorageClass::Standard => 0,
+            StorageClass::Hot => HOT,
+            StorageClass::Scratch => SCRATCH,
+            StorageClass::Cold => COLD,
+        };
+        let role = chunk.group.map_or(0, |(_, role)| role as u64 + 1);
+        let mut row = Vec::with_capacity(32);
+        let flags = of_upload | is_open | in_parts | class | role << ROLE;
+        let numbers = [flags, chunk.version.0.into(), owner, chunk.refs, chunk.goal.into()];
+        put_each(&mut row, numbers);
+        if let ChunkState::Sealed { length, crc } = &chunk.state {
+            put(&mut row, *length);
+            row.extend_from_slice(&crc.to_le_bytes());
+            put_each(&mut row, chunk.group.map(|(group, _)| group.0));
+        } else {
+            put_each(&mut row, chunk.referenced_end);
+        }
+        self.chunks.insert(&key(id.0), &row);
+    }
+
+    pub(crate) fn next(&self) -> ChunkId {
+        self.next
+    }
+
+    /// Skips ids that another log may have allocated. No chunk in the resulting gap was ever in this catalog.
+    pub(crate) fn skip(&mut self, leap: Leap) {
+        let next = ChunkId(leap.id(self.next.0));
+        self.gaps.push((self.next, next));
+        self.next = next;
+    }
+
+    /// Whether this log allocated the id and knows the chunk's fate. A disowned chunk counts until it is removed.
+    pub(crate) fn has_allocated(&self, chunk: ChunkId) -> bool {
+        chunk < self.next && (!self.is_in_gap(chunk) || self.chunk(chunk).is_some())
+    }
+
+    fn is_in_gap(&self, chunk: ChunkId) -> bool {
+        let before = self.gaps.partition_point(|(from, _)| *from <= chunk);
+        self.gaps[..before].last().is_some_and(|(_, to)| chunk < *to)
+    }
+
+    /// Whether the chunk existed when an operator accepted this log. The abandoned, longer log may have
+    /// continued to use it.
+    pub(crate) fn predates_accepted_backup(&self, chunk: ChunkId) -> bool {
+        self.gaps.last().is_some_and(|(from, _)| chunk < *from)
+    }
+
+    /// Gives up ownership of a chunk that was incomplete in the accepted backup. This log must not
+    /// delete data that the longer log stored under that id.
+    pub(crate) fn disown(&mut self, chunk: ChunkId) {
+        if self.predates_accepted_backup(chunk) && !self.is_in_gap(chunk) {
+            let place = self.gaps.partition_point(|(from, _)| *from <= chunk);
+            self.gaps.insert(place, (chunk, ChunkId(chunk.0 + 1)));
+        }
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.chunks.len()
+    }
+
+    pub(crate) fn upload_bytes(&self) -> u64 {
+        self.upload_bytes
+    }
+
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        self.shared_bytes
+    }
+
+    /// Returns the grant of an open chunk.
+    pub(crate) fn granted(&self, chunk: ChunkId) -> Option<&OpenChunk> {
+        self.open.get(&chunk).map(|open| &**open)
+    }
+
+    /// Iterates over the open chunks.
+    pub(crate) fn open(&self) -> impl ExactSizeIterator<Item = ChunkId> {
+        self.open.keys().copied()
+    }
+
+    /// Allocates the next id to a chunk that is open at version 1.
+    pub(crate) fn grant(
+        &mut self,
+        open: OpenChunk,
+        Keeping { class, replicas: goal }: Keeping,
+        owner: Owner,
+        in_parts: bool,
+    ) -> ChunkId {
+        let id = self.allocate_ids(1);
+        let (class, group) = (class.before_encoding(), None);
+        let open = Arc::new(open);
+        self.open.insert(id, open.clone());
+        let state = ChunkState::Open(open);
+        let refs = u64::from(!in_parts);
+        let (version, referenced_end) = (ChunkVersion(1), None);
+        self.put(id, &Chunk { state, owner, version, refs, goal, in_parts, class, group, referenced_end });
+        id
+    }
+
+    /// Allocates `count` consecutive ids and returns the first.
+    pub(super) fn allocate_ids(&mut self, count: u64) -> ChunkId {
+        let id = self.next;
+        self.next = ChunkId(id.0 + count);
+        id
+    }
+
+    /// Sets or clears a chunk's stripe. A parity chunk or dead shard exists only for its stripe, and is
+    /// removed instead.
+    pub(super) fn set_stripe(&mut self, id: ChunkId, group: Option<(ChunkId, ShardRole)>) {
+        let Some(chunk) = self.chunk(id) else { return };
+        if group.is_none() {
+            self.groups.bytes.count(&chunk, u64::saturating_sub);
+        }
+        match chunk.is_live_data() {
+            true => self.put(id, &Chunk { group, ..chunk }),
+            false => drop(self.chunks.remove(&key(id.0))),
+        }
+    }
+
+    /// Iterates over the files other than its owner that refer to a wholly referenced chunk.
+    pub(crate) fn sharers_of(&self, id: ChunkId) -> impl Iterator<Item = FileId> + '_ {
+        self.sharers.range((id, FileId(0))..=(id, FileId(u64::MAX))).map(|((_, file), _)| *file)
+    }
+
+    /// Sets a chunk's class and replication target. Returns whether they changed.
+    pub(crate) fn set_class_and_target(&mut self, id: ChunkId, to: Keeping) -> bool {
+        let Some(mut chunk) = self.chunk(id).filter(Chunk::is_live_data) else { return false };
+        let to = chunk.may_be(to);
+        if chunk.keeping() == to {
+            return false;
+        }
+        let others = if chunk.in_parts { 0 } else { chunk.refs.saturating_sub(1) };
+        self.upload_bytes -= chunk.upload_bytes();
+        self.shared_bytes -= chunk.bytes() * others;
+        self.scratch -= chunk.scratch();
+        (chunk.class, chunk.goal) = (to.class, to.replicas);
+        self.upload_bytes += chunk.upload_bytes();
+        self.shared_bytes += chunk.bytes() * others;
+        self.scratch += chunk.scratch();
+        self.put(id, &chunk);
+        true
+    }
+
+    /// Fixes an open chunk's length and increments its version.
+    pub(crate) fn seal(&mut self, id: ChunkId, length: u64, crc: u32) -> SealedChunk {
+        let mut chunk = self.chunk(id).expect("the seal was checked against the table");
+        self.open.remove(&id);
+        chunk.version = chunk.version.next();
+        self.upload_bytes -= chunk.upload_bytes();
+        chunk.state = ChunkState::Sealed { length, crc };
+        self.upload_bytes += chunk.upload_bytes();
+        self.scratch += chunk.scratch();
+        if chunk.in_parts {
+            // The pack refers to the whole chunk.
+            chunk.refs += length;
+        }
+        self.put(id, &chunk);
+        SealedChunk { chunk: id, version: chunk.version, length, crc }
+    }
+
+    /// Transfers a chunk from its upload to its file.
+    pub(crate) fn hand_over(&mut self, id: ChunkId, file: FileId) {
+        if let Some(mut chunk) = self.chunk(id) {
+            self.upload_bytes -= chunk.upload_bytes();
+            chunk.owner = Owner::File(file);
+            self.put(id, &chunk);
+        }
+    }
+
+    /// Converts a sealed chunk to a partially referenced one, which counts bytes instead of references.
+    pub(crate) fn make_partially_referenced(&mut self, id: ChunkId) {
+        let Some(mut chunk) = self.chunk(id).filter(|chunk| !chunk.in_parts) else { return };
+        let ChunkState::Sealed { length, .. } = chunk.state else { return };
+        self.shared_bytes -= chunk.bytes() * chunk.refs.saturating_sub(1);
+        let sharers = (id, FileId(0))..=(id, FileId(u64::MAX));
+        let sharers: Vec<_> = self.sharers.range(sharers).map(|(key, _)| *key).collect();
+        for key in sharers {
+            self.sharers.remove(&key);
+        }
+        (chunk.in_parts, chunk.refs) = (true, chunk.refs * length);
+        self.put(id, &chunk);
+    }
+
+    /// Adds a reference from `file` to `length` bytes of a chunk. It covers the whole chunk unless that is
+    /// partially referenced.
+    pub(crate) fn share(&mut self, id: ChunkId, file: FileId, length: u32) {
+        if let Some(mut chunk) = self.chunk(id) {
+            let was_snapshot_only = self.clear_snapshot_only(id, &chunk);
+            if chunk.in_parts {
+                chunk.refs += u64::from(length);
+                return self.put(id, &chunk);
+            }
+            chunk.refs += 1;
+            if was_snapshot_only {
+                chunk.owner = Owner::File(file);
+                return self.put(id, &chunk);
+            }
+            self.put(id, &chunk);
+            self.shared_bytes += chunk.bytes();
+            *self.sharers.entry((id, file)).or_default() += 1;
+        }
+    }
+
+    /// Releases the reference of `by` to `length` bytes. Returns whether it was the last one and the chunk
+    /// was removed.
+    pub(crate) fn release(&mut self, id: ChunkId, by: Owner, length: u32) -> bool {
+        let Some(mut chunk) = self.chunk(id) else { return false };
+        if chunk.in_parts {
+            chunk.refs = chunk.refs.saturating_sub(length.into());
+            self.put(id, &chunk);
+            // A chunk that a pack is still appending to stays until it is sealed.
+            if chunk.refs > 0 || chunk.open().is_some() || self.keep(id, &chunk) {
+                return false;
+            }
+            self.forget(id, &chunk);
+            return true;
+        }
+        chunk.refs -= 1;
+        if chunk.refs > 0 {
+            self.shared_bytes -= chunk.bytes();
+            let own = match by {
+                Owner::File(file) if self.sharers.contains_key(&(id, file)) => Some(file),
+                _ => None,
+            };
+            // If the owner releases the chunk, one of the other files becomes its owner.
+            let heir = || {
+                self.sharers
+                    .range((id, FileId(0))..=(id, FileId(u64::MAX)))
+                    .next()
+                    .map(|((_, file), _)| *file)
+            };
+            if let Some(file) = own.or_else(heir) {
+                if own.is_none() {
+                    chunk.owner = Owner::File(file);
+                }
+                if let Entry::Occupied(mut times) = self.sharers.entry((id, file)) {
+                    *times.get_mut() -= 1;
+                    if *times.get() == 0 {
+                        times.remove();
+                    }
+                }
+            }
+            self.put(id, &chunk);
+            return false;
+        }
+        self.upload_bytes -= chunk.upload_bytes();
+        if self.keep(id, &chunk) {
+            chunk.owner = Owner::File(FileId(0));
+            self.put(id, &chunk);
+            return false;
+        }
+        self.forget(id, &chunk);
+        true
+    }
+
+    /// Removes an unreferenced chunk. A shard stays as a dead one, because the rest of its stripe needs its
+    /// data.
+    fn forget(&mut self, id: ChunkId, chunk: &Chunk) {
+        self.dead_bytes -= chunk.dead_bytes();
+        self.scratch -= chunk.scratch();
+        self.open.remove(&id);
+        match chunk.group.zip(chunk.sealed(id)) {
+            Some(((group, _), sealed)) => self.put(id, &unowned(sealed, (group, ShardRole::Dead))),
+            None => drop(self.chunks.remove(&key(id.0))),
+        }
+    }
+
+    /// Retains an unreferenced chunk as snapshot-only if a snapshot may need it. Returns whether it did.
+    fn keep(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
+        if id >= self.kept.before || chunk.open().is_some() {
+            return false;
+        }
+        self.kept.chunks.insert(id, self.kept.now);
+        self.kept.latest = self.kept.now;
+        self.kept.bytes += chunk.bytes();
+        self.kept.in_parts += chunk.dead_bytes();
+        true
+    }
+
+    /// Clears a chunk's snapshot-only state, because it is referenced again or about to be freed. Returns
+    /// whether it was snapshot-only.
+    fn clear_snapshot_only(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
+        let was_snapshot_only = self.kept.chunks.remove(&id).is_some();
+        if was_snapshot_only {
+            self.kept.bytes = self.kept.bytes.saturating_sub(chunk.bytes());
+            self.kept.in_parts = self.kept.in_parts.saturating_sub(chunk.dead_bytes());
+        }
+        was_snapshot_only
+    }
+
+    /// Frees a snapshot-only chunk that no snapshot needs, provided that it has been unreferenced since
+    /// record `since`.
+    pub(crate) fn free_snapshot_only(&mut self, id: ChunkId, since: u64) -> bool {
+        let Some(chunk) = self.chunk(id).filter(|_| self.kept.chunks.get(&id).is_some_and(|at| *at <= since))
+        else {
+            return false;
+        };
+        self.clear_snapshot_only(id, &chunk);
+        self.forget(id, &chunk);
+        true
+    }
+}

@@ -1,0 +1,97 @@
+//! The catalog's side of compaction: repoints a file's extents from mostly dead chunks to copies in a pack.
+//! The file's content does not change.
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::chunks::Owner;
+use super::file::{Extent, File};
+use super::packs::EditFiles;
+use crate::names::node::Node;
+use crate::names::permission;
+use crate::{Catalog, Event};
+use cairn_core_types::error::MasterError;
+use cairn_core_types::levels;
+use cairn_core_types::message::{Edit, Edited, Piece};
+
+impl Catalog {
+    /// Applies [`Edit::Move`], provided that the file still has that extent at that offset.
+    pub(crate) fn apply_extent_move(
+        &mut self,
+        plan: &EditFiles<'_>,
+        edit: &Edit,
+        moved: &mut Vec<Extent>,
+        events: &mut Vec<Event>,
+    ) -> Result<Edited, MasterError> {
+        let Edit::Move { file: id, offset, chunk, from, piece, keep } = edit else {
+            return Err(MasterError::Protocol("the edit is not a move".into()));
+        };
+        if !permission::is_root(plan.identity) {
+            return Err(permission::denied(&id.to_string(), "root"));
+        }
+        let changed = || MasterError::Changed(id.to_string());
+        // A file that is being freed must not change.
+        self.check_ancestors(plan.identity, *id).map_err(|_| changed())?;
+        let node = self.namespace.node(*id).filter(|_| !self.packs.contains(id)).ok_or_else(changed)?;
+        let file = node.file().ok_or_else(changed)?.clone();
+        let old = Extent::new(*chunk, *from, piece.length);
+        let to = offset.checked_add(piece.length.into()).ok_or_else(changed)?;
+        let (_, start, found) =
+            self.namespace.extents.from(*id, &file, *offset).next().ok_or_else(changed)?;
+        let inside = offset.checked_sub(start).ok_or_else(changed)?;
+        let is_there = found.chunk == *chunk && u64::from(found.offset) + inside == u64::from(*from);
+        if !is_there || to > start + u64::from(found.length) {
+            return Err(changed());
+        }
+        self.check_moved(plan, &file, piece)?;
+        let new = Extent { is_hole: found.is_hole, ..self.extent_of(plan.pack, piece)? };
+        let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
+        let joins = self.has_joined_level();
+        let touched = node.changed.filter(|_| joins);
+        self.namespace.change(*id, node, at, |extents, file| {
+            extents.replace(*id, file, (*offset, to), &[new], joins);
+        });
+        if touched.is_some() {
+            let mut node = self.namespace.known(*id);
+            node.changed = touched;
+            self.namespace.put(*id, &node);
+        }
+        self.chunks.make_partially_referenced(old.chunk);
+        self.chunks.share(new.chunk, *id, new.length);
+        self.raise_targets(*id, &[new], events);
+        // No class applies to a deleted file, but it must keep its redundancy while it can be restored.
+        if self.rules.level >= levels::SAFETY
+            && self.has_classes()
+            && self.is_discarded(*id)
+            && self.chunk(old.chunk).is_some_and(|old| self.raise_target(new.chunk, old.keeping()))
+        {
+            events.push(Event::TargetsChanged(Vec::from([new.chunk])));
+        }
+        match keep {
+            true => moved.push(old),
+            false => self.release(Vec::from([(old.chunk, Owner::File(*id), old.length)]), false, events),
+        }
+        Ok(Edited::Done { offset: *offset, length, content })
+    }
+
+    /// Checks that `piece`, a range of a pack, may replace an extent of `file`.
+    pub(crate) fn check_moved(
+        &self,
+        plan: &EditFiles<'_>,
+        file: &File,
+        piece: &Piece,
+    ) -> Result<(), MasterError> {
+        if file.length == u64::from(piece.length) && !file.is_crc_unknown && file.crc != piece.crc {
+            // The copy is corrupt or the original was misread. In either case, keep the old data.
+            return Err(MasterError::InvalidArgument(
+                "the moved data does not match the file's checksum".into(),
+            ));
+        }
+        let pack = self.namespace.node(plan.pack);
+        let replication = pack.as_ref().and_then(Node::file).map_or(0, |pack| pack.options.replication);
+        if replication < file.options.replication && !self.has_classes() {
+            return Err(MasterError::InvalidArgument("the file has more replicas than the pack".into()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,121 @@
+//! Creates files from existing chunks, for copies and concatenations. No data moves; a chunk lives as long as
+//! anything refers to it (chunk protocol, rule 19).
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::file::File;
+use crate::apply::Plan;
+use crate::changes::Discard;
+use crate::names::namespace::Place;
+use crate::names::node::Node;
+use crate::names::path::Path;
+use crate::names::permission::READ;
+use crate::{Catalog, Event};
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{Identity, MasterReply, StorageOptions};
+use cairn_core_types::time::UnixMs;
+
+/// The maximum number of extents in such a file, since one command references them all: 12.8 TB in chunks of
+/// 64 MiB.
+const MAX_EXTENTS: usize = 200_000;
+
+/// A file to create from other files.
+pub(crate) struct Concat<'a> {
+    identity: &'a Identity,
+    sources: Vec<FileId>,
+    options: StorageOptions,
+    pub(crate) to: Place,
+    pub(crate) length: u64,
+    path: String,
+    mode: u16,
+    replaced: Option<Discard<'a>>,
+}
+
+impl Catalog {
+    pub(crate) fn prepare_concat<'a>(
+        &self,
+        identity: &'a Identity,
+        sources: &[String],
+        to: &str,
+        replace: bool,
+        mode: u16,
+        undelete_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        self.check_whole_file_mode(mode)?;
+        let mut length = 0_u64;
+        let mut found = Vec::with_capacity(sources.len());
+        let (mut options, mut extents): (Option<StorageOptions>, _) = (None, 0);
+        for source in sources {
+            let path = Path::parse(source)?;
+            let (names, id, node, snapshot) = self.found(identity, &path)?;
+            let file = node.regular_file(|| path.text().into())?;
+            names.require(identity, &node, READ, path.text())?;
+            let first = options.get_or_insert(file.options);
+            if first.replication != file.options.replication && !self.has_classes() {
+                return Err(MasterError::InvalidArgument(format!(
+                    "{source} has {} replicas and {} has {}; rewrite one so that the counts match",
+                    file.options.replication, sources[0], first.replication
+                )));
+            }
+            if first.replication < file.options.replication {
+                *first = file.options;
+            }
+            extents += file.extents as usize;
+            length = length.saturating_add(file.length);
+            found.push(self.marked(snapshot, id));
+        }
+        let options =
+            options.ok_or_else(|| MasterError::InvalidArgument("no source file was given".into()))?;
+        if extents > MAX_EXTENTS {
+            return Err(MasterError::InvalidArgument(format!(
+                "{to} would have {extents} chunks; at most {MAX_EXTENTS} can be shared with other files"
+            )));
+        }
+        let path = Path::parse(to)?;
+        let place = self.whole_file_place(identity, &path, replace, mode)?;
+        let replaced = place.existing.map(|node| Discard::new(node, to, identity, undelete_ms));
+        Ok(Plan::Concat(Concat {
+            identity,
+            sources: found,
+            options,
+            to: place,
+            length,
+            path: to.into(),
+            mode,
+            replaced,
+        }))
+    }
+
+    pub(crate) fn commit_concat(
+        &mut self,
+        plan: &Concat<'_>,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> MasterReply {
+        let (mut extents, mut new) = (Vec::new(), File::new(plan.options));
+        for id in &plan.sources {
+            let Some((names, id, _)) = self.names_with(*id) else { continue };
+            let node = names.node(id);
+            let Some(file) = node.as_ref().and_then(Node::file) else { continue };
+            extents.extend(names.extents.from(id, file, 0).map(|(_, _, extent)| extent));
+            new.extend_crc(Some(file.crc).filter(|_| !file.is_crc_unknown), file.length);
+        }
+        if let Some(replaced) = &plan.replaced {
+            self.commit_discard(replaced, at);
+        }
+        let shared = extents.clone();
+        let id = self.create_whole_file(plan.identity, &plan.to, plan.mode, (new, extents), at);
+        for extent in &shared {
+            self.chunks.share(extent.chunk, id, extent.length);
+        }
+        if let Some(replaced) = &plan.replaced {
+            self.inherit_class(replaced.node, id);
+        }
+        self.raise_targets(id, &shared, events);
+        let node = self.namespace.node(id).expect("the file was just created");
+        MasterReply::Status(self.namespace.status(id, &node, &plan.path))
+    }
+}

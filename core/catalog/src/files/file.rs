@@ -1,0 +1,393 @@
+//! File contents, represented as lists of extents.
+
+use alloc::vec::Vec;
+
+use crate::tree::Tree;
+use crate::tree::number::{self, put_each, put_key, take, take_key};
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::message::StorageOptions;
+use cairn_core_types::payload;
+
+/// A range of a chunk. Chunks hold at most 1 GiB, so 32 bits suffice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Extent {
+    pub(crate) chunk: ChunkId,
+    pub(crate) offset: u32,
+    pub(crate) length: u32,
+    /// The bytes are zeros that stand for a hole in a sparse file.
+    pub(crate) is_hole: bool,
+}
+
+impl Extent {
+    /// Returns an extent that holds data.
+    pub(crate) fn new(chunk: ChunkId, offset: u32, length: u32) -> Extent {
+        Extent { chunk, offset, length, is_hole: false }
+    }
+
+    /// Returns the same range of the chunk, without the hole flag.
+    pub(crate) fn as_data(self) -> Extent {
+        Extent { is_hole: false, ..self }
+    }
+
+    fn hole_bytes(self) -> u64 {
+        if self.is_hole { self.length.into() } else { 0 }
+    }
+}
+
+/// The contents of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct File {
+    pub(crate) length: u64,
+    pub(crate) crc: u32,
+    pub(crate) options: StorageOptions,
+    /// The replica count and quorum that the file was created with, if a class has changed them. They are part of the
+    /// node so that snapshots keep them.
+    pub(crate) original: Option<[u8; 2]>,
+    /// The number of extents.
+    pub(crate) extents: u32,
+    /// The chunk and offset of a file with a single extent, which is the common case. Other files have one
+    /// row per extent in [`Extents`].
+    pub(crate) only: Option<(ChunkId, u32)>,
+    /// The content id, if the file was overwritten. Otherwise the file's own id serves as its content id.
+    pub(crate) content: Option<FileId>,
+    /// The file's checksum is unknown.
+    pub(crate) is_crc_unknown: bool,
+    /// The total length of the extents that are holes.
+    pub(crate) holes: u64,
+}
+
+impl File {
+    /// Returns an empty file.
+    pub(crate) fn new(options: StorageOptions) -> File {
+        File {
+            length: 0,
+            crc: 0,
+            options,
+            original: None,
+            extents: 0,
+            only: None,
+            content: None,
+            is_crc_unknown: false,
+            holes: 0,
+        }
+    }
+
+    /// Returns the extent of a single-extent file.
+    pub(crate) fn whole(&self) -> Option<Extent> {
+        self.only.map(|(chunk, offset)| Extent {
+            chunk,
+            offset,
+            length: self.length as u32,
+            is_hole: self.holes > 0,
+        })
+    }
+
+    /// Extends the file's checksum by `length` appended bytes, whose checksum is `crc` if known.
+    pub(crate) fn extend_crc(&mut self, crc: Option<u32>, length: u64) {
+        self.is_crc_unknown |= crc.is_none();
+        self.crc = if self.is_crc_unknown { 0 } else { payload::combine(self.crc, crc.unwrap_or(0), length) };
+    }
+}
+
+/// The extents of files that have more than one, keyed by file and offset.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Extents {
+    pub(crate) rows: Tree,
+}
+
+/// Returns the key of a row of [`Extents`].
+pub(crate) fn key(file: FileId, offset: u64) -> Vec<u8> {
+    let mut key = number::key(file.0);
+    put_key(&mut key, offset);
+    key
+}
+
+/// Decodes a row into file, file offset, index and extent.
+fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
+    let (file, start) = (FileId(take_key(&mut key)?), take_key(&mut key)?);
+    let (index, chunk) = (take(&mut row)? as u32, ChunkId(take(&mut row)?));
+    Some((
+        file,
+        start,
+        index,
+        Extent {
+            chunk,
+            offset: take(&mut row)? as u32,
+            length: take(&mut row)? as u32,
+            is_hole: !row.is_empty(),
+        },
+    ))
+}
+
+/// Decodes a row of [`Extents`] into file, file offset and extent.
+pub(crate) fn place_of(key: &[u8], row: &[u8]) -> Option<(FileId, u64, Extent)> {
+    read(key, row).map(|(file, start, _, extent)| (file, start, extent))
+}
+
+/// Returns a row of [`Extents`] with `old` replaced by `new`, or `None` if it does not hold `old`.
+pub(crate) fn moved(key: &[u8], row: &[u8], old: Extent, new: Extent) -> Option<Vec<u8>> {
+    let (_, _, index, extent) = read(key, row)?;
+    (extent.as_data() == old).then(|| write(index, Extent { is_hole: extent.is_hole, ..new }))
+}
+
+fn write(index: u32, Extent { chunk, offset, length, is_hole }: Extent) -> Vec<u8> {
+    let mut row = Vec::with_capacity(24);
+    put_each(&mut row, [index.into(), chunk.0, offset.into(), length.into()]);
+    row.extend(is_hole.then_some(1));
+    row
+}
+
+impl Extents {
+    /// Returns the extent that starts exactly at `offset`, if it has a row.
+    pub(crate) fn at(&self, file: FileId, offset: u64) -> Option<Extent> {
+        let key = key(file, offset);
+        read(&key, self.rows.get(&key)?).map(|(.., extent)| extent)
+    }
+
+    /// The extents from the one that holds byte `offset` on: `(index, file offset, extent)`.
+    pub(crate) fn from(
+        &self,
+        id: FileId,
+        file: &File,
+        offset: u64,
+    ) -> impl Iterator<Item = (u32, u64, Extent)> + use<'_> {
+        let only = file.whole().filter(|_| offset < file.length).map(|extent| (0, 0, extent));
+        let has_rows = file.extents > 0 && file.only.is_none();
+        only.into_iter().chain(has_rows.then(|| self.rows_from(id, offset)).into_iter().flatten())
+    }
+
+    fn rows_from(&self, id: FileId, offset: u64) -> impl Iterator<Item = (u32, u64, Extent)> + '_ {
+        // The extent that contains the offset starts at or before it.
+        let start = self.rows.before(&key(id, offset.saturating_add(1)));
+        let mut rows = self.rows.from(&start.map_or_else(|| key(id, 0), |(start, _)| start));
+        let next = move || loop {
+            let (key, row) = rows.next()?;
+            let (file, start, index, extent) = read(key, row)?;
+            match file.cmp(&id) {
+                // The row before this file's first.
+                core::cmp::Ordering::Less => {}
+                core::cmp::Ordering::Equal => return Some((index, start, extent)),
+                core::cmp::Ordering::Greater => return None,
+            }
+        };
+        core::iter::from_fn(next)
+            .skip_while(move |(_, start, extent)| start + u64::from(extent.length) <= offset)
+    }
+
+    /// Iterates over the rows of all files, starting at `file` and `offset`: `(file, file offset, extent)`.
+    pub(super) fn all_from(
+        &self,
+        file: FileId,
+        offset: u64,
+    ) -> impl Iterator<Item = (FileId, u64, Extent)> + '_ {
+        let mut rows = self.rows.from(&key(file, offset));
+        core::iter::from_fn(move || rows.next().and_then(|(key, row)| place_of(key, row)))
+    }
+
+    /// Adds an extent at the end of a file.
+    pub(crate) fn push(&mut self, id: FileId, file: &mut File, extent: Extent) {
+        self.spread(id, file);
+        if file.extents == 0 && file.length == 0 {
+            file.only = Some((extent.chunk, extent.offset));
+        } else {
+            self.insert(id, file.length, file.extents, extent);
+        }
+        file.extents += 1;
+        file.length += u64::from(extent.length);
+        file.holes += extent.hole_bytes();
+    }
+
+    /// Moves the inline extent of a single-extent file into a row.
+    fn spread(&mut self, id: FileId, file: &mut File) {
+        if let Some(extent) = file.whole() {
+            file.only = None;
+            self.insert(id, 0, 0, extent);
+        }
+    }
+
+    /// Replaces the bytes `from..to` with `new`. `from` must be within the file or at its end. Returns the
+    /// removed ranges, whose chunks become partially referenced. With `joins`, adjacent extents that are
+    /// contiguous in their chunk are merged.
+    pub(crate) fn replace(
+        &mut self,
+        id: FileId,
+        file: &mut File,
+        (from, to): (u64, u64),
+        new: &[Extent],
+        joins: bool,
+    ) -> Vec<Extent> {
+        self.spread(id, file);
+        let mut covered = Vec::new();
+        if from < to && file.extents > 0 {
+            let rows = self.rows_from(id, from).take_while(|(_, start, _)| *start < to);
+            covered.extend(rows.map(|(_, start, extent)| (start, extent)));
+        }
+        let mut gone = Vec::with_capacity(covered.len());
+        for (start, extent) in covered {
+            let end = start + u64::from(extent.length);
+            let part = |a: u64, b: u64| Extent {
+                offset: extent.offset + (a - start) as u32,
+                length: (b - a) as u32,
+                ..extent
+            };
+            self.rows.remove(&key(id, start));
+            file.extents -= 1;
+            for (a, b) in [(start, from), (to, end)] {
+                if a < b {
+                    self.insert(id, a, 0, part(a, b));
+                    file.extents += 1;
+                }
+            }
+            gone.push(part(start.max(from), end.min(to)));
+        }
+        file.holes -= gone.iter().map(|extent| extent.hole_bytes()).sum::<u64>();
+        let mut at = from;
+        for extent in new {
+            self.insert(id, at, 0, *extent);
+            file.extents += 1;
+            file.holes += extent.hole_bytes();
+            at += u64::from(extent.length);
+        }
+        file.length = if to >= file.length { at } else { file.length };
+        if joins {
+            self.join(id, file, from, at);
+        }
+        self.gather(id, file);
+        gone
+    }
+
+    /// Merges contiguous extents, from the one that ends at `from` to the one that starts at `to`.
+    fn join(&mut self, id: FileId, file: &mut File, from: u64, to: u64) {
+        let rows = self.rows_from(id, from.saturating_sub(1)).take_while(|(_, start, _)| *start <= to);
+        let mut joined: Vec<(u64, Extent, u32)> = Vec::new();
+        let mut gone = Vec::new();
+        for (_, start, extent) in rows {
+            match joined.last_mut() {
+                Some((_, last, count))
+                    if (last.chunk, last.is_hole) == (extent.chunk, extent.is_hole)
+                        && last.offset + last.length == extent.offset =>
+                {
+                    last.length += extent.length;
+                    *count += 1;
+                    gone.push(start);
+                }
+                _ => joined.push((start, extent, 1)),
+            }
+        }
+        file.extents -= gone.len() as u32;
+        for start in gone {
+            self.rows.remove(&key(id, start));
+        }
+        for (start, extent, _) in joined.into_iter().filter(|(.., count)| *count > 1) {
+            self.insert(id, start, 0, extent);
+        }
+    }
+
+    /// Stores the extent inline again if the file has only one.
+    fn gather(&mut self, id: FileId, file: &mut File) {
+        let first = if file.extents == 1 { self.rows_from(id, 0).next() } else { None };
+        if let Some((_, 0, extent)) = first
+            && u64::from(extent.length) == file.length
+        {
+            self.rows.remove(&key(id, 0));
+            file.only = Some((extent.chunk, extent.offset));
+        }
+    }
+
+    fn insert(&mut self, id: FileId, start: u64, index: u32, extent: Extent) {
+        self.rows.insert(&key(id, start), &write(index, extent));
+    }
+
+    /// Removes the last extent of a file that is being freed. The file's length is not updated.
+    pub(crate) fn pop(&mut self, id: FileId, file: &mut File) -> Option<Extent> {
+        if file.extents == 0 {
+            return None;
+        }
+        file.extents -= 1;
+        if let Some((chunk, offset)) = file.only.take() {
+            return Some(Extent::new(chunk, offset, file.length as u32));
+        }
+        let (last, row) = self.rows.before(&key(FileId(id.0 + 1), 0))?;
+        let (_, _, _, extent) = read(&last, row).filter(|(file, ..)| *file == id)?;
+        self.rows.remove(&last);
+        Some(extent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn every_offset_resolves_to_its_extent(
+            lengths in proptest::collection::vec((0_u32..2, 1_u32..50), 0..300),
+            others in 0_usize..3,
+        ) {
+            let (mut extents, options) = (Extents::default(), StorageOptions::default());
+            let id = FileId(300);
+            for other in [FileId(2), FileId(299), FileId(301)] {
+                let mut file = File::new(options);
+                (0..others).for_each(|_| extents.push(other, &mut file, Extent::new(ChunkId(9), 0, 1000)));
+            }
+            let mut file = File::new(options);
+            let list: Vec<Extent> = lengths.iter().enumerate()
+                .map(|(i, (offset, length))| Extent::new(ChunkId(i as u64 + 1), *offset, *length)).collect();
+            list.iter().for_each(|extent| extents.push(id, &mut file, *extent));
+            prop_assert_eq!(file.length, list.iter().map(|e| u64::from(e.length)).sum::<u64>());
+            let mut place = 0;
+            for (index, extent) in list.iter().enumerate() {
+                for offset in [place, place + u64::from(extent.length) - 1] {
+                    prop_assert_eq!(extents.from(id, &file, offset).next(), Some((index as u32, place, *extent)));
+                    prop_assert_eq!(extents.from(id, &file, offset).count(), list.len() - index);
+                }
+                place += u64::from(extent.length);
+            }
+            prop_assert_eq!(extents.from(id, &file, file.length).next(), None);
+            for extent in list.iter().rev() {
+                prop_assert_eq!(extents.pop(id, &mut file), Some(*extent));
+            }
+            prop_assert_eq!((extents.pop(id, &mut file), file.extents), (None, 0));
+        }
+
+        /// Compares with a model that stores the chunk position of every byte.
+        #[test]
+        fn replacing_a_range_preserves_all_other_bytes(
+            steps in proptest::collection::vec((0_u64..40, 0_u64..30, 0_u32..20), 1..60),
+            joins in any::<bool>(),
+        ) {
+            let (mut extents, id) = (Extents::default(), FileId(7));
+            let (mut file, mut model, mut next) = (File::new(StorageOptions::default()), Vec::new(), 0_u32);
+            let places = |extent: &Extent| {
+                let chunk = extent.chunk;
+                (extent.offset..extent.offset + extent.length).map(move |place| (chunk, place)).collect::<Vec<_>>()
+            };
+            for (from, covered, length) in steps {
+                let from = from.min(file.length);
+                // An overwrite replaces as many bytes as it writes. Only at the end of the file may the
+                // lengths differ.
+                let to = if from + covered >= file.length { file.length } else { from + u64::from(length) };
+                let to = to.min(file.length);
+                let new = Extent::new(ChunkId(3), next, length);
+                let new = if length > 0 { Vec::from([new]) } else { Vec::new() };
+                let to = if new.is_empty() { file.length } else { to.max(from) };
+                next += length;
+                let gone = extents.replace(id, &mut file, (from, to), &new, joins);
+                let was: Vec<_> = model.splice(from as usize..to as usize, new.iter().flat_map(places)).collect();
+                prop_assert_eq!(gone.iter().flat_map(places).collect::<Vec<_>>(), was);
+                prop_assert_eq!(file.length, model.len() as u64);
+                let all: Vec<_> = extents.from(id, &file, 0).collect();
+                prop_assert_eq!(all.len(), file.extents as usize);
+                let goes_on = |pair: &[(u32, u64, Extent)]| pair[0].2.offset + pair[0].2.length == pair[1].2.offset;
+                prop_assert!(!joins || !all.windows(2).any(goes_on), "{:?}", all);
+                let mut at = 0;
+                for (_, start, extent) in &all {
+                    prop_assert_eq!(*start, at);
+                    at += u64::from(extent.length);
+                }
+                prop_assert_eq!(all.iter().flat_map(|(_, _, e)| places(e)).collect::<Vec<_>>(), model.clone());
+            }
+        }
+    }
+}

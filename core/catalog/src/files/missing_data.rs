@@ -1,0 +1,55 @@
+//! Finds files that have lost data in partially referenced chunks.
+//!
+//! This needs a scan, because the chunk table names only the pack of such a chunk. The chunk may also be
+//! healthy but too short for some of its files: if more disks fail than the replication tolerates, it is
+//! sealed without the data that only those disks held.
+
+use alloc::vec::Vec;
+
+use super::chunks::{Chunk, ChunkState};
+use crate::Catalog;
+use cairn_core_types::id::{ChunkId, FileId};
+
+/// The maximum number of files and extents examined for one page, unless a single file has more.
+const SCAN_BUDGET: usize = 20_000;
+
+impl Catalog {
+    /// Returns up to `limit` files with missing data, in id order from `first`, each with its first affected
+    /// chunk. Also returns the id at which to continue, if there may be more. `is_there` reports whether any
+    /// replica of a chunk exists.
+    pub fn files_with_missing_data(
+        &self,
+        first: FileId,
+        limit: usize,
+        is_there: impl Fn(ChunkId, &Chunk) -> bool,
+    ) -> (Vec<(FileId, ChunkId)>, Option<FileId>) {
+        let end_of = |id: ChunkId| match self.chunk(id) {
+            // For any other chunk, the table names the file.
+            Some(chunk) if !chunk.in_parts => u64::MAX,
+            Some(chunk) if !is_there(id, &chunk) => 0,
+            Some(Chunk { state: ChunkState::Sealed { length, .. }, .. }) => length,
+            _ => u64::MAX,
+        };
+        let (mut found, mut next, mut looks) = (Vec::new(), first, 0);
+        // Consecutive extents are usually in the same chunk, so cache the last lookup.
+        let mut last = (ChunkId(0), u64::MAX);
+        while looks < SCAN_BUDGET && found.len() < limit {
+            let Some((id, node)) = self.namespace.node_from(next) else { return (found, None) };
+            next = FileId(id.0 + 1);
+            looks += 1;
+            // A nameless file is a pack, or holds the old extents of moved data.
+            let Some(file) = node.file().filter(|_| !node.name.is_empty()) else { continue };
+            for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
+                looks += 1;
+                if last.0 != extent.chunk {
+                    last = (extent.chunk, end_of(extent.chunk));
+                }
+                if u64::from(extent.offset) + u64::from(extent.length) > last.1 {
+                    found.push((id, extent.chunk));
+                    break;
+                }
+            }
+        }
+        (found, Some(next))
+    }
+}

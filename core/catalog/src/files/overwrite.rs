@@ -1,0 +1,74 @@
+//! Overwrites: atomic replacements that follow the permission rules of `open` with `O_TRUNC`. The caller needs
+//! write permission on the old file instead of its directory, and the new file gets the old one's attributes.
+
+use alloc::vec::Vec;
+
+use super::file::{Extent, File};
+use crate::Catalog;
+use crate::names::namespace::{Attributes, Place};
+use crate::names::node::Node;
+use crate::names::path::Path;
+use crate::names::permission::WRITE;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
+use cairn_core_types::message::{CreationMode, Identity};
+use cairn_core_types::time::UnixMs;
+
+/// New contents must not run with the privileges that were granted to the old ones.
+const SET_ID_BITS: u16 = 0o6000;
+
+impl Catalog {
+    /// If `mode` requests an overwrite, returns the creation mode for the case that the name is free.
+    fn overwrite_mode(&self, mode: u16) -> Option<u16> {
+        CreationMode::of_overwrite(mode).filter(|_| self.rules.level >= levels::DURABILITY)
+    }
+
+    /// Like `check_creation_mode`, for the requests that can overwrite.
+    pub(super) fn check_whole_file_mode(&self, mode: u16) -> Result<(), MasterError> {
+        self.check_creation_mode(self.overwrite_mode(mode).unwrap_or(mode))
+    }
+
+    /// Like `file_place`, for the requests that can overwrite.
+    pub(super) fn whole_file_place(
+        &self,
+        identity: &Identity,
+        path: &Path<'_>,
+        replace: bool,
+        mode: u16,
+    ) -> Result<Place, MasterError> {
+        if replace && self.overwrite_mode(mode).is_some() && !path.parts().is_empty() {
+            self.check_not_in_snapshot([path.text(), ""])?;
+            let place = self.namespace.place(identity, path)?;
+            if let Some(existing) = place.existing {
+                let old = self.namespace.known(self.namespace.file_at(existing));
+                old.regular_file(|| path.text().into())?;
+                self.namespace.require(identity, &old, WRITE, path.text())?;
+                return Ok(place);
+            }
+        }
+        self.file_place(identity, path, replace)
+    }
+
+    /// Creates a file at the result of `whole_file_place`, whose old file the caller has moved to the trash.
+    pub(super) fn create_whole_file(
+        &mut self,
+        identity: &Identity,
+        place: &Place,
+        mode: u16,
+        contents: (File, Vec<Extent>),
+        at: UnixMs,
+    ) -> FileId {
+        let overwrite = self.overwrite_mode(mode);
+        let Some(existing) = overwrite.and(place.existing) else {
+            let attributes = self.new_file_attributes(identity, place.parent, overwrite.unwrap_or(mode));
+            return self.namespace.create_file(place, attributes, contents, at);
+        };
+        let old = self.namespace.file_at(existing);
+        let Node { owner, group, mode, acls, .. } = self.namespace.known(old);
+        let attributes = Attributes { owner, group, mode: mode & !SET_ID_BITS, acls };
+        let new = self.namespace.create_file(place, attributes, contents, at);
+        self.copy_xattrs(old, new);
+        new
+    }
+}

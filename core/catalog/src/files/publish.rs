@@ -1,0 +1,159 @@
+//! Publishes a finished file: gives it its final path and its object metadata in one step, provided that the
+//! destination is in the state that the caller expects. Object metadata, such as a content type or a hash, is
+//! opaque to Cairn.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
+
+use crate::apply::Plan;
+use crate::changes::Rename;
+use crate::files::packs::EditFiles;
+use crate::names::namespace::{Attributes, NOWHERE};
+use crate::names::node::Node;
+use crate::names::path::Path;
+use crate::names::permission::WRITE;
+use crate::names::search_permission::conceal;
+use crate::tree::number::key;
+use crate::{Catalog, Event};
+use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{Edit, Edited, Identity, MasterReply, Replaces};
+use cairn_core_types::time::UnixMs;
+
+/// A file, the rename that moves it if any, and its new object metadata.
+pub(crate) struct Publish<'a> {
+    node: FileId,
+    moved: Option<Box<Plan<'a>>>,
+    path: &'a str,
+    notes: &'a str,
+    by: &'a Identity,
+    /// The creation mode, if the file is to inherit from its destination like a new one.
+    mode: Option<u16>,
+}
+
+impl Publish<'_> {
+    /// Returns the file, if it is moved.
+    pub(crate) fn moved(&self) -> Option<FileId> {
+        self.moved.as_ref().map(|_| self.node)
+    }
+
+    /// The rename that moves the file, if there is one.
+    pub(crate) fn rename(&self) -> Option<&Rename<'_>> {
+        match self.moved.as_deref() {
+            Some(Plan::Rename(rename)) => Some(rename),
+            _ => None,
+        }
+    }
+}
+
+impl Catalog {
+    pub(crate) fn prepare_publish<'a>(
+        &self,
+        identity: &'a Identity,
+        (from, to): (&'a str, &'a str),
+        replaces: Replaces,
+        notes: &'a str,
+        undelete_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        if notes.len() > MAX_OBJECT_METADATA_BYTES {
+            return Err(MasterError::InvalidArgument(format!(
+                "{} bytes of object metadata; at most {MAX_OBJECT_METADATA_BYTES} are allowed per file",
+                notes.len()
+            )));
+        }
+        let (source, target) = (Path::parse(from)?, Path::parse(to)?);
+        let (node, found) = self.namespace.find(identity, &source)?;
+        let there = match source.parts() == target.parts() {
+            true => Some(node),
+            false => self.namespace.place(identity, &target)?.existing,
+        };
+        self.check_replaces(replaces, there, to)?;
+        let moved = match source.parts() == target.parts() {
+            true => {
+                if !self.namespace.owns(identity, &found) {
+                    self.namespace.require(identity, &found, WRITE, from)?;
+                }
+                None
+            }
+            false => Some(Box::new(self.prepare_rename(identity, from, to, true, undelete_ms)?)),
+        };
+        Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None }))
+    }
+
+    /// Checks the precondition on the destination `to`, which currently holds `there`.
+    fn check_replaces(&self, replaces: Replaces, there: Option<FileId>, to: &str) -> Result<(), MasterError> {
+        match (replaces, there) {
+            (Replaces::Anything, _) | (Replaces::Nothing, None) => {}
+            (Replaces::File(expected), Some(there)) if self.namespace.content_of(there) == expected => {}
+            (Replaces::Nothing, Some(_)) => return Err(MasterError::AlreadyExists(to.into())),
+            (Replaces::File(_), _) => return Err(MasterError::Changed(to.into())),
+        }
+        Ok(())
+    }
+
+    /// Applies [`Edit::Publish`].
+    pub(crate) fn publish_file(
+        &mut self,
+        plan: &EditFiles<'_>,
+        edit: &Edit,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> Result<Edited, MasterError> {
+        let &Edit::Publish { ref path, replaces, mode, ref notes, piece } = edit else {
+            return Err(MasterError::Protocol("the edit does not publish a file".into()));
+        };
+        let there = self.file_place(plan.identity, &Path::parse(path)?, true)?.existing;
+        self.check_replaces(replaces, there, "")?;
+        let extent = piece.map(|piece| self.extent_of(plan.pack, &piece)).transpose()?;
+        let make = Edit::Make { path: path.clone(), replace: true, mode, modified: None, piece };
+        let made = self.make_file(plan, &make, at, events)?;
+        if let Edited::Made(status) = &made {
+            // Stored after the status was taken, so that the deduplication table need not hold the metadata.
+            if !notes.is_empty() {
+                self.namespace.notes.insert(&key(status.node.0), notes.as_bytes());
+            }
+            // The writer chose the pack by a storage class that may have changed since.
+            self.raise_targets(status.node, extent.as_slice(), events);
+        }
+        Ok(made)
+    }
+
+    /// Turns the plan of a publish into one that also gives the file the attributes of a new one.
+    pub(crate) fn prepare_publish_new<'a>(&self, plan: Plan<'a>, mode: u16) -> Result<Plan<'a>, MasterError> {
+        self.check_creation_mode(mode)?;
+        let Plan::Publish(publish) = plan else { return Ok(plan) };
+        let node = self.namespace.known(publish.node);
+        self.require_owner(publish.by, &node, publish.path)?;
+        // Other names and running appenders would keep access under the old permissions.
+        let is_finished =
+            node.file().is_some() && node.parent != NOWHERE && self.tails.chunk(publish.node).is_none();
+        if !is_finished || publish.rename().is_none() {
+            return Err(MasterError::InvalidArgument(format!(
+                "{}: the source must be another path, and a regular file without hard links or appenders",
+                publish.path
+            )));
+        }
+        Ok(Plan::Publish(Publish { mode: Some(mode), ..publish }))
+    }
+
+    pub(crate) fn commit_publish(&mut self, plan: Publish<'_>, at: UnixMs) -> MasterReply {
+        if let Some(Plan::Rename(rename)) = plan.moved.map(|plan| *plan) {
+            self.commit_rename(rename, at);
+        }
+        if let Some(mode) = plan.mode {
+            let node = self.namespace.known(plan.node);
+            let Attributes { group, mode, acls, .. } = self.new_file_attributes(plan.by, node.parent, mode);
+            self.namespace.put(plan.node, &Node { group, mode, acls, ..node });
+        }
+        match plan.notes.is_empty() {
+            true => self.namespace.notes.remove(&key(plan.node.0)),
+            false => self.namespace.notes.insert(&key(plan.node.0), plan.notes.as_bytes()),
+        };
+        let node = self.namespace.known(plan.node);
+        let mut status = self.namespace.status(plan.node, &node, plan.path);
+        conceal(plan.by, &mut status);
+        MasterReply::Status(status)
+    }
+}

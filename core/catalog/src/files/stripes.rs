@@ -1,0 +1,361 @@
+//! Erasure-coded stripes: k sealed data chunks and m parity chunks, any k of which can reconstruct the others
+//! (`docs/internals/erasure-coding.md`).
+//!
+//! A stripe is identified by the id of its first parity chunk, and the other parity chunks have the following
+//! ids. Each shard has a row in the chunk table that names its stripe. A stripe cannot end while a data chunk
+//! depends on it for redundancy.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+use serde::{Deserialize, Serialize};
+
+use super::chunks::{Chunk, ChunkState, Owner};
+use crate::apply::Plan;
+use crate::tree::Tree;
+use crate::tree::number::{key, put_each, take, take_key};
+use crate::{Catalog, Event};
+use cairn_core_types::erasure::Code;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, ChunkVersion, FileId};
+use cairn_core_types::message::{SealedChunk, StorageClass};
+use cairn_core_types::time::UnixMs;
+
+/// A parity chunk has the version of a chunk that was sealed once.
+const PARITY_VERSION: ChunkVersion = ChunkVersion(2);
+
+/// The role of a chunk in its stripe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ShardRole {
+    /// A data chunk. It has one replica as long as its class is `cold`.
+    Data,
+    /// A data chunk that is being replicated again, whatever its class.
+    Leaving,
+    /// An unreferenced data chunk that only the other shards need.
+    Dead,
+    Parity,
+}
+
+impl ShardRole {
+    /// All roles, in the order of their row encodings, which start at 1.
+    pub(super) const ALL: [ShardRole; 4] =
+        [ShardRole::Data, ShardRole::Leaving, ShardRole::Dead, ShardRole::Parity];
+
+    /// Whether files or snapshots may refer to a chunk in this role.
+    pub fn is_live_data(self) -> bool {
+        matches!(self, ShardRole::Data | ShardRole::Leaving)
+    }
+}
+
+/// An erasure-coded stripe.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Stripe {
+    /// The data chunks, in shard order.
+    pub data: Vec<ChunkId>,
+    /// The number of parity chunks.
+    pub parity: u8,
+    /// When a data chunk first became dead.
+    pub dead_since: Option<UnixMs>,
+}
+
+impl Stripe {
+    /// Returns the stripe's erasure code.
+    pub fn code(&self) -> Code {
+        Code { data: self.data.len() as u8, parity: self.parity }
+    }
+
+    /// Iterates over all shards, data first. `name` is the stripe's id.
+    pub fn members(&self, name: ChunkId) -> impl Iterator<Item = ChunkId> {
+        self.data.iter().copied().chain(self.parity_chunks(name))
+    }
+
+    fn parity_chunks(&self, name: ChunkId) -> impl Iterator<Item = ChunkId> + use<> {
+        (name.0..name.0 + u64::from(self.parity)).map(ChunkId)
+    }
+
+    fn row(&self) -> Vec<u8> {
+        let mut row = Vec::new();
+        put_each(&mut row, [self.parity.into(), self.dead_since.map_or(0, |at| at.0 + 1)]);
+        put_each(&mut row, self.data.iter().map(|chunk| chunk.0));
+        row
+    }
+
+    fn of_row(mut row: &[u8]) -> Option<Stripe> {
+        let (parity, dead_since) = (take(&mut row)? as u8, take(&mut row)?.checked_sub(1).map(UnixMs));
+        Some(Stripe {
+            data: core::iter::from_fn(|| take(&mut row).map(ChunkId)).collect(),
+            parity,
+            dead_since,
+        })
+    }
+}
+
+/// The disk space that all stripes use and save.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StripeBytes {
+    /// The total length of the data chunks that have one replica.
+    pub encoded: u64,
+    /// The space that their other replicas would take.
+    pub saved: u64,
+    /// The total length of the parity chunks.
+    pub parity: u64,
+    /// The total length of the dead shards.
+    pub dead: u64,
+}
+
+impl StripeBytes {
+    /// Adds or subtracts a chunk's contribution, using the operation `how`.
+    pub(super) fn count(&mut self, chunk: &Chunk, how: fn(u64, u64) -> u64) {
+        let (Some((_, role)), ChunkState::Sealed { length, .. }) = (chunk.group, &chunk.state) else {
+            return;
+        };
+        match role {
+            ShardRole::Dead => self.dead = how(self.dead, *length),
+            ShardRole::Parity => self.parity = how(self.parity, *length),
+            _ if chunk.is_encoded() => {
+                self.encoded = how(self.encoded, *length);
+                self.saved = how(self.saved, chunk.bytes().saturating_sub(*length));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The table of stripes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Stripes {
+    #[serde(skip)]
+    pub(crate) rows: Tree,
+    /// Stripes whose parity is still being computed. Nothing depends on them yet.
+    begun: BTreeMap<ChunkId, Stripe>,
+    /// The number of sealed stripes for each code.
+    codes: BTreeMap<Code, u64>,
+    pub(super) bytes: StripeBytes,
+}
+
+/// Skips an empty table, so that logs without stripes keep their digests.
+impl Hash for Stripes {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        if !self.rows.is_empty() || !self.begun.is_empty() {
+            (&self.rows, &self.begun, &self.codes, self.bytes).hash(state);
+        }
+    }
+}
+
+/// Returns the chunk table entry for a shard that no file refers to.
+pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, ShardRole)) -> Chunk {
+    Chunk {
+        state: ChunkState::Sealed { length: sealed.length, crc: sealed.crc },
+        owner: Owner::File(FileId(0)),
+        version: sealed.version,
+        refs: 0,
+        goal: 1,
+        in_parts: false,
+        class: StorageClass::Cold,
+        group: Some(group),
+        referenced_end: None,
+    }
+}
+
+/// Returns the identity of a stripe's parity chunk number `place`, without its checksum, and the chunk's
+/// trailer.
+pub fn parity_of(group: ChunkId, code: Code, place: u8, data: &[SealedChunk]) -> (SealedChunk, Vec<u8>) {
+    let trailer = code.trailer(group, place, data);
+    let length = data.iter().map(|chunk| chunk.length).max().unwrap_or(0) + trailer.len() as u64;
+    (
+        SealedChunk { chunk: ChunkId(group.0 + u64::from(place)), version: PARITY_VERSION, length, crc: 0 },
+        trailer,
+    )
+}
+
+fn changed(chunk: ChunkId) -> MasterError {
+    MasterError::Changed(format!("{chunk}"))
+}
+
+impl Catalog {
+    /// Returns a sealed stripe.
+    pub fn group(&self, name: ChunkId) -> Option<Stripe> {
+        Stripe::of_row(self.chunks.groups.rows.get(&key(name.0))?)
+    }
+
+    /// Iterates over the ids of the sealed stripes after `after`, in order.
+    pub fn stripes_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
+        let mut rows = self.chunks.groups.rows.from(&key(after.0 + 1));
+        core::iter::from_fn(move || take_key(&mut rows.next()?.0).map(ChunkId))
+    }
+
+    /// Returns the stripes that were begun and are not yet sealed.
+    pub fn pending_stripes(&self) -> &BTreeMap<ChunkId, Stripe> {
+        &self.chunks.groups.begun
+    }
+
+    /// Returns the number of sealed stripes for each code.
+    pub fn stripe_codes(&self) -> &BTreeMap<Code, u64> {
+        &self.chunks.groups.codes
+    }
+
+    /// Returns the disk space that stripes use and save.
+    pub fn stripe_bytes(&self) -> StripeBytes {
+        self.chunks.groups.bytes
+    }
+
+    /// Whether `chunk` is parity that is still being computed. It has no row yet, but its replica is not an
+    /// orphan.
+    pub fn is_pending_parity(&self, chunk: ChunkId) -> bool {
+        let before = self.pending_stripes().range(..=chunk).next_back();
+        before.is_some_and(|(name, group)| chunk.0 - name.0 < u64::from(group.parity))
+    }
+
+    /// Returns a file's length and how many of its bytes are erasure-coded.
+    pub fn encoded_share(&self, id: FileId) -> (u64, u64) {
+        let node = self.namespace.node(id);
+        let Some(file) = node.as_ref().and_then(|node| node.file()) else { return (0, 0) };
+        if !self.has_cold() {
+            return (file.length, 0);
+        }
+        let parts = self.namespace.extents.from(id, file, 0).map(|(.., extent)| extent);
+        let encoded = parts.filter(|part| self.chunk(part.chunk).is_some_and(|chunk| chunk.is_encoded()));
+        (file.length, encoded.map(|part| u64::from(part.length)).sum())
+    }
+
+    /// Returns a sealed chunk that files or snapshots may refer to.
+    fn living(&self, id: ChunkId) -> Result<Chunk, MasterError> {
+        let is_it = |chunk: &Chunk| chunk.open().is_none() && chunk.is_live_data();
+        self.chunk(id).filter(is_it).ok_or_else(|| changed(id))
+    }
+
+    pub(crate) fn prepare_begin_stripe<'a>(
+        &self,
+        data: &[ChunkId],
+        parity: u8,
+    ) -> Result<Plan<'a>, MasterError> {
+        let group = Stripe { data: data.to_vec(), parity, dead_since: None };
+        if !group.code().is_valid()
+            || data.iter().collect::<BTreeSet<_>>().len() != usize::from(group.code().data)
+        {
+            return Err(MasterError::InvalidArgument(format!(
+                "these chunks cannot form a {} stripe",
+                group.code()
+            )));
+        }
+        data.iter().try_for_each(|chunk| self.living(*chunk).map(drop))?;
+        Ok(Plan::BeginGroup(group))
+    }
+
+    pub(crate) fn commit_begin_stripe(&mut self, group: Stripe) {
+        let name = self.chunks.allocate_ids(group.parity.into());
+        self.chunks.groups.begun.insert(name, group);
+    }
+
+    pub(crate) fn prepare_seal_stripe<'a>(
+        &self,
+        name: ChunkId,
+        crcs: &'a [u32],
+    ) -> Result<Plan<'a>, MasterError> {
+        let begun = self.pending_stripes().get(&name).filter(|group| crcs.len() == usize::from(group.parity));
+        let group = begun.ok_or_else(|| changed(name))?;
+        for chunk in &group.data {
+            let entry = self.living(*chunk)?;
+            if entry.class == StorageClass::Scratch {
+                return Err(changed(*chunk));
+            }
+            if let Some((old, _)) = entry.group {
+                self.check_unneeded(old, &group.data)?;
+            }
+        }
+        Ok(Plan::SealGroup(name, crcs))
+    }
+
+    /// Checks that a stripe may end: no chunk outside `taken` relies on it for redundancy.
+    fn check_unneeded(&self, name: ChunkId, taken: &[ChunkId]) -> Result<(), MasterError> {
+        let group = self.group(name).ok_or_else(|| changed(name))?;
+        let depends =
+            |id: &ChunkId| !taken.contains(id) && self.chunk(*id).is_some_and(|chunk| chunk.is_encoded());
+        group.data.into_iter().find(depends).map_or(Ok(()), |chunk| Err(changed(chunk)))
+    }
+
+    pub(crate) fn commit_seal_stripe(&mut self, name: ChunkId, crcs: &[u32], events: &mut Vec<Event>) {
+        let Some(group) = self.chunks.groups.begun.remove(&name) else { return };
+        for chunk in &group.data {
+            if let Some((old, _)) = self.chunk(*chunk).and_then(|chunk| chunk.group) {
+                self.end_stripe(old, false, events);
+            }
+            self.chunks.set_stripe(*chunk, Some((name, ShardRole::Data)));
+        }
+        let data: Vec<SealedChunk> = group.data.iter().filter_map(|chunk| self.sealed(*chunk)).collect();
+        for (place, crc) in (0..).zip(crcs) {
+            let sealed = SealedChunk { crc: *crc, ..parity_of(name, group.code(), place, &data).0 };
+            self.chunks.put(sealed.chunk, &unowned(sealed, (name, ShardRole::Parity)));
+        }
+        self.chunks.groups.rows.insert(&key(name.0), &group.row());
+        *self.chunks.groups.codes.entry(group.code()).or_default() += 1;
+        events.push(Event::TargetsChanged(group.members(name).collect()));
+    }
+
+    pub(crate) fn prepare_end_stripe<'a>(&self, name: ChunkId) -> Result<Plan<'a>, MasterError> {
+        if !self.pending_stripes().contains_key(&name) {
+            self.check_unneeded(name, &[])?;
+        }
+        Ok(Plan::EndGroup(name))
+    }
+
+    /// Ends a stripe. Its parity and dead shards leave the chunk table, and its other shards become ordinary
+    /// chunks.
+    pub(crate) fn end_stripe(&mut self, name: ChunkId, at_once: bool, events: &mut Vec<Event>) {
+        if let Some(begun) = self.chunks.groups.begun.remove(&name) {
+            return events
+                .push(Event::ChunksRemoved { chunks: begun.parity_chunks(name).collect(), at_once });
+        }
+        let Some(group) = self.group(name) else { return };
+        let (living, chunks): (Vec<ChunkId>, Vec<ChunkId>) =
+            group.members(name).partition(|member| self.living(*member).is_ok());
+        group.members(name).for_each(|member| self.chunks.set_stripe(member, None));
+        let groups = &mut self.chunks.groups;
+        groups.rows.remove(&key(name.0));
+        groups.codes.entry(group.code()).and_modify(|count| *count -= 1);
+        groups.codes.retain(|_, count| *count > 0);
+        events.extend([
+            Event::TargetsChanged(living),
+            Event::ChunksRemoved { chunks, at_once },
+            Event::StripeEnded(name),
+        ]);
+    }
+
+    /// Abandons the stripes that an earlier leader began. After a backup was accepted, the longer log may
+    /// have sealed some of them, and this log must not delete their parity.
+    pub(crate) fn abandon_pending_stripes(&mut self, events: &mut Vec<Event>) {
+        for (name, group) in core::mem::take(&mut self.chunks.groups.begun) {
+            group.parity_chunks(name).for_each(|chunk| self.record_release(chunk));
+            group.parity_chunks(name).for_each(|chunk| self.chunks.disown(chunk));
+            let chunks = group.parity_chunks(name).filter(|chunk| self.has_allocated(*chunk)).collect();
+            events.push(Event::ChunksRemoved { chunks, at_once: false });
+        }
+    }
+
+    pub(crate) fn commit_dissolve_stripe(&mut self, name: ChunkId, events: &mut Vec<Event>) {
+        let Some(mut group) = self.group(name) else { return };
+        group.data.retain(|chunk| self.living(*chunk).is_ok());
+        group.data.iter().for_each(|chunk| self.chunks.set_stripe(*chunk, Some((name, ShardRole::Leaving))));
+        events.push(Event::TargetsChanged(group.data));
+    }
+
+    /// Handles chunks that have lost their last reference. A shard stays as long as its stripe has a live
+    /// data chunk.
+    pub(crate) fn retire_chunks(&mut self, mut chunks: Vec<ChunkId>, at_once: bool, events: &mut Vec<Event>) {
+        let name = |chunk: &ChunkId| Some(self.chunk(*chunk)?.group?.0);
+        let names: BTreeSet<ChunkId> = chunks.iter().filter_map(name).collect();
+        let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| name(chunk).is_some()).collect();
+        events.extend((!chunks.is_empty()).then_some(Event::ChunksRemoved { chunks, at_once }));
+        events.extend((!dead.is_empty()).then_some(Event::TargetsChanged(dead)));
+        for name in names {
+            let Some(mut group) = self.group(name) else { continue };
+            if group.data.iter().any(|chunk| self.living(*chunk).is_ok()) {
+                group.dead_since.get_or_insert(self.latest);
+                self.chunks.groups.rows.insert(&key(name.0), &group.row());
+            } else {
+                self.end_stripe(name, at_once, events);
+            }
+        }
+    }
+}

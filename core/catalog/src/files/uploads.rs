@@ -1,0 +1,356 @@
+//! Uploads: files that are being written. An upload stays invisible until one conditional command completes
+//! it (chunk protocol, rules 8, 17, 19).
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use super::chunks::{ChunkState, OpenChunk, Owner};
+use super::file::{Extent, File};
+use crate::apply::Plan;
+use crate::changes::Discard;
+use crate::id_skip::Leap;
+use crate::names::namespace::Place;
+use crate::names::path::Path;
+use crate::names::permission;
+use crate::{Catalog, Event};
+use cairn_core_types::config::{CHUNK_UNIT, MAX_CHUNK_BYTES, MAX_REPLICATION, MasterConfig, is_chunk_size};
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, ChunkVersion, UploadId};
+use cairn_core_types::levels;
+use cairn_core_types::message::{Identity, Keeping, MasterReply, StorageClass, StorageOptions};
+use cairn_core_types::payload;
+use cairn_core_types::time::UnixMs;
+
+/// A file being written.
+#[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
+pub struct Upload {
+    /// The path that the file will have.
+    pub path: String,
+    /// Whether an existing file is replaced.
+    pub replace: bool,
+    /// The requested permission bits, or a [`CreationMode`](cairn_core_types::message::CreationMode).
+    pub mode: u16,
+    /// The file's storage options.
+    pub options: StorageOptions,
+    /// The user that began the upload.
+    pub identity: Identity,
+    /// Its chunks by ordinal.
+    pub chunks: Vec<ChunkId>,
+}
+
+/// All uploads in progress.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+pub(crate) struct Uploads {
+    uploads: BTreeMap<UploadId, Upload>,
+    last: UploadId,
+}
+
+/// An upload that is ready to become a file.
+pub(crate) struct Completion<'a> {
+    upload: UploadId,
+    pub(crate) to: Place,
+    pub(crate) length: u64,
+    replaced: Option<Discard<'a>>,
+}
+
+impl Uploads {
+    /// Skips ids that another log may have allocated.
+    pub(crate) fn skip(&mut self, leap: Leap) {
+        self.last.0 = leap.id(self.last.0);
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.uploads.len() as u64
+    }
+}
+
+impl Catalog {
+    /// Returns an upload in progress.
+    pub fn upload(&self, upload: UploadId) -> Option<&Upload> {
+        self.uploads.uploads.get(&upload)
+    }
+
+    /// All uploads, oldest first.
+    pub fn uploads(&self) -> impl Iterator<Item = (UploadId, &Upload)> {
+        self.uploads.uploads.iter().map(|(id, upload)| (*id, upload))
+    }
+
+    /// Returns the upload, if it exists and `identity` began it or is root.
+    pub fn writable_upload(&self, identity: &Identity, upload: UploadId) -> Result<&Upload, MasterError> {
+        let found = self.upload(upload).ok_or(MasterError::UploadGone(upload))?;
+        if found.identity.user != identity.user && !permission::is_root(identity) {
+            return Err(permission::denied(&upload.to_string(), "to be who began the upload"));
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn prepare_begin<'a>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        replace: bool,
+        mode: u16,
+        options: StorageOptions,
+    ) -> Result<Plan<'a>, MasterError> {
+        self.check_whole_file_mode(mode)?;
+        check_options(options)?;
+        self.whole_file_place(identity, &Path::parse(path)?, replace, mode)?;
+        let (path, identity) = (path.into(), identity.clone());
+        Ok(Plan::Begin(Box::new(Upload { path, replace, mode, options, identity, chunks: Vec::new() })))
+    }
+
+    /// Checks that `identity` could create a file at `path`.
+    pub fn check_create(
+        &self,
+        identity: &Identity,
+        path: &str,
+        replace: bool,
+        mode: u16,
+    ) -> Result<(), MasterError> {
+        self.check_whole_file_mode(mode)?;
+        let place = self.whole_file_place(identity, &Path::parse(path)?, replace, mode)?;
+        self.check_new_file_quota(identity, &place, 0)
+    }
+
+    /// Returns the directory entry for a new file. The name must be free or, with `replace`, belong to a file
+    /// that `identity` may remove.
+    pub(crate) fn file_place(
+        &self,
+        identity: &Identity,
+        path: &Path<'_>,
+        replace: bool,
+    ) -> Result<Place, MasterError> {
+        if path.parts().is_empty() {
+            return Err(MasterError::IsADirectory(path.text().into()));
+        }
+        self.check_not_in_snapshot([path.text(), ""])?;
+        let place = self.namespace.place(identity, path)?;
+        if let Some(existing) = place.existing {
+            if self.namespace.node(existing).is_some_and(|node| node.directory().is_some()) {
+                return Err(MasterError::IsADirectory(path.text().into()));
+            }
+            if !replace {
+                return Err(MasterError::AlreadyExists(path.text().into()));
+            }
+            self.namespace.check_sticky_bit(identity, existing, path.text())?;
+        }
+        self.namespace.require_writable(identity, &place, path)?;
+        Ok(place)
+    }
+
+    pub(crate) fn commit_begin(&mut self, upload: Upload, events: &mut Vec<Event>) -> MasterReply {
+        let id = UploadId(self.uploads.last.0 + 1);
+        let options = upload.options;
+        self.uploads.last = id;
+        self.uploads.uploads.insert(id, upload);
+        events.push(Event::UploadBegun(id));
+        MasterReply::Upload { upload: id, options }
+    }
+
+    pub(crate) fn prepare_grant<'a>(
+        &self,
+        id: UploadId,
+        ordinal: u32,
+        open: OpenChunk,
+        replication: u8,
+    ) -> Result<Plan<'a>, MasterError> {
+        let upload = self.upload(id).ok_or(MasterError::UploadGone(id))?;
+        if let Some(chunk) = upload.chunks.get(ordinal as usize) {
+            return self.reply_for(*chunk).map(Plan::Answered);
+        }
+        if ordinal as usize != upload.chunks.len() {
+            return Err(MasterError::InvalidArgument(format!(
+                "chunk number {ordinal} of {id} can't come before number {}",
+                upload.chunks.len()
+            )));
+        }
+        self.check_open(&open, replication)?;
+        Ok(Plan::Grant(id, open, replication))
+    }
+
+    /// Checks that a grant is valid and names no draining server.
+    pub(crate) fn check_open(&self, open: &OpenChunk, replication: u8) -> Result<(), MasterError> {
+        let members = &open.members;
+        let distinct = members
+            .iter()
+            .enumerate()
+            .all(|(i, m)| members[..i].iter().all(|other| other.server != m.server));
+        let counts = [1, usize::from(open.quorum), members.len(), usize::from(replication)];
+        let sound = distinct && counts.is_sorted() && replication <= MAX_REPLICATION;
+        if !sound || open.capacity == 0 || open.capacity > MAX_CHUNK_BYTES {
+            return Err(MasterError::InvalidArgument(format!(
+                "invalid grant: {} servers (must be distinct), quorum {} of {replication}, {} bytes",
+                members.len(),
+                open.quorum,
+                open.capacity
+            )));
+        }
+        self.check_grant_not_draining(open)
+    }
+
+    /// Returns the response for a chunk that was already granted: its grant, or its final length.
+    fn reply_for(&self, chunk: ChunkId) -> Result<MasterReply, MasterError> {
+        let grant = self.grant(chunk).map(MasterReply::Grant);
+        grant.or_else(|| self.sealed(chunk).map(MasterReply::Sealed)).ok_or(MasterError::ChunkNotOpen(chunk))
+    }
+
+    pub(crate) fn commit_grant(
+        &mut self,
+        upload: UploadId,
+        open: OpenChunk,
+        goal: u8,
+        events: &mut Vec<Event>,
+    ) -> MasterReply {
+        let keeping = self.upload(upload).and_then(|upload| self.class_for_new_file(&upload.path));
+        let class = keeping.map_or(StorageClass::Standard, |keeping| keeping.class);
+        let goal = Keeping { class, replicas: goal };
+        let chunk = self.chunks.grant(open, goal, Owner::Upload(upload), false);
+        if let Some(upload) = self.uploads.uploads.get_mut(&upload) {
+            upload.chunks.push(chunk);
+        }
+        events.push(Event::ChunkGranted(chunk));
+        self.reply_for(chunk).expect("the chunk was just granted")
+    }
+
+    /// Validates a seal (rule 8). The chunk must be open at exactly `version`. If that version was already
+    /// sealed, the earlier result is returned.
+    pub(crate) fn prepare_seal<'a>(
+        &self,
+        id: ChunkId,
+        version: ChunkVersion,
+        length: u64,
+        crc: u32,
+    ) -> Result<Plan<'a>, MasterError> {
+        let chunk = self.chunks.chunk(id).ok_or(MasterError::ChunkNotOpen(id))?;
+        match &chunk.state {
+            ChunkState::Open(open) if chunk.version == version => {
+                if length > open.capacity {
+                    return Err(MasterError::InvalidArgument(format!(
+                        "{id} can't be sealed at {length} bytes: its capacity is {}",
+                        open.capacity
+                    )));
+                }
+                Ok(Plan::Seal { chunk: id, length, crc })
+            }
+            ChunkState::Sealed { .. } if version.0.checked_add(1) == Some(chunk.version.0) => {
+                cairn_core_types::reached!("catalog.sealed_before");
+                self.reply_for(id).map(Plan::Answered)
+            }
+            _ => Err(MasterError::ChunkNotOpen(id)),
+        }
+    }
+
+    pub(crate) fn prepare_complete<'a>(
+        &self,
+        identity: &'a Identity,
+        id: UploadId,
+        length: u64,
+        undelete_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        let upload = self.writable_upload(identity, id)?;
+        let mut stored = 0;
+        for chunk in &upload.chunks {
+            let sealed = self.sealed(*chunk).ok_or_else(|| {
+                MasterError::InvalidArgument(format!("{chunk} of {id} is still open; seal it first"))
+            })?;
+            stored += sealed.length;
+        }
+        if stored != length {
+            return Err(MasterError::InvalidArgument(format!(
+                "{id} has {stored} bytes in its chunks, not {length}"
+            )));
+        }
+        let path = Path::parse(&upload.path)?;
+        let to = self.whole_file_place(identity, &path, upload.replace, upload.mode)?;
+        let replaced = to.existing.map(|node| Discard::new(node, &upload.path, identity, undelete_ms));
+        Ok(Plan::Complete(Completion { upload: id, to, length, replaced }))
+    }
+
+    pub(crate) fn commit_complete(
+        &mut self,
+        plan: Completion<'_>,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> MasterReply {
+        let upload = self.uploads.uploads.remove(&plan.upload).expect("the plan was made with this upload");
+        if let Some(replaced) = &plan.replaced {
+            self.commit_discard(replaced, at);
+        }
+        let (mut extents, mut empty) = (Vec::with_capacity(upload.chunks.len()), Vec::new());
+        let mut file = File::new(upload.options);
+        for sealed in upload.chunks.iter().filter_map(|chunk| self.sealed(*chunk)) {
+            if sealed.length == 0 {
+                empty.push(sealed.chunk);
+                continue;
+            }
+            // Capacities are at most 1 GiB, and no seal exceeds them.
+            extents.push(Extent::new(sealed.chunk, 0, sealed.length as u32));
+            file.crc = payload::combine(file.crc, sealed.crc, sealed.length);
+        }
+        let id = self.create_whole_file(&upload.identity, &plan.to, upload.mode, (file, extents.clone()), at);
+        if let Some(replaced) = &plan.replaced {
+            self.inherit_class(replaced.node, id);
+        }
+        for chunk in &upload.chunks {
+            self.chunks.hand_over(*chunk, id);
+        }
+        // The class may have changed during the upload, or come from the replaced file.
+        if self.rules.level >= levels::SAFETY {
+            self.raise_targets(id, &extents, events);
+        }
+        self.release(empty.into_iter().map(|chunk| (chunk, Owner::File(id), 0)).collect(), false, events);
+        events.push(Event::UploadGone(plan.upload));
+        let node = self.namespace.node(id).expect("the file was just created");
+        MasterReply::Status(self.namespace.status(id, &node, &upload.path))
+    }
+
+    /// Abandons an upload and releases its chunks.
+    pub(crate) fn commit_abandon(&mut self, id: UploadId, events: &mut Vec<Event>) {
+        if let Some(upload) = self.uploads.uploads.remove(&id) {
+            let chunks = upload.chunks.iter().map(|chunk| (*chunk, Owner::Upload(id), 0));
+            self.release(chunks.collect(), false, events);
+            // An abandoned, longer log may have completed this upload.
+            upload.chunks.into_iter().for_each(|chunk| self.disown_released(chunk, events));
+            events.push(Event::UploadGone(id));
+        }
+    }
+}
+
+pub(crate) fn check_options(options: StorageOptions) -> Result<(), MasterError> {
+    let StorageOptions { replication, quorum, chunk_bytes, .. } = options;
+    if replication == 0 || replication > MAX_REPLICATION {
+        return Err(MasterError::InvalidArgument(format!(
+            "replication factor {replication} is not between 1 and {MAX_REPLICATION}"
+        )));
+    }
+    if quorum == 0 || quorum > replication {
+        return Err(MasterError::InvalidArgument(format!(
+            "quorum {quorum} is not between 1 and the replication factor {replication}"
+        )));
+    }
+    if !is_chunk_size(chunk_bytes) {
+        return Err(MasterError::InvalidArgument(format!(
+            "chunk size {chunk_bytes} is not a multiple of {CHUNK_UNIT} up to {MAX_CHUNK_BYTES}"
+        )));
+    }
+    Ok(())
+}
+
+/// Fills in the cluster's defaults for the options that `asked` leaves unset. The result is validated by
+/// [`Change::BeginUpload`](crate::command::Change::BeginUpload).
+pub fn resolve_options(asked: StorageOptions, config: &MasterConfig) -> StorageOptions {
+    let replication = if asked.replication == 0 { config.replication } else { asked.replication };
+    let majority = replication / 2 + 1;
+    let quorum = match (asked.quorum, config.quorum) {
+        (0, 0) => majority,
+        (0, default) if default > replication => majority,
+        (0, default) => default,
+        (quorum, _) => quorum,
+    };
+    let chunk_bytes = if asked.chunk_bytes == 0 { config.chunk_bytes } else { asked.chunk_bytes };
+    StorageOptions { replication, quorum, chunk_bytes, durability: asked.durability }
+}

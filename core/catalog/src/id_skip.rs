@@ -1,0 +1,75 @@
+//! Chooses the ids and epoch with which a log continues after an operator has accepted a backup. The
+//! abandoned, longer log allocated ids that the backup does not know, so the backup skips ahead.
+//!
+//! The same backup can be accepted more than once, and the resulting logs must not allocate the same ids: an
+//! old replica on a returning chunkserver would be mistaken for the new chunk. The clock alone cannot
+//! separate them, since it may have been set back or may show the same time at every boot. The master
+//! therefore draws a random distance and writes it into the record.
+
+use cairn_core_types::levels::GROUPS;
+use cairn_core_types::time::UnixMs;
+
+/// More ids than a log allocates between two backups.
+const SKIPPED: u64 = 1 << 40;
+/// More ids than any log allocates in one second.
+const IDS_PER_SECOND: u64 = 1 << 20;
+/// The range of the random distance, in seconds' worth of ids. A log can be accepted hundreds of times before
+/// ids reach 2^53, beyond which programs that parse numbers as floating point lose precision.
+const RANDOM_ID_RANGE_SECS: u64 = 1 << 24;
+/// The range of the random distance for epochs, which have 32 bits.
+const RANDOM_EPOCH_RANGE: u32 = 1 << 22;
+/// A clock that shows more seconds than this is treated as wrong, because ids and epochs would soon run out.
+const LATEST: u64 = 1 << 31;
+
+/// How far a log skips ahead.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Leap {
+    /// A record of an earlier release, which must keep its meaning.
+    ByTime { at: UnixMs, level: u32 },
+    /// The random value `drawn` separates the logs, whatever the clock shows.
+    Drawn { at: UnixMs, drawn: u64 },
+}
+
+impl Leap {
+    /// Returns the id with which the log continues instead of `next`.
+    pub(super) fn id(self, next: u64) -> u64 {
+        let by_time = |seconds: u64| seconds.saturating_mul(IDS_PER_SECOND);
+        let skipped = next.saturating_add(SKIPPED);
+        match self {
+            Leap::ByTime { at, level } if level >= GROUPS && by_time(at.0 / 1_000) > next => {
+                by_time(at.0 / 1_000)
+            }
+            Leap::ByTime { .. } => skipped,
+            Leap::Drawn { at, drawn } => {
+                by_time(seconds(at)).max(skipped).saturating_add(by_time(drawn % RANDOM_ID_RANGE_SECS))
+            }
+        }
+    }
+
+    /// Returns the epoch with which the log continues instead of `epoch`.
+    pub(super) fn epoch(self, epoch: u32) -> u32 {
+        let skipped = epoch.saturating_add(1 << 16);
+        match self {
+            Leap::ByTime { at, level } if level >= GROUPS => {
+                skipped.max(u32::try_from(at.0 / 1_000).unwrap_or(0))
+            }
+            Leap::ByTime { .. } => skipped,
+            Leap::Drawn { at, drawn } => {
+                skipped.max(seconds(at) as u32).saturating_add((drawn >> 32) as u32 % RANDOM_EPOCH_RANGE)
+            }
+        }
+    }
+}
+
+/// Returns a `drawn` value that makes a log whose next id is `next` skip past `last`, an id of another log
+/// from the same backup.
+pub(super) fn behind(next: u64, last: u64, random: u64) -> u64 {
+    let few = random & 0xffff;
+    let max = RANDOM_ID_RANGE_SECS - 1;
+    let min = (last.saturating_sub(next) / IDS_PER_SECOND + 1).min(max);
+    (random >> 32 << 32) | (min + few).min(max)
+}
+
+fn seconds(at: UnixMs) -> u64 {
+    Some(at.0 / 1_000).filter(|seconds| *seconds < LATEST).unwrap_or(0)
+}

@@ -1,0 +1,329 @@
+//! Converts the catalog to and from a checkpoint image, which holds the trees unchanged and all other state
+//! as one encoded record. Images of all earlier format versions remain readable.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::classes::Classes;
+use super::dedup::Dedup;
+use super::delegations::{Allowances, Delegations, Revoked};
+use super::files::ages::Ages;
+use super::files::chunks::ChunkTable;
+use super::files::packs::Packs;
+use super::files::snapshot_only::SnapshotOnly;
+use super::files::strays::UnconfirmedReleases;
+use super::files::stripes::Stripes;
+use super::files::tails::Tails;
+use super::files::uploads::Uploads;
+use super::history::History;
+use super::holds::Holds;
+use super::locks::Locks;
+use super::masters::Masters;
+use super::names::namespace::Namespace;
+use super::names::trash::Trash;
+use super::principals::Members;
+use super::quotas::Quotas;
+use super::servers::Places;
+use super::snapshots::{Generations, Ledger, Snapshots};
+use super::{Catalog, EarlyDeletions, Rules};
+use crate::tree::Tree;
+use crate::tree::image::Image;
+use cairn_core_types::codec;
+use cairn_core_types::id::{ClusterId, FileId, ServerId};
+use cairn_core_types::levels;
+use cairn_core_types::time::UnixMs;
+
+/// The start of a version 1 checkpoint. Later versions add:
+///
+/// - 2: the term.
+/// - 3: the masters.
+/// - 4: the principals. Written only if there are any.
+/// - 5: packs and content ids. Written from feature level 4, which earlier releases cannot read either.
+/// - 6: locks, classes, snapshots and hard links. Written from level 5.
+/// - 7: [`Latest`] and a tree of the files' original storage options. Written from level 6.
+/// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
+///   delegation exists.
+/// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
+/// - 10: [`UnconfirmedReleases`], the floors of evicted clients, and the count of early deletions. Written from level 8.
+type Head = (ClusterId, u32, u64, UnixMs, Rules);
+
+/// Everything except the trees, in encoding order.
+type Rest<H> = (H, Namespace, ChunkTable, Uploads, Trash, Tails, Dedup, BTreeSet<ServerId>, History, Places);
+
+/// The fields of version 6 that follow the locks.
+type Later = (Classes, u64, Snapshots, SnapshotOnly);
+
+/// The fields added in version 7: the snapshot ledger, whether all storage is memory, and whether tokens have
+/// byte ranges.
+type Latest = (Ledger, bool, bool);
+
+/// The fields added in version 8, except the delegations.
+type Cold = (Ages, Stripes);
+
+/// All of version 8 except the trees.
+type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Delegations);
+
+/// The recount cursors of the live state and of each snapshot, the quotas, and the allowances of delegations.
+type Limits = (FileId, Vec<FileId>, Quotas, Allowances);
+
+/// All of version 9 except the trees.
+type Version9 = (Version8, Generations, Revoked, Holds, Limits);
+
+/// The number of trees of the live state. The trees of snapshots follow them.
+const TREES: usize = 11;
+
+/// A decoding limit above the size of any record. The file's size already bounds the lengths that it can
+/// claim.
+const MAX_DECODED_BYTES: usize = 1 << 40;
+
+impl Catalog {
+    /// Returns an image of the current state. This is cheap, however many files there are.
+    pub fn image(&self) -> Image {
+        let head = (self.cluster, self.epoch, self.applied, self.latest, self.rules);
+        let (term, masters) = (self.term, &self.masters);
+        // The nesting of tuples does not affect the encoding.
+        let others = (
+            &self.namespace,
+            &self.chunks,
+            &self.uploads,
+            &self.trash,
+            &self.tails,
+            &self.dedup,
+            &self.draining,
+            &self.history,
+            &self.places,
+        );
+        let mut rest = match self.has_members() {
+            _ if self.supports_mounts() => {
+                let later = (&self.classes, self.chunks.scratch, &self.snapshots, &self.chunks.kept);
+                let changed = (&self.packs, self.chunks.dead_bytes, &self.locks, later);
+                codec::encode(&(head, term, masters, &self.members, others, changed))
+            }
+            _ if self.supports_packs() => {
+                let changed = (&self.packs, self.chunks.dead_bytes);
+                codec::encode(&(head, term, masters, &self.members, others, changed))
+            }
+            true => codec::encode(&(head, term, masters, &self.members, others)),
+            false => codec::encode(&(head, term, masters, others)),
+        };
+        if self.image_version() >= 7 {
+            rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.windows)));
+        }
+        if self.image_version() >= 8 {
+            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.delegations)));
+        }
+        if self.image_version() >= 9 {
+            rest.extend(codec::encode(&(&self.snapshots.generations, &self.revoked, &self.holds)));
+            let cursors: Vec<FileId> = self.snapshots.recount_cursors().collect();
+            rest.extend(codec::encode(&(
+                self.namespace.lengths.cursor,
+                cursors,
+                &self.quotas,
+                &self.allowances,
+            )));
+        }
+        if self.image_version() >= 10 {
+            rest.extend(codec::encode(&(&self.unconfirmed, &self.dedup.evicted, self.early_deletions)));
+        }
+        let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
+        let floors = &self.classes.floors.0;
+        let (stored, groups) = (&self.classes.stored, &self.chunks.groups.rows);
+        let trees = [
+            nodes,
+            entries,
+            &extents.rows,
+            &self.chunks.chunks,
+            notes,
+            contents,
+            links,
+            stored,
+            groups,
+            floors,
+            &self.namespace.acls.0,
+        ];
+        let count = match self.image_version() {
+            9.. => 11,
+            8 => 9,
+            7 => 8,
+            6 => 7,
+            5 => 6,
+            _ => 5,
+        };
+        let mut trees: Vec<Tree> = trees[..count].iter().copied().cloned().collect();
+        let shares = self.has_snapshots();
+        trees.extend(self.snapshots.trees());
+        Image { trees, shares, rest }
+    }
+
+    /// The format version of [`Catalog::image`].
+    pub fn image_version(&self) -> u32 {
+        match self.has_members() {
+            _ if self.rules.level >= levels::DURABILITY => 10,
+            _ if self.rules.level >= levels::SAFETY => 9,
+            _ if self.has_cold() || !self.delegations.is_empty() => 8,
+            _ if self.has_joined_level() => 7,
+            _ if self.supports_mounts() => 6,
+            _ if self.supports_packs() => 5,
+            true => 4,
+            false => 3,
+        }
+    }
+
+    /// Rebuilds the catalog from a checkpoint image of format `version`. Returns `None` if this release
+    /// cannot read it.
+    pub fn from_image(image: Image, version: u32) -> Option<Catalog> {
+        let mut trees = image.trees;
+        if version < 3 {
+            // No object metadata.
+            trees.push(Tree::default());
+        }
+        if version < 5 {
+            // No content ids.
+            trees.push(Tree::default());
+        }
+        if version < 6 {
+            // No hard links.
+            trees.push(Tree::default());
+        }
+        if version < 7 {
+            // No original storage options.
+            trees.insert(trees.len().min(TREES - 4), Tree::default());
+        }
+        if version < 8 {
+            // No stripes.
+            trees.insert(trees.len().min(TREES - 3), Tree::default());
+        }
+        if version < 9 {
+            // No class floors and no ACLs.
+            trees.insert(trees.len().min(TREES - 2), Tree::default());
+            trees.insert(trees.len().min(TREES - 1), Tree::default());
+        }
+        let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
+        let [nodes, entries, extents, table, notes, contents, links, stored, groups, floors, acls] =
+            <[_; TREES]>::try_from(trees).ok()?;
+        let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
+        let mut latest_part = Latest::default();
+        let (mut cold, mut delegations, mut revoked) = <(Cold, Delegations, Revoked)>::default();
+        let (mut generations, mut holds) = <(Generations, Holds)>::default();
+        let mut limits = Limits::default();
+        let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
+        let mut early_deletions = EarlyDeletions::default();
+        let rest = match version {
+            1 => {
+                let (head, a, b, c, d, e, f, g, h, i) =
+                    codec::decode::<Rest<Head>, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                ((head, 0, Masters::new(), Members::default()), a, b, c, d, e, f, g, h, i)
+            }
+            2 => {
+                let ((head, term), a, b, c, d, e, f, g, h, i) =
+                    codec::decode::<Rest<(Head, u64)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                ((head, term, Masters::new(), Members::default()), a, b, c, d, e, f, g, h, i)
+            }
+            3 => {
+                let ((head, term, masters), a, b, c, d, e, f, g, h, i) =
+                    codec::decode::<Rest<(Head, u64, Masters)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                ((head, term, masters, Members::default()), a, b, c, d, e, f, g, h, i)
+            }
+            4 => codec::decode::<Rest<(Head, u64, Masters, Members)>, MAX_DECODED_BYTES>(&image.rest).ok()?,
+            5 => {
+                type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64));
+                let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                (changed.0, changed.1) = of_packs;
+                rest
+            }
+            6 => {
+                type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later));
+                let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                changed = of_packs;
+                rest
+            }
+            7 => {
+                type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest);
+                let rest;
+                (rest, changed, latest_part) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                rest
+            }
+            8 => {
+                let rest;
+                (rest, changed, latest_part, cold, delegations) =
+                    codec::decode::<Version8, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                rest
+            }
+            _ => {
+                let base: Version9;
+                if version == 9 {
+                    base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                } else {
+                    (base, unconfirmed, evicted, early_deletions) =
+                        codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                }
+                let rest;
+                ((rest, changed, latest_part, cold, delegations), generations, revoked, holds, limits) = base;
+                rest
+            }
+        };
+        let (
+            head,
+            mut namespace,
+            mut chunks,
+            uploads,
+            mut trash,
+            tails,
+            mut dedup,
+            draining,
+            history,
+            places,
+        ) = rest;
+        dedup.evicted = evicted;
+        trash.index_retained();
+        (namespace.nodes, namespace.entries, namespace.extents.rows) = (nodes, entries, extents);
+        (chunks.chunks, namespace.notes, namespace.contents) = (table, notes, contents);
+        namespace.links = links;
+        let (packs, locks, memory_only, windows);
+        let (mut classes, mut snapshots);
+        (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.kept)) = changed;
+        (classes.stored, (snapshots.ledger, memory_only, windows)) = (stored, latest_part);
+        (classes.ages, chunks.groups) = cold;
+        chunks.groups.rows = groups;
+        (classes.floors.0, snapshots.generations) = (floors, generations);
+        let (cursor, cursors, quotas, allowances) = limits;
+        (namespace.lengths.cursor, namespace.acls.0) = (cursor, acls);
+        snapshots.take_trees(of_snapshots, cursors, &namespace)?;
+        let ((cluster, epoch, applied, latest, rules), term, masters, members) = head;
+        chunks.kept.now = applied;
+        (rules.level <= levels::LATEST).then_some(Catalog {
+            cluster,
+            epoch,
+            applied,
+            latest,
+            rules,
+            term,
+            namespace,
+            chunks,
+            uploads,
+            trash,
+            tails,
+            dedup,
+            draining,
+            history,
+            unconfirmed,
+            early_deletions,
+            places,
+            masters,
+            members,
+            packs,
+            locks,
+            holds,
+            delegations,
+            revoked,
+            allowances,
+            quotas,
+            classes,
+            snapshots,
+            memory_only,
+            windows,
+            newly_accepted: false,
+            last_client_change: latest,
+        })
+    }
+}

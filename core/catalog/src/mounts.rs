@@ -1,0 +1,416 @@
+//! Operations that only mounts use: special files, hard links, removing the name of an open file, and
+//! changing attributes by id. They follow POSIX where the equivalent requests of other clients do not.
+
+use alloc::format;
+use alloc::string::ToString;
+use alloc::sync::Arc;
+
+use super::Catalog;
+use super::apply::Plan;
+use super::changes::{Discard, NewAttributes, Rename};
+use super::files::file::File;
+use super::files::uploads::check_options;
+use super::names::namespace::{MAX_UNCOUNTED_LINKS, Place};
+use super::names::node::{Directory, Kind, Node};
+use super::names::path::Path;
+use super::names::permission::{self, READ, WRITE};
+use super::names::search_permission::conceal;
+use crate::command::Change;
+use cairn_core_types::access::acl::{NodeKind, SET_ID};
+use cairn_core_types::error::{MasterError, Reason};
+use cairn_core_types::id::{FileId, TrashId};
+use cairn_core_types::levels;
+use cairn_core_types::message::{
+    DelegatedChange, Edit, FileKind, FileStatus, Identity, MasterReply, StorageOptions,
+};
+use cairn_core_types::time::NOW;
+use cairn_core_types::time::{UnixMs, UnixNs};
+
+/// The maximum number of hard links to one file.
+const MAX_NAMES: usize = 65_000;
+const SETUID_BIT: u16 = 0o4000;
+const SETGID_BIT: u16 = 0o2000;
+/// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
+const RUNS_AS_GROUP: u16 = 0o2010;
+/// The trash id that is returned when a move replaces nothing.
+pub(super) const NO_ENTRY: TrashId = TrashId(0);
+
+/// An empty node to create.
+pub(super) struct MakeNode<'a> {
+    identity: &'a Identity,
+    pub(super) to: Place,
+    path: &'a str,
+    mode: u16,
+    kind: Kind,
+}
+
+impl Catalog {
+    /// Whether the log's feature level supports the operations of mounts.
+    pub fn supports_mounts(&self) -> bool {
+        self.rules.level >= levels::MOUNTS
+    }
+
+    pub(super) fn prepare_make_node<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &'a str,
+        mode: u16,
+        (kind, target): (FileKind, &str),
+        options: StorageOptions,
+    ) -> Result<Plan<'a>, MasterError> {
+        self.check_creation_mode(mode)?;
+        check_options(options)?;
+        self.check_device_creation(identity, (kind, target), path)?;
+        let is_numbered = self.start_of(path).is_some();
+        let directory = path.strip_suffix('/').filter(|_| is_numbered && kind == FileKind::Regular);
+        self.change_by_path(identity, directory.unwrap_or(path), |from_root| {
+            let kind = match kind {
+                _ if directory.is_some() => Kind::Directory(Directory::default()),
+                // The master that proposed the record could not resolve the location's class.
+                FileKind::Regular if is_numbered => {
+                    Kind::File(File::new(self.options_at(from_root, options)))
+                }
+                FileKind::Regular => Kind::File(File::new(options)),
+                FileKind::Link if target.is_empty() => {
+                    return Err(MasterError::InvalidArgument("a symbolic link needs a target".into()));
+                }
+                kind => Kind::Special(kind, Arc::from(target)),
+            };
+            let to = self.free_place(identity, from_root)?;
+            Ok(Plan::MakeNode(MakeNode { identity, to, path, mode, kind }))
+        })
+    }
+
+    /// Returns the directory entry for `path`, which must be free and writable by `identity`.
+    fn free_place(&self, identity: &Identity, path: &str) -> Result<Place, MasterError> {
+        let parsed = Path::parse(path)?;
+        let place = self.namespace.place(identity, &parsed)?;
+        if place.existing.is_some() {
+            return Err(MasterError::AlreadyExists(path.into()));
+        }
+        self.namespace.require_writable(identity, &place, &parsed)?;
+        Ok(place)
+    }
+
+    /// Rejects changes that must not be logged: those that some master could not read, and moves that would
+    /// make a path too long.
+    pub fn check_mount_change(&self, change: &Change) -> Result<(), MasterError> {
+        match change {
+            Change::Edit { edits, .. }
+                if self.rules.level < levels::JOINED
+                    && edits.iter().any(|edit| matches!(edit, Edit::Stamp { .. })) =>
+            {
+                let why = "edits cannot carry timestamps until all masters are upgraded";
+                Err(MasterError::InvalidArgument(why.into()))
+            }
+            Change::Edit { edits, .. } => self.check_edit_level(edits),
+            Change::Changes { steps, .. } => steps.iter().try_for_each(|step| match &step.change {
+                DelegatedChange::Edits { edits } => self.check_edit_level(edits),
+                _ => Ok(()),
+            }),
+            Change::Exchange { identity, first, second } => {
+                [(first, second), (second, first)].into_iter().try_for_each(|(from, to)| {
+                    let (identity, from, to) = (identity.clone(), from.clone(), to.clone());
+                    let change =
+                        Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
+                    self.check_mount_change(&change).and_then(|()| self.check_reach(&change))
+                })
+            }
+            // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.
+            Change::Link { identity, file, to } if self.rules.level < levels::SAFETY => {
+                self.namespace.node(*file).map_or(Ok(()), |node| self.check_link_source(identity, &node, to))
+            }
+            Change::Move { identity, from, to, replace, undelete_ms, .. }
+                if self.start_of(from).or(self.start_of(to)).is_some() =>
+            {
+                let check = |from: &str, to: &str| {
+                    let (identity, from, to) = (identity.clone(), from.into(), to.into());
+                    let (replace, undelete_ms) = (*replace, *undelete_ms);
+                    self.check_reach(&Change::Rename { identity, from, to, replace, undelete_ms })
+                };
+                let checked =
+                    self.by_path(identity, from, |from| self.by_path(identity, to, |to| check(from, to)));
+                // All other errors are decided when the record is applied.
+                checked.or_else(|error| match error {
+                    MasterError::InvalidArgument(_) => Err(error),
+                    _ => Ok(()),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_edit_level(&self, edits: &[Edit]) -> Result<(), MasterError> {
+        if self.rules.level < levels::DURABILITY
+            && edits.iter().any(|edit| matches!(edit, Edit::Admit { .. }))
+        {
+            let why = "edits cannot be admitted as a batch until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(why.into()));
+        }
+        if self.rules.level < levels::SAFETY
+            && edits.iter().any(|edit| matches!(edit, Edit::StampNs { .. } | Edit::Hole { .. }))
+        {
+            let why = "holes cannot be punched, nor precise timestamps set, until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(why.into()));
+        }
+        if self.rules.level < levels::SAFETY
+            && edits.iter().any(|edit| matches!(edit, Edit::Publish { .. } | Edit::SetAttributes { .. }))
+        {
+            let why = "an edit cannot store object metadata or attributes until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(why.into()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn commit_make_node(&mut self, plan: MakeNode<'_>, at: UnixMs) -> MasterReply {
+        let kind = match plan.kind {
+            Kind::Directory(_) => NodeKind::Directory,
+            Kind::Special(FileKind::Link, _) => NodeKind::Symlink,
+            _ => NodeKind::File,
+        };
+        let attributes = self.new_attributes(plan.identity, plan.to.parent, plan.mode, kind);
+        let id = self.namespace.create(plan.to.parent, plan.to.name, attributes, plan.kind, at);
+        let mut status = self.namespace.status(id, &self.namespace.known(id), plan.path);
+        conceal(plan.identity, &mut status);
+        MasterReply::Status(status)
+    }
+
+    pub(super) fn prepare_unlink<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &str,
+        directory: bool,
+        kept: (Option<u64>, u64),
+    ) -> Result<Plan<'a>, MasterError> {
+        self.change_by_path(identity, path, |path| self.unlink_from_root(identity, path, directory, kept))
+    }
+
+    fn unlink_from_root<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &str,
+        directory: bool,
+        (keep_ms, undelete_ms): (Option<u64>, u64),
+    ) -> Result<Plan<'a>, MasterError> {
+        let (node, found) = self.removable(identity, &Path::parse(path)?)?;
+        self.check_without_snapshots(identity, (node, &found), path)?;
+        match found.directory() {
+            Some(_) if !directory => return Err(MasterError::IsADirectory(path.into())),
+            None if directory => return Err(MasterError::NotADirectory(path.into())),
+            Some(found) if found.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
+            _ => {}
+        }
+        let (undelete_ms, is_permanent) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
+        Ok(Plan::Unlink(Discard { node, path: path.into(), by: identity, undelete_ms, is_permanent }))
+    }
+
+    pub(super) fn prepare_move<'a>(
+        &self,
+        identity: &'a Identity,
+        (from, to): (&str, &str),
+        replace: bool,
+        kept: (Option<u64>, u64),
+    ) -> Result<Plan<'a>, MasterError> {
+        self.change_by_path(identity, from, |from| {
+            self.change_by_path(identity, to, |to| self.move_from_root(identity, (from, to), replace, kept))
+        })
+    }
+
+    fn move_from_root<'a>(
+        &self,
+        identity: &'a Identity,
+        (from, to): (&str, &str),
+        replace: bool,
+        (keep_ms, undelete_ms): (Option<u64>, u64),
+    ) -> Result<Plan<'a>, MasterError> {
+        let (from, to) = (Path::parse(from)?, Path::parse(to)?);
+        let (node, source) = self.removable(identity, &from)?;
+        if to.parts() == from.parts() {
+            return Ok(Plan::Answered(MasterReply::Trashed(NO_ENTRY)));
+        }
+        if to.is_within(&from) {
+            return Err(MasterError::InvalidArgument("a directory can't be moved into itself".into()));
+        }
+        let place = self.namespace.place(identity, &to)?;
+        self.namespace.require_writable(identity, &place, &to)?;
+        if place.existing.is_some_and(|there| self.namespace.file_at(there) == self.namespace.file_at(node)) {
+            // Renaming one hard link over another of the same file leaves both.
+            return Ok(Plan::Answered(MasterReply::Trashed(NO_ENTRY)));
+        }
+        self.check_new_parent(identity, &source, place.parent, from.text())?;
+        let there = place.existing.and_then(|id| Some((id, self.namespace.node(id)?)));
+        let Some((existing, there)) = there else {
+            return Ok(Plan::Move(Rename { node, to: place, replaced: None }));
+        };
+        let path = to.text();
+        match (source.directory(), there.directory()) {
+            _ if !replace => return Err(MasterError::AlreadyExists(path.into())),
+            (None, Some(_)) => return Err(MasterError::IsADirectory(path.into())),
+            (Some(_), None) => return Err(MasterError::NotADirectory(path.into())),
+            (Some(_), Some(there)) if there.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
+            _ => {}
+        }
+        self.check_without_snapshots(identity, (existing, &there), path)?;
+        self.namespace.check_sticky_bit(identity, existing, path)?;
+        let (undelete_ms, is_permanent) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
+        let replaced = Discard { node: existing, path: path.into(), by: identity, undelete_ms, is_permanent };
+        Ok(Plan::Move(Rename { node, to: place, replaced: Some(replaced) }))
+    }
+
+    pub(super) fn prepare_link<'a>(
+        &self,
+        identity: &'a Identity,
+        file: FileId,
+        to: &'a str,
+    ) -> Result<Plan<'a>, MasterError> {
+        let missing = || MasterError::NotFound(file.to_string());
+        let node = self.namespace.node(file).ok_or_else(missing)?;
+        let is_own_unnamed = self.is_unnamed(file, &node) && self.namespace.owns(identity, &node);
+        if !is_own_unnamed && self.check_ancestors_ignoring_holds(identity, file)?
+            || self.packs.contains(&file)
+        {
+            return Err(missing());
+        }
+        if node.directory().is_some() {
+            return Err(permission::denied(to, "ownership of something else: a directory has one name"));
+        }
+        let max = if self.rules.level >= levels::SAFETY { MAX_NAMES } else { MAX_UNCOUNTED_LINKS };
+        if node.link_count.map_or_else(|| self.namespace.names_of(file).count(), |count| count as usize)
+            >= max
+        {
+            return Err(MasterError::invalid(Reason::TooManyLinks, format!("{file} has {max}")));
+        }
+        let place = self.change_by_path(identity, to, |to| self.free_place(identity, to));
+        // As on Linux, an existing name is reported first.
+        if self.rules.level >= levels::SAFETY && !matches!(place, Err(MasterError::AlreadyExists(_))) {
+            self.check_link_source(identity, &node, to)?;
+        }
+        Ok(Plan::Link(file, place?, to, identity))
+    }
+
+    /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller may not be allowed to know the others.
+    fn check_link_source(&self, identity: &Identity, node: &Node, to: &str) -> Result<(), MasterError> {
+        let is_safe = node.file().is_some()
+            && node.mode & SETUID_BIT == 0
+            && node.mode & RUNS_AS_GROUP != RUNS_AS_GROUP
+            && self.namespace.require(identity, node, READ | WRITE, "").is_ok();
+        if is_safe || self.namespace.owns(identity, node) {
+            return Ok(());
+        }
+        // Released mounts return EPERM only if the text contains "owner".
+        let needs = "ownership of the file to link, or read and write permission on a regular file without set-ID bits";
+        Err(permission::denied(to, needs))
+    }
+
+    pub(super) fn commit_link(
+        &mut self,
+        identity: &Identity,
+        file: FileId,
+        to: Place,
+        path: &str,
+        at: UnixMs,
+    ) -> MasterReply {
+        match self.is_unnamed(file, &self.namespace.known(file)) {
+            true => self.name_unnamed(file, to, at),
+            false => self.namespace.add_name(file, to, at),
+        }
+        MasterReply::Status(self.status_for_reply(identity, file, path))
+    }
+
+    pub(super) fn prepare_set_attributes<'a>(
+        &self,
+        identity: &'a Identity,
+        id: FileId,
+        mode: Option<u16>,
+        (owner, group): (Option<&'a str>, Option<&'a str>),
+        modified: Option<UnixNs>,
+    ) -> Result<Plan<'a>, MasterError> {
+        mode.map_or(Ok(()), permission::check_mode)?;
+        let missing = || MasterError::NotFound(id.to_string());
+        if self.check_ancestors(identity, id)? && !self.is_unlinked(id) || self.packs.contains(&id) {
+            return Err(missing());
+        }
+        let node = self.namespace.node(id).ok_or_else(missing)?;
+        // A writer may make the changes that a write implies: setting the time to now, and clearing the
+        // set-ID bits, which the kernel does before a write.
+        let is_as_written = self.rules.level >= levels::JOINED
+            && (owner, group) == (None, None)
+            && match (mode, modified) {
+                (None, None) => self.rules.level >= levels::SAFETY,
+                (None, Some(time)) => time == NOW.into(),
+                (Some(mode), None) => {
+                    let gone = node.mode ^ mode;
+                    // A mount clears the bits after a truncation, which may have cleared them already.
+                    node.file().is_some()
+                        && (gone != 0 || self.has_posix_rules() && mode & SET_ID == 0)
+                        && gone & !(node.mode & SET_ID) == 0
+                }
+                _ => false,
+            };
+        if is_as_written && !self.namespace.owns(identity, &node) {
+            self.require_access_by_id(identity, (id, &node), WRITE)?;
+        } else if !self.namespace.owns(identity, &node) {
+            return Err(permission::denied(&self.name_for(identity, id), "ownership"));
+        }
+        let is_chown = owner.is_some() || group.is_some();
+        if is_chown {
+            self.check_new_owner(identity, &node, (owner, group), &self.name_for(identity, id))?;
+        }
+        // As on Linux, only root and members of the group can set the set-group-ID bit.
+        let may_set_group_id = self.rules.level < levels::SAFETY
+            || is_as_written
+            || group.is_some()
+            || permission::is_root(identity)
+            || identity.groups.iter().any(|own| own == self.namespace.names.text(node.group));
+        let mode = mode.map(|mode| if may_set_group_id { mode } else { mode & !SETGID_BIT });
+        let mode = mode.or_else(|| self.mode_after_chown(identity, &node).filter(|_| is_chown));
+        Ok(Plan::SetAttributes(
+            identity,
+            NewAttributes { mode, owner, group, modified, ..NewAttributes::of(id) },
+        ))
+    }
+
+    pub(super) fn commit_set_attributes(
+        &mut self,
+        identity: &Identity,
+        plan: &NewAttributes<'_>,
+        at: UnixMs,
+    ) -> MasterReply {
+        let is_now = plan.modified == Some(NOW.into()) && self.rules.level >= levels::JOINED;
+        let modified = if is_now { Some(self.namespace.clock.time(at)) } else { plan.modified };
+        self.commit_attributes(&NewAttributes { modified, ..*plan }, at);
+        MasterReply::Status(self.status_for_reply(identity, plan.node, ""))
+    }
+
+    /// Returns the status for the response to a change. The length of a file with an open tail is unknown
+    /// here, so a client that needs it must query it.
+    fn status_for_reply(&self, identity: &Identity, id: FileId, path: &str) -> FileStatus {
+        let node = self.namespace.known(id);
+        // Responses are stored in the deduplication table, so they must be the same on all masters.
+        if self.rules.level < levels::JOINED {
+            return self.namespace.status(id, &node, path);
+        }
+        self.status_for(identity, id, &node, path)
+    }
+
+    /// Whether a file was unlinked and is retained only for clients that have it open.
+    pub(super) fn is_unlinked(&self, id: FileId) -> bool {
+        let top = self.namespace.top_of(id).unwrap_or(id);
+        self.trash.of_node(top).is_some_and(|(_, deleted)| deleted.is_unlinked())
+    }
+
+    /// Checks that `identity` may change a file's data. The owner may do so regardless of the mode, because
+    /// programs create read-only files and then write to them.
+    pub(super) fn check_writable(
+        &self,
+        identity: &Identity,
+        id: FileId,
+        node: &Node,
+    ) -> Result<(), MasterError> {
+        node.regular_file(|| self.name_for(identity, id))?;
+        if self.supports_mounts() && self.namespace.owns(identity, node) {
+            return Ok(());
+        }
+        self.require_access_by_id(identity, (id, node), WRITE)
+    }
+}

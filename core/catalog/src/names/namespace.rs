@@ -1,0 +1,525 @@
+//! The directory tree. Nodes have an owner, a group and a mode, and lookups check permissions on every
+//! component of a path.
+//!
+//! A node that is in no directory has the parent [`NOWHERE`]. That applies to the root, the top node of a
+//! trash entry, a pack, and a file with hard links.
+
+mod changes;
+mod clock;
+mod lengths;
+mod status;
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::changes::MAX_UNCOUNTED_LINKS;
+use super::acl_table::{AclNumbers, AclTable};
+use super::intern::{NameId, Names};
+use super::node::{Directory, Kind, Node, Weight};
+use super::path::Path;
+use super::permission::{self, EXECUTE, READ, ROOT_USER, STICKY, WRITE};
+use crate::files::file::Extents;
+use crate::id_skip::Leap;
+use crate::tree::Tree;
+use crate::tree::number::{key, put_key, take, take_key};
+use cairn_core_types::access::acl::Permissions;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::Identity;
+use cairn_core_types::time::UnixNs;
+
+pub(crate) const ROOT: FileId = FileId(1);
+/// The parent of a node that is in no directory.
+pub(crate) const NOWHERE: FileId = FileId(0);
+
+/// The attributes of a new node.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(crate) struct Attributes {
+    pub(crate) owner: NameId,
+    pub(crate) group: NameId,
+    pub(crate) mode: u16,
+    pub(crate) acls: AclNumbers,
+}
+
+/// A name in a directory, and the node that has it, if any.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Place {
+    pub(crate) parent: FileId,
+    pub(crate) name: Arc<str>,
+    pub(crate) existing: Option<FileId>,
+}
+
+/// All nodes, including those in the trash.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(crate) struct Namespace {
+    /// Nodes, keyed by id.
+    #[serde(skip)]
+    pub(crate) nodes: Tree,
+    /// Node ids, keyed by directory and name.
+    #[serde(skip)]
+    pub(crate) entries: Tree,
+    #[serde(skip)]
+    pub(crate) extents: Extents,
+    /// Object metadata and extended attributes, keyed by file id.
+    #[serde(skip)]
+    pub(crate) notes: Tree,
+    /// The ids of overwritten files, keyed by their current content id.
+    #[serde(skip)]
+    pub(crate) contents: Tree,
+    /// Hard links, keyed by file and link. Each link is a node of its own in a directory.
+    #[serde(skip)]
+    pub(crate) links: Tree,
+    pub(crate) names: Names,
+    next: FileId,
+    #[serde(skip)]
+    pub(crate) clock: clock::Clock,
+    #[serde(skip)]
+    pub(crate) lengths: lengths::Lengths,
+    #[serde(skip)]
+    pub(crate) acls: AclTable,
+}
+
+impl Default for Namespace {
+    /// Returns a namespace with only the root directory, in which all users may create entries and remove
+    /// their own.
+    fn default() -> Namespace {
+        let mut names = Names::default();
+        let owner = names.intern(ROOT_USER);
+        let root = Node {
+            parent: NOWHERE,
+            name: Arc::from(""),
+            modified: UnixNs::EPOCH,
+            owner,
+            group: owner,
+            mode: 0o1777,
+            acls: AclNumbers::default(),
+            kind: Kind::Directory(Directory::default()),
+            changed: None,
+            link_count: None,
+        };
+        let (nodes, entries, extents, notes, contents, links) = Default::default();
+        let next = FileId(2);
+        let mut namespace = Namespace {
+            nodes,
+            entries,
+            extents,
+            notes,
+            contents,
+            links,
+            names,
+            next,
+            clock: Default::default(),
+            lengths: Default::default(),
+            acls: AclTable::default(),
+        };
+        namespace.put(ROOT, &root);
+        namespace
+    }
+}
+
+impl Namespace {
+    /// Returns a namespace without nodes that has the user names, group names and ACL table of `other`.
+    pub(crate) fn of_names(other: &Namespace) -> Namespace {
+        let (nodes, entries, extents, notes, contents, links) = Default::default();
+        let (names, next) = (other.names.clone(), other.next);
+        Namespace {
+            nodes,
+            entries,
+            extents,
+            notes,
+            contents,
+            links,
+            names,
+            next,
+            clock: Default::default(),
+            lengths: Default::default(),
+            acls: other.acls.clone(),
+        }
+    }
+
+    /// Skips ids that another log may have allocated.
+    pub(crate) fn skip(&mut self, leap: Leap) {
+        self.next.0 = leap.id(self.next.0);
+    }
+
+    /// Reserves `count` consecutive ids and returns the first.
+    pub(crate) fn reserve(&mut self, count: u64) -> FileId {
+        self.number_from(FileId(self.next.0 + count))
+    }
+
+    /// Sets the next id to allocate, and returns the previous value.
+    pub(crate) fn number_from(&mut self, next: FileId) -> FileId {
+        core::mem::replace(&mut self.next, next)
+    }
+
+    pub(crate) fn node(&self, id: FileId) -> Option<Node> {
+        Node::read(self.nodes.get(&key(id.0))?)
+    }
+
+    /// Returns the first node with an id of at least `id`.
+    pub(crate) fn node_from(&self, id: FileId) -> Option<(FileId, Node)> {
+        let mut rows = self.nodes.from(&key(id.0));
+        let (mut key, row) = rows.next()?;
+        Some((FileId(take_key(&mut key)?), Node::read(row)?))
+    }
+
+    /// Returns a node that is known to exist, because a plan has found it in the current state.
+    pub(crate) fn known(&self, id: FileId) -> Node {
+        self.node(id).expect("a plan names only nodes that exist")
+    }
+
+    pub(crate) fn put(&mut self, id: FileId, node: &Node) {
+        self.nodes.insert(&key(id.0), &node.write());
+    }
+
+    /// Returns the totals of everything below the root.
+    pub(crate) fn totals(&self) -> Weight {
+        self.node(ROOT).and_then(|root| Some(root.directory()?.below)).unwrap_or_default()
+    }
+
+    /// Looks up a name in a directory.
+    pub(crate) fn entry(&self, directory: FileId, name: &str) -> Option<FileId> {
+        take(&mut self.entries.get(&entry_key(directory, name))?).map(FileId)
+    }
+
+    /// Iterates over a directory's nodes in name order.
+    fn entries(&self, directory: FileId) -> impl Iterator<Item = FileId> + '_ {
+        self.named_entries(directory, "").map(|(_, id)| id)
+    }
+
+    /// Iterates over a directory's names and nodes, starting at the name `from`.
+    pub(crate) fn named_entries(
+        &self,
+        directory: FileId,
+        from: &str,
+    ) -> impl Iterator<Item = (String, FileId)> + '_ {
+        let mut rows = self.entries.from(&entry_key(directory, from));
+        core::iter::from_fn(move || {
+            let (mut key, mut row) = rows.next()?;
+            let is_there = take_key(&mut key)? == directory.0;
+            let name = is_there.then(|| core::str::from_utf8(key).ok())??;
+            Some((name.into(), FileId(take(&mut row)?)))
+        })
+    }
+
+    /// Returns the node with the last name in a directory.
+    pub(crate) fn last_entry(&self, directory: FileId) -> Option<FileId> {
+        let (key, mut row) = self.entries.before(&key(directory.0 + 1))?;
+        (take_key(&mut &key[..])? == directory.0).then(|| take(&mut row).map(FileId))?
+    }
+
+    /// Returns the length in bytes of the longest path from a node's directory to the node or a descendant.
+    /// The stored upper bound is used if it is within `limit`. The search stops descending after `enough`
+    /// nodes, so the result can be too low.
+    pub(crate) fn reach(&self, id: FileId, limit: u32, enough: usize) -> u32 {
+        let Some(node) = self.node(id) else { return 0 };
+        let mut longest = node.reach();
+        if longest <= limit {
+            return longest;
+        }
+        // The stored bound may stem from a node that has since been removed.
+        longest = 0;
+        let mut due = Vec::from([(0, id, node)]);
+        let mut seen = 0;
+        while let Some((above, id, node)) = due.pop() {
+            let here = above + node.name.len() as u32 + 1;
+            longest = longest.max(here);
+            seen += 1;
+            let Some(directory) = node.directory().filter(|_| seen < enough) else { continue };
+            if here + directory.reach > limit {
+                due.extend(self.entries(id).filter_map(|id| Some((here, id, self.node(id)?))));
+            }
+        }
+        longest
+    }
+
+    /// Checks that `identity` has the permission bits `needs` on `node`. `path` is used in the error.
+    pub(crate) fn require(
+        &self,
+        identity: &Identity,
+        node: &Node,
+        needs: u16,
+        path: &str,
+    ) -> Result<(), MasterError> {
+        let (owner, group) = (self.names.text(node.owner), self.names.text(node.group));
+        // The ACL cannot affect these callers, so it need not be read for them.
+        let acl = if self.owns(identity, node) { None } else { self.acls.entries(node.acls.access) };
+        let permissions = Permissions {
+            owner,
+            group,
+            mode: node.mode,
+            directory: node.directory().is_some(),
+            acl: acl.as_ref(),
+        };
+        if permissions.allows(&identity.user, &identity.groups, needs) {
+            return Ok(());
+        }
+        Err(permission::lacks(path, needs))
+    }
+
+    /// Whether `identity` owns `node`, or is root.
+    pub(crate) fn owns(&self, identity: &Identity, node: &Node) -> bool {
+        permission::is_root(identity) || self.names.text(node.owner) == identity.user
+    }
+
+    /// Resolves the first `count` components of `path`, requiring search permission on each directory.
+    pub(crate) fn descend(
+        &self,
+        identity: &Identity,
+        path: &Path<'_>,
+        count: usize,
+    ) -> Result<FileId, MasterError> {
+        self.descend_from(identity, ROOT, path, 0..count)
+    }
+
+    /// Resolves the components of `path` in `range`, starting at the directory `at`.
+    fn descend_from(
+        &self,
+        identity: &Identity,
+        mut at: FileId,
+        path: &Path<'_>,
+        range: core::ops::Range<usize>,
+    ) -> Result<FileId, MasterError> {
+        for depth in range {
+            let name = path.parts()[depth];
+            let missing = || MasterError::NotFound(path.prefix(depth + 1).into());
+            let node = self.directory_at(at, path.prefix(depth))?;
+            self.require(identity, &node, EXECUTE, path.prefix(depth))?;
+            at = self.entry(at, name).ok_or_else(missing)?;
+        }
+        Ok(at)
+    }
+
+    fn directory_at(&self, id: FileId, path: &str) -> Result<Node, MasterError> {
+        let node = self.node(id).ok_or_else(|| MasterError::NotFound(path.into()))?;
+        match &node.kind {
+            Kind::Directory(_) => Ok(node),
+            Kind::File(_) | Kind::Special(..) | Kind::Name(_) => Err(MasterError::NotADirectory(path.into())),
+        }
+    }
+
+    /// Resolves `path`. A hard link resolves to its file.
+    pub(crate) fn find(&self, identity: &Identity, path: &Path<'_>) -> Result<(FileId, Node), MasterError> {
+        self.find_below(identity, ROOT, path, 0)
+    }
+
+    /// Resolves the components of `path` from index `first` on, starting at `directory`.
+    pub(crate) fn find_below(
+        &self,
+        identity: &Identity,
+        directory: FileId,
+        path: &Path<'_>,
+        first: usize,
+    ) -> Result<(FileId, Node), MasterError> {
+        let found = self.descend_from(identity, directory, path, first..path.parts().len())?;
+        let id = self.file_at(found);
+        let node = self.node(id).ok_or_else(|| MasterError::NotFound(path.text().into()))?;
+        Ok((id, node))
+    }
+
+    /// Whether `name` is at or below `top`, and `identity` may search every directory from `top` down to it.
+    pub(crate) fn is_searchable_from(&self, identity: &Identity, name: FileId, top: FileId) -> bool {
+        let mut at = name;
+        while at != top {
+            let above = self.node(at).map_or(NOWHERE, |node| node.parent);
+            let Some(directory) = self.node(above) else { return false };
+            if self.require(identity, &directory, EXECUTE, "").is_err() {
+                return false;
+            }
+            at = above;
+        }
+        true
+    }
+
+    /// Whether a node is `directory` or lies below it, under any of its names.
+    pub(crate) fn is_below(&self, id: FileId, directory: FileId) -> bool {
+        let is_searchable_from = |mut at: FileId| {
+            while at != directory && at != NOWHERE {
+                at = self.node(at).map_or(NOWHERE, |node| node.parent);
+            }
+            at == directory
+        };
+        is_searchable_from(id) || self.names_of(id).any(is_searchable_from)
+    }
+
+    /// Resolves a hard link to its file. Any other id is returned unchanged.
+    pub(crate) fn file_at(&self, id: FileId) -> FileId {
+        match self.node(id).map(|node| node.kind) {
+            Some(Kind::Name(file)) => file,
+            _ => id,
+        }
+    }
+
+    /// Iterates over a file's hard links. A file that was never linked has none.
+    pub(crate) fn names_of(&self, file: FileId) -> impl Iterator<Item = FileId> + '_ {
+        let mut rows = self.links.from(&key(file.0));
+        core::iter::from_fn(move || {
+            let (mut key, _) = rows.next()?;
+            (take_key(&mut key)? == file.0).then(|| take_key(&mut key).map(FileId))?
+        })
+    }
+
+    /// Returns the node that gives a file its location: the file itself, or one of its hard links, preferably
+    /// one outside the trash.
+    pub(crate) fn named(&self, file: FileId) -> FileId {
+        let is_there = |name: &FileId| self.top_from(*name) == Some(ROOT);
+        self.names_of(file).find(is_there).or_else(|| self.names_of(file).next()).unwrap_or(file)
+    }
+
+    /// Returns the directory entry that `path` names. The directory must exist, but the entry need not.
+    pub(crate) fn place(&self, identity: &Identity, path: &Path<'_>) -> Result<Place, MasterError> {
+        let Some((name, above)) = path.parts().split_last() else {
+            return Err(MasterError::InvalidArgument(
+                "the root directory can't be moved, replaced or deleted".into(),
+            ));
+        };
+        let parent = self.descend(identity, path, above.len())?;
+        let parent_path = path.prefix(above.len());
+        let node = self.directory_at(parent, parent_path)?;
+        self.require(identity, &node, EXECUTE, parent_path)?;
+        Ok(Place { parent, name: Arc::from(*name), existing: self.entry(parent, name) })
+    }
+
+    /// Checks that `identity` may add and remove entries in the directory of `place`, whose path is `path`.
+    pub(crate) fn require_writable(
+        &self,
+        identity: &Identity,
+        place: &Place,
+        path: &Path<'_>,
+    ) -> Result<(), MasterError> {
+        let above = path.prefix(path.parts().len() - 1);
+        match self.node(place.parent) {
+            Some(node) => self.require(identity, &node, WRITE | EXECUTE, above),
+            None => Err(MasterError::NotFound(above.into())),
+        }
+    }
+
+    /// Returns the deepest existing node on `path`, and the number of components that lead to it. Fails if an
+    /// intermediate component is not a directory or denies search permission.
+    pub(crate) fn deepest(
+        &self,
+        identity: &Identity,
+        path: &Path<'_>,
+    ) -> Result<(FileId, usize), MasterError> {
+        let mut at = ROOT;
+        for (depth, name) in path.parts().iter().enumerate() {
+            let node = self.directory_at(at, path.prefix(depth))?;
+            self.require(identity, &node, EXECUTE, path.prefix(depth))?;
+            match self.entry(at, name) {
+                Some(child) => at = child,
+                None => return Ok((at, depth)),
+            }
+        }
+        Ok((at, path.parts().len()))
+    }
+
+    /// Applies the sticky bit to the removal of the entry `id`: if the bit is set, only the owner of the
+    /// entry or of the directory may remove it. The caller has already checked write permission.
+    pub(crate) fn check_sticky_bit(
+        &self,
+        identity: &Identity,
+        id: FileId,
+        path: &str,
+    ) -> Result<(), MasterError> {
+        let entry = self.node(id).ok_or_else(|| MasterError::NotFound(path.into()))?;
+        let node = self.node(self.file_at(id)).ok_or_else(|| MasterError::NotFound(path.into()))?;
+        let sticky = |parent: &Node| parent.mode & STICKY != 0 && !self.owns(identity, parent);
+        if self.node(entry.parent).is_some_and(|parent| sticky(&parent)) && !self.owns(identity, &node) {
+            return Err(permission::denied(path, "ownership, since its directory is sticky"));
+        }
+        Ok(())
+    }
+
+    /// Checks that `identity` could delete every entry below the directory `top`, which is at `path`, one by
+    /// one.
+    pub(crate) fn require_emptiable(
+        &self,
+        identity: &Identity,
+        top: FileId,
+        path: &str,
+    ) -> Result<(), MasterError> {
+        if permission::is_root(identity) {
+            return Ok(());
+        }
+        let mut path = String::from(path);
+        // Nodes to visit, each with the length of its directory's path and the length of the prefix that an
+        // error may reveal. No name below an unreadable directory is revealed.
+        let mut due = Vec::from([(path.rfind('/').unwrap_or(0), usize::MAX, top)]);
+        while let Some((above, told, id)) = due.pop() {
+            let Some(node) = self.node(id) else { continue };
+            path.truncate(above);
+            path.extend(["/", &*node.name]);
+            let name = &path[..told.min(path.len())];
+            self.check_sticky_bit(identity, id, name)?;
+            let Some(directory) = node.directory().filter(|d| d.entries > 0) else { continue };
+            self.require(identity, &node, WRITE | EXECUTE, name)?;
+            // A directory with only files needs no further checks, unless it is sticky.
+            if directory.below.directories > 0 || node.mode & STICKY != 0 {
+                let lists = self.require(identity, &node, READ, name).is_ok();
+                let told = if lists { told } else { told.min(path.len()) };
+                due.extend(self.entries(id).map(|child| (path.len(), told, child)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the file whose current content id is `number`.
+    pub(crate) fn of_content(&self, number: FileId) -> Option<FileId> {
+        if let Some(mut row) = self.contents.get(&key(number.0)) {
+            return take(&mut row).map(FileId);
+        }
+        self.node(number)?.file().is_none_or(|file| file.content.is_none()).then_some(number)
+    }
+
+    /// Returns a file's content id.
+    pub(crate) fn content_of(&self, id: FileId) -> FileId {
+        let id = self.file_at(id);
+        self.node(id).and_then(|node| node.file()?.content).unwrap_or(id)
+    }
+
+    /// Returns the topmost ancestor of a node, or the node itself. That is [`ROOT`] unless the node is
+    /// detached, as in the trash.
+    pub(crate) fn top_of(&self, id: FileId) -> Option<FileId> {
+        self.top_from(self.named(id))
+    }
+
+    fn top_from(&self, id: FileId) -> Option<FileId> {
+        let (mut top, mut node) = (id, self.node(id)?);
+        while let Some(parent) = self.node(node.parent) {
+            (top, node) = (node.parent, parent);
+        }
+        Some(top)
+    }
+
+    /// Returns the topmost ancestor of a node, and the node's path relative to it. The ancestor is [`ROOT`]
+    /// unless the node is detached, as in the trash.
+    pub(crate) fn path_from_top(&self, id: FileId) -> Option<(FileId, String)> {
+        let mut names = Vec::new();
+        let id = self.named(id);
+        let (mut top, mut node) = (id, self.node(id)?);
+        while let Some(parent) = self.node(node.parent) {
+            names.push(node.name);
+            (top, node) = (node.parent, parent);
+        }
+        let mut path = String::new();
+        for name in names.iter().rev() {
+            path.push('/');
+            path.push_str(name);
+        }
+        Some((top, path))
+    }
+}
+
+fn link_key(file: FileId, name: FileId) -> Vec<u8> {
+    let mut key = key(file.0);
+    put_key(&mut key, name.0);
+    key
+}
+
+fn entry_key(directory: FileId, name: &str) -> Vec<u8> {
+    let mut key = key(directory.0);
+    key.extend_from_slice(name.as_bytes());
+    key
+}

@@ -1,0 +1,286 @@
+//! Creates, moves, changes and erases nodes, and keeps the totals of their ancestor directories up to date.
+
+use super::{Attributes, NOWHERE, Namespace, Place, entry_key, link_key};
+use crate::files::file::{Extent, Extents, File};
+use crate::names::node::{Directory, Kind, Node, Weight};
+use crate::tree::number::{key, put};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::StorageOptions;
+use cairn_core_types::time::{UnixMs, UnixNs};
+
+/// A file with more hard links than this stores their number. Earlier feature levels allow no more.
+pub(crate) const MAX_UNCOUNTED_LINKS: usize = 1_000;
+
+impl Namespace {
+    /// Adds a hard link to a file. On the first call, the file's original name becomes a link too.
+    pub(crate) fn add_name(&mut self, file: FileId, to: Place, at: UnixMs) {
+        let mut node = self.known(file);
+        if self.names_of(file).next().is_none() {
+            let first = Place { parent: node.parent, name: node.name.clone(), existing: None };
+            let (directory, Node { modified, changed, .. }) = (node.parent, self.known(node.parent));
+            self.detach(file, at);
+            self.create_name(file, first, at);
+            if self.clock.has_posix_ctime {
+                self.put(directory, &Node { modified, changed, ..self.known(directory) });
+            }
+            node.parent = NOWHERE;
+        }
+        node.changed = Some(self.clock.time(at));
+        if node.link_count.is_none() && self.names_of(file).nth(MAX_UNCOUNTED_LINKS - 1).is_some() {
+            let attached = self.names_of(file).filter(|name| self.known(*name).parent != NOWHERE);
+            node.link_count = Some(attached.count() as u32);
+        }
+        self.put(file, &node);
+        self.create_name(file, to, at);
+    }
+
+    /// Updates the link count of a file when `name`, if it is a hard link, enters or leaves a directory.
+    fn count_link(&mut self, name: &Node, change: i32) {
+        if let Kind::Name(file) = name.kind
+            && let Some(mut node) = self.node(file)
+            && let Some(count) = &mut node.link_count
+        {
+            *count = count.saturating_add_signed(change);
+            self.put(file, &node);
+        }
+    }
+
+    /// Sets a file's change time.
+    pub(crate) fn touch(&mut self, file: FileId, at: UnixMs) {
+        let node = self.known(file);
+        self.put(file, &Node { changed: Some(self.clock.time(at)), ..node });
+    }
+
+    pub(super) fn create_name(&mut self, file: FileId, place: Place, at: UnixMs) {
+        let Node { owner, group, mode, .. } = self.known(file);
+        let attributes = Attributes { owner, group, mode, acls: Default::default() };
+        let name = self.create(place.parent, place.name, attributes, Kind::Name(file), at);
+        self.links.insert(&link_key(file, name), &[]);
+    }
+
+    /// Removes a hard link. Returns the file if that was its last name.
+    pub(crate) fn unname(&mut self, file: FileId, name: FileId) -> Option<FileId> {
+        self.links.remove(&link_key(file, name));
+        self.names_of(file).next().is_none().then_some(file).filter(|file| self.node(*file).is_some())
+    }
+
+    /// Creates a node under a free name.
+    pub(crate) fn create(
+        &mut self,
+        parent: FileId,
+        name: Arc<str>,
+        attributes: Attributes,
+        kind: Kind,
+        at: UnixMs,
+    ) -> FileId {
+        let id = self.next;
+        self.next = FileId(id.0 + 1);
+        let Attributes { owner, group, mode, acls } = attributes;
+        let (nowhere, changed) = (NOWHERE, None);
+        let node = Node {
+            parent: nowhere,
+            name: Arc::from(""),
+            modified: self.clock.time(at),
+            owner,
+            group,
+            mode,
+            acls,
+            kind,
+            changed,
+            link_count: None,
+        };
+        self.put(id, &node);
+        self.attach(id, parent, name, at);
+        id
+    }
+
+    /// Creates a file from `extents` under a free name.
+    pub(crate) fn create_file(
+        &mut self,
+        place: &Place,
+        attributes: Attributes,
+        (mut file, extents): (File, Vec<Extent>),
+        at: UnixMs,
+    ) -> FileId {
+        extents.into_iter().for_each(|extent| self.extents.push(self.next, &mut file, extent));
+        self.create(place.parent, place.name.clone(), attributes, Kind::File(file), at)
+    }
+
+    /// Attaches a detached node under a free name.
+    pub(crate) fn attach(&mut self, id: FileId, parent: FileId, name: Arc<str>, at: UnixMs) {
+        let mut node = self.known(id);
+        let mut row = Vec::new();
+        put(&mut row, id.0);
+        let is_new = self.entries.insert(&entry_key(parent, &name), &row);
+        (node.parent, node.name) = (parent, name);
+        self.count_link(&node, 1);
+        self.put(id, &node);
+        let (weight, mut reach) = (self.weight_of(id, &node), node.reach());
+        let mut above = self.known(parent);
+        self.clock.on_entries_changed(&mut above, at);
+        if let Kind::Directory(directory) = &mut above.kind {
+            directory.entries += u64::from(is_new);
+        }
+        self.each_from(parent, above, |name, directory| {
+            directory.below.files += weight.files;
+            directory.below.directories += weight.directories;
+            directory.below.bytes += weight.bytes;
+            directory.below.length = directory.below.length.wrapping_add(weight.length);
+            directory.reach = directory.reach.max(reach);
+            reach += name.len() as u32 + 1;
+        });
+    }
+
+    /// Detaches a node and its subtree from its directory.
+    pub(crate) fn detach(&mut self, id: FileId, at: UnixMs) {
+        let mut node = self.known(id);
+        let (parent, weight) = (node.parent, self.weight_of(id, &node));
+        let is_gone = self.entries.remove(&entry_key(parent, &node.name));
+        let mut above = self.known(parent);
+        self.clock.on_entries_changed(&mut above, at);
+        if let Kind::Directory(directory) = &mut above.kind {
+            directory.entries -= u64::from(is_gone);
+        }
+        self.each_from(parent, above, |_, directory| {
+            directory.below.files -= weight.files;
+            directory.below.directories -= weight.directories;
+            directory.below.bytes -= weight.bytes;
+            directory.below.length = directory.below.length.wrapping_sub(weight.length);
+        });
+        self.count_link(&node, -1);
+        node.parent = NOWHERE;
+        self.put(id, &node);
+    }
+
+    /// Appends an extent to a file. Returns the disk space added.
+    pub(crate) fn grow(&mut self, id: FileId, extent: Extent, crc: u32, at: UnixMs) -> u64 {
+        let node = self.known(id);
+        let before = node.weight().bytes;
+        let at = node.modified.max(at.into());
+        self.change(id, node, at, |extents, file| {
+            file.extend_crc(Some(crc), extent.length.into());
+            extents.push(id, file, extent);
+        }) - before
+    }
+
+    /// Changes a file's extents. Returns the file's new disk space.
+    pub(crate) fn change(
+        &mut self,
+        id: FileId,
+        mut node: Node,
+        at: UnixNs,
+        change: impl FnOnce(&mut Extents, &mut File),
+    ) -> u64 {
+        let before = self.weight_of(id, &node);
+        if let Kind::File(file) = &mut node.kind {
+            change(&mut self.extents, file);
+        }
+        (node.modified, node.changed) = (at, None);
+        self.put(id, &node);
+        self.update_ancestor_bytes(id, &node, before);
+        node.weight().bytes
+    }
+
+    /// Sets a file's storage options without changing its timestamps.
+    pub(crate) fn adapt(&mut self, id: FileId, mut node: Node, to: StorageOptions) {
+        let before = self.weight_of(id, &node);
+        if let Kind::File(file) = &mut node.kind {
+            file.options = to;
+        }
+        self.put(id, &node);
+        self.update_ancestor_bytes(id, &node, before);
+    }
+
+    /// Updates the ancestors' totals after a file's weight has changed from `before`.
+    pub(super) fn update_ancestor_bytes(&mut self, id: FileId, node: &Node, before: Weight) {
+        let Weight { bytes, length, .. } = self.weight_of(id, node);
+        let more = length.wrapping_sub(before.length);
+        if let Some(above) = self.node(node.parent) {
+            self.each_from(node.parent, above, |_, directory| {
+                directory.below.bytes = directory.below.bytes - before.bytes + bytes;
+                directory.below.length = directory.below.length.wrapping_add(more);
+            });
+        } else if more != 0 {
+            self.add_length_above_links(id, node, more);
+        }
+    }
+
+    /// Gives a file a new content id, and removes its object metadata, which described the old content.
+    pub(crate) fn renew(&mut self, id: FileId, file: &mut File) {
+        if let Some(before) = file.content {
+            self.contents.remove(&key(before.0));
+        }
+        let number = self.next;
+        self.next = FileId(number.0 + 1);
+        let mut row = Vec::new();
+        put(&mut row, id.0);
+        self.contents.insert(&key(number.0), &row);
+        self.notes.remove(&key(id.0));
+        file.content = Some(number);
+    }
+
+    /// Creates a file that is in no directory.
+    pub(crate) fn create_hidden(
+        &mut self,
+        Attributes { owner, group, mode, acls }: Attributes,
+        file: File,
+        at: UnixMs,
+    ) -> FileId {
+        let id = self.next;
+        self.next = FileId(id.0 + 1);
+        let (parent, name, kind) = (NOWHERE, Arc::from(""), Kind::File(file));
+        self.put(
+            id,
+            &Node {
+                parent,
+                name,
+                modified: at.into(),
+                owner,
+                group,
+                mode,
+                acls,
+                kind,
+                changed: None,
+                link_count: None,
+            },
+        );
+        id
+    }
+
+    /// Applies `update` to a directory and each of its ancestors, and stores them. `update` also gets each
+    /// directory's name.
+    pub(super) fn each_from(
+        &mut self,
+        mut id: FileId,
+        mut node: Node,
+        mut update: impl FnMut(&str, &mut Directory),
+    ) {
+        while let Kind::Directory(directory) = &mut node.kind {
+            update(&node.name, directory);
+            self.put(id, &node);
+            id = node.parent;
+            let Some(above) = self.node(id) else { break };
+            node = above;
+        }
+    }
+
+    /// Erases a childless node in the trash, together with its directory entry. Returns its parent.
+    pub(crate) fn erase(&mut self, id: FileId) -> FileId {
+        let Some(node) = self.node(id) else { return NOWHERE };
+        self.nodes.remove(&key(id.0));
+        self.notes.remove(&key(id.0));
+        if let Some(content) = node.file().and_then(|file| file.content) {
+            self.contents.remove(&key(content.0));
+        }
+        if let Some(mut above) = self.node(node.parent)
+            && let Kind::Directory(directory) = &mut above.kind
+        {
+            directory.entries -= u64::from(self.entries.remove(&entry_key(node.parent, &node.name)));
+            self.put(node.parent, &above);
+            self.count_link(&node, -1);
+        }
+        node.parent
+    }
+}

@@ -1,0 +1,126 @@
+//! Paths relative to a directory id ([`cairn_core_types::path::numbered`]). The catalog replaces the id with the
+//! directory's current path when it executes a request, so all rules for that path apply.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use super::path::Path;
+use super::permission::{EXECUTE, READ};
+use crate::Catalog;
+use crate::snapshots::lookup::Past;
+use cairn_core_types::error::{MasterError, Reason};
+use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
+use cairn_core_types::message::{FileStatus, Identity};
+use cairn_core_types::path::split_numbered;
+
+impl Catalog {
+    /// Splits a relative path into its directory id and the rest. Below [`levels::JOINED`] such a path is
+    /// invalid, as it is for the releases of those levels.
+    pub(crate) fn start_of<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
+        split_numbered(path).filter(|_| self.rules.level >= levels::JOINED)
+    }
+
+    /// Calls `work` with the absolute form of `path`. If the starting directory is deleted, the error
+    /// contains only its id.
+    pub(crate) fn by_path<T>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        work: impl FnOnce(&str) -> Result<T, MasterError>,
+    ) -> Result<T, MasterError> {
+        let Some((id, rest)) = self.start_of(path) else { return work(path) };
+        let missing = || MasterError::NotFound(id.to_string());
+        if self.check_ancestors(identity, id)? {
+            return Err(missing());
+        }
+        if self.namespace.node(id).is_none_or(|node| node.directory().is_none()) {
+            return Err(MasterError::NotADirectory(id.to_string()));
+        }
+        let (_, above) = self.namespace.path_from_top(id).ok_or_else(missing)?;
+        let path = format!("{above}{rest}");
+        work(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
+            // Ids can be guessed, and the caller may not be allowed to see the names above the directory.
+            let told = self.name_for(identity, id);
+            if let Some(text) = text_of(&mut error).filter(|_| !above.is_empty() && told != above) {
+                *text = if text.ends_with('…') { told } else { text.replace(&above, &told) };
+            }
+            error
+        })
+    }
+
+    /// Like `by_path`, but for a change: paths in snapshots are rejected.
+    pub(crate) fn change_by_path<T>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        work: impl FnOnce(&str) -> Result<T, MasterError>,
+    ) -> Result<T, MasterError> {
+        match self.start_of(path) {
+            None => work(path),
+            Some((id, _)) if id.of_present() != id => {
+                Err(MasterError::invalid(Reason::ReadOnlySnapshot, format!("{id} is in a snapshot")))
+            }
+            Some(_) => self.by_path(identity, path, |path| {
+                self.check_not_in_snapshot([path, ""])?;
+                work(path)
+            }),
+        }
+    }
+
+    /// Returns the `.snapshot` directory that `id` identifies, if it identifies one.
+    pub(crate) fn list_of_snapshots(
+        &self,
+        identity: &Identity,
+        id: FileId,
+    ) -> Result<Option<Past<'_>>, MasterError> {
+        let directory = id.of_present();
+        let node = self.names_with(id).is_none().then(|| self.namespace.node(directory)).flatten();
+        let Some(node) = node.filter(|node| node.directory().is_some()) else { return Ok(None) };
+        let list = Past::List(directory, node.clone());
+        let FileStatus { node: number, length, .. } = self.snapshot_node_status(identity, &list, "");
+        if number != id || length == 0 {
+            return Ok(None);
+        }
+        self.check_ancestors(identity, directory)?;
+        self.namespace.require(identity, &node, READ | EXECUTE, &id.to_string())?;
+        Ok(Some(list))
+    }
+
+    /// Resolves a path that starts at a directory in a snapshot or at a `.snapshot` directory. Returns `None`
+    /// for any other path.
+    pub(crate) fn resolve_relative_in_snapshot(
+        &self,
+        identity: &Identity,
+        path: &str,
+    ) -> Result<Option<Past<'_>>, MasterError> {
+        let Some((mut id, rest)) = self.start_of(path).filter(|(id, _)| id.of_present() != *id) else {
+            return Ok(None);
+        };
+        let (rest, mut first) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
+        if let Some(list) = self.list_of_snapshots(identity, id)? {
+            let Some(name) = rest.parts().first() else { return Ok(Some(list)) };
+            let (all, _) = self.snapshot_page(identity, list, "", None, usize::MAX)?;
+            let found = all.iter().find(|snapshot| snapshot.path == *name);
+            (id, first) = (found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node, 1);
+        }
+        let Some((names, directory, _, number)) = self.snapshot_node(identity, id)? else { return Ok(None) };
+        let (id, node) = names.find_below(identity, directory, &rest, first)?;
+        Ok(Some(Past::Found { number, names, id, node }))
+    }
+}
+
+/// Returns the text of an error that may contain a path.
+fn text_of(error: &mut MasterError) -> Option<&mut String> {
+    match error {
+        MasterError::NotFound(text)
+        | MasterError::AlreadyExists(text)
+        | MasterError::NotADirectory(text)
+        | MasterError::IsADirectory(text)
+        | MasterError::NotEmpty(text)
+        | MasterError::InvalidArgument(text)
+        | MasterError::PermissionDenied { path: text, .. }
+        | MasterError::InvalidPath { path: text, .. } => Some(text),
+        _ => None,
+    }
+}

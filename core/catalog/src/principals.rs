@@ -1,0 +1,383 @@
+//! The principals of a secure cluster, and the invitations to join it. Both tables are empty in an insecure
+//! cluster.
+//!
+//! A certificate holds the index of the log record by which its key joined. It is valid as long as its
+//! principal has a row and that index is not below the row's `since`. Revocation removes the row, so a new
+//! row for the same name starts after all the old keys.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use super::apply::Plan;
+use super::names::permission::{self, ROOT_USER};
+use super::{Catalog, Event};
+use cairn_core_types::access::{Proof, Role, Sum};
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::ServerId;
+use cairn_core_types::levels;
+use cairn_core_types::message::{Identity, Invitation, MasterReply, MemberStatus};
+use cairn_core_types::time::UnixMs;
+
+/// The principal name that all masters share. Every master also holds the certificate authority's key, so
+/// distinguishing them would add no security.
+pub(super) const MASTER: &str = "master";
+/// The maximum number of principals.
+pub const MAX_PRINCIPALS: usize = 100_000;
+/// The maximum number of unexpired invitations, including used ones.
+pub const MAX_INVITATIONS: usize = 1_000;
+/// The maximum lifetime of an invitation: 30 days.
+pub const MAX_VALID_MS: u64 = 30 * 86_400_000;
+/// The number of keys remembered per principal, so that a repeated join gets the same response. Older keys
+/// remain valid.
+const MAX_REMEMBERED_KEYS: usize = 16;
+
+/// A principal: a user or server that has joined the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Account {
+    /// Whether it is a user, a chunkserver or a master.
+    pub role: Role,
+    pub groups: Vec<String>,
+    /// Keys that joined before this record index are invalid.
+    pub since: u64,
+    /// When a key last joined.
+    pub joined: UnixMs,
+    /// The most recent keys, newest last.
+    keys: Vec<Key>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Key {
+    hash: Sum,
+    /// The index of the record by which the key joined.
+    joined: u64,
+}
+
+impl Account {
+    /// Returns the status that is reported for this principal.
+    pub fn status(&self, name: &str) -> MemberStatus {
+        let Account { role, groups, joined, since, .. } = self;
+        let (name, groups) = (name.to_string(), groups.clone());
+        MemberStatus { name, role: *role, groups, joined: *joined, since: *since }
+    }
+
+    fn joined_with(&self, key: &Sum) -> Option<u64> {
+        self.keys.iter().find(|known| known.hash == *key).map(|known| known.joined)
+    }
+}
+
+/// An invitation to join, stored under the hash of its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Invited {
+    role: Role,
+    name: String,
+    groups: Vec<String>,
+    by: String,
+    until: UnixMs,
+    /// The key that has used this invitation, if it is single-use.
+    used: Option<Sum>,
+}
+
+impl Invited {
+    /// Returns the invitation for root that is stored in the master's directory.
+    fn root(until: UnixMs) -> Invited {
+        let (name, by) = (ROOT_USER.to_string(), "the master's directory".to_string());
+        Invited { role: Role::User, name, groups: Vec::new(), by, until, used: None }
+    }
+
+    fn is_for_one(&self) -> bool {
+        self.role == Role::User
+    }
+}
+
+/// The tables of principals and invitations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Members {
+    members: BTreeMap<String, Account>,
+    invitations: BTreeMap<Sum, Invited>,
+}
+
+impl Members {
+    pub(super) fn is_empty(&self) -> bool {
+        self.members.is_empty() && self.invitations.is_empty()
+    }
+
+    /// Looks up an invitation by the hash of its secret. The caller may be guessing, so the lookup time must
+    /// not reveal how close a guess is.
+    fn invitation(&self, hash: &Sum) -> Option<&Invited> {
+        self.invitations.iter().fold(None, |found, (known, invited)| {
+            if Catalog::is_same_hash(known, hash) { Some(invited) } else { found }
+        })
+    }
+
+    fn forget_ended(&mut self, at: UnixMs) {
+        self.invitations.retain(|_, invited| at < invited.until);
+    }
+}
+
+/// A key to add to a principal.
+pub(super) struct Joining {
+    hash: Sum,
+    key: Sum,
+    invited: Invited,
+    name: String,
+}
+
+fn refused(text: impl Into<String>) -> MasterError {
+    MasterError::NotAdmitted(text.into())
+}
+
+/// Whether `name` is reserved for chunkservers or masters.
+fn is_reserved(name: &str) -> bool {
+    let is_number = |rest: &str| rest.bytes().all(|byte| byte.is_ascii_digit());
+    name == MASTER || name.strip_prefix("server-").is_some_and(is_number)
+}
+
+impl Catalog {
+    /// Whether any principal or invitation exists. Until then, earlier releases can read the log and its
+    /// checkpoints.
+    pub fn has_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
+    /// Returns the principal with this name.
+    pub fn member(&self, name: &str) -> Option<&Account> {
+        self.members.members.get(name)
+    }
+
+    /// Returns the principal that `proof` identifies, unless the proof was revoked.
+    pub fn proven(&self, proof: &Proof) -> Option<&Account> {
+        let member = self.member(&proof.name)?;
+        (member.role == proof.role && member.since <= proof.joined).then_some(member)
+    }
+
+    /// Iterates over the principals in name order, starting after `after`.
+    pub fn principals_after<'a>(&'a self, after: Option<&'a str>) -> impl Iterator<Item = MemberStatus> + 'a {
+        use core::ops::Bound::{Excluded, Unbounded};
+        let from = after.map_or(Unbounded, Excluded);
+        let rows = self.members.members.range::<str, _>((from, Unbounded));
+        rows.map(|(name, member)| member.status(name))
+    }
+
+    /// Iterates over the invitations that are unused and valid at time `at`.
+    pub fn invitations(&self, at: UnixMs) -> impl Iterator<Item = Invitation> {
+        let holds = move |invited: &&Invited| invited.used.is_none() && at < invited.until;
+        self.members.invitations.values().filter(holds).map(|invited| Invitation {
+            role: invited.role,
+            name: invited.name.clone(),
+            groups: invited.groups.clone(),
+            by: invited.by.clone(),
+            until: invited.until,
+        })
+    }
+
+    pub(super) fn prepare_invite<'a>(
+        &self,
+        identity: &Identity,
+        hash: &Sum,
+        role: Role,
+        (name, groups): (&str, &[String]),
+        valid_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        if !permission::is_root(identity) {
+            return Err(permission::denied("the members", "root, to invite somebody"));
+        }
+        let invalid = |text: String| Err(MasterError::InvalidArgument(text));
+        if !(1..=MAX_VALID_MS).contains(&valid_ms) {
+            return invalid(format!(
+                "invalid invitation lifetime of {valid_ms} ms; it must be from 1 ms to 30 days"
+            ));
+        }
+        match role {
+            Role::User if is_reserved(name) => {
+                return invalid(format!(
+                    "{name:?} cannot be a user name: it is reserved for a chunkserver or master"
+                ));
+            }
+            Role::User => permission::check_principal(name)?,
+            Role::Server | Role::Master if !name.is_empty() || !groups.is_empty() => {
+                return invalid(format!("an invitation for a {role} cannot have a name or groups"));
+            }
+            Role::Server | Role::Master => {}
+        }
+        if let Some(known) = self.members.invitations.get(hash) {
+            // A retry of the same invitation.
+            return match known.role == role && known.name == name && known.groups == groups {
+                true => Ok(Plan::Answered(MasterReply::Done)),
+                false => invalid("another invitation already uses this secret: generate a new one".into()),
+            };
+        }
+        let holds = self.members.invitations.values().filter(|invited| self.latest < invited.until).count();
+        if holds >= MAX_INVITATIONS {
+            return invalid(format!("there are already {holds} invitations; wait until some expire"));
+        }
+        let until = UnixMs(self.latest.0.saturating_add(valid_ms));
+        let (name, groups, by) = (name.to_string(), groups.to_vec(), identity.user.clone());
+        Ok(Plan::Invite(*hash, Invited { role, name, groups, by, until, used: None }))
+    }
+
+    pub(super) fn commit_invite(&mut self, hash: Sum, invited: Invited, at: UnixMs) {
+        self.members.forget_ended(at);
+        let Members { members, invitations } = &mut self.members;
+        if invited.role == Role::User && self.rules.level >= levels::GROUPS {
+            // The latest invitation determines a user's groups, whichever invitation the user joins with.
+            let earlier = invitations.values_mut().filter(|earlier| earlier.name == invited.name);
+            let groups = earlier.map(|earlier| &mut earlier.groups);
+            let present = members.get_mut(&invited.name).map(|member| &mut member.groups);
+            groups.chain(present).for_each(|groups| groups.clone_from(&invited.groups));
+        }
+        invitations.insert(hash, invited);
+    }
+
+    /// Compares two hashes of secrets in constant time.
+    pub fn is_same_hash(one: &Sum, other: &Sum) -> bool {
+        one.0.iter().zip(other.0).fold(0, |bits, (a, b)| bits | (a ^ b)) == 0
+    }
+
+    /// Returns the original response if `key` has already joined with this invitation, or `None` if it may
+    /// join now.
+    pub fn joined_before(
+        &self,
+        hash: &Sum,
+        key: &Sum,
+        server: Option<ServerId>,
+        root_until: Option<UnixMs>,
+        at: UnixMs,
+    ) -> Result<Option<MasterReply>, MasterError> {
+        Ok(match self.plan_join(hash, key, server, root_until, at)? {
+            Plan::Answered(reply) => Some(reply),
+            _ => None,
+        })
+    }
+
+    /// See [`crate::command::Change::Join`].
+    pub(super) fn plan_join<'a>(
+        &self,
+        hash: &Sum,
+        key: &Sum,
+        server: Option<ServerId>,
+        root_until: Option<UnixMs>,
+        at: UnixMs,
+    ) -> Result<Plan<'a>, MasterError> {
+        let known = self.members.invitation(hash).cloned().or(root_until.map(Invited::root));
+        let invited = known.filter(|invited| at < invited.until).ok_or_else(|| {
+            refused(
+                "no invitation has this secret: it may have expired or been used; \
+            ask root to create a new one with `cairn invite`",
+            )
+        })?;
+        let name = match (invited.role, server) {
+            (Role::User, None) => invited.name.clone(),
+            (Role::Master, None) => MASTER.to_string(),
+            (Role::Server, Some(server)) => server.to_string(),
+            (role, _) => return Err(refused(format!("this invitation is for a {role}"))),
+        };
+        let joined = self.member(&name).filter(|member| member.role == invited.role);
+        let first = joined.and_then(|member| Some((member, member.joined_with(key)?)));
+        match (invited.used, first) {
+            (Some(used), Some((member, joined))) if used == *key => {
+                return Ok(Plan::Answered(joined_as(invited.role, &name, joined, &member.groups)));
+            }
+            (Some(_), _) => {
+                return Err(refused(
+                    "this invitation was used already; ask root to create a new one with `cairn invite`",
+                ));
+            }
+            (None, Some((member, joined))) if !invited.is_for_one() => {
+                return Ok(Plan::Answered(joined_as(invited.role, &name, joined, &member.groups)));
+            }
+            (None, _) => {}
+        }
+        if invited.role == Role::Server && joined.is_some() {
+            // Otherwise any holder of the shared invitation could impersonate any chunkserver.
+            return Err(refused(format!(
+                "{name} has already joined with another key; \
+            if that key is lost, run `cairn revoke {name}` first"
+            )));
+        }
+        if joined.is_none() && self.members.members.len() >= MAX_PRINCIPALS {
+            return Err(refused(format!("the cluster has reached its limit of {MAX_PRINCIPALS} principals")));
+        }
+        Ok(Plan::Join(Joining { hash: *hash, key: *key, invited, name }))
+    }
+
+    pub(super) fn commit_join(&mut self, joining: Joining, at: UnixMs) -> MasterReply {
+        let Joining { hash, key, mut invited, name } = joining;
+        self.members.forget_ended(at);
+        let (role, groups, joined) = (invited.role, invited.groups.clone(), self.applied);
+        let new = Account { role, groups: Vec::new(), since: joined, joined: at, keys: Vec::new() };
+        let member = self.members.members.entry(name.clone()).or_insert(new);
+        member.keys.retain(|known| known.hash != key);
+        member.keys.push(Key { hash: key, joined });
+        if member.keys.len() > MAX_REMEMBERED_KEYS {
+            member.keys.remove(0);
+        }
+        (member.groups, member.joined) = (groups, at);
+        let reply = joined_as(role, &name, joined, &member.groups);
+        if invited.is_for_one() {
+            invited.used = Some(key);
+            self.members.invitations.insert(hash, invited);
+        }
+        reply
+    }
+
+    pub(super) fn prepare_revoke<'a>(
+        &self,
+        identity: &Identity,
+        name: &'a str,
+    ) -> Result<Plan<'a>, MasterError> {
+        if !permission::is_root(identity) {
+            return Err(permission::denied("the members", "root, to revoke one"));
+        }
+        let invites = |invited: &Invited| invited.used.is_none() && invited.name == name;
+        match self.member(name) {
+            None if !name.is_empty() && self.members.invitations.values().any(invites) => {}
+            None => return Err(MasterError::NotFound(format!("member {name:?}"))),
+            Some(_) if name == MASTER => {
+                return Err(refused(
+                    "masters can't be revoked, because each holds the certificate authority's key; \
+            create a new authority with `cairn-master secure`",
+                ));
+            }
+            Some(member) if name == ROOT_USER && member.keys.len() < 2 => {
+                return Err(refused(
+                    "this is the last key of root, which is needed to invite and revoke; \
+            first join with another key, using an invitation from `cairn-master secure`",
+                ));
+            }
+            Some(_) => {}
+        }
+        Ok(Plan::Revoke(name))
+    }
+
+    pub(super) fn commit_revoke(&mut self, name: &str, events: &mut Vec<Event>) {
+        let Members { members, invitations } = &mut self.members;
+        let role = members.get(name).map_or(Role::User, |member| member.role);
+        // A revoked principal must not rejoin with an invitation that it knows. A chunkserver knows the
+        // invitation that all chunkservers share.
+        invitations.retain(|_, invited| {
+            invited.used.is_some() || invited.role != role || role == Role::User && invited.name != name
+        });
+        if name == ROOT_USER
+            && let Some(root) = members.get_mut(name)
+        {
+            // Root must keep one key, so the newest stays.
+            root.keys.drain(..root.keys.len().saturating_sub(1));
+            root.since = root.keys.last().map_or(root.since, |newest| newest.joined);
+        } else {
+            members.remove(name);
+        }
+        events.push(Event::Revoked(name.to_string()));
+    }
+}
+
+fn joined_as(role: Role, name: &str, joined: u64, groups: &[String]) -> MasterReply {
+    MasterReply::Joined {
+        proof: Proof { role, name: name.to_string(), joined },
+        groups: groups.to_vec(),
+        certificate: Vec::new(),
+        authority: Vec::new(),
+    }
+}

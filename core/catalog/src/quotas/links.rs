@@ -1,0 +1,74 @@
+//! Bounds the work of a record that changes the lengths of files with many hard links.
+//!
+//! Such a change affects the totals above every link. Consecutive edits of one file visit the links once, and are
+//! never separated, because they may be the parts of one append.
+
+use core::cell::Cell;
+
+use crate::Catalog;
+use crate::names::namespace::{NOWHERE, ROOT};
+use crate::names::node::Node;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{BUFFERED_OVERSHOOT_BYTES, Identity};
+
+/// Once a record has visited this many links, it starts on no further file that has any.
+const MAX_LINKS_VISITED: u64 = 20_000;
+
+/// The state of one record of edits.
+#[derive(Debug, Default)]
+pub(crate) struct LinkBudget {
+    visited: Cell<u64>,
+    /// A length up to which the file that is being edited is known to fit its quotas.
+    fits: Cell<u64>,
+    /// The file whose edits are marked as buffered.
+    pub(crate) buffered_file: Cell<Option<FileId>>,
+}
+
+impl Catalog {
+    /// Decides whether an edit may change a file's length to `length`.
+    pub(crate) fn admit_length(
+        &mut self,
+        identity: &Identity,
+        budget: &LinkBudget,
+        (id, node): (FileId, &Node),
+        length: u64,
+    ) -> Result<(), MasterError> {
+        let overshoot = if budget.buffered_file.get() == Some(id) { BUFFERED_OVERSHOOT_BYTES } else { 0 };
+        if !self.supports_quotas_and_acls()
+            || node.parent != NOWHERE
+            || self.namespace.names_of(id).next().is_none()
+        {
+            return self.check_length_quota(identity, (id, node), length, overshoot);
+        }
+        let old = node.file().map_or(0, |file| file.length);
+        let is_running = self.namespace.deferred_file() == Some(id);
+        if is_running && length <= budget.fits.get().max(old) {
+            return Ok(());
+        }
+        if !is_running && budget.visited.get() >= MAX_LINKS_VISITED {
+            return Err(MasterError::Busy(
+                "too many hard links in one request; send the rest in the next".into(),
+            ));
+        }
+        let parents = self.namespace.defer_lengths(id, node);
+        budget.visited.set(budget.visited.get() + parents.values().sum::<u64>());
+        let above = self.namespace.sum_upwards((*parents).clone(), u64::saturating_add);
+        let fits = above.iter().filter_map(|(id, directory, names)| {
+            let free = self
+                .limits_of(*id)?
+                .bytes?
+                .saturating_add(overshoot)
+                .checked_sub(directory.directory()?.below.length);
+            Some(free.map_or(0, |free| old.saturating_add(free / names)))
+        });
+        // A file whose names are all deleted has another rule.
+        let is_live = above.iter().any(|(id, ..)| *id == ROOT);
+        budget.fits.set(fits.min().filter(|_| is_live).unwrap_or(0));
+        if length <= budget.fits.get() {
+            Ok(())
+        } else {
+            self.check_length_quota(identity, (id, node), length, overshoot)
+        }
+    }
+}

@@ -1,0 +1,443 @@
+//! Read-only queries of the catalog: file status, listings, read plans, the trash and the chunk table.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::files::chunks::{Chunk, OpenChunk, Owner};
+use super::files::file::{Extent, File};
+use super::names::namespace::{NOWHERE, Namespace, ROOT};
+use super::names::node::{Kind, Node};
+use super::names::path::Path;
+use super::names::permission::{self, READ};
+use super::names::search_permission::conceal;
+use super::snapshots::lookup::Past;
+use super::{Catalog, ShardRole};
+use cairn_core_types::access::Tokens;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, FileId, TrashId};
+use cairn_core_types::message::{ExtentPlan, FilePlan, FileStatus, Grant, Identity, SealedChunk, TrashEntry};
+use cairn_core_types::path::MAX_LINKS;
+use cairn_core_types::time::UnixMs;
+
+/// The maximum number of entries in one page.
+const PAGE: u32 = 1_000;
+
+/// How long a file that a mount unlinked is retained, in case programs on other hosts have it open.
+pub(super) const REMOTE_OPEN_TTL_MS: u64 = 60_000;
+
+impl Catalog {
+    /// Returns the status of a file or directory.
+    pub fn stat(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
+        if let Some(past) = self.resolve_relative_in_snapshot(identity, path)? {
+            return Ok(self.snapshot_node_status(identity, &past, path));
+        }
+        let status = self.by_path(identity, path, |path| self.stat_from_root(identity, path))?;
+        Ok(FileStatus { path: path.into(), ..status })
+    }
+
+    /// The status as `identity` may see it.
+    pub(super) fn status_for(&self, identity: &Identity, id: FileId, node: &Node, path: &str) -> FileStatus {
+        let mut status = self.status(id, node, path);
+        conceal(identity, &mut status);
+        status
+    }
+
+    fn stat_from_root(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
+        let path = Path::parse(path)?;
+        if let Some(past) = self.resolve_in_snapshot(identity, &path)? {
+            return Ok(self.snapshot_node_status(identity, &past, path.text()));
+        }
+        let (id, node) = self.namespace.find(identity, &path)?;
+        Ok(self.status_for(identity, id, &node, path.text()))
+    }
+
+    /// Returns one page of a directory after the name `after`, with at most 1,000 entries, and whether there
+    /// are more. For a file, returns the file itself.
+    pub fn list(
+        &self,
+        identity: &Identity,
+        path: &str,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<(Vec<FileStatus>, bool), MasterError> {
+        let limit = limit.clamp(1, PAGE) as usize;
+        match self.resolve_relative_in_snapshot(identity, path)? {
+            Some(past) => self.snapshot_page(identity, past, path.trim_start_matches('\0'), after, limit),
+            None => self.by_path(identity, path, |path| self.list_from_root(identity, path, after, limit)),
+        }
+    }
+
+    fn list_from_root(
+        &self,
+        identity: &Identity,
+        path: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<(Vec<FileStatus>, bool), MasterError> {
+        let path = Path::parse(path)?;
+        if let Some(past) = self.resolve_in_snapshot(identity, &path)? {
+            return self.snapshot_page(identity, past, path.text(), after, limit);
+        }
+        let (id, node) = self.namespace.find(identity, &path)?;
+        match &node.kind {
+            Kind::Directory(_) => {
+                self.namespace.require(identity, &node, READ, path.text())?;
+                let (mut page, more) = self.namespace.page(id, after, limit);
+                for status in &mut page {
+                    conceal(identity, status);
+                    status.mark_growing_if(self.tails.chunk(status.node).is_some());
+                }
+                Ok((page, more))
+            }
+            Kind::File(_) | Kind::Special(..) | Kind::Name(_)
+                if after.is_some_and(|after| *node.name <= *after) =>
+            {
+                Ok((Vec::new(), false))
+            }
+            Kind::File(_) | Kind::Special(..) | Kind::Name(_) => {
+                Ok((Vec::from([self.status_for(identity, id, &node, &node.name)]), false))
+            }
+        }
+    }
+
+    /// Returns one page of the trash after the entry `after`, with at most 1,000 entries, oldest first, and
+    /// whether there are more. Users see the entries that they deleted or own, and root sees all. Expiry
+    /// times are capped by the current `undelete_ms`.
+    pub fn list_trash(
+        &self,
+        identity: &Identity,
+        after: Option<TrashId>,
+        limit: u32,
+        undelete_ms: u64,
+    ) -> (Vec<TrashEntry>, bool) {
+        let names = &self.namespace.names;
+        let user = match names.find(&identity.user) {
+            _ if permission::is_root(identity) => None,
+            Some(user) => Some(user),
+            None => return (Vec::new(), false),
+        };
+        let (page, more) = self.trash.page(user, after, limit.clamp(1, PAGE) as usize);
+        let entry = |(id, deleted): (TrashId, &super::names::trash::Deleted)| TrashEntry {
+            id,
+            path: String::from(&*deleted.path),
+            deleted: deleted.deleted,
+            expires: self
+                .trash
+                .wall(deleted.expires.min(UnixMs(deleted.since.0.saturating_add(undelete_ms)))),
+            directory: self.namespace.node(deleted.node).is_some_and(|node| node.directory().is_some()),
+            by: names.text(deleted.by).into(),
+            bytes: deleted.bytes,
+        };
+        (page.into_iter().map(entry).collect(), more)
+    }
+
+    /// Returns up to `limit` expired trash entries, for
+    /// [`Change::ReclaimTrash`](crate::command::Change::ReclaimTrash). An entry expires after the
+    /// retention time that it got at deletion, or after the current `undelete_ms` if that is shorter.
+    pub fn expired_trash(&self, now: UnixMs, undelete_ms: u64, limit: usize) -> Vec<TrashId> {
+        let now = self.trash.time(now);
+        let expired = self.trash.by_expiry().take_while(|(expires, _)| *expires <= now);
+        // A pack cannot be freed until its last chunk is sealed, because that chunk's contents are unknown
+        // until then.
+        let is_sealed = |id: &TrashId| {
+            self.trash
+                .entry(*id)
+                .is_none_or(|deleted| !self.is_unsealed_pack(deleted.reclaiming.unwrap_or(deleted.node)))
+        };
+        let ids: Vec<TrashId> = expired.map(|(_, id)| id).filter(is_sealed).take(limit).collect();
+        if !ids.is_empty() {
+            return ids;
+        }
+        let old = self.trash.by_age().take_while(|(since, _)| since.0.saturating_add(undelete_ms) <= now.0);
+        old.map(|(_, id)| id).filter(is_sealed).take(limit).collect()
+    }
+
+    /// Returns up to `limit` unlinked files that were deleted by `until` and are retained, for a minute, only
+    /// because programs on other hosts may have them open.
+    pub fn unlinked_open_remotely(&self, until: UnixMs, limit: usize) -> Vec<TrashId> {
+        let until = self.trash.time(until);
+        let soon =
+            self.trash.by_expiry().take_while(|(at, _)| at.0 <= until.0.saturating_add(REMOTE_OPEN_TTL_MS));
+        let is_it = |id: &TrashId| {
+            let entry = self.trash.entry(*id);
+            entry.is_some_and(|deleted| {
+                let kept = deleted.expires.0.saturating_sub(deleted.since.0);
+                deleted.is_unlinked() && kept <= REMOTE_OPEN_TTL_MS && deleted.since <= until
+            })
+        };
+        soon.map(|(_, id)| id).filter(is_it).take(limit).collect()
+    }
+
+    /// Whether reclaiming of a trash entry has begun.
+    pub fn is_being_freed(&self, entry: TrashId) -> bool {
+        self.trash.entry(entry).is_some_and(|deleted| deleted.reclaiming.is_some())
+    }
+
+    /// Returns when the last trash entry expires.
+    pub fn last_trash_expiry(&self, undelete_ms: u64) -> Option<UnixMs> {
+        let (expires, since) = (self.trash.last_expiry()?, self.trash.youngest()?);
+        Some(self.trash.wall(expires.min(UnixMs(since.0.saturating_add(undelete_ms)))))
+    }
+
+    /// Returns when the next trash entry expires.
+    pub fn next_trash_expiry(&self) -> Option<UnixMs> {
+        self.trash.by_expiry().next().map(|(expires, _)| self.trash.wall(expires))
+    }
+
+    /// Returns up to `max` extents that cover a byte range of a file. `replicas` are left empty for the
+    /// caller to fill in.
+    pub fn plan(
+        &self,
+        identity: &Identity,
+        path: &str,
+        offset: u64,
+        length: u64,
+        max: usize,
+    ) -> Result<FilePlan, MasterError> {
+        let mut path = String::from(path);
+        for _ in 0..=MAX_LINKS {
+            let parsed = Path::parse(&path)?;
+            let (names, id, node, snapshot) = self.found(identity, &parsed)?;
+            let Some(next) = node.symlink_target(&path) else {
+                let file = node.regular_file(|| parsed.text().into())?;
+                names.require(identity, &node, READ, parsed.text())?;
+                return Ok(self.build_read_plan((names, id, snapshot), file, (offset, length), max));
+            };
+            path = next;
+        }
+        Err(MasterError::InvalidArgument(format!(
+            "{path}: too many links to follow; the symbolic links may form a loop"
+        )))
+    }
+
+    /// Like `plan`, for a file that is named by its content id. The file may have been moved since, or be in
+    /// the trash.
+    pub fn plan_by_content_id(
+        &self,
+        identity: &Identity,
+        id: FileId,
+        offset: u64,
+        length: u64,
+        max: usize,
+    ) -> Result<FilePlan, MasterError> {
+        let missing = || MasterError::NotFound(id.to_string());
+        if let Some((names, found, node, snapshot)) = self.snapshot_node(identity, id)? {
+            let file = node.regular_file(|| id.to_string())?;
+            names.require(identity, &node, READ, &id.to_string())?;
+            return Ok(self.build_read_plan((names, found, snapshot), file, (offset, length), max));
+        }
+        let id = self.namespace.of_content(id).ok_or_else(missing)?;
+        let node = self.namespace.node(id).ok_or_else(missing)?;
+        if self.check_ancestors(identity, id)? {
+            cairn_core_types::reached!("catalog.located_in_trash");
+        }
+        let file = node.regular_file(|| self.name_for(identity, id))?;
+        self.require_access_by_id(identity, (id, &node), READ)?;
+        Ok(self.build_read_plan((&self.namespace, id, 0), file, (offset, length), max))
+    }
+
+    /// Returns a plan that belongs to no file, with one extent for each of the `chunks` that is sealed.
+    pub fn plan_of_chunks(&self, chunks: &[ChunkId]) -> FilePlan {
+        let sealed = chunks.iter().take(PAGE as usize).filter_map(|chunk| self.sealed(*chunk));
+        let extents = sealed.map(|chunk| ExtentPlan {
+            index: 0,
+            file_offset: 0,
+            chunk_offset: 0,
+            length: chunk.length,
+            chunk,
+            replicas: Vec::new(),
+            group: None,
+            corrupt: 0,
+            is_hole: false,
+            decode: None,
+        });
+        FilePlan { file: FileId(0), length: 0, extents: extents.collect(), tail: None }
+    }
+
+    /// Builds the read plan for a file in `snapshot`, or for a live file if that is 0.
+    fn build_read_plan(
+        &self,
+        (names, id, snapshot): (&Namespace, FileId, u16),
+        file: &File,
+        (offset, length): (u64, u64),
+        max: usize,
+    ) -> FilePlan {
+        let end = offset.saturating_add(length).min(file.length);
+        let covering =
+            names.extents.from(id, file, offset).take_while(|(_, start, _)| *start < end).take(max);
+        let extents = covering.filter_map(|(index, file_offset, extent)| {
+            Some(ExtentPlan {
+                index,
+                file_offset,
+                chunk_offset: u64::from(extent.offset),
+                length: u64::from(extent.length),
+                chunk: self.whole(&extent).or_else(|| self.unsealed(&extent))?,
+                replicas: Vec::new(),
+                group: None,
+                corrupt: 0,
+                is_hole: extent.is_hole,
+                decode: None,
+            })
+        });
+        let number = self.marked(snapshot, file.content.unwrap_or(id));
+        FilePlan { file: number, length: file.length, extents: extents.collect(), tail: None }
+    }
+
+    /// Returns an extent's chunk, if it is sealed and contains the whole extent.
+    fn whole(&self, extent: &Extent) -> Option<SealedChunk> {
+        let end = u64::from(extent.offset) + u64::from(extent.length);
+        self.sealed(extent.chunk).filter(|chunk| chunk.length >= end)
+    }
+
+    /// Describes the chunk of an extent that no seal covers. There are two cases. A pack may still be
+    /// appending to the chunk, and then the extent's data is committed. Or the chunk was sealed too short,
+    /// because disks were lost or an older backup was accepted, and then the reader finds that no replica has
+    /// the data.
+    fn unsealed(&self, extent: &Extent) -> Option<SealedChunk> {
+        let version = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts)?.version;
+        let length = u64::from(extent.offset) + u64::from(extent.length);
+        Some(SealedChunk { chunk: extent.chunk, version, length, crc: 0 })
+    }
+
+    /// Returns the status of a file by its id, or by its content id.
+    pub fn stat_file(&self, identity: &Identity, id: FileId) -> Result<FileStatus, MasterError> {
+        let missing = || MasterError::NotFound(id.to_string());
+        if let Some(list) = self.list_of_snapshots(identity, id)? {
+            return Ok(self.snapshot_node_status(identity, &list, &id.to_string()));
+        }
+        if let Some((names, found, node, snapshot)) = self.snapshot_node(identity, id)? {
+            let past = Past::Found { number: snapshot, names, id: found, node };
+            return Ok(self.snapshot_node_status(identity, &past, &id.to_string()));
+        }
+        // A reader knows only the content id, and needs the file's id to hold it, even if it is deleted.
+        let (asked, id) = (id, self.file_of(id));
+        let node = self.namespace.node(id).filter(|_| !self.packs.contains(&id)).ok_or_else(missing)?;
+        if self.check_ancestors(identity, id)? && !self.is_unlinked(id) && asked == id {
+            return Err(missing());
+        }
+        let mut status = self.status_for(identity, id, &node, &self.name_for(identity, id));
+        // An open file outlives the directory that was deleted with it.
+        if node.parent != NOWHERE && self.namespace.top_of(id) != Some(ROOT) {
+            status.names = 0;
+        }
+        Ok(status)
+    }
+
+    /// Returns an entry of the chunk table.
+    pub fn chunk(&self, chunk: ChunkId) -> Option<Chunk> {
+        self.chunks.chunk(chunk)
+    }
+
+    /// Iterates over the chunk table in id order, starting after `after`.
+    pub fn chunks_after(&self, after: Option<ChunkId>) -> impl Iterator<Item = (ChunkId, Chunk)> + '_ {
+        self.chunks.after(after)
+    }
+
+    /// Returns the logged grant of an open chunk.
+    pub fn open_chunk(&self, chunk: ChunkId) -> Option<&OpenChunk> {
+        self.chunks.granted(chunk)
+    }
+
+    /// Iterates over the open chunks of uploads.
+    pub fn open_upload_chunks(&self) -> impl Iterator<Item = ChunkId> {
+        let is_upload = |chunk: Chunk| matches!(chunk.owner, Owner::Upload(_));
+        self.chunks.open().filter(move |chunk| self.chunk(*chunk).is_some_and(is_upload))
+    }
+
+    /// Returns the id that the next chunk will get. No id from there on was ever allocated.
+    pub fn next_chunk(&self) -> ChunkId {
+        self.chunks.next()
+    }
+
+    /// Returns a `drawn` value that makes this log skip past `chunk`, an id of another log. See
+    /// [`Change::Accept`].
+    pub fn skip_past(&self, chunk: ChunkId, random: u64) -> u64 {
+        super::id_skip::behind(self.next_chunk().0, chunk.0, random)
+    }
+
+    /// Whether this log allocated a chunk's id, and may therefore delete its replicas. If not, the id is at
+    /// or above [`Catalog::next_chunk`], or belongs to a longer log that this one superseded.
+    pub fn has_allocated(&self, chunk: ChunkId) -> bool {
+        self.chunks.has_allocated(chunk)
+    }
+
+    /// Whether a chunk existed when an operator last accepted this log in place of a longer one, which may
+    /// have continued to use it.
+    pub fn predates_accepted_backup(&self, chunk: ChunkId) -> bool {
+        self.chunks.predates_accepted_backup(chunk)
+    }
+
+    /// The grant of an open chunk; `addresses` are left empty for the caller.
+    pub fn grant(&self, chunk: ChunkId) -> Option<Grant> {
+        let entry = self.chunks.chunk(chunk)?;
+        let open = entry.open()?;
+        Some(Grant {
+            tokens: Tokens::default(),
+            cluster: self.cluster,
+            chunk,
+            version: entry.version,
+            members: open.members.clone(),
+            addresses: Vec::new(),
+            replication: entry.goal,
+            quorum: open.quorum,
+            durability: open.durability,
+            capacity: open.capacity,
+        })
+    }
+
+    /// Returns a chunk's identity, if it is sealed.
+    pub fn sealed(&self, chunk: ChunkId) -> Option<SealedChunk> {
+        self.chunks.chunk(chunk)?.sealed(chunk)
+    }
+
+    /// Describes a chunk's owner for display. This is normally a file's path, with the id of its trash entry
+    /// or upload if it has one.
+    pub fn chunk_path(&self, chunk: ChunkId) -> Option<String> {
+        if self.is_snapshot_only(chunk) {
+            return Some("only snapshots".into());
+        }
+        let entry = self.chunks.chunk(chunk)?;
+        match entry.group {
+            Some((_, ShardRole::Parity)) => return Some("parity of cold data".into()),
+            Some((_, ShardRole::Dead)) => return Some("deleted; only its stripe needs it".into()),
+            _ => {}
+        }
+        match entry.owner {
+            Owner::File(file) if self.packs.contains(&file) => {
+                Some(format!("a pack of {}", self.owner_of(file)))
+            }
+            // The chunk's pack has ended, and the table does not record which files refer to it.
+            Owner::File(file) if self.is_shared_by_files(chunk, file) => Some("shared by files".into()),
+            Owner::File(file) => self.path_of(file),
+            Owner::Upload(id) => self.upload(id).map(|upload| format!("{} ({id})", upload.path)),
+        }
+    }
+
+    fn is_shared_by_files(&self, chunk: ChunkId, owner: FileId) -> bool {
+        let is_named = |node: Node| !node.name.is_empty();
+        self.chunks.chunk(chunk).is_some_and(|chunk| chunk.in_parts)
+            && !self.namespace.node(owner).is_some_and(is_named)
+    }
+
+    fn owner_of(&self, file: FileId) -> &str {
+        self.namespace.node(file).map_or("", |node| self.namespace.names.text(node.owner))
+    }
+
+    /// Resolves `path`, ignoring permissions.
+    pub fn file_at(&self, path: &str) -> Option<FileId> {
+        let root = permission::as_root();
+        self.namespace.find(&root, &Path::parse(path).ok()?).ok().map(|(id, _)| id)
+    }
+
+    /// Returns the path of a file or directory. For a deleted one, this is its former path followed by its
+    /// trash id.
+    pub fn path_of(&self, file: FileId) -> Option<String> {
+        let (top, path) = self.namespace.path_from_top(file)?;
+        if top == ROOT {
+            return Some(if path.is_empty() { "/".into() } else { path });
+        }
+        let (id, deleted) = self.trash.of_node(top)?;
+        Some(format!("{}{path} ({id})", deleted.path))
+    }
+}

@@ -1,0 +1,290 @@
+//! Computes the changes to a directory since a snapshot, by comparing two frozen versions of the namespace in
+//! bounded steps. The result never includes a name that the caller could not list.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use super::NAME;
+use super::compare::{Seen, Touched};
+use crate::Catalog;
+use crate::names::namespace::Namespace;
+use crate::names::node::Node;
+use crate::names::path::Path;
+use crate::names::permission::{self, EXECUTE, READ};
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{Difference, DifferenceKind, Identity};
+
+/// The cost of classifying one name, in rows scanned.
+const CLASSIFY_COST: usize = 8;
+/// The number of names queued at once.
+const BATCH: usize = 100;
+
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+/// The compared directory, or a directory below it.
+#[derive(Clone, Debug)]
+struct Inside {
+    /// The path relative to the compared directory, with a trailing slash.
+    path: Arc<str>,
+    /// The first directory on that path that the caller may not list.
+    closed: Option<Arc<str>>,
+}
+
+/// One of the two versions.
+#[derive(Clone, Debug)]
+struct Side {
+    names: Arc<Namespace>,
+    /// A cache of directory lookups, with `None` for directories outside the compared tree.
+    directories: BTreeMap<FileId, Option<Inside>>,
+}
+
+/// A difference, in a form that sorts in output order: existing entries by their old path, then new entries.
+type Line = (bool, String, DifferenceKind, Option<String>);
+
+/// A comparison in progress.
+#[derive(Clone, Debug)]
+pub struct Diff {
+    identity: Identity,
+    /// The compared directory and its path.
+    top: (FileId, String),
+    sides: [Side; 2],
+    touched: Touched,
+    /// Files with an open tail, whose latest data the catalog does not know.
+    growing: BTreeSet<FileId>,
+    /// Names that remain to be classified.
+    due: Vec<FileId>,
+    /// Directories that replaced or were replaced by another, as side, directory and the next name to queue.
+    /// All their entries must be classified.
+    replaced: Vec<(usize, FileId, String)>,
+    /// The replaced directories that were already queued.
+    opened: BTreeSet<FileId>,
+    lines: BTreeSet<Line>,
+}
+
+/// Hashes the progress and results, which determine all later steps.
+impl Hash for Diff {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.touched, &self.due, &self.replaced, &self.lines).hash(state);
+    }
+}
+
+impl Catalog {
+    /// Starts to compare a snapshot with a later one, or with the live state.
+    pub fn diff(
+        &self,
+        identity: &Identity,
+        path: &str,
+        from: &str,
+        to: Option<&str>,
+    ) -> Result<Diff, MasterError> {
+        let (top, node) = self.namespace.find(identity, &Path::parse(path)?)?;
+        if node.directory().is_none() {
+            return Err(MasterError::NotADirectory(path.into()));
+        }
+        self.namespace.require(identity, &node, READ | EXECUTE, path)?;
+        let base = path.trim_end_matches('/');
+        let side = |name: Option<&str>| {
+            let names = match name {
+                None => Arc::new(self.namespace.clone()),
+                Some(name) => {
+                    let names =
+                        self.snapshots.named(top, name).and_then(|n| self.snapshots.all[&n].names.clone());
+                    names.ok_or_else(|| MasterError::NotFound(format!("{base}/{NAME}/{name}")))?
+                }
+            };
+            names.require(identity, &names.known(top), READ | EXECUTE, path)?;
+            let directories = BTreeMap::from([(top, Some(Inside { path: "".into(), closed: None }))]);
+            Ok::<_, MasterError>(Side { names, directories })
+        };
+        let tails = self.tails_after(FileId(0)).filter(|_| to.is_none());
+        let mut diff = Diff {
+            identity: identity.clone(),
+            top: (top, base.into()),
+            sides: [side(Some(from))?, side(to)?],
+            touched: Touched::default(),
+            growing: tails.map(|(file, _)| file).collect(),
+            due: Vec::new(),
+            replaced: Vec::new(),
+            opened: BTreeSet::new(),
+            lines: BTreeSet::new(),
+        };
+        diff.growing.iter().for_each(|file| enqueue_names(&mut diff.due, &diff.sides, *file));
+        Ok(diff)
+    }
+}
+
+/// Queues a file and all its hard links for classification.
+fn enqueue_names(due: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
+    due.push(file);
+    due.extend(sides.iter().flat_map(|side| side.names.names_of(file)));
+}
+
+/// What the other version has at the location of a name that exists in only one version.
+enum Counterpart {
+    Is(FileId),
+    Nothing,
+    /// Its directory is missing too.
+    NoPlace,
+}
+
+impl Diff {
+    /// Continues for about `budget` rows. Returns whether the comparison is finished.
+    pub fn step(&mut self, budget: usize) -> Result<bool, MasterError> {
+        for _ in 0..budget.div_ceil(CLASSIFY_COST) {
+            if let Some(name) = self.due.pop() {
+                self.classify(name)?;
+            } else if let Some((side, directory, from)) = self.replaced.pop() {
+                let entries: Vec<_> =
+                    self.sides[side].names.named_entries(directory, &from).take(BATCH).collect();
+                self.replaced.extend(entries.last().map(|(last, _)| (side, directory, format!("{last}\0"))));
+                self.due.extend(entries.into_iter().map(|(_, name)| name));
+            } else {
+                let Diff { sides, touched, due, .. } = self;
+                let both = [&*sides[OLD].names, &*sides[NEW].names];
+                if touched.step(both, BATCH, |file| enqueue_names(due, sides, file)) && due.is_empty() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the number of differences found.
+    pub fn entry_count(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Returns all differences of a finished comparison.
+    pub fn finish(self) -> Vec<Difference> {
+        let told = |(_, first, kind, second): Line| match second {
+            Some(path) => Difference { kind, path, from: (kind == DifferenceKind::Moved).then_some(first) },
+            None => Difference { kind, path: first, from: None },
+        };
+        self.lines.into_iter().map(told).collect()
+    }
+
+    /// Returns a directory's location in one version, if it is inside the compared tree.
+    fn directory(&mut self, side: usize, mut at: FileId) -> Option<Inside> {
+        let Side { names, directories } = &mut self.sides[side];
+        let mut way = Vec::new();
+        while !directories.contains_key(&at) {
+            let Some(node) = names.node(at) else { break };
+            let parent = node.parent;
+            way.push((at, node));
+            at = parent;
+        }
+        let mut inside = directories.get(&at).cloned().flatten();
+        for (id, node) in way.into_iter().rev() {
+            inside = inside.map(|above| {
+                let path: Arc<str> = format!("{}{}/", above.path, node.name).into();
+                let is_closed = names.require(&self.identity, &node, READ | EXECUTE, "").is_err();
+                Inside { closed: above.closed.or_else(|| is_closed.then(|| path.clone())), path }
+            });
+            directories.insert(id, inside.clone());
+        }
+        inside
+    }
+
+    /// Returns a node and the location of its directory in one version, if that is inside the compared tree.
+    fn place(&mut self, side: usize, name: FileId) -> Option<(Node, Inside)> {
+        let node = self.sides[side].names.node(name)?;
+        let directory = self.directory(side, node.parent)?;
+        Some((node, directory))
+    }
+
+    /// Returns a node's relative path, or an error if the caller may not see it.
+    fn path(&self, (node, directory): &(Node, Inside)) -> Result<String, MasterError> {
+        match &directory.closed {
+            None => Ok(format!("{}{}", directory.path, node.name)),
+            Some(closed) => Err(permission::lacks(
+                &format!("{}/{}", self.top.1, closed.trim_end_matches('/')),
+                READ | EXECUTE,
+            )),
+        }
+    }
+
+    /// For a node that is inside the compared tree in only one version, finds the node at the same location
+    /// in the other.
+    fn counterpart(&mut self, side: usize, node: &Node) -> Counterpart {
+        let other = 1 - side;
+        let (mut way, mut at) = (Vec::from([node.clone()]), node.parent);
+        while self.directory(other, at).is_none() {
+            let above = self.sides[side].names.known(at);
+            at = above.parent;
+            way.push(above);
+        }
+        while let Some(node) = way.pop() {
+            let is_directory = |side: &Side, id| side.names.known(id).directory().is_some();
+            let found = self.sides[other].names.entry(at, &node.name);
+            let found =
+                found.filter(|id| is_directory(&self.sides[other], *id) == node.directory().is_some());
+            // A node that was moved there is reported separately.
+            match found.filter(|id| self.place(side, *id).is_none()) {
+                Some(id) => at = id,
+                None if way.is_empty() => return Counterpart::Nothing,
+                None => return Counterpart::NoPlace,
+            }
+        }
+        Counterpart::Is(at)
+    }
+
+    /// Records the change of one name. Descendants of a created, moved or deleted directory are reported only
+    /// if they have changes of their own.
+    fn classify(&mut self, name: FileId) -> Result<(), MasterError> {
+        if name == self.top.0 {
+            let [was, is] = self.sides.each_ref().map(|side| Seen::behind(&side.names, name));
+            if !was.looks_same(&is) {
+                self.lines.insert((false, ".".into(), DifferenceKind::Changed, None));
+            }
+            return Ok(());
+        }
+        let (old, new, now) = match (self.place(OLD, name), self.place(NEW, name)) {
+            (None, None) => return Ok(()),
+            (None, Some(new)) => {
+                if matches!(self.counterpart(NEW, &new.0), Counterpart::Nothing) {
+                    self.lines.insert((true, self.path(&new)?, DifferenceKind::Made, None));
+                }
+                return Ok(());
+            }
+            (Some(old), None) => match self.counterpart(OLD, &old.0) {
+                Counterpart::NoPlace => return Ok(()),
+                Counterpart::Nothing => {
+                    self.lines.insert((false, self.path(&old)?, DifferenceKind::Deleted, None));
+                    return Ok(());
+                }
+                Counterpart::Is(now) => {
+                    let Some(new) = self.place(NEW, now) else { return Ok(()) };
+                    if old.0.directory().is_some() && self.opened.insert(name) {
+                        self.replaced.extend([(OLD, name, String::new()), (NEW, now, String::new())]);
+                    }
+                    (old, new, now)
+                }
+            },
+            (Some(old), Some(new)) => {
+                if old.0.name != new.0.name || old.0.parent != new.0.parent && old.1.path != new.1.path {
+                    self.lines.insert((
+                        false,
+                        self.path(&old)?,
+                        DifferenceKind::Moved,
+                        Some(self.path(&new)?),
+                    ));
+                }
+                (old, new, name)
+            }
+        };
+        let (was, is) =
+            (Seen::behind(&self.sides[OLD].names, name), Seen::behind(&self.sides[NEW].names, now));
+        if !was.looks_same(&is) || self.growing.contains(&is.id) {
+            let (from, to) = (self.path(&old)?, self.path(&new)?);
+            let to = (to != from).then_some(to);
+            self.lines.insert((false, from, DifferenceKind::Changed, to));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,215 @@
+//! Finds the files and snapshots that refer to given chunks. The result names them for an operator, or lists
+//! the extents that compaction must move to free the chunks.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::hash::{Hash, Hasher};
+
+use super::NAME;
+use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges, Visited};
+use crate::Catalog;
+use crate::files::chunks::Owner;
+use crate::files::file::Extent;
+use crate::names::namespace::ROOT;
+use crate::names::node::Node;
+use crate::names::permission;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::message::{ChunkUser, ChunkUsers, Identity, LivePart, PackKey, PartPlace, UserKind};
+use cairn_core_types::payload::MAX_BATCH;
+
+/// The maximum number of a chunk's users that are listed by name.
+const MAX_LISTED_USERS: usize = 100;
+
+/// A found extent, in sort order: its chunk's priority (lowest first), its chunk, its offset there, and its
+/// length (longest first). Extents that share data are therefore adjacent. The last fields are the snapshot
+/// number and the extent's location.
+type Found = (u8, ChunkId, u32, Reverse<u32>, u16, Place);
+
+/// A resumable search for the extents in given chunks.
+#[derive(Clone, Debug)]
+pub struct Finder {
+    /// The index of the last record before the search began.
+    pub since: u64,
+    places: Places,
+    visited: Visited,
+    /// The chunks to search for, with their priorities (lowest first).
+    wanted: BTreeMap<ChunkId, u8>,
+    asks: Vec<(Place, usize)>,
+    found: BTreeSet<Found>,
+    /// The maximum number of extents to collect.
+    max: usize,
+    /// More extents were found than could be collected.
+    pub is_cut: bool,
+}
+
+impl Hash for Finder {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.since, &self.wanted, &self.asks, &self.found, self.is_cut).hash(state);
+    }
+}
+
+impl Finder {
+    pub fn new(catalog: &Catalog, wanted: BTreeMap<ChunkId, u8>, max: usize) -> Finder {
+        Finder {
+            since: catalog.applied(),
+            places: Places::of(catalog, &|_, directory| directory.0),
+            visited: Visited::default(),
+            wanted,
+            asks: Vec::new(),
+            found: BTreeSet::new(),
+            max,
+            is_cut: false,
+        }
+    }
+
+    /// Continues for about `budget` rows. Returns whether the search is finished.
+    pub fn step(&mut self, budget: usize) -> bool {
+        let mut looks = 0;
+        while looks < budget && !self.wanted.is_empty() {
+            looks += LOOKUP_COST;
+            if let Some((place, next)) = self.asks.pop() {
+                self.ask(place, next);
+                continue;
+            }
+            let Finder { places, visited, wanted, asks, .. } = self;
+            let page = places.next_page(|version, place| {
+                if wanted.contains_key(&place.extent.chunk) && visited.is_new(version, place) {
+                    asks.push((place, 0));
+                }
+            });
+            let Some(entries) = page else { return true };
+            looks += entries;
+        }
+        self.wanted.is_empty()
+    }
+
+    /// Checks whether version number `next` has the extent. After a match, the other snapshots of the same
+    /// directory are skipped, because a move applies to all of them.
+    fn ask(&mut self, place: Place, next: usize) {
+        let all = &self.places.all;
+        let Some(past) = all.get(next) else { return };
+        let has = past.has(&place);
+        let others = all[next..].iter().take_while(|other| has && other.directory == past.directory).count();
+        if has && let Some(turn) = self.wanted.get(&place.extent.chunk) {
+            let Extent { chunk, offset, length, .. } = place.extent;
+            self.found.insert((*turn, chunk, offset, Reverse(length), past.number, place));
+            if self.found.len() > self.max {
+                self.found.pop_last();
+                self.is_cut = true;
+            }
+        }
+        self.asks.push((place, next + others.max(1)));
+    }
+
+    /// Returns the number of pending and found extents.
+    pub fn entry_count(&self) -> usize {
+        self.asks.len() + self.found.len()
+    }
+}
+
+impl Catalog {
+    /// Requires root, for requests that reveal all files.
+    pub fn require_root(&self, identity: &Identity) -> Result<(), MasterError> {
+        if permission::is_root(identity) { Ok(()) } else { Err(permission::denied("every file", "root")) }
+    }
+
+    /// Returns the found extents that compaction can move, omitting chunks that also contain an unmovable
+    /// extent. In the `mixed` chunks, references from a pack or from retained old extents are ignored,
+    /// because a move helps even if the chunk stays.
+    pub fn movable(&self, finder: Finder, mixed: &BTreeSet<ChunkId>) -> Vec<LivePart> {
+        let (mut parts, mut stay) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
+        for (.., number, place) in finder.found {
+            // The search took time. A file that has changed since then has other data at this offset.
+            if !self.has_place(number, &place) {
+                continue;
+            }
+            let part = self.live_part(number, &place);
+            // An extent of a snapshot must be moved whole, in one record.
+            let moves = part.filter(|part| number == 0 || u64::from(part.length) <= MAX_BATCH);
+            match moves {
+                Some(part) => parts.push(part),
+                None if part.is_none() && mixed.contains(&place.extent.chunk) => {}
+                None => drop(stay.insert(place.extent.chunk)),
+            }
+        }
+        parts.retain(|part| !stay.contains(&part.chunk));
+        parts
+    }
+
+    /// Whether a file still has this extent at this offset.
+    fn has_place(&self, number: u16, place: &Place) -> bool {
+        let Some((names, ..)) = self.names_with(self.marked(number, place.file)) else { return false };
+        let node = names.node(place.file);
+        let Some(file) = node.as_ref().and_then(Node::file) else { return false };
+        match place.offset {
+            None => file.whole() == Some(place.extent),
+            Some(offset) => {
+                file.whole().is_none() && names.extents.at(place.file, offset) == Some(place.extent)
+            }
+        }
+    }
+
+    fn live_part(&self, number: u16, place: &Place) -> Option<LivePart> {
+        let Place { file: id, offset, extent: Extent { chunk, offset: at, length, .. } } = *place;
+        let (names, ..) = self.names_with(self.marked(number, id))?;
+        // A nameless file is a pack, or holds the old extents of moved data.
+        let node = names.node(id).filter(|node| !node.name.is_empty())?;
+        let file = node.file()?;
+        let (content, replication) =
+            (self.marked(number, file.content.unwrap_or(id)), file.options.replication);
+        let place = PartPlace { file: self.marked(number, id), offset: offset.unwrap_or(0) };
+        let (pack_key, is_continued) = (PackKey::default(), false);
+        Some(LivePart { place, content, chunk, at, length, replication, pack_key, is_continued })
+    }
+
+    /// Lists the users of `chunk`, which must be the only chunk that `finder` searched for.
+    pub fn users_of(&self, chunk: ChunkId, finder: Finder) -> ChunkUsers {
+        let Some(entry) = self.chunk(chunk) else { return ChunkUsers::default() };
+        let (mut ranges, mut needed) = (Ranges::default(), 0);
+        let mut users: BTreeMap<(u16, FileId), u64> = BTreeMap::new();
+        for (.., number, place) in finder.found {
+            needed += ranges.add(place.extent);
+            *users.entry((number, place.file)).or_default() += u64::from(place.extent.length);
+        }
+        let (mut count, length) =
+            (users.len() as u64, entry.sealed(chunk).map_or(needed, |sealed| sealed.length));
+        let mut named: Vec<ChunkUser> = users
+            .into_iter()
+            .take(MAX_LISTED_USERS)
+            .map(|((number, file), bytes)| {
+                let (kind, path) = self.user(number, file);
+                ChunkUser { kind, path, bytes }
+            })
+            .collect();
+        if let Owner::Upload(upload) = entry.owner {
+            let path = self.upload(upload).map_or_else(String::new, |upload| upload.path.clone());
+            named.push(ChunkUser { kind: UserKind::Upload, path, bytes: length });
+            (count, needed) = (count + 1, length);
+        }
+        ChunkUsers { length, replicas: entry.replicas(), needed, users: named, count, group: None }
+    }
+
+    fn user(&self, number: u16, file: FileId) -> (UserKind, String) {
+        if let Some(snapshot) = self.snapshots.all.get(&number) {
+            let path = |id| Some(snapshot.names.as_ref()?.path_from_top(id)?.1);
+            let below = path(file).zip(path(snapshot.directory));
+            let inside =
+                below.and_then(|(file, directory)| Some(String::from(file.strip_prefix(&*directory)?)));
+            let directory = self.path_of(snapshot.directory).unwrap_or_default();
+            let directory = directory.trim_end_matches('/');
+            let path = alloc::format!("{directory}/{NAME}/{}{}", snapshot.name, inside.unwrap_or_default());
+            return (UserKind::Snapshot, path);
+        }
+        let kind = match self.namespace.node(file) {
+            _ if self.packs.contains(&file) => UserKind::Pack,
+            Some(node) if node.name.is_empty() => UserKind::Backup,
+            _ if self.namespace.top_of(file) == Some(ROOT) => UserKind::File,
+            _ => UserKind::Trash,
+        };
+        let has_name = matches!(kind, UserKind::File | UserKind::Trash);
+        (kind, self.path_of(file).filter(|_| has_name).unwrap_or_default())
+    }
+}

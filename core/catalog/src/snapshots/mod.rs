@@ -1,0 +1,551 @@
+//! Snapshots: read-only, point-in-time views of a directory tree. A snapshot is a copy of the roots of the
+//! namespace's copy-on-write trees, so taking one costs the same for any number of files.
+//!
+//! A chunk that only snapshots may need stays in the chunk table without references
+//! ([`super::files::snapshot_only`]), until the leader's garbage collection has found it in no snapshot.
+
+mod compare;
+mod diff;
+mod extent_scan;
+mod finder;
+mod gc;
+mod generations;
+mod holders;
+pub(super) mod lookup;
+pub(super) mod moves;
+mod restorable;
+mod restore;
+mod schedule;
+mod temporary;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+use serde::{Deserialize, Serialize};
+
+use super::apply::Plan;
+use super::names::namespace::Namespace;
+use super::names::node::Node;
+use super::names::path::Path;
+use super::names::permission;
+use super::{Catalog, Event};
+use crate::tree::Tree;
+use cairn_core_types::error::{MasterError, Reason};
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::levels;
+use cairn_core_types::message::{Identity, Period, PeriodKind, Schedule, ScheduleStatus, SnapshotStatus};
+use cairn_core_types::time::UnixMs;
+pub use diff::Diff;
+pub use finder::Finder;
+pub use gc::{GcPass, Uses};
+pub(super) use generations::Generations;
+pub use holders::Holders;
+pub use restorable::{Restorable, RestorableScan};
+pub(super) use restore::Restoration;
+pub(super) use temporary::TemporarySnapshot;
+
+/// The name of the virtual subdirectory that lists a directory's snapshots.
+const NAME: &str = ".snapshot";
+/// The maximum number of snapshots of one directory, and in total.
+const MAX_PER_DIRECTORY: usize = 256;
+const MAX_SNAPSHOTS: usize = 4_000;
+/// The number that identifies `.snapshot` directories in file ids. All snapshot numbers are below it.
+const LIST: u16 = 4_095;
+/// One snapshot of a directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Snapshot {
+    directory: FileId,
+    name: String,
+    at: UnixMs,
+    /// Chunks from this id on are not in the snapshot.
+    next_chunk: ChunkId,
+    /// A schedule created the snapshot, and will delete it.
+    by_schedule: bool,
+    /// The whole namespace at the time of the snapshot.
+    #[serde(skip)]
+    names: Option<Arc<Namespace>>,
+}
+
+impl Snapshot {
+    /// Iterates over the snapshot's trees. User and group names are never removed, so the snapshot can use
+    /// the current ones.
+    fn trees(&self) -> impl Iterator<Item = &Tree> {
+        self.names.iter().flat_map(|names| {
+            let Namespace { nodes, entries, extents, notes, contents, links, .. } = &**names;
+            [nodes, entries, &extents.rows, notes, contents, links]
+        })
+    }
+}
+
+impl Hash for Snapshot {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.directory, &self.name, self.at, self.next_chunk, self.by_schedule).hash(state);
+        self.trees().for_each(|tree| tree.hash(state));
+    }
+}
+
+/// When a snapshot was taken, independent of the wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Hash, Serialize, Deserialize)]
+struct Stamp {
+    /// The index of the record that created it.
+    record: u64,
+    /// The time on the trash clock, which is never adjusted.
+    steady: UnixMs,
+    /// The period for which a schedule created it.
+    period: Option<Period>,
+}
+
+/// The snapshot state that was added in [`levels::JOINED`].
+#[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    stamps: BTreeMap<u16, Stamp>,
+    /// The latest snapshot of each schedule and kind of period. It is not created again if it was deleted.
+    made: BTreeMap<(FileId, PeriodKind), Stamp>,
+    /// Temporary snapshots, keyed by the pack with which they end.
+    delegations: BTreeMap<FileId, TemporarySnapshot>,
+}
+
+/// All snapshots, by number, and their schedules.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Snapshots {
+    all: BTreeMap<u16, Snapshot>,
+    last: u16,
+    /// The directories of which the master takes snapshots automatically.
+    schedules: BTreeMap<FileId, Schedule>,
+    /// The number of snapshots ever deleted.
+    dropped: u64,
+    #[serde(skip)]
+    pub(super) ledger: Ledger,
+    #[serde(skip)]
+    pub(super) generations: Generations,
+}
+
+/// Skips unused tables, so that logs of earlier feature levels keep their digests.
+impl Hash for Snapshots {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.all, self.last, &self.schedules, self.dropped).hash(state);
+        if self.ledger != Ledger::default() {
+            self.ledger.hash(state);
+        }
+        if self.generations.is_used() {
+            self.generations.hash(state);
+        }
+    }
+}
+
+impl Snapshots {
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.schedules.is_empty()
+    }
+
+    /// Removes the schedule of a node, if it has one.
+    pub(super) fn erase(&mut self, id: FileId) {
+        if self.schedules.remove(&id).is_some() {
+            self.ledger.made.retain(|(directory, _), _| *directory != id);
+        }
+    }
+
+    /// Returns the id from which chunks are in no snapshot.
+    fn next_chunk(&self) -> ChunkId {
+        self.all.values().map(|snapshot| snapshot.next_chunk).max().unwrap_or_default()
+    }
+
+    fn named(&self, directory: FileId, name: &str) -> Option<u16> {
+        let is_it = |(_, s): &(&u16, &Snapshot)| s.directory == directory && s.name == name;
+        self.all.iter().find(is_it).map(|(number, _)| *number)
+    }
+
+    /// Iterates over the directory of each snapshot.
+    pub(super) fn directories(&self) -> impl Iterator<Item = FileId> + '_ {
+        self.all.values().map(|snapshot| snapshot.directory)
+    }
+
+    /// Iterates over how far the file lengths in each snapshot were counted, for a checkpoint.
+    pub(super) fn recount_cursors(&self) -> impl Iterator<Item = FileId> + '_ {
+        self.all.values().flat_map(|snapshot| &snapshot.names).map(|names| names.lengths.cursor)
+    }
+
+    /// Iterates over the trees of all snapshots, for a checkpoint.
+    pub(super) fn trees(&self) -> impl Iterator<Item = Tree> + '_ {
+        self.all.values().flat_map(Snapshot::trees).cloned()
+    }
+
+    /// Restores the snapshots' trees from a checkpoint. Returns `None` if there are too few or too many.
+    pub(super) fn take_trees(
+        &mut self,
+        trees: Vec<Tree>,
+        cursors: Vec<FileId>,
+        present: &Namespace,
+    ) -> Option<()> {
+        let (mut trees, mut cursors) = (trees.into_iter(), cursors.into_iter());
+        for snapshot in self.all.values_mut() {
+            let mut names = Namespace::of_names(present);
+            names.lengths.cursor = cursors.next().unwrap_or_default();
+            for tree in [
+                &mut names.nodes,
+                &mut names.entries,
+                &mut names.extents.rows,
+                &mut names.notes,
+                &mut names.contents,
+                &mut names.links,
+            ] {
+                *tree = trees.next()?;
+            }
+            snapshot.names = Some(Arc::new(names));
+        }
+        trees.next().is_none().then_some(())
+    }
+}
+
+impl Catalog {
+    /// Whether any snapshot or schedule exists.
+    pub fn has_snapshots(&self) -> bool {
+        !self.snapshots.is_empty()
+    }
+
+    /// Returns the number of snapshots.
+    pub fn snapshot_count(&self) -> u64 {
+        self.snapshots.all.len() as u64
+    }
+
+    /// Rejects a change to a path in a snapshot, since snapshots are read-only.
+    pub(super) fn check_not_in_snapshot(&self, paths: [&str; 2]) -> Result<(), MasterError> {
+        if self.snapshots.all.is_empty() {
+            return Ok(());
+        }
+        let root = permission::as_root();
+        for path in paths.into_iter().filter(|path| path.contains(NAME)) {
+            let Ok(parsed) = Path::parse(path) else { continue };
+            let place = parsed.parts().iter().position(|part| *part == NAME).unwrap_or(0);
+            let directory = self.namespace.descend(&root, &parsed, place);
+            let has_some = |id| self.snapshots.all.values().any(|snapshot| snapshot.directory == id);
+            if parsed.parts().get(place) == Some(&NAME)
+                && directory.is_ok_and(|id| has_some(id) && self.namespace.entry(id, NAME).is_none())
+            {
+                let detail = format!("{path} is in a snapshot directory");
+                return Err(MasterError::invalid(Reason::ReadOnlySnapshot, detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects the deletion of a tree that contains a directory with snapshots. That is exactly the accident
+    /// that snapshots guard against.
+    pub(super) fn check_without_snapshots(
+        &self,
+        identity: &Identity,
+        (id, node): (FileId, &Node),
+        path: &str,
+    ) -> Result<(), MasterError> {
+        if node.directory().is_none() {
+            return Ok(());
+        }
+        let is_below = |snapshot: &&Snapshot| self.is_below(snapshot.directory, id);
+        let Some(snapshot) = self.snapshots.all.values().find(is_below) else { return Ok(()) };
+        let of = self.name_for(identity, snapshot.directory);
+        let detail = format!("cannot delete {path} while {of} has snapshots");
+        Err(MasterError::invalid(Reason::HasSnapshots, detail))
+    }
+
+    /// Whether any directory strictly below `id` has snapshots.
+    pub(super) fn has_snapshots_below(&self, id: FileId) -> bool {
+        self.snapshots
+            .all
+            .values()
+            .any(|snapshot| snapshot.directory != id && self.is_below(snapshot.directory, id))
+    }
+
+    pub(super) fn prepare_snapshot<'a>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        name: &'a str,
+        by_schedule: bool,
+    ) -> Result<Plan<'a>, MasterError> {
+        let id = self.place_of_snapshot(identity, path, name)?;
+        Ok(Plan::Snapshot(id, name, by_schedule))
+    }
+
+    /// Checks that `identity` may take a snapshot `name` of `path`, and returns the directory.
+    fn place_of_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<FileId, MasterError> {
+        let parsed = Path::parse(path)?;
+        check_name(name)?;
+        let (id, node) = self.namespace.find(identity, &parsed)?;
+        if node.directory().is_none() {
+            return Err(MasterError::NotADirectory(path.into()));
+        }
+        self.require_owner(identity, &node, path)?;
+        if self.namespace.entry(id, NAME).is_some() {
+            let text = format!("{path} already has an entry called {NAME}; rename that first");
+            return Err(MasterError::InvalidArgument(text));
+        }
+        if self.snapshots.named(id, name).is_some() {
+            return Err(MasterError::AlreadyExists(format!("{path}/{NAME}/{name}")));
+        }
+        let own = self.snapshots.all.values().filter(|snapshot| snapshot.directory == id).count();
+        if own >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= MAX_SNAPSHOTS {
+            let text = format!(
+                "{path} has {own} snapshots, and the cluster has {}; \
+            at most {MAX_PER_DIRECTORY} and {MAX_SNAPSHOTS} are allowed: delete some first",
+                self.snapshots.all.len()
+            );
+            return Err(MasterError::InvalidArgument(text));
+        }
+        Ok(id)
+    }
+
+    /// Takes a snapshot and returns its number.
+    pub(super) fn commit_snapshot(
+        &mut self,
+        directory: FileId,
+        name: &str,
+        by_schedule: bool,
+        at: UnixMs,
+    ) -> u16 {
+        let mut number = self.snapshots.last;
+        // Reuse numbers as late as possible, because a client may still have a file of a deleted snapshot
+        // open.
+        loop {
+            number = if number + 1 >= LIST { 1 } else { number + 1 };
+            if !self.snapshots.all.contains_key(&number) {
+                break;
+            }
+        }
+        let has_wrapped = number <= self.snapshots.last;
+        self.snapshots.generations.assign(number, has_wrapped && self.rules.level >= levels::SAFETY);
+        self.snapshots.last = number;
+        let names = Some(Arc::new(self.namespace.clone()));
+        let next_chunk = self.chunks.next();
+        let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, names };
+        if self.has_joined_level() {
+            let stamp = Stamp { record: self.applied, ..self.stamp(number, &snapshot) };
+            self.snapshots.ledger.stamps.insert(number, stamp);
+        }
+        self.snapshots.all.insert(number, snapshot);
+        self.chunks.kept.before = next_chunk;
+        number
+    }
+
+    /// Returns a snapshot's stamp. For a snapshot from an earlier feature level, it is derived from the name
+    /// and the wall-clock time.
+    fn stamp(&self, number: u16, snapshot: &Snapshot) -> Stamp {
+        self.snapshots.ledger.stamps.get(&number).copied().unwrap_or_else(|| {
+            let is_it = |kind: &PeriodKind| snapshot.by_schedule && snapshot.name.starts_with(kind.name());
+            let period = schedule::KINDS.into_iter().find(is_it).map(|kind| Period::of(kind, snapshot.at));
+            Stamp { record: 0, steady: self.trash.time(snapshot.at), period }
+        })
+    }
+
+    /// Stores stamps for all snapshots after the feature level was raised, so that later clock adjustments do
+    /// not affect them.
+    pub(super) fn stamp_snapshots(&mut self) {
+        if self.has_joined_level() {
+            let stamps = self.snapshots.all.iter().map(|(number, one)| (*number, self.stamp(*number, one)));
+            self.snapshots.ledger.stamps = stamps.collect();
+        }
+    }
+
+    /// Returns the number of a snapshot of a directory that `identity` owns.
+    fn own_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<u16, MasterError> {
+        let (id, _) = self.find_owned(identity, path)?;
+        self.snapshots.named(id, name).ok_or_else(|| MasterError::NotFound(format!("{path}/{NAME}/{name}")))
+    }
+
+    pub(super) fn prepare_rename_snapshot<'a>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        from: &str,
+        to: &'a str,
+    ) -> Result<Plan<'a>, MasterError> {
+        check_name(to)?;
+        let number = self.own_snapshot(identity, path, from)?;
+        if self
+            .snapshots
+            .named(self.snapshots.all[&number].directory, to)
+            .is_some_and(|other| other != number)
+        {
+            return Err(MasterError::AlreadyExists(format!("{path}/{NAME}/{to}")));
+        }
+        Ok(Plan::RenameSnapshot(number, to))
+    }
+
+    /// Renames a snapshot. A user that renames one wants to keep it, so it is detached from its schedule or
+    /// pack.
+    pub(super) fn commit_rename_snapshot(&mut self, number: u16, name: &str) {
+        if let Some(snapshot) = self.snapshots.all.get_mut(&number) {
+            (snapshot.name, snapshot.by_schedule) = (name.into(), false);
+        }
+        self.snapshots.ledger.stamps.entry(number).and_modify(|stamp| stamp.period = None);
+        self.snapshots.ledger.detach_from_pack(number);
+    }
+
+    pub(super) fn prepare_delete_with_snapshots<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &str,
+        recursive: bool,
+        undelete_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        let parsed = Path::parse(path)?;
+        let (id, node) = self.removable(identity, &parsed)?;
+        let discard = self.plan_discard(identity, (id, &node), &parsed, recursive, undelete_ms)?;
+        let below = self.snapshots.all.iter().filter(|(_, snapshot)| self.is_below(snapshot.directory, id));
+        let own = |(number, Snapshot { directory, .. }): (&u16, &Snapshot)| match self
+            .namespace
+            .owns(identity, &self.namespace.known(*directory))
+        {
+            true => Ok(*number),
+            false => Err(permission::denied(
+                &self.name_for(identity, *directory),
+                "ownership, to delete its snapshots",
+            )),
+        };
+        Ok(Plan::DeleteWithSnapshots(discard, below.map(own).collect::<Result<_, _>>()?))
+    }
+
+    pub(super) fn prepare_drop_snapshot<'a>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        name: &str,
+    ) -> Result<Plan<'a>, MasterError> {
+        self.own_snapshot(identity, path, name).map(Plan::DropSnapshot)
+    }
+
+    /// Returns the numbers of the named snapshots, if `identity` could delete them.
+    pub fn snapshot_numbers(
+        &self,
+        identity: &Identity,
+        path: &str,
+        names: &[String],
+    ) -> Result<Vec<u16>, MasterError> {
+        names.iter().map(|name| self.own_snapshot(identity, path, name)).collect()
+    }
+
+    pub(super) fn commit_drop_snapshot(&mut self, number: u16) {
+        self.snapshots.all.remove(&number);
+        self.snapshots.generations.remove(number);
+        self.snapshots.ledger.stamps.remove(&number);
+        self.snapshots.ledger.detach_from_pack(number);
+        self.snapshots.dropped += 1;
+        self.chunks.kept.before = self.snapshots.next_chunk();
+    }
+
+    /// Lists the snapshots, oldest first, and the schedules of all directories that `identity` may reach, or
+    /// only of `path`. `frees` holds the space that deleting each snapshot would reclaim.
+    pub fn list_snapshots(
+        &self,
+        identity: &Identity,
+        path: Option<&str>,
+        frees: &BTreeMap<u16, u64>,
+    ) -> Result<(Vec<SnapshotStatus>, Vec<ScheduleStatus>), MasterError> {
+        let only = match path {
+            Some(path) => Some(self.namespace.find(identity, &Path::parse(path)?)?.0),
+            None => None,
+        };
+        let shown = |id: FileId| {
+            let is_shown =
+                only.is_none_or(|only| only == id) && self.check_ancestors(identity, id) == Ok(false);
+            is_shown.then(|| self.path_of(id))?
+        };
+        let status = |(number, snapshot): (&u16, &Snapshot)| {
+            let Snapshot { name, at, by_schedule, .. } = snapshot;
+            let Stamp { record, period, .. } = self.stamp(*number, snapshot);
+            let status = SnapshotStatus {
+                path: shown(snapshot.directory)?,
+                name: name.clone(),
+                at: *at,
+                by_schedule: *by_schedule,
+                frees: frees.get(number).copied().unwrap_or(0),
+                period,
+            };
+            Some((record, status))
+        };
+        let mut all: Vec<(u64, SnapshotStatus)> = self.snapshots.all.iter().filter_map(status).collect();
+        all.sort_by_key(|(record, snapshot)| (*record, snapshot.at));
+        let all = all.into_iter().map(|(_, snapshot)| snapshot).collect();
+        let schedule = |(id, schedule): (&FileId, &Schedule)| {
+            Some(ScheduleStatus { path: shown(*id)?, schedule: *schedule })
+        };
+        Ok((all, self.snapshots.schedules.iter().filter_map(schedule).collect()))
+    }
+
+    /// Returns the open tails below `directory`. They must be sealed for a snapshot to contain all
+    /// acknowledged records.
+    pub fn tails_below(&self, directory: FileId) -> Vec<ChunkId> {
+        let tails = self.tails_after(FileId(0));
+        tails.filter(|(file, _)| self.is_below(*file, directory)).map(|(_, chunk)| chunk).collect()
+    }
+
+    /// Whether a node is `directory` or lies below it, under any of its names.
+    pub fn is_below(&self, id: FileId, directory: FileId) -> bool {
+        self.namespace.is_below(id, directory)
+    }
+
+    /// Iterates over the snapshot-only chunks, each with the index of the record that removed its last
+    /// reference.
+    pub fn snapshot_only_chunks(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
+        self.chunks.kept.chunks.iter().map(|(chunk, since)| (*chunk, *since))
+    }
+
+    /// Whether a chunk is snapshot-only.
+    pub fn is_snapshot_only(&self, chunk: ChunkId) -> bool {
+        self.chunks.kept.chunks.contains_key(&chunk)
+    }
+
+    /// Returns a value that changes whenever a snapshot-only chunk may have become collectable.
+    pub fn snapshot_only_state(&self) -> (u64, u64) {
+        (self.snapshots.dropped, self.chunks.kept.latest)
+    }
+
+    /// Returns a value that changes whenever a partially referenced chunk is updated.
+    pub fn partial_chunks_version(&self) -> u64 {
+        self.chunks.kept.changes
+    }
+
+    /// Whether a chunk is too new to be in any snapshot.
+    pub fn is_after_snapshots(&self, chunk: ChunkId) -> bool {
+        chunk >= self.chunks.kept.before
+    }
+
+    /// Whether a directory above `file` has a snapshot that is not older than `chunk`.
+    pub(super) fn may_share_with_snapshot(&self, file: FileId, chunk: ChunkId) -> bool {
+        let names = self.namespace.names_of(file).chain([file]);
+        let above: Vec<FileId> = names.flat_map(|name| self.ancestry(name)).collect();
+        self.snapshots.all.values().any(|it| chunk < it.next_chunk && above.contains(&it.directory))
+    }
+
+    /// Whether a snapshot was taken after the record with this index.
+    pub(super) fn has_snapshot_after(&self, record: u64) -> bool {
+        self.snapshots.ledger.stamps.values().any(|stamp| stamp.record > record)
+    }
+
+    /// Returns the disk space of the snapshot-only chunks.
+    pub fn snapshot_only_bytes(&self) -> u64 {
+        self.chunks.kept.bytes
+    }
+
+    /// Applies [`Change::FreeKept`]. A garbage collection pass that began at record `since` found `chunks` in
+    /// no snapshot.
+    pub(super) fn commit_free_snapshot_only(
+        &mut self,
+        chunks: &[ChunkId],
+        since: u64,
+        events: &mut Vec<Event>,
+    ) {
+        let gone: Vec<ChunkId> =
+            chunks.iter().copied().filter(|chunk| self.chunks.free_snapshot_only(*chunk, since)).collect();
+        self.retire_chunks(gone, false, events);
+    }
+}
+
+fn check_name(name: &str) -> Result<(), MasterError> {
+    if Path::parse(&format!("/{name}"))?.parts().len() != 1 {
+        return Err(MasterError::InvalidArgument(format!("{name:?} is not a valid snapshot name")));
+    }
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! Temporary snapshots, which serve as the source of a copy. Each belongs to a pack, and the pack ends when
+//! its client stops renewing it. A copy that is killed therefore leaves nothing behind.
+
+use alloc::format;
+use alloc::string::String;
+use serde::{Deserialize, Serialize};
+
+use super::Ledger;
+use crate::Catalog;
+use crate::apply::Plan;
+use crate::changes::Discard;
+use crate::names::path::Path;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::Identity;
+use cairn_core_types::time::UnixMs;
+
+/// A temporary snapshot and its unfinished copy, both of which are deleted when their pack ends.
+#[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
+pub(crate) struct TemporarySnapshot {
+    snapshot: Option<u16>,
+    by: Identity,
+    /// The path of the copy until it is complete.
+    copy: String,
+}
+
+impl Ledger {
+    /// Detaches a snapshot from its pack.
+    pub(super) fn detach_from_pack(&mut self, number: u16) {
+        for loan in self.delegations.values_mut() {
+            loan.snapshot.take_if(|delegated| *delegated == number);
+        }
+    }
+}
+
+impl Catalog {
+    pub(crate) fn prepare_temporary_snapshot<'a>(
+        &self,
+        identity: &Identity,
+        (path, name): (&str, &'a str),
+        pack: FileId,
+        copy: &str,
+    ) -> Result<Plan<'a>, MasterError> {
+        Path::parse(copy)?;
+        let directory = self.place_of_snapshot(identity, path, name)?;
+        self.pack_of(identity, pack)?;
+        if self.snapshots.ledger.delegations.contains_key(&pack) {
+            return Err(MasterError::InvalidArgument(format!(
+                "{pack} has already had a temporary snapshot; begin another pack"
+            )));
+        }
+        Ok(Plan::BorrowSnapshot(
+            directory,
+            name,
+            pack,
+            TemporarySnapshot { snapshot: None, by: identity.clone(), copy: copy.into() },
+        ))
+    }
+
+    pub(crate) fn commit_temporary_snapshot(
+        &mut self,
+        directory: FileId,
+        name: &str,
+        (pack, loan): (FileId, TemporarySnapshot),
+        at: UnixMs,
+    ) {
+        let snapshot = Some(self.commit_snapshot(directory, name, false, at));
+        self.snapshots.ledger.delegations.insert(pack, TemporarySnapshot { snapshot, ..loan });
+    }
+
+    /// Deletes the temporary snapshot and unfinished copy of a pack that ends.
+    pub(crate) fn end_temporary_snapshot(&mut self, pack: FileId, at: UnixMs) {
+        let Some(TemporarySnapshot { snapshot, by, copy }) = self.snapshots.ledger.delegations.remove(&pack)
+        else {
+            return;
+        };
+        snapshot.into_iter().for_each(|number| self.commit_drop_snapshot(number));
+        // A node that is older than the pack cannot be its client's copy.
+        if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, true, 0)
+            && discard.node > pack
+        {
+            self.commit_discard(&Discard { is_permanent: true, ..discard }, at);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Extended attributes. They share the table of object metadata, keyed by file and attribute name.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::Catalog;
+use super::apply::Plan;
+use super::names::permission::READ;
+use crate::tree::number::{key, take_key};
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{Identity, Xattr};
+use cairn_core_types::time::UnixMs;
+
+const MAX_NAME: usize = 255;
+
+fn row(file: FileId, name: &str) -> Vec<u8> {
+    let mut row = key(file.0);
+    row.extend_from_slice(name.as_bytes());
+    row
+}
+
+impl Catalog {
+    fn xattrs_of(&self, file: FileId) -> Vec<Xattr> {
+        let Some((names, file, _)) = self.names_with(file) else { return Vec::new() };
+        let mut rows = names.notes.from(&row(file, "\0"));
+        let next = || {
+            let (mut key, value) = rows.next()?;
+            let name = (take_key(&mut key)? == file.0).then(|| core::str::from_utf8(key).ok())??;
+            Some(Xattr { name: name.into(), value: value.to_vec() })
+        };
+        core::iter::from_fn(next).collect()
+    }
+
+    /// Checks that `identity` may read a file's extended attributes, or change them if `writes` is set.
+    fn check_xattrs(&self, identity: &Identity, file: FileId, writes: bool) -> Result<(), MasterError> {
+        let missing = || MasterError::NotFound(file.to_string());
+        if self.check_ancestors(identity, file)? && !self.is_unlinked(file) || self.packs.contains(&file) {
+            return Err(missing());
+        }
+        let node = self.namespace.node(file).ok_or_else(missing)?;
+        match writes {
+            _ if self.namespace.owns(identity, &node) => Ok(()),
+            true => {
+                self.check_xattr_owner(identity, (file, &node))?;
+                self.require_access_by_id(identity, (file, &node), super::names::permission::WRITE)
+            }
+            false => self.require_access_by_id(identity, (file, &node), READ),
+        }
+    }
+
+    /// Returns all extended attributes of a file or directory.
+    pub fn xattrs(&self, identity: &Identity, file: FileId) -> Result<Vec<Xattr>, MasterError> {
+        if self.list_of_snapshots(identity, file)?.is_some() {
+            return Ok(Vec::new());
+        }
+        match self.snapshot_node(identity, file)? {
+            Some((names, _, node, _)) => names.require(identity, &node, READ, &file.to_string())?,
+            None => self.check_xattrs(identity, file, false)?,
+        }
+        Ok(self.xattrs_of(file))
+    }
+
+    pub(super) fn prepare_set_xattr<'a>(
+        &self,
+        identity: &Identity,
+        file: FileId,
+        name: &'a str,
+        value: Option<&'a [u8]>,
+        exists: Option<bool>,
+    ) -> Result<Plan<'a>, MasterError> {
+        self.check_xattrs(identity, file, true)?;
+        let length = value.map_or(0, <[u8]>::len);
+        if !name.starts_with("user.")
+            || name == "user." && value.is_some() && self.has_posix_rules()
+            || name.len() > MAX_NAME
+            || name.contains('\0')
+            || length > Xattr::MAX_VALUE
+        {
+            let text =
+                "extended attributes need a `user.` name of at most 255 bytes and a value of at most 16 KiB";
+            return Err(MasterError::InvalidArgument(text.into()));
+        }
+        let there = self.namespace.notes.get(&row(file, name)).is_some();
+        match exists {
+            Some(true) if !there => return Err(MasterError::NotFound(String::from(name))),
+            Some(false) if there => return Err(MasterError::AlreadyExists(String::from(name))),
+            _ => {}
+        }
+        let others = self.xattrs_of(file).into_iter().filter(|other| other.name != name);
+        let all: usize = others.map(|other| other.name.len() + other.value.len()).sum();
+        if value.is_some() && all + name.len() + length > Xattr::MAX_TOTAL_BYTES {
+            let text = format!(
+                "{file} has {all} bytes of extended attributes; at most {} are allowed",
+                Xattr::MAX_TOTAL_BYTES
+            );
+            return Err(MasterError::InvalidArgument(text));
+        }
+        Ok(Plan::SetXattr(file, name, value))
+    }
+
+    pub(super) fn commit_set_xattr(&mut self, file: FileId, name: &str, value: Option<&[u8]>, at: UnixMs) {
+        match value {
+            Some(value) => drop(self.namespace.notes.insert(&row(file, name), value)),
+            None => drop(self.namespace.notes.remove(&row(file, name))),
+        }
+        self.namespace.touch(file, at);
+    }
+
+    pub(super) fn copy_xattrs(&mut self, from: FileId, to: FileId) {
+        for xattr in self.xattrs_of(from) {
+            self.namespace.notes.insert(&row(to, &xattr.name), &xattr.value);
+        }
+    }
+
+    /// Removes all extended attributes of a file.
+    pub(super) fn erase_xattrs(&mut self, file: FileId) {
+        for xattr in self.xattrs_of(file) {
+            self.namespace.notes.remove(&row(file, &xattr.name));
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Block reports: the server scans its directories for missing files, and then reports all its replicas to
+//! the master.
+//!
+//! A directory is not listed again if it is unchanged since a scan found all its replicas complete. With a
+//! million chunks, listing everything would take half a core. A truncation does not change the directory, so
+//! it is found by a read or a scrub instead.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::context::Context;
+use crate::event::Event;
+use crate::out::Then;
+use crate::replica::changes::Changes;
+use crate::store::Store;
+use crate::store::status::describe;
+use crate::volume::names;
+use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
+use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::REPLICAS_PER_REPORT_PAGE;
+use cairn_core_types::message::{FromServer, ReplicaReport, ReplicaState};
+use cairn_core_types::reached;
+
+/// A running scan of all volumes.
+#[derive(Clone, Debug, Default, Hash)]
+struct Scan {
+    id: u64,
+    /// The change counter when the scan started. Replicas that changed later are not checked.
+    started: u64,
+    in_flight: u32,
+    /// Volumes that could not be listed. Their replicas are reported unchecked.
+    blind: BTreeSet<u16>,
+    /// Length of the data file, and whether there is a sidecar.
+    found: BTreeMap<(u16, ChunkId), (Option<u64>, bool)>,
+    /// Directories that are unchanged since a scan found them complete.
+    unchanged: BTreeSet<(u16, u8)>,
+    /// The change stamps of the directories that this scan lists.
+    stamps: BTreeMap<(u16, u8), u64>,
+}
+
+impl Scan {
+    /// Returns whether a change was made before the scan started.
+    fn is_before(&self, change: u64) -> bool {
+        change <= self.started
+    }
+}
+
+/// The state of block reporting.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reports {
+    scan: Option<Scan>,
+    /// The number of the last report in this session.
+    number: u64,
+
+    /// The change stamp of each directory that a scan found complete.
+    whole: BTreeMap<(u16, u8), u64>,
+}
+
+impl Reports {
+    /// Restarts the numbering of reports for a new session.
+    pub(crate) fn reset_numbering(&mut self) {
+        self.number = 0;
+    }
+
+    /// Returns whether exactly one report has been sent in this session.
+    fn has_first(&self) -> bool {
+        self.number == 1
+    }
+
+    /// Hashes only whether each change precedes the running scan, because the counter values do not affect
+    /// behavior.
+    pub(crate) fn fingerprint<H: Hasher>(&self, changes: &Changes, state: &mut H) {
+        (self.number, &self.scan, &self.whole).hash(state);
+        if let Some(scan) = &self.scan {
+            changes.iter().for_each(|(chunk, at)| (chunk, scan.is_before(at)).hash(state));
+        }
+    }
+
+    /// Starts a scan, unless one is running.
+    pub(crate) fn start_report(&mut self, cx: &mut Context, store: &mut Store) {
+        if self.scan.is_some() {
+            return;
+        }
+        let id = cx.next_key();
+        let mut scan = Scan { id, started: store.changes.count(), ..Scan::default() };
+        for volume in 0..cx.setup.volumes {
+            if store.volumes[volume].is_ready() {
+                scan.in_flight += 1;
+                let then = Then::Report { scan: id, volume, dir: None };
+                cx.out.disk(DiskRequest::List(DiskPath::new(volume, "chunks")), then);
+            } else {
+                scan.blind.insert(volume);
+            }
+        }
+        let empty = scan.in_flight == 0;
+        self.scan = Some(scan);
+        if empty {
+            self.finish_report(cx, store);
+        }
+    }
+
+    pub(crate) fn on_report_list(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        id: u64,
+        volume: u16,
+        dir: Option<u8>,
+        result: DiskResult,
+    ) {
+        let Some(scan) = self.scan.as_mut().filter(|s| s.id == id) else { return };
+        scan.in_flight -= 1;
+        match (result, dir) {
+            (Ok(DiskOk::Entries(entries)), None) => {
+                for entry in entries {
+                    let Some(dir) = u8::from_str_radix(&entry.name, 16).ok().filter(|_| entry.directory)
+                    else {
+                        continue;
+                    };
+                    scan.in_flight += 1;
+                    let then = Then::ReportStamp { scan: id, volume, dir };
+                    cx.out.disk(DiskRequest::Stamp(directory(volume, dir)), then);
+                }
+            }
+            (Ok(DiskOk::Entries(entries)), Some(_)) => {
+                for entry in entries {
+                    let Some((cluster, chunk, meta)) = names::parse(&entry.name) else { continue };
+                    if cluster == cx.cluster {
+                        let found = scan.found.entry((volume, chunk)).or_default();
+                        if meta {
+                            found.1 = true;
+                        } else {
+                            found.0 = Some(entry.length);
+                        }
+                    }
+                }
+            }
+            // A missing directory counts as empty.
+            (Err(DiskError::NotFound), _) => {}
+            _ => {
+                scan.blind.insert(volume);
+            }
+        }
+        if scan.in_flight == 0 {
+            self.finish_report(cx, store);
+        }
+    }
+
+    pub(crate) fn on_report_stamp(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        id: u64,
+        volume: u16,
+        dir: u8,
+        result: DiskResult,
+    ) {
+        let Some(scan) = self.scan.as_mut().filter(|s| s.id == id) else { return };
+        let place = (volume, dir);
+        if let Ok(DiskOk::Stamp(Some(stamp))) = result {
+            if self.whole.get(&place) == Some(&stamp) {
+                scan.unchanged.insert(place);
+                scan.in_flight -= 1;
+                if scan.in_flight == 0 {
+                    self.finish_report(cx, store);
+                }
+                return;
+            }
+            scan.stamps.insert(place, stamp);
+        }
+        let then = Then::Report { scan: id, volume, dir: Some(dir) };
+        cx.out.disk(DiskRequest::List(directory(volume, dir)), then);
+    }
+
+    fn finish_report(&mut self, cx: &mut Context, store: &mut Store) {
+        let Some(scan) = self.scan.take() else { return };
+        let started = scan.started;
+        self.check_scanned_files(cx, store, scan);
+        store.changes.forget_until(started);
+        if cx.session_id().is_none() {
+            return;
+        }
+        self.number += 1;
+        let report = self.number;
+        let all: Vec<ReplicaReport> = store
+            .replicas
+            .iter()
+            .filter(|(chunk, _)| !store.locks.is_leaving(**chunk))
+            .map(|(chunk, r)| describe(*chunk, r, store.volumes[r.volume].identity().volume))
+            .collect();
+        let mut parts: Vec<Vec<ReplicaReport>> =
+            all.chunks(REPLICAS_PER_REPORT_PAGE).map(<[_]>::to_vec).collect();
+        if parts.is_empty() {
+            parts.push(Vec::new());
+        }
+        let count = parts.len();
+        for (i, replicas) in parts.into_iter().enumerate() {
+            cx.send_to_master(FromServer::BlockReport { report, replicas, last: i + 1 == count });
+        }
+        self.on_reported(cx);
+    }
+
+    /// Marks the replicas whose files are missing or have the wrong length as damaged.
+    fn check_scanned_files(&mut self, cx: &mut Context, store: &mut Store, mut scan: Scan) {
+        let mut bad = Vec::new();
+        for (chunk, r) in store.replicas.iter() {
+            let place = (r.volume, chunk.0 as u8);
+            let changed = store.changes.last_of(*chunk).is_some_and(|at| !scan.is_before(at));
+            if scan.unchanged.contains(&place) || scan.blind.contains(&r.volume) {
+                continue;
+            }
+            // A file that is still being written changes without changing its directory, and nothing else
+            // checks it, so list the directory again next time.
+            if changed || store.locks.is_locked(*chunk) || r.unsealed.is_some() {
+                scan.stamps.remove(&place);
+            }
+            // The next report checks this replica.
+            if changed || store.locks.is_locked(*chunk) {
+                continue;
+            }
+            let found = scan.found.get(&(r.volume, *chunk)).copied().unwrap_or_default();
+            let why = match (r.state, found) {
+                (ReplicaState::Sealed, (None, _)) => Some("its file is gone"),
+                (ReplicaState::Sealed, (Some(length), _)) if length != r.length => {
+                    Some("its file has the wrong length")
+                }
+                (ReplicaState::Sealed, (_, false)) => Some("its sidecar is gone"),
+                (ReplicaState::Open | ReplicaState::Fenced, (found, _)) if r.length > found.unwrap_or(0) => {
+                    Some("its file is gone or shorter than the acknowledged length")
+                }
+                _ => None,
+            };
+            bad.extend(why.map(|why| (*chunk, why)));
+        }
+        for (chunk, why) in bad {
+            reached!("report.found_missing");
+            store.mark_damaged(cx, chunk, why);
+        }
+        let whole = &mut self.whole;
+        whole.retain(|place, _| scan.unchanged.contains(place));
+        whole.extend(scan.stamps.into_iter().filter(|((volume, _), _)| !scan.blind.contains(volume)));
+    }
+
+    /// Sends a heartbeat after the first block report of a session. The master's response names the run to
+    /// persist.
+    fn on_reported(&mut self, cx: &mut Context) {
+        if self.has_first() {
+            cx.emit(Event::HeartbeatDue);
+        }
+    }
+}
+
+/// Returns the directory of the chunks whose ids have `dir` as their lowest byte.
+fn directory(volume: u16, dir: u8) -> DiskPath {
+    DiskPath::new(volume, &alloc::format!("chunks/{dir:02x}"))
+}

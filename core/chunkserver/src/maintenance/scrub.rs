@@ -1,0 +1,352 @@
+//! Scrubbing: each volume continuously verifies its sealed replicas at a limited rate. Also runs the
+//! verifications that the master orders.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::ToString;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::context::Context;
+use crate::out::Then;
+use crate::replica::blocks::{first_bad_block, read_step};
+use crate::replica::sidecar::Sidecar;
+use crate::replica::{Replica, Stored};
+use crate::store::Store;
+use crate::volume::{names, read_payload};
+use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
+use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::message::ReplicaState;
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time};
+
+/// The minimum cost of a read against the rate limit, in bytes, so that tiny chunks cannot make the scrubber
+/// spin.
+const MIN_READ_COST: u64 = 512 * 1024;
+/// Pause between two passes over a volume.
+const PASS_PAUSE: Span = Span::from_ms(10_000);
+
+/// One volume's scrubber.
+#[derive(Clone, Debug, Default, Hash)]
+struct Scrubber {
+    /// The chunk that was visited last.
+    cursor: ChunkId,
+    /// When the next read may start. `None` while one is in flight.
+    next: Option<Time>,
+    /// The chunk that is being verified.
+    current: Option<ChunkId>,
+}
+
+/// A replica being checked.
+#[derive(Clone, Debug, Hash)]
+struct Check {
+    generation: u64,
+    volume: u16,
+    offset: u64,
+    table: Option<Arc<Vec<u32>>>,
+    /// The master is waiting for the result, so the check is not throttled.
+    ordered: bool,
+}
+
+/// All scrubbers and running checks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Scrubs {
+    /// One for each volume.
+    scrubbers: Vec<Scrubber>,
+    checks: BTreeMap<ChunkId, Check>,
+    /// The number of bytes verified.
+    bytes: u64,
+}
+
+impl Scrubs {
+    pub(crate) fn new(volumes: u16) -> Scrubs {
+        let scrubbers = (0..volumes).map(|_| Scrubber::default()).collect();
+        Scrubs { scrubbers, checks: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// Returns when the next read may start.
+    pub(crate) fn wake(&self) -> Option<Time> {
+        self.scrubbers.iter().filter_map(|s| s.next).min()
+    }
+
+    /// Returns the number of running checks.
+    pub(crate) fn checks(&self) -> usize {
+        self.checks.len()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Starts scrubbing a volume after a random delay, if scrubbing is enabled.
+    pub(crate) fn start_scrubbing(&mut self, cx: &mut Context, volume: u16) {
+        if cx.setup.config.scrub_bytes_per_second > 0 {
+            let pause = Span::from_ms(cx.rng.between(1_000, 5_000));
+            self.scrubbers[usize::from(volume)].next = Some(cx.now + pause);
+        }
+    }
+
+    /// Advances the scrubbers that are due.
+    pub(crate) fn scrub_due(&mut self, cx: &mut Context, store: &mut Store) {
+        for index in 0..cx.setup.volumes {
+            let scrubber = &mut self.scrubbers[usize::from(index)];
+            if scrubber.next.is_some_and(|at| at <= cx.now) {
+                scrubber.next = None;
+                if store.volumes[index].is_ready() {
+                    self.scrub_step(cx, store, index);
+                }
+            }
+        }
+    }
+
+    /// Returns the number of scrubbers that wait for a check that has ended. They would stall forever, so
+    /// this must be 0.
+    pub(crate) fn ended_scrubs(&self) -> usize {
+        self.scrubbed().filter(|chunk| !self.checks.contains_key(chunk)).count()
+    }
+
+    /// Returns the chunks that are being scrubbed.
+    pub(crate) fn scrubbed(&self) -> impl Iterator<Item = ChunkId> {
+        self.scrubbers.iter().filter_map(|scrubber| scrubber.current)
+    }
+
+    fn scrub_step(&mut self, cx: &mut Context, store: &mut Store, index: u16) {
+        let scrubber = &self.scrubbers[usize::from(index)];
+        if let Some(chunk) = scrubber.current {
+            return self.check_step(cx, store, chunk);
+        }
+        let cursor = scrubber.cursor;
+        let next = store
+            .replicas
+            .range((core::ops::Bound::Excluded(cursor), core::ops::Bound::Unbounded))
+            .filter(|(_, r)| r.volume == index)
+            .take(1)
+            .map(|(chunk, r)| (*chunk, r.unsealed.is_none()))
+            .next();
+        let now = cx.now;
+        let scrubber = &mut self.scrubbers[usize::from(index)];
+        match next {
+            None => {
+                scrubber.cursor = ChunkId(0);
+                scrubber.next = Some(now + PASS_PAUSE);
+            }
+            Some((chunk, sealed)) => {
+                scrubber.cursor = chunk;
+                // Damaged sealed replicas are scrubbed too: the error may have been transient, and this may
+                // be the last replica.
+                if !sealed || self.checks.contains_key(&chunk) || store.locks.is_locked(chunk) {
+                    scrubber.next = Some(now + Span::from_ms(1));
+                } else {
+                    scrubber.current = Some(chunk);
+                    self.start_check(cx, store, chunk, false);
+                }
+            }
+        }
+    }
+
+    /// Handles [`cairn_core_types::message::ToServer::Verify`].
+    pub(crate) fn on_verify(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) {
+        let Some(replica) = store.replicas.get(&chunk) else {
+            return store.report_replica_gone(cx, chunk, version, None);
+        };
+        let ready = store.volumes[replica.volume].is_ready();
+        if replica.version != version || replica.state == ReplicaState::Open || !ready {
+            return store.report_replica_state(cx, chunk);
+        }
+        match self.checks.get_mut(&chunk) {
+            Some(check) => {
+                reached!("scrub.ordered_meanwhile");
+                check.ordered = true;
+            }
+            None => self.start_check(cx, store, chunk, true),
+        }
+    }
+
+    fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, ordered: bool) {
+        let Some(replica) = store.replicas.get(&chunk) else { return };
+        let (generation, volume) = (replica.generation, replica.volume);
+        let unsealed = replica.unsealed.is_some();
+        // Bypass the checksum cache for a sealed replica, so that the sidecar on disk is verified too.
+        let table = if unsealed { store.table_of(chunk) } else { None };
+        let known = table.is_some();
+        self.checks.insert(chunk, Check { generation, volume, offset: 0, table, ordered });
+        if known {
+            self.check_step(cx, store, chunk);
+        } else {
+            store.read_sidecar(cx, chunk, Then::ScrubTable { chunk });
+        }
+    }
+
+    fn check_step(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId) {
+        let step = read_step(cx.setup.config.copy_read_bytes);
+        let Some(check) = self.checks.get(&chunk) else { return };
+        let (offset, volume) = (check.offset, check.volume);
+        let same = |r: &&Replica| r.generation == check.generation;
+        let Some(replica) = store.replicas.get(&chunk).filter(same) else {
+            return self.end_check(cx, store, chunk, None);
+        };
+        // An empty chunk is read once too, to check that its file exists.
+        if offset >= replica.length && offset > 0 {
+            return self.end_check(cx, store, chunk, Some(Ok(())));
+        }
+        let path = names::data(volume, cx.cluster, chunk);
+        let length = step.min(replica.length - offset) as u32;
+        cx.out.disk(DiskRequest::Read { path, offset, length }, Then::ScrubData { chunk });
+    }
+
+    pub(crate) fn on_scrub_table(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        result: DiskResult,
+    ) {
+        let Some(check) = self.checks.get(&chunk) else { return };
+        if store.replicas.get(&chunk).is_none_or(|r| r.generation != check.generation) {
+            return self.end_check(cx, store, chunk, None);
+        }
+        learn_identity(cx, store, chunk, &result);
+        match store.take_sidecar(chunk, result) {
+            Ok(table) => {
+                if let Some(check) = self.checks.get_mut(&chunk) {
+                    check.table = Some(table);
+                }
+                self.check_step(cx, store, chunk);
+            }
+            Err(error) => self.end_check(cx, store, chunk, Some(Err(error))),
+        }
+    }
+
+    pub(crate) fn on_scrub_data(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        result: DiskResult,
+    ) {
+        let step = read_step(cx.setup.config.copy_read_bytes);
+        let Some(check) = self.checks.get_mut(&chunk) else { return };
+        let Some(replica) = store.replicas.get(&chunk).filter(|r| r.generation == check.generation) else {
+            return self.end_check(cx, store, chunk, None);
+        };
+        let expected = step.min(replica.length - check.offset);
+        let payload = match read_payload(result) {
+            Ok(payload) => payload,
+            Err(error) => return self.end_check(cx, store, chunk, Some(Err(error))),
+        };
+        let table = check.table.clone().unwrap_or_default();
+        if let Some(offset) = first_bad_block(&payload, expected, &table) {
+            reached!("scrub.found_damage");
+            let error = DiskError::Io(format!("block at offset {offset} fails its checksum"));
+            return self.end_check(cx, store, chunk, Some(Err(error)));
+        }
+        self.bytes += expected;
+        check.offset += expected;
+        let (ordered, volume, done) = (check.ordered, check.volume, check.offset >= replica.length);
+        if done {
+            return self.end_check(cx, store, chunk, Some(Ok(())));
+        }
+        if ordered {
+            return self.check_step(cx, store, chunk);
+        }
+        self.throttle_scrubber(cx, volume, expected);
+    }
+
+    fn throttle_scrubber(&mut self, cx: &Context, volume: u16, bytes: u64) {
+        let rate = cx.setup.config.scrub_bytes_per_second;
+        let cost = bytes.max(MIN_READ_COST).saturating_mul(1_000_000_000);
+        if let Some(nanos) = cost.checked_div(rate) {
+            self.scrubbers[usize::from(volume)].next = Some(cx.now + Span(nanos));
+        }
+    }
+
+    /// Ends a check. A `verdict` of `None` means that the replica changed during the check, which is then
+    /// inconclusive.
+    fn end_check(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        verdict: Option<Result<(), DiskError>>,
+    ) {
+        let Some(check) = self.checks.remove(&chunk) else { return };
+        let scrubber = &mut self.scrubbers[usize::from(check.volume)];
+        if scrubber.current == Some(chunk) {
+            scrubber.current = None;
+            self.throttle_scrubber(cx, check.volume, 0);
+        }
+        match verdict {
+            Some(Err(error)) if !store.locks.is_locked(chunk) => {
+                store.mark_damaged(cx, chunk, &error.to_string())
+            }
+            Some(Ok(())) if reinstate_if_damaged(cx, store, chunk) && !check.ordered => {
+                store.report_replica_state(cx, chunk)
+            }
+            _ => {}
+        }
+        if check.ordered {
+            store.report_replica_state(cx, chunk);
+        }
+    }
+}
+
+/// Omits the byte counter, which does not affect behavior.
+impl Hash for Scrubs {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.scrubbers, &self.checks).hash(state);
+    }
+}
+
+/// Fills in a replica's version, length and checksum from a sidecar that was unreadable at startup.
+fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &DiskResult) {
+    let Ok(DiskOk::Data(payload)) = result else { return };
+    let Ok(sidecar) = Sidecar::decode(&payload.bytes) else { return };
+    let stored = Stored::after_restart(cx.setup.boot, sidecar.cached_by());
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.is_unknown()) else { return };
+    if sidecar.sealed.chunk == chunk && sidecar.cluster == cx.cluster {
+        reached!("scrub.sidecar_readable_again");
+        let sealed = sidecar.sealed;
+        (replica.version, replica.length, replica.crc) = (sealed.version, sealed.length, sealed.crc);
+        // A replica that still has journal records may be only in the page cache, or only in the journal,
+        // from which the next startup restores it.
+        replica.logged = replica.logged.take().filter(|_| sidecar.unsynced.is_some());
+        replica.unread &= replica.logged.is_some();
+        replica.stored = if replica.logged.is_some() { Stored::Inherited } else { stored };
+        store.changes.touch(chunk);
+    }
+}
+
+/// Handles a replica that verified in full. Returns true if it was marked as damaged by a transient error and
+/// is now reinstated.
+fn reinstate_if_damaged(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
+    let running = store.locks.is_locked(chunk);
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|_| !running) else { return false };
+    if replica.state != ReplicaState::Damaged || replica.unsealed.is_some() {
+        return false;
+    }
+    if !store.volumes[replica.volume].is_ready() {
+        // The volume failed during the check.
+        return false;
+    }
+    if replica.stored == Stored::Logged {
+        // Reinstating makes the journal forget the replica, so its files must be durable first.
+        replica.stored = Stored::Cached;
+    }
+    if replica.stored.is_at_risk() {
+        // A sync may have failed, so reading the page cache proves nothing about the disk. Rewrite the data
+        // first.
+        reached!("scrub.only_cached");
+        store.flush_later(cx, chunk);
+        return false;
+    }
+    reached!("scrub.found_sound");
+    store.reinstate(cx, chunk);
+    true
+}

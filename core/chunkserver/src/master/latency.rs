@@ -1,0 +1,128 @@
+//! Measures this server's heartbeat round trips and journal syncs. The master decides whether the server is
+//! slow, by comparing it with the others.
+
+use core::hash::{Hash, Hasher};
+
+use cairn_core_types::message::Pace;
+use cairn_core_types::time::Span;
+
+/// The number of samples kept of each kind, enough for the median to ignore two outliers.
+const MAX_SAMPLES: usize = 5;
+
+/// The latest samples of one kind, in microseconds.
+#[derive(Clone, Debug, Default)]
+struct Samples {
+    values: [u64; MAX_SAMPLES],
+    count: usize,
+}
+
+impl Samples {
+    fn note(&mut self, span: Span) {
+        self.values[self.count % MAX_SAMPLES] = span.0 / 1_000;
+        self.count += 1;
+    }
+
+    /// Returns the median, or 0 without samples.
+    fn median(&self) -> u64 {
+        let known = self.count.min(MAX_SAMPLES);
+        let mut values = self.values;
+        values[..known].sort_unstable();
+        values[known.saturating_sub(1) / 2]
+    }
+}
+
+/// Recent latency measurements.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pacing {
+    answers: Samples,
+    /// How late the last heartbeat was sent. This counts toward its round trip, because a starved process may
+    /// still receive a response quickly.
+    late: Span,
+    syncs: Samples,
+    /// The number and total duration of the syncs since the last heartbeat.
+    now: (u32, Span),
+    /// The number of consecutive heartbeats without a sync.
+    idle: usize,
+    /// The volume with the slowest recent journal sync, and the duration of that sync.
+    slowest: (u16, Span),
+}
+
+impl Pacing {
+    /// Records the duration of a journal sync.
+    pub(crate) fn synced(&mut self, volume: u16, took: Span) {
+        if volume == self.slowest.0 || took > self.slowest.1 {
+            self.slowest = (volume, took);
+        }
+        let (count, sum) = self.now;
+        self.now = (count + 1, sum + took);
+    }
+
+    /// Records the round trip of a heartbeat.
+    pub(crate) fn answered(&mut self, after: Span) {
+        self.answers.note(self.late + after);
+    }
+
+    /// Returns the measurements for a heartbeat that is sent `late` after it was due, while an earlier one
+    /// has been unacknowledged for `owed`.
+    pub(crate) fn beat(&mut self, late: Span, owed: Span) -> Pace {
+        self.late = late;
+        if owed > Span::ZERO {
+            self.answers.note(owed);
+        }
+        let (count, sum) = core::mem::take(&mut self.now);
+        match u64::from(count) {
+            0 => self.idle += 1,
+            count => {
+                self.idle = 0;
+                self.syncs.note(Span(sum.0 / count));
+            }
+        }
+        if self.idle >= MAX_SAMPLES {
+            // Otherwise a slow server that gets no writes would count as slow forever.
+            self.syncs = Samples::default();
+        }
+        self.pace()
+    }
+
+    /// Returns a volume whose last sync took at least `min` and that has been idle since. The master avoids
+    /// slow servers, so only a probe sync can show that it has recovered.
+    pub(crate) fn volume_to_probe(&self, min: Span) -> Option<u16> {
+        let (volume, took) = self.slowest;
+        (self.idle > 0 && took >= min).then_some(volume)
+    }
+
+    pub(super) fn pace(&self) -> Pace {
+        Pace { answer_us: self.answers.median(), sync_us: self.syncs.median() }
+    }
+}
+
+impl Hash for Pacing {
+    /// Hashes nothing, because the model checker does not model latency.
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    #[test]
+    fn outliers_are_ignored_and_old_samples_expire() {
+        let mut pacing = Pacing::default();
+        let mut beats = Vec::new();
+        for (answer, sync) in [(1, 4), (1, 4), (900, 700), (1, 4), (1, 0), (1, 0)] {
+            (sync > 0).then(|| pacing.synced(0, Span::from_ms(sync)));
+            let Pace { answer_us, sync_us } = pacing.beat(Span::ZERO, Span::ZERO);
+            beats.push((answer_us / 1_000, sync_us / 1_000));
+            pacing.answered(Span::from_ms(answer));
+        }
+        assert_eq!(beats, [(0, 4), (1, 4), (1, 4), (1, 4), (1, 4), (1, 4)]);
+        // From here on every heartbeat is late, and there are no writes.
+        for _ in 0..3 {
+            pacing.beat(Span::from_ms(100), Span::ZERO);
+            pacing.answered(Span::from_ms(1));
+        }
+        assert_eq!(pacing.beat(Span::ZERO, Span::ZERO), Pace { answer_us: 101_000, sync_us: 0 });
+    }
+}

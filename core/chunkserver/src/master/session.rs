@@ -1,0 +1,540 @@
+//! The session with the master: registration, heartbeats and the lease.
+//!
+//! A master whose machine has failed just goes silent, and another one becomes leader within a second. The
+//! chunkserver therefore keeps its session with a silent master while it tries the others in parallel, and
+//! switches to the first one that accepts its registration.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::addresses::MasterAddresses;
+use super::guard::Guard;
+use super::last_leader::LastKnownLeader;
+use super::latency::Pacing;
+use crate::context::Context;
+use crate::event::{Event, Waiter};
+use crate::journal::Record;
+use crate::store::Store;
+use cairn_core_types::config::ms;
+use cairn_core_types::disk::DiskResult;
+use cairn_core_types::id::{Address, ChunkId, ClusterId, Peer, SessionId};
+use cairn_core_types::machine::{Effect, Level};
+use cairn_core_types::masters::Masters;
+use cairn_core_types::message::{
+    CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, FromServer, MAX_HEARTBEAT_INTERVAL, MIN_SLOW_SYNC_PERMILLE,
+    PROBES, Pace, RECONSTRUCTS, ToServer,
+};
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time};
+
+/// The connection counts as lost after this many heartbeat intervals without a message from the master.
+const MAX_MISSED_HEARTBEATS: u64 = 5;
+/// A master counts as silent once a response has been outstanding for this long, in percent of `reconnect_ms`
+/// (0.7 s by default).
+const SILENCE_PERCENT: u64 = 70;
+/// The time that a candidate master has to respond (1 s by default), and the delay before the next candidate
+/// is tried after a rejection (0.2 s), both in percent of `reconnect_ms`.
+const CANDIDATE_TIMEOUT_PERCENT: u64 = 100;
+const CANDIDATE_DELAY_PERCENT: u64 = 20;
+/// Reconnection attempts are faster for this long after the last response from a master, in percent of
+/// `reconnect_ms` (10 s by default).
+const FAST_RETRY_PERCENT: u64 = 1_000;
+/// The share of the lease that the chunkserver uses, in tenths. The rest allows for clock drift.
+const LEASE_TENTHS: u64 = 9;
+/// The time between two probes of the other masters. A master remembers a probe for more than twice as long.
+const PROBE_INTERVAL: Span = Span::from_ms(1_000);
+
+/// The state of the session.
+#[derive(Clone, Debug, Default, Hash)]
+enum Phase {
+    /// Recovery has not finished.
+    #[default]
+    Closed,
+    /// Register at this time.
+    Idle(Time),
+    /// The registration was sent at this time and awaits a response.
+    Registering(Time),
+    Open(SessionId),
+}
+
+/// Another master that is tried while the current one is silent.
+#[derive(Clone, Debug, Hash)]
+struct CandidateMaster {
+    master: Address,
+    /// When the registration was sent. `None` once it was rejected.
+    asked: Option<Time>,
+    /// When to try the next master.
+    until: Time,
+}
+
+impl CandidateMaster {
+    fn is_at(&self, peer: &Peer) -> bool {
+        self.asked.is_some() && matches!(peer, Peer::Dial(address) if *address == self.master)
+    }
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Session {
+    phase: Phase,
+    masters: Masters,
+    /// The current master. `None` before the first registration.
+    master: Option<Address>,
+    candidate: Option<CandidateMaster>,
+    heartbeat: Span,
+    block_report: Span,
+    next_heartbeat: Time,
+    next_report: Time,
+    next_probe: Time,
+    sequence: u64,
+    /// The sequence number and send time of each unacknowledged heartbeat.
+    sent: VecDeque<(u64, Time)>,
+    last_heard: Time,
+    /// The send time of the latest message that the master responded to.
+    answered: Time,
+    /// Why the master declined the latest registration, if it did.
+    declined: Option<String>,
+    /// The number of rejected registrations since the last successful one.
+    refusals: u32,
+    known: MasterAddresses,
+    obeyed: LastKnownLeader,
+    pacing: Pacing,
+}
+
+/// The chunkserver exits after this many rejected registrations without a successful one.
+const MAX_REJECTIONS: u32 = 10;
+
+impl Session {
+    pub(crate) fn new(masters: Vec<Address>) -> Session {
+        Session { masters: Masters::new(masters), ..Session::default() }
+    }
+
+    /// Returns the time since which a response is outstanding and the master has sent nothing.
+    fn quiet_since(&self) -> Option<Time> {
+        match self.phase {
+            Phase::Registering(at) => Some(at),
+            Phase::Open(_) => self.sent.front().map(|(_, sent)| self.last_heard.max(*sent)),
+            Phase::Closed | Phase::Idle(_) => None,
+        }
+    }
+
+    /// Returns when to try another master if the current one stays silent.
+    fn next_candidate_at(&self, quiet: Span) -> Option<Time> {
+        let quiet = self.quiet_since().filter(|_| self.masters.len() > 1)? + quiet;
+        Some(self.candidate.as_ref().map_or(quiet, |candidate| candidate.until.max(quiet)))
+    }
+
+    /// Why the master declined the latest registration.
+    pub(crate) fn declined(&self) -> Option<&str> {
+        self.declined.as_deref()
+    }
+
+    /// The recent latencies of heartbeats and journal syncs.
+    pub(crate) fn pace(&self) -> Pace {
+        self.pacing.pace()
+    }
+
+    /// Records the duration of a journal sync for the next heartbeat.
+    pub(crate) fn record_sync(&mut self, volume: u16, took: Span) {
+        self.pacing.synced(volume, took);
+    }
+
+    /// Returns when the next session timer fires.
+    fn wake(&self, timeout: Span, quiet: Span) -> Option<Time> {
+        let due = match self.phase {
+            Phase::Closed => None,
+            Phase::Idle(at) => Some(at),
+            Phase::Registering(at) => Some(at + timeout),
+            Phase::Open(_) => Some(self.next_heartbeat.min(self.next_report)),
+        };
+        due.into_iter().chain(self.next_candidate_at(quiet)).min()
+    }
+
+    /// Returns the send time of the latest message that the master responded to.
+    fn session_answered(&self) -> Time {
+        self.answered
+    }
+
+    fn master_peer(&self) -> Option<Peer> {
+        let first = || self.masters.iter().next();
+        self.master.as_ref().or_else(first).cloned().map(Peer::Dial)
+    }
+
+    /// Changes the phase, and with it the session in which other components send to the master.
+    fn set_phase(&mut self, cx: &mut Context, phase: Phase) {
+        let session = match phase {
+            Phase::Open(id) => self.master_peer().map(|master| (id, master)),
+            _ => None,
+        };
+        cx.set_session(session);
+        self.phase = phase;
+    }
+
+    /// Restores what a file on a volume records about the masters.
+    pub(crate) fn restore(&mut self, bytes: &[u8]) {
+        // Each decoder recognizes its own file by the magic.
+        self.obeyed.found(bytes);
+        self.known.load_master_addresses(&mut self.masters, bytes);
+    }
+
+    /// Continues to store the masters' addresses.
+    pub(crate) fn on_addresses_step(&mut self, cx: &mut Context, result: DiskResult) {
+        self.known.step_address_write(cx, Some(result));
+    }
+
+    /// Continues to store the leader's log position.
+    pub(crate) fn on_position_step(&mut self, cx: &mut Context, result: DiskResult) {
+        self.obeyed.position_step(cx, Some(result));
+    }
+
+    /// Starts to store the leader's log position, if it has changed and a write is due.
+    pub(crate) fn store_position(&mut self, cx: &mut Context, store: &Store) {
+        self.obeyed.write_position(cx, &store.volumes);
+    }
+
+    /// Starts registering with a master. Called when recovery has finished.
+    pub(crate) fn open_session(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+        self.set_phase(cx, Phase::Idle(cx.now));
+        self.session_due(cx, store, guard);
+    }
+
+    pub(crate) fn session_wake(&self, cx: &Context) -> Option<Time> {
+        self.wake(register_timeout(cx), timeout(cx, SILENCE_PERCENT))
+    }
+
+    pub(crate) fn session_due(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+        let now = cx.now;
+        match self.phase {
+            Phase::Idle(at) if at <= now => self.register(cx, store),
+            Phase::Registering(at) if at + register_timeout(cx) <= now => self.hang_up(cx, guard),
+            Phase::Open(_) => {
+                let timeout = Span(self.heartbeat.0.saturating_mul(MAX_MISSED_HEARTBEATS));
+                if now.since(self.last_heard) > timeout {
+                    reached!("session.master_silent");
+                    return self.hang_up(cx, guard);
+                }
+                if self.next_heartbeat <= now {
+                    cx.emit(Event::HeartbeatDue);
+                }
+                if self.next_report <= now {
+                    self.next_report = now + self.block_report;
+                    cx.emit(Event::ReportDue);
+                }
+                cx.emit(Event::FailoverCheckDue);
+            }
+            Phase::Registering(_) => self.try_another_master(cx, store, guard),
+            _ => {}
+        }
+    }
+
+    fn register(&mut self, cx: &mut Context, store: &Store) {
+        let Some(Peer::Dial(master)) = self.master_peer() else { return };
+        self.set_phase(cx, Phase::Registering(cx.now));
+        // Pin the choice, so that it does not change when the list of masters does.
+        self.master = Some(master.clone());
+        self.register_with(cx, store, Peer::Dial(master), 0);
+    }
+
+    fn register_with(&mut self, cx: &mut Context, store: &Store, master: Peer, flags: u32) {
+        let register = FromServer::Register {
+            server: cx.server,
+            cluster: Some(cx.cluster).filter(|c| c.0 != 0),
+            boot: cx.setup.boot,
+            process: cx.setup.process,
+            address: cx.setup.address.clone(),
+            rack: cx.setup.rack.clone(),
+            volumes: store.volume_statuses(cx),
+            obeyed: self.obeyed.position(),
+            knows: CONFIRMS_RUNS | CHECKS_BYTE_RANGES | RECONSTRUCTS | DECODES | flags,
+            paths: cx.setup.paths.clone(),
+            lineage: self.obeyed.lineage(),
+        };
+        cx.out.send(master, register);
+    }
+
+    /// Shows the other masters that this server reaches them, so that the leader can tell which of them would reach more chunkservers.
+    fn probe_other_masters(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+        if cx.now < self.next_probe {
+            return;
+        }
+        self.next_probe = cx.now + PROBE_INTERVAL;
+        let leader = self.master_peer();
+        let others: Vec<Peer> = self.masters.told().iter().cloned().map(Peer::Dial).collect();
+        for peer in others.into_iter().filter(|peer| Some(peer) != leader.as_ref()) {
+            // A master closes the connection of a probe. If the last one is still open, further probes would only queue up on it.
+            close_master(cx, guard, peer.clone());
+            self.register_with(cx, store, peer, PROBES);
+        }
+    }
+
+    /// Tries to register with the next master if the current one has been silent for long enough.
+    pub(crate) fn try_another_master(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+        let now = cx.now;
+        if self.next_candidate_at(timeout(cx, SILENCE_PERCENT)).is_none_or(|at| now < at) {
+            return;
+        }
+        let Some(Peer::Dial(silent)) = self.master_peer() else { return };
+        let last = self.candidate.as_ref().map_or(&silent, |candidate| &candidate.master);
+        let masters = &self.masters;
+        let next =
+            masters.after(last).filter(|next| **next != silent).or_else(|| masters.after(&silent)).cloned();
+        self.close_candidate(cx, guard);
+        let until = now + timeout(cx, CANDIDATE_TIMEOUT_PERCENT);
+        if let Some(master) = next {
+            reached!("session.asks_another_master");
+            self.register_with(cx, store, Peer::Dial(master.clone()), 0);
+            self.candidate = Some(CandidateMaster { master, asked: Some(now), until });
+        }
+    }
+
+    fn close_candidate(&mut self, cx: &mut Context, guard: &mut Guard) {
+        if let Some(CandidateMaster { master, asked: Some(_), .. }) = self.candidate.take() {
+            close_master(cx, guard, Peer::Dial(master));
+        }
+    }
+
+    /// Handles a candidate master that is not the leader or rejects this server.
+    fn on_candidate_rejected(&mut self, cx: &Context) {
+        let next_turn = cx.now + timeout(cx, CANDIDATE_DELAY_PERCENT);
+        if let Some(candidate) = &mut self.candidate {
+            (candidate.asked, candidate.until) = (None, next_turn);
+        }
+    }
+
+    /// Makes the candidate the current master.
+    fn switch_to_candidate(&mut self, cx: &mut Context, guard: &mut Guard) {
+        let Some(CandidateMaster { master, asked: Some(asked), .. }) = self.candidate.take() else { return };
+        self.master = Some(master);
+        self.set_phase(cx, Phase::Registering(asked));
+        self.sent.clear();
+        guard.session_lost();
+    }
+
+    /// Closes the connection and tries the next master after a delay.
+    fn hang_up(&mut self, cx: &mut Context, guard: &mut Guard) {
+        if let Some(peer) = self.master_peer() {
+            close_master(cx, guard, peer);
+        }
+        self.session_lost(cx, guard);
+    }
+
+    fn session_lost(&mut self, cx: &mut Context, guard: &mut Guard) {
+        if matches!(self.phase, Phase::Closed) {
+            return;
+        }
+        if self.candidate.as_ref().is_some_and(|candidate| candidate.asked.is_some()) {
+            return self.switch_to_candidate(cx, guard);
+        }
+        self.candidate = None;
+        // Another master may be the leader, so the delay is divided among all of them. It is shorter at
+        // first, because an election is quick.
+        let others = self.masters.len().saturating_sub(1) as u64;
+        let is_fast_retry = others > 0 && cx.now < self.answered + timeout(cx, FAST_RETRY_PERCENT);
+        let round = ms(cx.setup.config.reconnect_ms).0 / if is_fast_retry { 2 } else { 1 };
+        let pause = Span(round / (others + 1));
+        let jitter = Span(cx.rng.below(pause.0 / 2 + 1));
+        // Keep the lease: it is time-based, and stays valid although the master is gone.
+        self.set_phase(cx, Phase::Idle(cx.now + pause + jitter));
+        if let Some(Peer::Dial(left)) = self.master_peer() {
+            self.master = self.masters.after(&left).cloned();
+        }
+        self.sent.clear();
+        guard.session_lost();
+    }
+
+    pub(crate) fn on_master_lost(&mut self, cx: &mut Context, guard: &mut Guard, peer: &Peer) {
+        if self.candidate.as_ref().is_some_and(|candidate| candidate.is_at(peer)) {
+            return self.on_candidate_rejected(cx);
+        }
+        let talking = matches!(self.phase, Phase::Registering(_) | Phase::Open(_));
+        if talking && self.master_peer().as_ref() == Some(peer) {
+            self.session_lost(cx, guard);
+        }
+    }
+
+    /// Dispatches a message from the master. Messages from other peers are ignored.
+    pub(crate) fn on_to_server(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        guard: &mut Guard,
+        from: &Peer,
+        message: ToServer,
+    ) {
+        if self.candidate.as_ref().is_some_and(|candidate| candidate.is_at(from)) {
+            let ours = |cluster: ClusterId| cx.cluster.0 == 0 || cx.cluster == cluster;
+            if !matches!(message, ToServer::Registered { cluster, .. } if ours(cluster)) {
+                // Whatever the candidate's objection, the current master may still respond.
+                close_master(cx, guard, from.clone());
+                return self.on_candidate_rejected(cx);
+            }
+            reached!("session.another_master_answered");
+            if let Some(silent) = self.master_peer() {
+                close_master(cx, guard, silent);
+            }
+            self.switch_to_candidate(cx, guard);
+        }
+        if self.master_peer().as_ref() != Some(from) {
+            cx.out
+                .note(Level::Warn, format!("ignored an order from {from}, which is not the current master"));
+            return;
+        }
+        self.last_heard = cx.now;
+        self.close_candidate(cx, guard);
+        match message {
+            ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms } => {
+                self.on_registered(cx, guard, cluster, session, heartbeat_ms, block_report_ms);
+            }
+            ToServer::Refused { reason } => self.on_refused(cx, guard, from, reason),
+            ToServer::Declined { reason } => self.on_declined(cx, guard, from, reason),
+            _ if cx.session_id().is_none() => {}
+            ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe } => {
+                self.on_heartbeat_ack(cx, sequence, lease_ms);
+                self.known.on_master_addresses(cx, &store.volumes, &mut self.masters, masters);
+                if let Some(position) = position {
+                    self.obeyed.on_position(cx, &store.volumes, position, lineage);
+                }
+                if probe {
+                    self.probe_other_masters(cx, store, guard);
+                }
+            }
+            ToServer::Keys { keys, closed } => guard.on_keys(keys, closed, self.session_answered()),
+            order => cx.emit(Event::Order(Box::new(order))),
+        }
+    }
+
+    /// Handles a master's permanent rejection by exiting. One of several masters may be running on another
+    /// cluster's directory, so the others are tried first.
+    fn on_refused(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
+        self.refusals += 1;
+        let has_others = self.masters.len() > 1 && self.refusals < MAX_REJECTIONS;
+        if has_others && matches!(self.phase, Phase::Registering(_)) {
+            return self.on_declined(cx, guard, from, reason);
+        }
+        cx.out.halt(format!("the master at {from} refused this chunkserver: {reason}"), true);
+    }
+
+    /// Handles a declined registration. The chunkserver takes no orders from this master and keeps all data,
+    /// since this master or another one may accept it later.
+    fn on_declined(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
+        if !matches!(self.phase, Phase::Registering(_)) {
+            return;
+        }
+        reached!("session.declined");
+        if self.declined.as_ref() != Some(&reason) {
+            cx.out.note(Level::Alarm, format!("not taking orders from the master at {from}: {reason}"));
+        }
+        self.declined = Some(reason);
+        self.hang_up(cx, guard);
+    }
+
+    fn on_registered(
+        &mut self,
+        cx: &mut Context,
+        guard: &mut Guard,
+        cluster: ClusterId,
+        session: SessionId,
+        heartbeat_ms: u64,
+        report_ms: u64,
+    ) {
+        let asked = match self.phase {
+            Phase::Registering(asked) => {
+                self.sequence = 0;
+                asked
+            }
+            // The registration was repeated before the first response arrived, so the later session wins.
+            // Heartbeat numbering continues, because acknowledgements of earlier heartbeats are still to
+            // come.
+            Phase::Open(earlier) if session > earlier && cluster == cx.cluster => {
+                reached!("session.registered_twice");
+                self.answered
+            }
+            _ => return,
+        };
+        if cx.cluster.0 != 0 && cx.cluster != cluster {
+            let (ours, theirs) = (cx.cluster, cluster);
+            let text = format!(
+                "this chunkserver's volumes belong to {ours}, the master to {theirs}; configure the \
+            right master, or use empty data directories"
+            );
+            let Some(master) = self.master_peer() else { return };
+            return self.on_refused(cx, guard, &master, text);
+        }
+        cx.cluster = cluster;
+        let now = cx.now;
+        self.set_phase(cx, Phase::Open(session));
+        self.heartbeat = ms(heartbeat_ms.max(1));
+        self.block_report = ms(report_ms.max(1));
+        self.next_report = now + self.block_report;
+        self.last_heard = now;
+        self.answered = asked;
+        self.sent.clear();
+        self.declined = None;
+        self.refusals = 0;
+        cx.out.note(Level::Info, format!("registered with {cluster} as {}, {session}", cx.server));
+        cx.emit(Event::Registered { session });
+    }
+
+    /// Sends a heartbeat. `load` is the number of open replicas and reads in flight.
+    pub(crate) fn send_heartbeat(&mut self, cx: &mut Context, store: &mut Store, load: u32) {
+        let now = cx.now;
+        store.volumes.poll_space(cx);
+        store.volumes.adopt_volumes(cx);
+        let acked = self.sent.front().map_or(self.sequence, |(unanswered, _)| unanswered - 1);
+        let late = if self.sequence == 0 { Span::ZERO } else { now.since(self.next_heartbeat) };
+        self.sequence += 1;
+        self.next_heartbeat = now + until_next(self.heartbeat, self.sequence);
+        self.sent.push_back((self.sequence, now));
+        if self.sent.len() > 64 {
+            self.sent.pop_front();
+        }
+        let sequence = self.sequence;
+        let volumes = store.volume_statuses(cx);
+        let traffic = Some(cx.counters.traffic);
+        let written = self.obeyed.written_run(&store.volumes);
+        let owed = self.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
+        let pace = Some(self.pacing.beat(late, owed));
+        cx.send_to_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
+        let min = Span(self.heartbeat.0 / 1_000 * MIN_SLOW_SYNC_PERMILLE);
+        if let Some(volume) =
+            self.pacing.volume_to_probe(min).filter(|volume| store.volumes[*volume].is_ready())
+        {
+            // Measure the volume's sync time with a no-op record. No chunk has id 0.
+            store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::None, true);
+        }
+    }
+
+    fn on_heartbeat_ack(&mut self, cx: &mut Context, sequence: u64, lease_ms: u64) {
+        while let Some((number, sent)) = self.sent.pop_front_if(|(number, _)| *number <= sequence) {
+            if number == sequence {
+                self.pacing.answered(cx.now.since(sent));
+                self.answered = sent;
+                let until = sent + Span(ms(lease_ms).0 / 10 * LEASE_TENTHS);
+                cx.extend_lease(until);
+            }
+        }
+    }
+}
+
+/// Returns the delay after heartbeat `number`. Consecutive delays always differ, so that periodic stalls of
+/// the process cannot stay in phase with the heartbeats and go undetected.
+fn until_next(heartbeat: Span, number: u64) -> Span {
+    let longest = heartbeat.min(MAX_HEARTBEAT_INTERVAL).0;
+    Span(longest - longest / 100 * (number * 7 % 25))
+}
+
+/// Returns the given percentage of `reconnect_ms`.
+fn timeout(cx: &Context, hundredths: u64) -> Span {
+    Span(ms(cx.setup.config.reconnect_ms).0 / 100 * hundredths)
+}
+
+fn register_timeout(cx: &Context) -> Span {
+    ms(cx.setup.config.reconnect_ms.saturating_mul(5))
+}
+
+fn close_master(cx: &mut Context, guard: &mut Guard, peer: Peer) {
+    guard.lost(&peer);
+    cx.out.push(Effect::Close { peer });
+}

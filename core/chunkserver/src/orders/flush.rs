@@ -1,0 +1,270 @@
+//! Flushing: a chunk written with `async` durability is sealed in the page cache at once and made durable a
+//! few seconds later, one chunk at a time on each volume.
+//!
+//! Its first sidecar is provisional and names the boot whose page cache holds the data. The flush syncs the
+//! chunk file, writes and syncs the final sidecar, renames it over the provisional one, and syncs the
+//! directory. A final sidecar therefore never describes data that a power loss could destroy. A crash before
+//! the rename leaves the provisional sidecar. If only the process died, the page cache is intact and the
+//! chunk is flushed again. After a power loss the boot differs, and recovery verifies every byte before it
+//! accepts the replica.
+//!
+//! A replica that was marked damaged while it was only in the page cache may be the last good one. But after
+//! a failed sync, the kernel marks pages as clean although they never reached the disk, so another sync would
+//! guarantee nothing. The flush therefore reads, verifies and rewrites the data in place, which dirties the
+//! pages again, before it syncs. It does the same for data that an earlier process of this boot left in the
+//! page cache, because a sync of it may have failed without a surviving record.
+
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::Jobs;
+use super::job::{Job, JobContext, JobEvent, Task, Waits, Work};
+use crate::context::Context;
+use crate::quarantine::Quarantine;
+use crate::replica::Stored;
+use crate::replica::blocks::first_bad_block;
+use crate::replica::sidecar::Sidecar;
+use crate::store::Store;
+use crate::volume::{names, read_payload};
+use cairn_core_types::disk::{DiskRequest, DiskResult};
+use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::limits::SCAN_READ_BYTES;
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::{ReplicaState, SealedChunk, ToServer};
+use cairn_core_types::payload::MAX_PAYLOAD;
+use cairn_core_types::reached;
+use cairn_core_types::time::Span;
+
+/// The delay before a postponed flush is retried.
+const RETRY_INTERVAL: Span = Span::from_ms(1_000);
+const DAMAGED_RETRY_INTERVAL: Span = Span::from_ms(10_000);
+
+/// A job that makes a sealed replica durable.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Flushing {
+    pub(super) job: Job,
+    sealed: SealedChunk,
+    /// Block checksums, from the provisional sidecar.
+    table: Vec<u32>,
+    /// Whether every byte was read, verified and rewritten.
+    verified: bool,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+enum Phase {
+    /// Reading the provisional sidecar.
+    Reading,
+    /// Reading a piece of a chunk file whose earlier sync may have failed.
+    ReadingAgain { offset: u64 },
+    /// Rewriting that piece, which ends at `offset`.
+    WritingAgain { offset: u64 },
+    /// Syncing the chunk file.
+    Syncing,
+    /// Installing the final sidecar.
+    Finishing,
+}
+
+impl Work for Flushing {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+        let JobEvent::Disk { result } = event else { return Some(Waits) };
+        match self.phase {
+            Phase::Reading => self.flush_data(env, result),
+            Phase::ReadingAgain { offset } => self.verify_and_rewrite(env, offset, result),
+            Phase::WritingAgain { offset } => match result {
+                Ok(_) => self.read_for_rewrite(env, offset),
+                Err(error) => postpone_flush(env, &self.job, &error.to_string()),
+            },
+            Phase::Syncing => match result {
+                Ok(_) => self.flush_sidecar(env),
+                Err(error) => {
+                    // Pages that never reached the disk may now be marked clean, and no read can detect that.
+                    reached!("flush.sync_failed");
+                    env.store.mark_damaged(
+                        env.cx,
+                        self.job.chunk,
+                        &format!("its bytes can't be synced: {error}"),
+                    );
+                    end_flush(env, &self.job, false)
+                }
+            },
+            Phase::Finishing => self.flush_script(env, Some(result)),
+        }
+    }
+}
+
+impl Jobs {
+    /// Starts the flushes that are due.
+    pub(crate) fn flush_due(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
+        let now = cx.now;
+        for index in 0..cx.setup.volumes {
+            while store.volumes[index].is_ready()
+                && let Some(chunk) = store.flushers[index].start(now)
+            {
+                self.start_flush(cx, store, quarantine, index, chunk);
+            }
+        }
+    }
+
+    fn start_flush(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        chunk: ChunkId,
+    ) {
+        let replica = store.replicas.get(&chunk).filter(|r| r.volume == index && r.stored.needs_own_flush());
+        let Some(replica) = replica.filter(|r| r.unsealed.is_none()) else {
+            // The replica was dropped or replaced in the meantime.
+            return store.flushers[index].end(None);
+        };
+        if store.locks.is_locked(chunk) {
+            let again = cx.now + RETRY_INTERVAL;
+            return store.flushers[index].end(Some(again));
+        }
+        let (version, length, crc) = (replica.version, replica.length, replica.crc);
+        let base = ChunkVersion(version.0.saturating_sub(1));
+        // A flush is the second half of the master's seal order.
+        let sealed = SealedChunk { chunk, version, length, crc };
+        let path = names::meta(index, cx.cluster, chunk);
+        self.start_job(cx, store, quarantine, chunk, ToServer::Seal { base, sealed }, |env, mut job| {
+            job.volume = index;
+            job.job_disk(env, DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD })?;
+            let (table, phase) = (Vec::new(), Phase::Reading);
+            Some(Task::Flushing(Flushing { job, sealed, table, verified: false, phase }))
+        });
+    }
+}
+
+impl Flushing {
+    /// Takes the checksums from the provisional sidecar, then syncs the bytes.
+    fn flush_data(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Waits> {
+        let payload = match read_payload(result) {
+            Ok(payload) => payload,
+            Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
+        };
+        let replica = env.store.replicas.get(&self.job.chunk);
+        match Sidecar::decode(&payload.bytes) {
+            Ok(sidecar) if replica.is_some_and(|r| r.is_described_by(&sidecar)) => {
+                self.table = sidecar.blocks
+            }
+            _ => {
+                env.store.mark_damaged(env.cx, self.job.chunk, "its sidecar is damaged");
+                return end_flush(env, &self.job, false);
+            }
+        }
+        let inherited = replica.is_some_and(|r| r.stored == Stored::Inherited);
+        if inherited {
+            reached!("flush.inherited");
+        }
+        if inherited || replica.is_some_and(|r| r.state == ReplicaState::Damaged) {
+            return self.read_for_rewrite(env, 0);
+        }
+        self.flush_sync(env)
+    }
+
+    /// Reads the next piece of a replica that must be rewritten. After the last piece, truncates and syncs
+    /// the file.
+    fn read_for_rewrite(&mut self, env: &mut JobContext, offset: u64) -> Option<Waits> {
+        let Job { chunk, volume, .. } = self.job;
+        let length = env.store.replicas.get(&chunk)?.length;
+        let path = names::data(volume, env.cx.cluster, chunk);
+        if offset < length {
+            self.phase = Phase::ReadingAgain { offset };
+            let length = SCAN_READ_BYTES.min((length - offset) as u32);
+            return self.job.job_disk(env, DiskRequest::Read { path, offset, length });
+        }
+        if self.verified {
+            return self.flush_sync(env);
+        }
+        // The truncation may have been lost like any other write.
+        self.verified = true;
+        self.phase = Phase::WritingAgain { offset };
+        self.job.job_disk(env, DiskRequest::Truncate { path, length })
+    }
+
+    fn verify_and_rewrite(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Waits> {
+        let Job { chunk, volume, .. } = self.job;
+        let payload = match read_payload(result) {
+            Ok(payload) => payload,
+            Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
+        };
+        let expected = u64::from(SCAN_READ_BYTES).min(env.store.replicas.get(&chunk)?.length - offset);
+        if first_bad_block(&payload, expected, &self.table).is_some() {
+            // The replica is corrupt, whether or not it was marked as damaged before.
+            env.store.mark_damaged(
+                env.cx,
+                chunk,
+                &format!("a block after offset {offset} fails its checksum"),
+            );
+            return end_flush(env, &self.job, false);
+        }
+        self.phase = Phase::WritingAgain { offset: offset + expected };
+        let path = names::data(volume, env.cx.cluster, chunk);
+        let data = alloc::vec![payload.bytes];
+        self.job.job_disk(env, DiskRequest::Write { path, offset, data, create: false })
+    }
+
+    fn flush_sync(&mut self, env: &mut JobContext) -> Option<Waits> {
+        self.phase = Phase::Syncing;
+        let Job { chunk, volume, .. } = self.job;
+        self.job.job_disk(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))
+    }
+
+    fn flush_sidecar(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let Flushing { job: Job { chunk, volume, ref mut script, .. }, sealed, .. } = *self;
+        let (cluster, blocks) = (env.cx.cluster, core::mem::take(&mut self.table));
+        let new =
+            Sidecar { cluster, sealed, blocks, unsynced: None, journaled: false }.stage(script, volume, true);
+        script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, chunk) });
+        script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+        self.phase = Phase::Finishing;
+        self.flush_script(env, None)
+    }
+
+    fn flush_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+        let chunk = self.job.chunk;
+        match self.job.run_script(env, result) {
+            Ok(false) => Some(Waits),
+            Ok(true) => {
+                let (mut damaged, mut was_logged) = (false, false);
+                if let Some(replica) = env.store.replicas.get_mut(&chunk) {
+                    replica.stored = Stored::Durable;
+                    damaged = replica.state == ReplicaState::Damaged;
+                    was_logged = replica.logged.take().is_some();
+                }
+                if was_logged {
+                    env.store.forget_journaled_data(env.cx, self.job.volume, chunk, false);
+                }
+                env.cx.counters.flushed += 1;
+                // Some file systems omit a name from a directory listing while it is being replaced.
+                env.store.changes.touch(chunk);
+                if self.verified && damaged {
+                    reached!("flush.written_again");
+                    env.store.reinstate(env.cx, chunk);
+                    env.store.report_replica_state(env.cx, chunk);
+                }
+                end_flush(env, &self.job, false)
+            }
+            Err(error) => postpone_flush(env, &self.job, &error.to_string()),
+        }
+    }
+}
+
+/// Postpones a flush after a disk error. Data that was synced stays durable.
+fn postpone_flush(env: &mut JobContext, job: &Job, why: &str) -> Option<Waits> {
+    reached!("flush.put_off");
+    env.cx.out.note(Level::Warn, format!("{} can't be made durable yet: {why}", job.chunk));
+    end_flush(env, job, true)
+}
+
+/// Ends the job, and queues a retry if `again` is set.
+fn end_flush(env: &mut JobContext, job: &Job, again: bool) -> Option<Waits> {
+    let sealed = env.store.replicas.get(&job.chunk).is_some_and(|r| r.state == ReplicaState::Sealed);
+    // A damaged replica is retried too, because it can return to service only once it is durable.
+    let again = again.then_some(env.cx.now + if sealed { RETRY_INTERVAL } else { DAMAGED_RETRY_INTERVAL });
+    env.store.flushers[job.volume].end(again);
+    None
+}

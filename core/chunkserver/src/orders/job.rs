@@ -1,0 +1,239 @@
+//! Jobs: operations on one chunk that take several disk operations. Each chunk runs one job at a time, and
+//! further orders for it are queued.
+//!
+//! This module has what all kinds of jobs share. If a volume fails during a job, the job's order is
+//! restarted. It then finds the volume or the replica unusable and responds accordingly.
+
+use alloc::vec::Vec;
+use core::ops::{Deref, DerefMut};
+
+use super::complete::Completing;
+use super::copy::Copying;
+use super::drop::Dropping;
+use super::fence::Fencing;
+use super::flush::Flushing;
+use super::pull::{Pull, Pulls};
+use super::reconstruct::VerifyingParity;
+use super::restore::Restoring;
+use super::seal::Sealing;
+use crate::context::Context;
+use crate::event::Waiter;
+use crate::journal::Record;
+use crate::out::Then;
+use crate::quarantine::Quarantine;
+use crate::replica::records::Logged;
+use crate::store::Store;
+use crate::volume::names;
+use crate::volume::script::Script;
+use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
+use cairn_core_types::id::{ChunkId, Durability};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::ToServer;
+use cairn_core_types::reached;
+use cairn_core_types::time::Time;
+
+/// The state common to all kinds of jobs.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Job {
+    pub(super) id: u64,
+    pub(super) chunk: ChunkId,
+    /// Kept to restart the job if the volume fails, and to ignore duplicates of the order.
+    pub(super) order: ToServer,
+    /// The index of the volume that the job works on.
+    pub(super) volume: u16,
+    pub(super) script: Script,
+}
+
+impl Job {
+    /// Returns a journal waiter that resumes this job.
+    pub(super) fn waiter(&self) -> Waiter {
+        Waiter::Job { chunk: self.chunk, job: self.id }
+    }
+
+    /// Starts a disk operation, for which the job then waits.
+    pub(super) fn job_disk(&self, env: &mut JobContext, request: DiskRequest) -> Option<Waits> {
+        env.cx.out.disk(request, Then::Job { chunk: self.chunk, job: self.id });
+        Some(Waits)
+    }
+
+    /// Checks `result` and starts the next step of the job's script. Returns `Ok(true)` when the script is
+    /// finished.
+    pub(super) fn run_script(
+        &mut self,
+        env: &mut JobContext,
+        result: Option<DiskResult>,
+    ) -> Result<bool, DiskError> {
+        if let Some(Err(error)) = result.map(|result| self.script.check(&result)) {
+            // A failed sync may leave pages marked clean, so that no later sync writes them. The journal must
+            // keep the data.
+            env.store.mark_not_durable(env.cx, self.volume, self.chunk, &alloc::format!("{error}"));
+            return Err(error);
+        }
+        let Some(request) = self.script.next() else { return Ok(true) };
+        env.quarantine.schedule_purge(env.cx, env.store, &request);
+        self.job_disk(env, request);
+        Ok(false)
+    }
+
+    /// Logs a job's disk error that is not reported in any other way.
+    pub(super) fn log_job_error(&self, env: &mut JobContext, what: &str, error: &DiskError) {
+        env.cx.out.note(Level::Warn, alloc::format!("{}: {what}: {error}", self.chunk));
+    }
+
+    /// Logs that a volume's journal forgets the job's chunk, and resumes the job once that is durable.
+    pub(super) fn forget_first(&self, env: &mut JobContext, volume: u16) -> Option<Waits> {
+        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk: self.chunk }], self.waiter(), true);
+        Some(Waits)
+    }
+
+    /// Adds the steps that make written but unacknowledged data durable in the chunk file. Returns false if
+    /// none are needed.
+    pub(super) fn sync_written_data(&mut self, env: &mut JobContext) -> bool {
+        let (chunk, cluster) = (self.chunk, env.cx.cluster);
+        let Some(replica) = env.store.replicas.get_mut(&chunk) else { return false };
+        let (volume, length) = (replica.volume, replica.length);
+        let Some(unsealed) = replica.unsealed.as_mut() else { return false };
+        let sync = unsealed.grant.durability == Durability::Sync;
+        let Some(stream) = unsealed.stream.as_mut().filter(|s| sync && s.written_end(length) > length) else {
+            return false;
+        };
+        stream.secured = true;
+        if !stream.created {
+            self.script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+        }
+        self.script.step(DiskRequest::Sync(names::data(volume, cluster, chunk)));
+        true
+    }
+
+    /// Adds the steps that create an empty chunk file.
+    pub(super) fn empty_file(&mut self, env: &JobContext, sync: bool) {
+        let Job { chunk, volume, ref mut script, .. } = *self;
+        script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
+        script.step(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
+        let path = names::data(volume, env.cx.cluster, chunk);
+        script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
+        if sync {
+            // Recovery would treat a sidecar without its data file as damage.
+            script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+        }
+    }
+
+    /// Adds the steps that write an unsealed replica's journaled data to its chunk file and sync it.
+    pub(super) fn write_back_replica(&mut self, env: &JobContext) {
+        let Job { chunk, volume, ref mut script, .. } = *self;
+        let logged = env.store.replicas.get(&chunk).and_then(|replica| replica.logged.as_deref());
+        let Some(Logged::Pieces(pieces)) = logged else { return };
+        reached!("write_back.alone");
+        let path = names::data(volume, env.cx.cluster, chunk);
+        for (offset, bytes) in pieces {
+            let (path, offset, data) = (path.clone(), *offset, alloc::vec![bytes.clone()]);
+            script.step(DiskRequest::Write { path, offset, data, create: false });
+        }
+        script.step(DiskRequest::Sync(path));
+        script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+    }
+}
+
+/// The components that a step of a job may use. It excludes the other jobs, so steps never nest.
+pub(super) struct JobContext<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) store: &'a mut Store,
+    pub(super) quarantine: &'a mut Quarantine,
+    pub(super) pulls: &'a mut Pulls,
+}
+
+/// An event that resumes a job.
+#[derive(Clone, Debug, Hash)]
+pub(crate) enum JobEvent {
+    Quiet,
+    Journalled,
+    Disk {
+        result: DiskResult,
+    },
+    /// A fetch made progress, or one of its sources failed.
+    Pull,
+}
+
+/// Signals that a job is waiting for an event. A step returns `None` instead when the job ends.
+pub(super) struct Waits;
+
+/// The behavior of one kind of job.
+pub(super) trait Work {
+    /// Runs the next step.
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits>;
+
+    /// Returns whether the job is waiting for the chunk's stream to become idle.
+    fn awaits_stream_idle(&self) -> bool {
+        false
+    }
+
+    /// Returns the deadline if the job is waiting for committed data from the pipeline.
+    fn catch_up_deadline(&self) -> Option<Time> {
+        None
+    }
+
+    /// Returns the job's active fetches from other servers.
+    fn pulls(&mut self) -> &mut [Pull] {
+        &mut []
+    }
+
+    /// Returns the size of the copy that the job is writing to its volume.
+    fn copied_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Returns whether the replica's files are being replaced or moved to the quarantine.
+    fn is_moving(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the replica is being dropped, and so must no longer be relied on.
+    fn is_leaving(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the journal has forgotten the replica or is about to.
+    fn is_forgotten(&self, _is_unsealed: bool) -> bool {
+        false
+    }
+
+    /// Returns whether the job is waiting for the journal of the replica's current volume, which may differ
+    /// from the job's.
+    fn is_releasing(&self) -> bool {
+        false
+    }
+}
+
+macro_rules! tasks {
+    ($($task:ident),*) => {
+        /// A job together with the state of its kind.
+        #[derive(Clone, Debug, Hash)]
+        pub(super) enum Task {
+            $($task($task)),*
+        }
+        impl Task {
+            pub(super) fn job(&self) -> &Job {
+                match self {
+                    $(Task::$task(task) => &task.job),*
+                }
+            }
+        }
+        impl Deref for Task {
+            type Target = dyn Work;
+            fn deref(&self) -> &Self::Target {
+                match self {
+                    $(Task::$task(task) => task),*
+                }
+            }
+        }
+        impl DerefMut for Task {
+            fn deref_mut(&mut self) -> &mut Self::Target {
+                match self {
+                    $(Task::$task(task) => task),*
+                }
+            }
+        }
+    };
+}
+
+tasks!(Fencing, Completing, Restoring, Sealing, Copying, Dropping, Flushing, VerifyingParity);

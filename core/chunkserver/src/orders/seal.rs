@@ -1,0 +1,335 @@
+//! Sealing (chunk protocol, rules 8 and 9): makes an unsealed replica immutable.
+//!
+//! With `sync` durability the order is: data synced → sidecar written, synced and renamed into place,
+//! directory synced → surplus bytes truncated and synced → the journal forgets the replica. The sidecar's
+//! rename is the commit point. Until it is durable, the replica is the unsealed one that voted, and nothing
+//! has been truncated. Afterwards the replica is sealed, and recovery truncates what the sidecar does not
+//! cover.
+//!
+//! With `async` durability the same steps run without syncs, the sidecar is provisional, and a later flush
+//! makes both files durable. A replica whose data is in the journal is also sealed without syncing its files,
+//! and the journal forgets it once a volume sync has made them durable.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use crate::event::Waiter;
+use crate::journal::Record;
+use crate::replica::Stored;
+use crate::replica::records::Logged;
+use crate::replica::sidecar::{Sidecar, whole_crc};
+use crate::volume::{names, read_payload};
+use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
+use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::{ReplicaState, SealedChunk};
+use cairn_core_types::payload::BLOCK_BYTES;
+use cairn_core_types::reached;
+
+/// A job that seals a replica.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Sealing {
+    pub(super) job: Job,
+    sealed: SealedChunk,
+    /// The replica is sealed in the page cache and flushed later.
+    lazy: bool,
+    /// The journal holds the replica's data and seal until its files are durable.
+    logged: bool,
+    /// Block checksums of the sidecar.
+    table: Vec<u32>,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    /// Waiting for the stream's in-flight disk operations.
+    AwaitingStreamIdle,
+    /// Syncing the chunk file, if needed.
+    Syncing,
+    /// Reading the block that the seal truncates, to compute its checksum.
+    ReadingTruncatedBlock,
+    /// Writing the sidecar and truncating the file.
+    Finishing,
+    /// Journaling the seal of a replica whose data is in the journal.
+    Logging,
+}
+
+impl Work for Sealing {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+        let (chunk, sealed) = (self.job.chunk, self.sealed);
+        if env.store.replicas.get(&chunk).is_none_or(|r| r.state == ReplicaState::Damaged) {
+            return None;
+        }
+        match (self.phase, event) {
+            (Phase::AwaitingStreamIdle, _) => self.sync_sealed(env),
+            (Phase::ReadingTruncatedBlock, JobEvent::Disk { result }) => match read_payload(result) {
+                Ok(payload) if payload.len() == sealed.length % BLOCK_BYTES => {
+                    self.write_sidecar(env, Some(payload.crc()))
+                }
+                Ok(_) => {
+                    reached!("seal.file_cut_short");
+                    seal_failed(env, chunk, "its file is shorter than the acknowledged length")
+                }
+                Err(DiskError::NotFound) => seal_file_gone(env, chunk),
+                Err(error) => seal_later(env, chunk, &error.to_string()),
+            },
+            (Phase::Logging, JobEvent::Journalled) => self.finish_seal(env),
+            (_, JobEvent::Disk { result }) => self.seal_script(env, Some(result)),
+            _ => Some(Waits),
+        }
+    }
+
+    fn awaits_stream_idle(&self) -> bool {
+        self.phase == Phase::AwaitingStreamIdle
+    }
+}
+
+impl Sealing {
+    pub(super) fn start_seal(
+        env: &mut JobContext,
+        mut job: Job,
+        base: ChunkVersion,
+        sealed: SealedChunk,
+    ) -> Option<Sealing> {
+        let chunk = sealed.chunk;
+        let Some(replica) = env.store.replicas.get(&chunk) else {
+            reached!("seal.absent");
+            env.store.report_replica_gone(env.cx, chunk, sealed.version, None);
+            return None;
+        };
+        job.volume = replica.volume;
+        let fence = replica.unsealed.as_ref().and_then(|u| u.fence);
+        let unsealed_at_base = replica.unsealed.is_some() && replica.version == base;
+        if !unsealed_at_base
+            || fence.is_some_and(|f| f > base)
+            || replica.state == ReplicaState::Damaged
+            || !env.store.volumes[job.volume].is_ready()
+        {
+            // The replica is already sealed (perhaps differently), newer than the order, or unusable. The
+            // report says which.
+            reached!("seal.not_at_base");
+            env.store.report_replica_state(env.cx, chunk);
+            return None;
+        }
+        let mut seal = Sealing {
+            job,
+            sealed,
+            lazy: false,
+            logged: false,
+            table: Vec::new(),
+            phase: Phase::AwaitingStreamIdle,
+        };
+        if env.store.fence_in_memory(env.cx, chunk, base) {
+            seal.on_event(env, JobEvent::Quiet)?;
+        } else {
+            reached!("seal.waits_for_stream");
+        }
+        Some(seal)
+    }
+
+    fn sync_sealed(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume, length) = (self.job.chunk, self.job.volume, self.sealed.length);
+        self.phase = Phase::Syncing;
+        // Data acknowledged with `sync` durability is already durable, so another sync would only add a
+        // chance to fail.
+        let relaxed = env.store.replicas.is_async(chunk);
+        self.lazy = relaxed
+            && (env.store.replicas.is_inherited(chunk) || env.store.may_flush_later(env.cx, volume, length));
+        if length == 0 {
+            // The replica may have been fenced before its file was created.
+            reached!("seal.empty");
+            self.job.empty_file(env, !self.lazy);
+        }
+        self.logged = env.store.replicas.is_all_logged(chunk, length);
+        if !self.logged {
+            self.job.write_back_replica(env);
+        }
+        if !self.job.sync_written_data(env) && relaxed && !self.lazy {
+            self.job.script.step(DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)));
+        }
+        self.seal_script(env, None)
+    }
+
+    fn seal_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
+        let syncs = self.phase == Phase::Syncing;
+        match self.job.run_script(env, result) {
+            Ok(false) => Some(Waits),
+            Ok(true) if syncs => self.seal_synced(env),
+            Ok(true) if self.logged => {
+                self.phase = Phase::Logging;
+                let records = alloc::vec![Record::Sealed { sealed: self.sealed }];
+                env.store.log(env.cx, volume, records, self.job.waiter(), true);
+                Some(Waits)
+            }
+            Ok(true) => self.finish_seal(env),
+            // A retry would fail again, and the running job would keep every block report from checking the
+            // file.
+            Err(DiskError::NotFound)
+                if self.job.script.is_about(&names::data(volume, env.cx.cluster, chunk)) =>
+            {
+                seal_file_gone(env, chunk)
+            }
+            Err(error) if syncs && !self.lazy && env.store.replicas.is_async(chunk) => {
+                reached!("seal.sync_failed");
+                seal_failed(env, chunk, &format!("its bytes can't be synced: {error}"))
+            }
+            Err(error) => {
+                self.cut_to_sealed(env);
+                seal_later(env, chunk, &error.to_string())
+            }
+        }
+    }
+
+    /// Shortens the replica after a failed seal. The sidecar may be in place and the file truncated, so bytes
+    /// beyond the sealed length may be gone.
+    fn cut_to_sealed(&mut self, env: &mut JobContext) {
+        let replica = env.store.replicas.get_mut(&self.job.chunk);
+        let Some(replica) = replica.filter(|_| self.phase == Phase::Finishing) else { return };
+        replica.length = self.sealed.length;
+        if let Some(unsealed) = replica.unsealed.as_mut() {
+            unsealed.crcs = core::mem::take(&mut self.table);
+        }
+    }
+
+    /// Continues after any required sync by comparing the replica with the sealed length.
+    fn seal_synced(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume, sealed) = (self.job.chunk, self.job.volume, self.sealed);
+        if !self.logged {
+            env.store.replicas.on_replica_written_back(chunk);
+        }
+        // The sidecar is about to supersede these records, so nothing waits for them. They are logged in case
+        // writing the sidecar fails.
+        let records = env.store.end_stream(env.cx, chunk);
+        env.store.log(env.cx, volume, records, Waiter::None, false);
+        let replica = env.store.replicas.get(&chunk)?;
+        if replica.length < sealed.length {
+            reached!("seal.short_replica");
+            env.store.mark_too_short(env.cx, chunk, sealed.length);
+            return None;
+        }
+        if replica.length > sealed.length && sealed.length % BLOCK_BYTES != 0 {
+            reached!("seal.cut_in_block");
+            let path = names::data(volume, env.cx.cluster, chunk);
+            let offset = sealed.length / BLOCK_BYTES * BLOCK_BYTES;
+            let length = (sealed.length - offset) as u32;
+            self.phase = Phase::ReadingTruncatedBlock;
+            return self.job.job_disk(env, DiskRequest::Read { path, offset, length });
+        }
+        self.write_sidecar(env, None)
+    }
+
+    fn write_sidecar(&mut self, env: &mut JobContext, last: Option<u32>) -> Option<Waits> {
+        let Sealing { job: Job { chunk, volume, ref mut script, .. }, sealed, lazy, logged, .. } = *self;
+        let is_synced = !lazy && !logged;
+        let mut blocks = env.store.replicas.get(&chunk)?.unsealed.as_ref()?.crcs.clone();
+        match last {
+            Some(crc) => {
+                blocks.truncate((sealed.length / BLOCK_BYTES) as usize);
+                blocks.push(crc);
+            }
+            None => blocks.truncate(sealed.length.div_ceil(BLOCK_BYTES) as usize),
+        }
+        if whole_crc(&blocks, sealed.length) != Some(sealed.crc) {
+            reached!("seal.other_bytes");
+            return seal_failed(env, chunk, "its data does not match the sealed checksum");
+        }
+        env.store.replicas.get_mut(&chunk)?.unsealed.as_mut()?.may_have_sidecar = true;
+        let cluster = env.cx.cluster;
+        let unsynced = (!is_synced).then_some(env.cx.setup.boot);
+        let sidecar = Sidecar { cluster, sealed, blocks, unsynced, journaled: logged };
+        let path = names::data(volume, cluster, chunk);
+        if logged {
+            // Write the sidecar in place: the journal can restore a torn one.
+            let (path, data) =
+                (names::meta(volume, cluster, chunk), alloc::vec![Bytes::from(sidecar.encode())]);
+            script.step(DiskRequest::Write { path, offset: 0, data, create: true });
+            if env.store.replicas.get(&chunk)?.unsealed.as_ref()?.has_surplus {
+                script.step(DiskRequest::Truncate {
+                    path: names::data(volume, cluster, chunk),
+                    length: sealed.length,
+                });
+            }
+            self.table = sidecar.blocks;
+            self.phase = Phase::Finishing;
+            return self.seal_script(env, None);
+        }
+        let new = sidecar.stage(script, volume, is_synced);
+        script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, chunk) });
+        if is_synced {
+            script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+        }
+        script.step(DiskRequest::Truncate { path: path.clone(), length: sealed.length });
+        if is_synced {
+            script.step(DiskRequest::Sync(path));
+        }
+        self.table = sidecar.blocks;
+        self.phase = Phase::Finishing;
+        self.seal_script(env, None)
+    }
+
+    fn finish_seal(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
+        let is_doubted =
+            self.logged && env.store.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Cached);
+        let stored = match self.lazy {
+            true if env.store.replicas.is_inherited(chunk) => Stored::Inherited,
+            true => Stored::Cached,
+            false if is_doubted => Stored::Cached,
+            false if self.logged => Stored::Logged,
+            false => Stored::Durable,
+        };
+        let sealed = Record::Sealed { sealed: self.sealed };
+        let promise = env.store.replicas.get(&chunk).filter(|_| self.logged).map(|r| {
+            let mut records = r.snapshot(chunk);
+            records.push(sealed);
+            records
+        });
+        env.store.become_sealed(env.cx, volume, &self.sealed, core::mem::take(&mut self.table), stored);
+        if let Some(promise) = promise {
+            reached!("seal.journaled");
+            if let Some(replica) = env.store.replicas.get_mut(&chunk) {
+                replica.logged = Some(Box::new(Logged::Sealed(promise)));
+            }
+            env.store.write_back_later(env.cx, volume, chunk, 0);
+            return None;
+        }
+        // No sync is needed: the sidecar already supersedes the journal's records of the unsealed replica.
+        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, false);
+        None
+    }
+}
+
+fn seal_failed(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> {
+    env.store.mark_damaged(env.cx, chunk, why);
+    None
+}
+
+/// Marks the replica as damaged because its file was removed from outside while the server was running.
+fn seal_file_gone(env: &mut JobContext, chunk: ChunkId) -> Option<Waits> {
+    reached!("seal.file_gone");
+    seal_failed(env, chunk, "its file is gone")
+}
+
+/// Abandons the seal after a disk error. The acknowledged data is unaffected, so the replica stays fenced and
+/// the master repeats the order. Unacknowledged data may be lost and is discarded.
+fn seal_later(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> {
+    reached!("seal.put_off");
+    if let Some(stream) = env.store.replicas.get_mut(&chunk).and_then(|r| r.stream())
+        && !stream.queue.is_empty()
+    {
+        reached!("seal.lets_go");
+        stream.queue.clear();
+    }
+    env.store.end_stream(env.cx, chunk);
+    if let Some(replica) = env.store.replicas.get_mut(&chunk).filter(|r| r.logged.is_some()) {
+        // After a failed sync, a later volume sync would find no dirty pages and falsely succeed.
+        replica.stored = Stored::Cached;
+    }
+    env.cx.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {why}"));
+    None
+}

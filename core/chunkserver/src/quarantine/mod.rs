@@ -1,0 +1,200 @@
+//! Dropped and replaced replicas are renamed into `quarantine/`, and purged after a delay or as soon as the
+//! space is needed.
+//!
+//! The sidecar is moved first, durably. A power loss after that leaves a data file without a sidecar, which
+//! recovery quarantines too. In the other order, a sidecar without its data would look like damage. The delay
+//! restarts with each process, so a file may stay longer than configured. Files that end in `.keep` are never
+//! purged.
+
+mod duplicates;
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::vec::Vec;
+
+use self::duplicates::Duplicates;
+use super::context::Context;
+use super::out::Then;
+use super::store::Store;
+use super::volume::names;
+use super::volume::script::Script;
+use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
+use cairn_core_types::id::ChunkId;
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time};
+
+/// The maximum number of files purged in one step. It must cover everything that the master drops at once: if
+/// purging fell behind, the quarantine would hold the space that was meant to be freed.
+const PURGE_BATCH: usize = 512;
+
+/// The delay before a postponed or failed purge is retried.
+const PURGE_RETRY_INTERVAL: Span = Span::from_ms(1_000);
+
+/// A quarantined file that awaits purging.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Purge {
+    pub(super) due: Time,
+    pub(super) path: DiskPath,
+    pub(super) bytes: u64,
+}
+
+/// The files that wait to be purged, and the duplicate replicas that wait to be moved into the quarantine.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Quarantine {
+    /// Files in quarantine, oldest first.
+    purges: VecDeque<Purge>,
+    duplicates: Duplicates,
+}
+
+impl Quarantine {
+    /// The number of files that wait to be purged.
+    pub(super) fn len(&self) -> usize {
+        self.purges.len()
+    }
+
+    /// The number of duplicate replicas found since the start.
+    pub(super) fn duplicates_found(&self) -> u64 {
+        self.duplicates.found()
+    }
+
+    /// The number of duplicate replicas that are still in place.
+    pub(super) fn duplicates_left(&self) -> usize {
+        self.duplicates.len()
+    }
+
+    /// Schedules a purge if `request` moves a file to the quarantine. The delay thus starts with the move
+    /// itself, however long that was held up.
+    pub(super) fn schedule_purge(&mut self, cx: &Context, store: &mut Store, request: &DiskRequest) {
+        if let DiskRequest::Rename { to, .. } = request
+            && names::is_purged(to)
+        {
+            let data = names::quarantined_chunk(to).filter(|(_, meta)| !meta);
+            let bytes = data.and_then(|(chunk, _)| Some(store.replicas.get(&chunk)?.length)).unwrap_or(0);
+            let due = purge_due(cx);
+            self.queue_purge(store, Purge { due, path: to.clone(), bytes });
+        }
+    }
+
+    /// Queues the purge of a file that is in the quarantine or is being moved there.
+    pub(super) fn queue_purge(&mut self, store: &mut Store, purge: Purge) {
+        store.volumes[purge.path.volume].add_quarantined(purge.bytes);
+        self.purges.push_back(purge);
+    }
+
+    /// Makes all quarantined files due for purging now, because the space is needed.
+    pub(super) fn empty_quarantine(&mut self, cx: &mut Context, store: &mut Store) {
+        let now = cx.now;
+        self.purges.iter_mut().for_each(|purge| purge.due = now);
+        self.purge(cx, store);
+    }
+
+    /// Makes the just-dropped files of one chunk due for purging now.
+    pub(super) fn purge_now(&mut self, cx: &Context, chunk: ChunkId) {
+        let is_its = |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|(id, _)| id == chunk);
+        // Both files are at or near the back of the queue.
+        for _ in 0..2 {
+            let Some(at) = self.purges.iter().rposition(|purge| is_its(purge) && purge.due > cx.now) else {
+                return;
+            };
+            if let Some(purge) = self.purges.remove(at) {
+                self.purges.push_front(Purge { due: cx.now, ..purge });
+            }
+        }
+    }
+
+    /// Removes the quarantined files that are due, a bounded number at a time.
+    pub(super) fn purge(&mut self, cx: &mut Context, store: &mut Store) {
+        let now = cx.now;
+        let mut due = Vec::new();
+        while due.len() < PURGE_BATCH {
+            let Some(purge) = self.purges.pop_front_if(|purge| purge.due <= now) else { break };
+            due.push(purge);
+        }
+        for Purge { path, bytes, .. } in due {
+            let again = Purge { due: now + PURGE_RETRY_INTERVAL, path: path.clone(), bytes };
+            let (volume, journal) = (&store.volumes[path.volume], &store.journals[path.volume]);
+            let file = names::quarantined_chunk(&path);
+            if file.is_some_and(|(chunk, _)| self.duplicates.is_moving(chunk)) {
+                // The removal could overtake the rename, and miss the file.
+                self.purges.push_back(again);
+                continue;
+            }
+            if volume.is_starting() {
+                reached!("quarantine.volume_starts");
+                self.purges.push_back(again);
+                continue;
+            }
+            // Until the journal has durably forgotten the chunk, the quarantined sidecar is the only evidence
+            // of the drop, and while files are being moved, the `Forget` is not even logged yet. If a new
+            // replica has arrived since, it has its own sidecar, and may have a damage record that must stay.
+            let is_moving = |chunk: ChunkId| store.locks.is_locked(chunk);
+            let needed = |chunk: ChunkId| {
+                is_moving(chunk) || !(journal.is_durable() || store.replicas.contains_key(&chunk))
+            };
+            let sidecar = file.filter(|(chunk, meta)| *meta && needed(*chunk));
+            if let Some((chunk, _)) = sidecar {
+                reached!("quarantine.sidecar_needed");
+                let is_gone = !is_moving(chunk) && !store.has_duplicate(path.volume, chunk);
+                if journal.is_idle() && !journal.has_pending() && is_gone {
+                    store.forget_in_journal(cx, path.volume, chunk);
+                }
+                self.purges.push_back(again);
+            } else if volume.is_ready() {
+                reached!("quarantine.purged");
+                cx.out.disk(DiskRequest::Remove(path.clone()), Then::Purged { path, bytes });
+            }
+        }
+    }
+
+    /// Handles the result of a purge. A failed one is retried for as long as the volume is in service.
+    pub(super) fn on_purged(
+        &mut self,
+        cx: &Context,
+        store: &mut Store,
+        path: DiskPath,
+        bytes: u64,
+        result: &DiskResult,
+    ) {
+        // After a clock jump, the purge may be due before the file has been moved.
+        let is_moving =
+            || names::quarantined_chunk(&path).is_some_and(|(chunk, _)| store.locks.is_locked(chunk));
+        let is_left = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
+        if is_left && store.volumes[path.volume].is_ready() {
+            reached!("quarantine.not_purged");
+            self.purges.push_back(Purge { due: cx.now + PURGE_RETRY_INTERVAL, path, bytes });
+        } else {
+            store.volumes[path.volume].remove_quarantined(bytes);
+        }
+    }
+}
+
+/// Returns the steps that move a chunk's files on `volume` to the quarantine.
+pub(super) fn quarantine_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
+    move_steps(cx, store, (chunk, volume), true)
+}
+
+/// Returns the steps that move only a chunk's sidecar to the quarantine.
+pub(super) fn sidecar_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
+    move_steps(cx, store, (chunk, volume), false)
+}
+
+fn move_steps(cx: &Context, store: &mut Store, (chunk, volume): (ChunkId, u16), with_data: bool) -> Script {
+    let number = store.volumes[volume].next_quarantine_number();
+    let cluster = cx.cluster;
+    let name = names::file_name(cluster, chunk);
+    let sidecar = (names::meta(volume, cluster, chunk), format!("{name}.meta"));
+    let data = with_data.then(|| (names::data(volume, cluster, chunk), name));
+    let mut script = Script::default();
+    for (from, file) in [sidecar].into_iter().chain(data) {
+        let to = names::quarantined(volume, &file, number, false);
+        script.attempt(DiskRequest::Rename { from, to });
+        script.attempt(DiskRequest::SyncDir(names::dir(volume, chunk)));
+    }
+    script.step(DiskRequest::SyncDir(DiskPath::new(volume, "quarantine")));
+    script
+}
+
+/// Returns the purge time for a file that is quarantined now.
+pub(super) fn purge_due(cx: &Context) -> Time {
+    cx.now + cairn_core_types::config::ms(cx.setup.config.quarantine_ms)
+}

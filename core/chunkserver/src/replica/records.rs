@@ -1,0 +1,140 @@
+//! Builds the journal records for a replica, and advances its acknowledged length.
+
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::{Replica, Unsealed};
+use crate::journal::{Record, writer_sequences_record};
+use cairn_core_types::id::ChunkId;
+use cairn_core_types::message::ReplicaState;
+
+/// Replica state that is durable only in the journal.
+#[derive(Clone, Debug, Hash)]
+pub(crate) enum Logged {
+    /// The data of an unsealed replica, as offsets and bytes in ascending order.
+    Pieces(Vec<(u64, Bytes)>),
+    /// All journal records of a sealed replica.
+    Sealed(Vec<Record>),
+}
+
+impl Unsealed {
+    fn opened(&self) -> Record {
+        Record::Opened { grant: self.grant.clone(), position: self.position, writer: self.writer }
+    }
+}
+
+impl Replica {
+    /// Extends the acknowledged prefix by the written records up to `end`. Returns the journal records for
+    /// that, which include the data if `with_bytes` is set.
+    pub(crate) fn absorb(&mut self, end: u64, with_bytes: bool) -> Vec<Record> {
+        let Some(unsealed) = self.unsealed.as_mut() else { return Vec::new() };
+        let Some(stream) = unsealed.stream.as_mut() else { return Vec::new() };
+        let end = end.min(stream.written_end(self.length));
+        let (mut first, mut marks) = (None, Vec::new());
+        let (offset, mut bytes) = (self.length, Vec::new());
+        while stream.queue.front().is_some_and(|s| s.written && s.end <= end) {
+            let Some(staged) = stream.queue.pop_front() else { break };
+            marks.extend(staged.marks);
+            bytes.extend_from_slice(staged.small.as_deref().filter(|_| with_bytes).unwrap_or_default());
+            unsealed.crcs.truncate(staged.first_block as usize);
+            unsealed.crcs.extend(staged.crcs);
+            unsealed.record = staged.record;
+            self.length = staged.end;
+            first.get_or_insert(staged.first_block);
+        }
+        let Some(first) = first else { return Vec::new() };
+        if let Some(gate) = &mut stream.gate {
+            gate.absorbed(&marks);
+        }
+        unsealed.marks.take(&marks);
+        let chunk = unsealed.grant.chunk;
+        let mut records = self.opened_records();
+        if !marks.is_empty() {
+            records.push(Record::Marks { chunk, marks });
+        }
+        if with_bytes {
+            let (version, bytes) = (self.version, Bytes::from(bytes));
+            self.keep_logged(offset, bytes.clone());
+            records.push(Record::Bytes { chunk, version, offset, bytes });
+        }
+        records.extend(self.ready_records(first));
+        records
+    }
+
+    /// Returns the records for the acknowledged prefix, with the block checksums from `first_block` on.
+    pub(crate) fn ready_records(&mut self, first_block: u32) -> Vec<Record> {
+        let mut records = self.opened_records();
+        let Some(unsealed) = self.unsealed.as_ref() else { return records };
+        records.push(self.ready(unsealed, unsealed.grant.chunk, first_block));
+        records
+    }
+
+    fn ready(&self, unsealed: &Unsealed, chunk: ChunkId, first_block: u32) -> Record {
+        let (version, length, record) = (self.version, self.length, unsealed.record);
+        let crcs = unsealed.crcs[first_block as usize..].to_vec();
+        Record::Ready { chunk, version, length, record, first_block, crcs }
+    }
+
+    /// Returns the grant's record, unless it was logged already.
+    pub(crate) fn opened_records(&mut self) -> Vec<Record> {
+        let Some(unsealed) = self.unsealed.as_mut().filter(|u| !u.opened_logged) else { return Vec::new() };
+        unsealed.opened_logged = true;
+        vec![unsealed.opened()]
+    }
+
+    /// Returns whether the replica is unsealed and may nevertheless have a sidecar.
+    pub(crate) fn may_have_stray_sidecar(&self) -> bool {
+        self.unsealed.as_ref().is_some_and(|unsealed| unsealed.may_have_sidecar)
+    }
+
+    /// Returns all the records that a rewritten journal must hold for the replica.
+    pub(crate) fn snapshot(&self, chunk: ChunkId) -> Vec<Record> {
+        let mut records = Vec::new();
+        if let Some(Logged::Sealed(promise)) = self.logged.as_deref() {
+            records.extend_from_slice(promise);
+        }
+        if let Some(unsealed) = self.unsealed.as_ref().filter(|u| u.opened_logged) {
+            records.push(unsealed.opened());
+            records.extend(writer_sequences_record(chunk, &unsealed.marks));
+            records.extend(self.logged_records(chunk));
+            records.push(self.ready(unsealed, chunk, 0));
+            if let Some(fence) = unsealed.fence {
+                records.push(Record::Fenced { chunk, fence });
+            }
+        }
+        if self.state == ReplicaState::Damaged && !self.unread {
+            records.push(Record::Damaged { chunk, version: self.version });
+        }
+        records
+    }
+
+    /// Retains journaled data until it is durable in the chunk file.
+    fn keep_logged(&mut self, offset: u64, bytes: Bytes) {
+        match self.logged.as_deref_mut() {
+            Some(Logged::Pieces(pieces)) => pieces.push((offset, bytes)),
+            _ => self.logged = Some(Box::new(Logged::Pieces(alloc::vec![(offset, bytes)]))),
+        }
+    }
+
+    /// Releases the journaled data below `end`. That data and the file's directory entry must be durable.
+    pub(crate) fn durable_to(&mut self, end: u64) {
+        if let Some(Logged::Pieces(pieces)) = self.logged.as_deref_mut() {
+            pieces.retain(|(offset, bytes)| offset + bytes.len() as u64 > end);
+            if pieces.is_empty() {
+                self.logged = None;
+            }
+        }
+    }
+
+    /// Returns the records of the retained data, for a rewritten journal.
+    fn logged_records(&self, chunk: ChunkId) -> Vec<Record> {
+        let Some(Logged::Pieces(pieces)) = self.logged.as_deref() else { return Vec::new() };
+        let record = |(offset, bytes): &(u64, Bytes)| {
+            let (version, offset, bytes) = (self.version, *offset, bytes.clone());
+            Record::Bytes { chunk, version, offset, bytes }
+        };
+        pieces.iter().map(record).collect()
+    }
+}

@@ -1,0 +1,142 @@
+//! The table of a server's replicas, with a change counter that lets an observer skip the table if nothing
+//! has changed.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::hash::{Hash, Hasher};
+use core::ops::Deref;
+
+use super::records::Logged;
+use super::{Replica, Stored};
+use crate::stream::Stream;
+use crate::stream::gate::Gate;
+use cairn_core_types::id::{ChunkId, ChunkVersion, Durability};
+use cairn_core_types::message::{ReplicaState, SealedChunk};
+
+/// Dereferences to a map for reading. Every mutation goes through a method that counts it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replicas {
+    all: BTreeMap<ChunkId, Replica>,
+    touched: u64,
+    /// Chunks whose replica has a stream.
+    open: BTreeSet<ChunkId>,
+    /// The last generation that was allocated.
+    generation: u64,
+}
+
+impl Deref for Replicas {
+    type Target = BTreeMap<ChunkId, Replica>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl Replicas {
+    pub(crate) fn get_mut(&mut self, chunk: &ChunkId) -> Option<&mut Replica> {
+        self.touched += 1;
+        self.all.get_mut(chunk)
+    }
+
+    pub(crate) fn insert(&mut self, chunk: ChunkId, replica: Replica) {
+        self.touched += 1;
+        self.all.insert(chunk, replica);
+    }
+
+    pub(crate) fn remove(&mut self, chunk: &ChunkId) {
+        self.touched += 1;
+        self.all.remove(chunk);
+    }
+
+    /// The chunks whose replicas have a write stream.
+    pub(crate) fn open(&self) -> &BTreeSet<ChunkId> {
+        &self.open
+    }
+
+    pub(crate) fn add_open(&mut self, chunk: ChunkId) {
+        self.open.insert(chunk);
+    }
+
+    pub(crate) fn remove_open(&mut self, chunk: ChunkId) {
+        self.open.remove(&chunk);
+    }
+
+    /// Allocates a generation that no replica has had in this process.
+    pub(crate) fn next_generation(&mut self) -> u64 {
+        self.generation += 1;
+        self.generation
+    }
+
+    /// Returns a counter that increases whenever a replica may have changed.
+    pub(crate) fn touched(&self) -> u64 {
+        self.touched
+    }
+
+    /// Returns the replica's stream if its generation matches.
+    pub(crate) fn stream(&mut self, chunk: ChunkId, generation: u64) -> Option<&mut Stream> {
+        self.get_mut(&chunk).filter(|r| r.generation == generation)?.stream()
+    }
+
+    pub(crate) fn open_stream(&mut self, chunk: ChunkId, version: ChunkVersion) -> Option<&mut Stream> {
+        let replica = self.get_mut(&chunk).filter(|replica| replica.version == version)?;
+        replica.stream().filter(|stream| !stream.stopped)
+    }
+
+    /// Returns the gate of a tail that accepts appends and has this server as its primary.
+    pub(crate) fn gate(&mut self, chunk: ChunkId, version: ChunkVersion) -> Option<&mut Gate> {
+        self.open_stream(chunk, version)?.gate.as_deref_mut()
+    }
+
+    /// Returns whether a replica accepts appends.
+    pub(crate) fn is_open(&self, chunk: ChunkId) -> bool {
+        self.get(&chunk).is_some_and(|r| r.state == ReplicaState::Open)
+    }
+
+    pub(crate) fn is_same(&self, chunk: ChunkId, generation: u64) -> bool {
+        self.get(&chunk).is_some_and(|r| r.generation == generation)
+    }
+
+    pub(crate) fn has_good(&self, sealed: &SealedChunk) -> bool {
+        self.get(&sealed.chunk).is_some_and(|r| {
+            r.state == ReplicaState::Sealed
+                && r.version == sealed.version
+                && r.length == sealed.length
+                && r.crc == sealed.crc
+        })
+    }
+
+    /// Returns whether the journal durably holds everything that recovery would need to redo a seal at this
+    /// length.
+    pub(crate) fn is_all_logged(&self, chunk: ChunkId, length: u64) -> bool {
+        let Some(replica) = self.get(&chunk) else { return false };
+        let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
+        replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
+    }
+
+    /// Returns whether an earlier process left the data in the page cache. A sync then guarantees nothing
+    /// unless the data is rewritten.
+    pub(crate) fn is_inherited(&self, chunk: ChunkId) -> bool {
+        self.get(&chunk).is_some_and(|r| r.stored == Stored::Inherited)
+    }
+
+    pub(crate) fn is_async(&self, chunk: ChunkId) -> bool {
+        let unsealed = self.get(&chunk).and_then(|r| r.unsealed.as_ref());
+        unsealed.is_some_and(|u| u.grant.durability == Durability::Async)
+    }
+
+    /// Releases the replica's journaled data after the steps of `write_back_replica` have succeeded.
+    pub(crate) fn on_replica_written_back(&mut self, chunk: ChunkId) {
+        if let Some(replica) = self.get_mut(&chunk)
+            && let Some(Logged::Pieces(_)) = replica.logged.as_deref()
+        {
+            replica.logged = None;
+            replica.stored = Stored::Durable;
+        }
+    }
+}
+
+/// Omits the change counter, which does not affect behavior.
+impl Hash for Replicas {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.all, &self.open).hash(state);
+    }
+}

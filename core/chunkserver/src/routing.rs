@@ -1,0 +1,148 @@
+//! Routes each [`Event`] to the components that act on it.
+//!
+//! The order of effects is part of the protocols. A caller therefore runs [`Chunkserver::route_events`] right after any call that can
+//! emit an event, before it calls the next component.
+
+use alloc::vec::Vec;
+
+use super::event::{Event, Waiter};
+use super::orders::job::JobEvent;
+use super::recovery::RecoveryEnd;
+use super::{Chunkserver, pipeline};
+use cairn_core_types::disk::{DiskError, DiskResult};
+use cairn_core_types::message::ToServer;
+
+impl Chunkserver {
+    /// Handles the events that the last call into a component emitted, in order. Events that a handler causes are handled before the next one.
+    pub(super) fn route_events(&mut self) {
+        for event in self.cx.take_events() {
+            self.route(event);
+            self.route_events();
+        }
+    }
+
+    fn route(&mut self, event: Event) {
+        match event {
+            Event::VolumeFailed { volume, what, error } => self.on_volume_failed(volume, what, &error),
+            Event::JournalAdvanced { volume, waiters } => {
+                self.wake_waiters(volume, waiters);
+                self.store.pump_journal(&mut self.cx, volume);
+            }
+            Event::JournalIdle { volume } => self.store.pump_journal(&mut self.cx, volume),
+            Event::StreamAdvanced { chunk } => {
+                if self.jobs.is_catching_up(chunk) {
+                    self.jobs.on_quiet(&mut self.cx, &mut self.store, &mut self.quarantine, chunk);
+                }
+            }
+            Event::StreamQuiesced { chunk } => {
+                self.jobs.on_quiet(&mut self.cx, &mut self.store, &mut self.quarantine, chunk)
+            }
+            Event::ShardRead { read, result } => {
+                self.decodes.on_shard(&mut self.cx, &mut self.store, &mut self.reads, None, read, result)
+            }
+            Event::ReadFoundDamage { chunk, why } => self.store.mark_damaged(&mut self.cx, chunk, &why),
+            Event::MasterFileRead(bytes) => self.session.restore(&bytes),
+            Event::Recovered => self.session.open_session(&mut self.cx, &self.store, &mut self.guard),
+            Event::Registered { session } => {
+                self.pipelines.forget_earlier_sessions(session);
+                self.reports.reset_numbering();
+                self.heartbeat();
+                self.reports.start_report(&mut self.cx, &mut self.store);
+            }
+            Event::HeartbeatDue => self.heartbeat(),
+            Event::ReportDue => self.reports.start_report(&mut self.cx, &mut self.store),
+            Event::FailoverCheckDue => {
+                self.session.try_another_master(&mut self.cx, &self.store, &mut self.guard)
+            }
+            Event::PositionWritten => self.session.store_position(&mut self.cx, &self.store),
+            Event::Order(order) => self.route_order(*order),
+        }
+    }
+
+    fn route_order(&mut self, order: ToServer) {
+        let Chunkserver { cx, store, quarantine, .. } = self;
+        match order {
+            ToServer::RequestReport => self.reports.start_report(cx, store),
+            ToServer::EmptyQuarantine => quarantine.empty_quarantine(cx, store),
+            ToServer::Verify { chunk, version } => self.scrubs.on_verify(cx, store, chunk, version),
+            ToServer::Confirm { group, sealed } => store.on_confirm(cx, group, sealed),
+            ToServer::Measure { chunk, version, question } => {
+                pipeline::on_measure(cx, store, chunk, version, question)
+            }
+            order => self.jobs.on_order(cx, store, quarantine, order),
+        }
+    }
+
+    fn heartbeat(&mut self) {
+        let load = (self.store.replicas.open().len() + self.reads.len()) as u32;
+        self.session.send_heartbeat(&mut self.cx, &mut self.store, load);
+    }
+
+    /// Takes a volume out of service in every component.
+    fn on_volume_failed(&mut self, index: u16, what: &str, error: &DiskError) {
+        let Some(lost) = self.store.close_volume(&mut self.cx, index, what, error) else { return };
+        for chunk in lost {
+            self.store.lose_replica(&mut self.cx, chunk, error);
+            self.jobs.abort_job_on(&mut self.cx, &mut self.store, &mut self.quarantine, chunk, index);
+        }
+        self.jobs.abort_jobs_of_volume(&mut self.cx, &mut self.store, &mut self.quarantine, index);
+        self.quarantine.abandon_duplicates(&mut self.cx, &mut self.store, index);
+        self.end_if_closed();
+    }
+
+    /// Continues a volume's recovery, and starts what depends on it when it ends.
+    pub(super) fn advance_recovery(&mut self, volume: u16, tag: u64, result: DiskResult) {
+        let end = self.recoveries.on_recovery(
+            &mut self.cx,
+            &mut self.store,
+            &mut self.quarantine,
+            volume,
+            tag,
+            result,
+        );
+        self.route_events();
+        match end {
+            None => return,
+            Some(RecoveryEnd::Ready) => self.scrubs.start_scrubbing(&mut self.cx, volume),
+            Some(RecoveryEnd::ReadOnly(recovery)) => {
+                recovery.install_read_only(&mut self.cx, &mut self.store, &mut self.quarantine, volume)
+            }
+            Some(RecoveryEnd::Failed) => {
+                self.recoveries.pass_barrier(&mut self.cx, &mut self.store, &mut self.quarantine)
+            }
+        }
+        self.recoveries.check_recovered(&mut self.cx, &self.store);
+    }
+
+    /// Resumes all waiters before the next batch or rewrite may start. Otherwise a rewrite could snapshot
+    /// state that the remaining waiters are about to change.
+    fn wake_waiters(&mut self, index: u16, waiters: Vec<Waiter>) {
+        self.store.journals[index].set_waking(true);
+        for waiter in waiters {
+            match waiter {
+                Waiter::None => {}
+                Waiter::Ready { chunk, generation, end } => {
+                    pipeline::on_ready(
+                        &mut self.cx,
+                        &mut self.store,
+                        &mut self.reads,
+                        chunk,
+                        generation,
+                        end,
+                    );
+                    self.route_events();
+                }
+                Waiter::Job { chunk, job } => self.jobs.on_job_event(
+                    &mut self.cx,
+                    &mut self.store,
+                    &mut self.quarantine,
+                    chunk,
+                    job,
+                    JobEvent::Journalled,
+                ),
+                Waiter::Duplicate => self.quarantine.on_duplicate_forgotten(&mut self.cx, &mut self.store),
+            }
+        }
+        self.store.journals[index].set_waking(false);
+    }
+}

@@ -1,0 +1,110 @@
+//! Free space, and the state of volumes and replicas as it is reported to the master.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Store;
+use crate::context::Context;
+use crate::replica::Replica;
+use cairn_core_types::id::{ChunkId, ChunkVersion, VolumeId};
+use cairn_core_types::message::{
+    FromServer, ReplicaReport, ReplicaState, SealedChunk, VolumeCondition, VolumeStatus,
+};
+use cairn_core_types::reached;
+
+impl Store {
+    /// Returns the bytes available for a new chunk: the measured free space, less the reserve, the bytes
+    /// written since the measurement, and the space set aside for open chunks and running copies.
+    pub(crate) fn room(&self, cx: &Context, index: u16) -> u64 {
+        let Some(free) = self.volumes[index].usable_bytes() else {
+            return 0;
+        };
+        let taken = self.volumes[index].written().saturating_add(self.locks.copying_to(index));
+        let promised: u64 = self
+            .replicas
+            .open()
+            .iter()
+            .filter_map(|chunk| self.replicas.get(chunk))
+            .filter(|r| r.volume == index)
+            .filter_map(|r| r.unsealed.as_ref().map(|u| u.grant.capacity.saturating_sub(r.length)))
+            .sum();
+        free.saturating_sub(promised).saturating_sub(taken).saturating_sub(cx.setup.config.reserve_bytes)
+    }
+
+    /// Returns a volume's current condition.
+    pub(crate) fn condition(&self, cx: &Context, index: u16) -> VolumeCondition {
+        self.volumes[index].condition(self.room(cx, index))
+    }
+
+    /// Returns the status of each volume for the master. A volume whose identity could not be read has no id.
+    pub(crate) fn volume_statuses(&self, cx: &Context) -> Vec<VolumeStatus> {
+        (0..cx.setup.volumes)
+            .map(|index| {
+                let volume = &self.volumes[index];
+                let free_bytes = if volume.is_ready() { self.room(cx, index) } else { 0 };
+                VolumeStatus {
+                    volume: volume.identity().volume,
+                    total_bytes: volume.space().map_or(0, |(total, _)| total),
+                    free_bytes,
+                    writable: volume.accepts() && free_bytes > 0,
+                    condition: Some(volume.condition(free_bytes)),
+                    quarantine_bytes: volume.quarantined(),
+                    medium: cx.setup.media.get(usize::from(index)).copied().flatten(),
+                }
+            })
+            .collect()
+    }
+
+    /// Reports a replica's current state to the master.
+    pub(crate) fn report_replica_state(&mut self, cx: &mut Context, chunk: ChunkId) {
+        let leaving = self.locks.is_leaving(chunk);
+        self.changes.touch(chunk);
+        if let Some(replica) = self.replicas.get_mut(&chunk) {
+            if leaving && replica.state == ReplicaState::Sealed {
+                reached!("chunkserver.sealed_while_leaving");
+                return;
+            }
+            let volume = self.volumes[replica.volume].identity().volume;
+            let report = describe(chunk, replica, volume);
+            cx.send_to_master(FromServer::ReplicaChanged(report));
+        }
+    }
+
+    /// Reports to the master that this server does not have the replica.
+    pub(crate) fn report_replica_gone(
+        &mut self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        version: ChunkVersion,
+        volume: Option<u16>,
+    ) {
+        let volume = volume.map_or_else(Default::default, |index| self.volumes[index].identity().volume);
+        let state = ReplicaState::Gone;
+        let report = ReplicaReport { chunk, volume, version, length: 0, crc: 0, state };
+        cx.send_to_master(FromServer::ReplicaChanged(report));
+    }
+
+    /// Handles [`cairn_core_types::message::ToServer::Confirm`]: reports whether this server holds the shard durably.
+    pub(crate) fn on_confirm(&mut self, cx: &mut Context, group: ChunkId, sealed: SealedChunk) {
+        let chunk = sealed.chunk;
+        let error = match self.replicas.get(&chunk) {
+            _ if !self.replicas.has_good(&sealed) => Some("there is no such replica"),
+            Some(replica) if replica.stored.is_at_risk() => Some("the replica is still being synced"),
+            _ => None,
+        };
+        cx.send_to_master(FromServer::Checked { group, chunk, error: error.map(String::from) });
+    }
+}
+
+/// Builds the report entry for a replica.
+pub(crate) fn describe(chunk: ChunkId, replica: &Replica, volume: VolumeId) -> ReplicaReport {
+    let sealed = replica.unsealed.is_none();
+    ReplicaReport {
+        chunk,
+        volume,
+        version: replica.version,
+        length: if sealed { replica.length } else { replica.staged() },
+        crc: if sealed { replica.crc } else { 0 },
+        state: replica.state,
+    }
+}

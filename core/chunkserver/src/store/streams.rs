@@ -1,0 +1,91 @@
+//! The operations on a write stream that both the pipeline and jobs need: acknowledging written records, and stopping the stream.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::Store;
+use crate::context::Context;
+use crate::journal::Record;
+use cairn_core_types::error::ChunkError;
+use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::ReplicaState;
+
+impl Store {
+    /// Extends a replica's acknowledged prefix by the written records up to `end`, and returns the journal
+    /// records for that.
+    pub(crate) fn absorb(&mut self, cx: &Context, chunk: ChunkId, end: u64, with_bytes: bool) -> Vec<Record> {
+        let Some(replica) = self.replicas.get_mut(&chunk) else { return Vec::new() };
+        let before = replica.length;
+        let records = replica.absorb(end, with_bytes);
+        let (volume, grown) = (replica.volume, replica.length.saturating_sub(before));
+        self.volumes.spend(volume, grown);
+        if with_bytes && !records.is_empty() {
+            self.write_back_later(cx, volume, chunk, grown);
+        }
+        records
+    }
+
+    /// Excludes the chunk from a running block report scan, whose listing may show less than the new
+    /// acknowledged length.
+    pub(crate) fn exclude_from_report_scan(&mut self, chunk: ChunkId) {
+        self.changes.touch(chunk);
+    }
+
+    /// Stops the stream and reports the error to its writers.
+    pub(crate) fn fail_stream(&mut self, cx: &mut Context, chunk: ChunkId, error: ChunkError) {
+        let Some(replica) = self.replicas.get_mut(&chunk) else { return };
+        let version = replica.version;
+        let Some(stream) = replica.stream().filter(|s| !s.stopped) else { return };
+        let (upstream, gate) = (stream.upstream.clone(), stream.gate.take());
+        stream.stop();
+        cx.out.note(Level::Info, format!("{chunk} {version}: stream stopped: {error}"));
+        match gate {
+            Some(gate) => gate.close(cx, chunk, version, &error),
+            None => cx.send_failed(upstream, chunk, version, error),
+        }
+    }
+
+    /// Fences the replica in memory. Returns true if its stream has no disk operation in flight.
+    pub(crate) fn fence_in_memory(
+        &mut self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) -> bool {
+        let Some(replica) = self.replicas.get_mut(&chunk) else { return true };
+        if replica.state == ReplicaState::Open {
+            replica.state = ReplicaState::Fenced;
+        }
+        let Some(unsealed) = replica.unsealed.as_mut() else { return true };
+        if unsealed.fence < Some(version) {
+            unsealed.fence = Some(version);
+            unsealed.fence_logged = false;
+        }
+        let Some(stream) = unsealed.stream.as_mut() else { return true };
+        let (is_quiet, gate) = (stream.stop(), stream.gate.take());
+        if let Some(gate) = gate {
+            gate.close(cx, chunk, version, &ChunkError::Fenced { chunk, version });
+        }
+        is_quiet
+    }
+
+    /// Ends the stream and adds its written data to the acknowledged prefix. That data must be synced
+    /// already, or small enough to be journaled. Returns the records to log.
+    pub(crate) fn end_stream(&mut self, cx: &Context, chunk: ChunkId) -> alloc::vec::Vec<Record> {
+        let is_secured = self.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_some_and(|s| s.secured);
+        let with_bytes = !is_secured && self.can_journal_data(cx, chunk);
+        let records = self.absorb(cx, chunk, u64::MAX, with_bytes);
+        if !records.is_empty() {
+            self.exclude_from_report_scan(chunk);
+        }
+        if let Some(replica) = self.replicas.get_mut(&chunk)
+            && let Some(unsealed) = replica.unsealed.as_mut()
+            && let Some(stream) = unsealed.stream.take()
+        {
+            unsealed.has_surplus = stream.staged_end > replica.length;
+        }
+        self.replicas.remove_open(chunk);
+        records
+    }
+}

@@ -1,0 +1,390 @@
+//! The in-memory copy of the delegated trees, which produces the responses that the master would give. If
+//! there is any doubt that the master would agree, it produces none and the call goes to the master.
+
+mod contents;
+mod entries;
+mod names;
+mod routes;
+mod trees;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use super::clock::Moment;
+use super::queue::Entry;
+use crate::{ClientRequest, ClientResponse, ClientResult};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{
+    DelegatedChange, Delegation, FileStatus, Identity, MasterReply, MasterRequest, Step, StepTimes,
+    StorageOptions,
+};
+use cairn_core_types::name;
+use cairn_core_types::path::split_numbered;
+use cairn_core_types::time::UnixNs;
+
+/// The delegations are returned when either limit is reached.
+const MAX_NODES: usize = 100_000;
+const MAX_DELEGATIONS: usize = 256;
+
+#[derive(Debug)]
+struct Node {
+    /// `path` holds only the name.
+    status: FileStatus,
+    /// False once the file was changed through the master. Only its name is then valid.
+    is_known: bool,
+    parent: FileId,
+    names: BTreeMap<String, FileId>,
+    /// For a directory, how many more bytes a path below it may have. For a file, how many more edits it
+    /// accepts.
+    room: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Memory {
+    /// The owner and the group of new files. The user's other groups are unknown.
+    creator: Identity,
+    /// The storage options as requested by the mount, and as resolved by the master.
+    options: (StorageOptions, StorageOptions),
+    nodes: BTreeMap<FileId, Node>,
+    /// The delegated top directories, by parent and name.
+    delegations: BTreeMap<FileId, BTreeMap<String, FileId>>,
+    /// For each top directory, a numbered path that is known to lead to it.
+    routes: BTreeMap<FileId, String>,
+    /// A lower bound for the ids created under these delegations.
+    first: FileId,
+    /// The ids of files and contents that existed before their delegation.
+    old: BTreeSet<FileId>,
+}
+
+pub(super) enum Answer {
+    /// The result of a call that changes nothing.
+    Known(ClientResult),
+    Done {
+        response: ClientResponse,
+        entry: Entry,
+        /// The change removes permissions, which must not reappear after a crash, so the caller waits for the
+        /// commit.
+        removes_permissions: bool,
+    },
+    NoRoom,
+}
+
+/// What a call must wait for if it cannot be served from memory.
+pub(super) enum Reach {
+    Apart,
+    /// The commit of all earlier changes.
+    Behind,
+    /// The return of the delegations.
+    Names,
+}
+
+/// Whether a call may change something.
+pub(super) fn changes(request: &ClientRequest) -> bool {
+    match request {
+        ClientRequest::Master(request) => request.rules().changes,
+        ClientRequest::Edit { .. } => true,
+        _ => false,
+    }
+}
+
+/// Whether a call may depend on earlier changes. Locks, holds and their packs must still be taken and released after a loss.
+pub(super) fn depends_on_earlier_changes(request: &ClientRequest) -> bool {
+    use MasterRequest::{BeginPack, EndPack, HoldFiles, SetLock};
+    changes(request)
+        && !matches!(
+            request,
+            ClientRequest::Master(SetLock { .. } | HoldFiles { .. } | BeginPack { .. } | EndPack { .. })
+        )
+}
+
+/// The file or content that a call reads by its id.
+pub(super) fn read_file(request: &ClientRequest) -> Option<FileId> {
+    match request {
+        ClientRequest::OpenFile { file }
+        | ClientRequest::Master(
+            MasterRequest::StatFile { file }
+            | MasterRequest::StatFileSystem { file }
+            | MasterRequest::Xattrs { file }
+            | MasterRequest::LocateFile { file, .. },
+        ) => Some(*file),
+        _ => None,
+    }
+}
+
+/// Returns the file whose data or attributes a call changes.
+pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
+    match request {
+        ClientRequest::Edit { file, .. }
+        | ClientRequest::Master(
+            MasterRequest::SetAttributes { file, .. }
+            | MasterRequest::SetAttributesNs { file, .. }
+            | MasterRequest::SetXattr { file, .. },
+        ) => Some(*file),
+        _ => None,
+    }
+}
+
+/// Splits a numbered path with exactly one ordinary name into its directory and that name.
+fn place(path: &str) -> Option<(FileId, &str)> {
+    let (directory, rest) = split_numbered(path)?;
+    let name = rest.strip_prefix('/')?;
+    is_plain_name(name).then_some((directory, name))
+}
+
+fn is_plain_name(name: &str) -> bool {
+    name != ".snapshot" && name::is_valid(name)
+}
+
+fn told(reply: MasterReply) -> ClientResponse {
+    ClientResponse::Master(reply)
+}
+
+fn refused(error: MasterError) -> Option<Answer> {
+    Some(Answer::Known(Err(ClientError::Master(error))))
+}
+
+/// The first id that a step may allocate, and its timestamp.
+type Turn = (FileId, Moment);
+
+fn step((number, Moment { time, is_upgraded }): Turn, change: DelegatedChange) -> Step {
+    let precise = is_upgraded.then_some(StepTimes { at: time, modified: None });
+    Step { number, at: time.to_ms(), change, precise }
+}
+
+/// The change time as the master stores it: `None` if the last change was a write.
+fn stored_change_time(status: &FileStatus) -> Option<UnixNs> {
+    (status.changed.0 != 0).then(|| status.changed_ns.unwrap_or(status.changed.into()))
+}
+
+fn done(response: ClientResponse, turn: Turn, change: DelegatedChange, files: &[FileId]) -> Option<Answer> {
+    let (numbers, step) = (change.numbers(), step(turn, change));
+    let entry = Entry { step, bytes: Vec::new(), numbers, files: files.into() };
+    Some(Answer::Done { response, entry, removes_permissions: false })
+}
+
+impl Memory {
+    pub(super) fn new(loan: &Delegation, asked: StorageOptions) -> Memory {
+        let creator = Identity { user: loan.user.clone(), groups: Vec::from([loan.group.clone()]) };
+        let (nodes, delegations, routes, old) = Default::default();
+        Memory {
+            creator,
+            options: (asked, loan.options),
+            nodes,
+            delegations,
+            routes,
+            first: loan.holder,
+            old,
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.nodes.len().max(self.old.len()) >= MAX_NODES
+            || self.delegations.values().map(BTreeMap::len).sum::<usize>() >= MAX_DELEGATIONS
+    }
+
+    /// Returns whether a step may refer to the file or content with this id.
+    pub(super) fn may_have(&self, number: FileId) -> bool {
+        number >= self.first || self.old.contains(&number)
+    }
+
+    /// Invalidates a file's attributes because it is being changed through the master.
+    pub(super) fn forget(&mut self, file: FileId) {
+        if let Some(node) = self.nodes.get_mut(&file) {
+            node.is_known = false;
+        }
+    }
+
+    /// Undoes [`Memory::forget`] for a file whose change was never sent.
+    pub(super) fn remember(&mut self, file: FileId) {
+        self.nodes.entry(file).and_modify(|node| node.is_known = true);
+    }
+
+    fn is_root(&self) -> bool {
+        self.creator.user == "root"
+    }
+
+    /// Whether the master is known to let the user keep a set-group-ID bit on a file of this group.
+    fn may_set_group_id(&self, group: &String) -> bool {
+        self.is_root() || self.creator.groups.contains(group)
+    }
+
+    /// Returns a node if the user can reach it. Directories that do not give their owner full permissions are
+    /// left to the master.
+    fn reachable(&self, id: FileId) -> Option<&Node> {
+        let node = self.nodes.get(&id)?;
+        let mut above =
+            core::iter::successors(self.nodes.get(&node.parent), |node| self.nodes.get(&node.parent));
+        (self.is_root() || above.all(|directory| directory.status.mode & 0o700 == 0o700)).then_some(node)
+    }
+
+    /// Returns a directory if the user has full permissions on it.
+    fn directory(&self, id: FileId) -> Option<&Node> {
+        self.reachable(id).filter(|node| self.is_open_directory(node))
+    }
+
+    fn is_open_directory(&self, node: &Node) -> bool {
+        node.status.directory && (self.is_root() || node.status.mode & 0o700 == 0o700)
+    }
+
+    /// Resolves a path in such a directory to the directory's id, the name and the existing node, if any.
+    fn at<'a>(&self, path: &'a str) -> Option<(FileId, &'a str, Option<&Node>)> {
+        let (id, name) = place(path)?;
+        let directory = self.directory(id).filter(|directory| name.len() < directory.room)?;
+        Some((id, name, directory.names.get(name).and_then(|id| self.nodes.get(id))))
+    }
+
+    /// Returns the delegated top directory at a path.
+    fn delegation_at(&self, path: &str) -> Option<&Node> {
+        let (parent, name) = place(path)?;
+        self.nodes.get(self.delegations.get(&parent)?.get(name)?)
+    }
+
+    /// Serves a call from memory if possible. A change allocates ids from `number` onwards, and has to wait
+    /// if that is `None`.
+    pub(super) fn answer(
+        &mut self,
+        request: &ClientRequest,
+        number: Option<FileId>,
+        at: Moment,
+    ) -> Option<Answer> {
+        if !changes(request) {
+            return self.read(request, false);
+        }
+        let Some(turn) = number.map(|number| (number, at)) else {
+            return self.is_named_by(request).then_some(Answer::NoRoom);
+        };
+        match request {
+            ClientRequest::Edit { file, storage, edits, .. } => self.edit(turn, *file, *storage, edits),
+            ClientRequest::Master(MasterRequest::MakeNode { path, mode, kind, target, options })
+                if *options == self.options.0 =>
+            {
+                self.make(turn, path, *mode, (*kind, target))
+            }
+            ClientRequest::Master(MasterRequest::Unlink { path, directory, keep_ms }) => {
+                self.unlink(turn, path, *directory, *keep_ms)
+            }
+            ClientRequest::Master(MasterRequest::Move { from, to, replace, keep_ms }) => {
+                self.rename(turn, (from, to), *replace, *keep_ms)
+            }
+            ClientRequest::Master(MasterRequest::SetAttributes { file, mode, owner, group, modified }) => {
+                self.set_attributes(turn, *file, *mode, (owner, group), modified.map(UnixNs::from))
+            }
+            ClientRequest::Master(MasterRequest::SetAttributesNs { file, mode, owner, group, modified })
+                if at.is_upgraded =>
+            {
+                self.set_attributes(turn, *file, *mode, (owner, group), Some(*modified))
+            }
+            _ => None,
+        }
+    }
+
+    /// With `must_list`, a listing shows forgotten files with their last known attributes, because the master's would lack queued names.
+    pub(super) fn read(&self, request: &ClientRequest, must_list: bool) -> Option<Answer> {
+        let is_lenient = must_list && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
+        let status = |node: &Node, path: String| {
+            (node.is_known || is_lenient).then(|| FileStatus { path, ..node.status.clone() })
+        };
+        let ClientRequest::Master(request) = request else { return None };
+        let reply = match request {
+            MasterRequest::Stat { path } => {
+                let top = self.delegation_at(path).map(|top| Some(top.status.node));
+                match top.or_else(|| self.resolve(path))? {
+                    Some(id) => MasterReply::Status(status(self.nodes.get(&id)?, path.clone())?),
+                    None => {
+                        return refused(MasterError::NotFound(
+                            self.routed(path).unwrap_or_else(|| path.clone()),
+                        ));
+                    }
+                }
+            }
+            MasterRequest::StatFile { file } => {
+                MasterReply::Status(status(self.reachable(*file)?, file.to_string())?)
+            }
+            MasterRequest::List { path, after, limit } => {
+                let (id, _) = split_numbered(path).filter(|(_, rest)| rest.is_empty())?;
+                let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+                let mut rest = self.directory(id)?.names.range::<String, _>((from, Bound::Unbounded));
+                let page = rest.by_ref().take((*limit).clamp(1, 1_000) as usize);
+                let entries = page
+                    .map(|(name, id)| status(self.nodes.get(id)?, name.clone()))
+                    .collect::<Option<_>>()?;
+                MasterReply::Entries { entries, more: rest.next().is_some() }
+            }
+            _ => return None,
+        };
+        Some(Answer::Known(Ok(told(reply))))
+    }
+
+    pub(super) fn is_delegation_removed_by(&self, request: &ClientRequest) -> bool {
+        matches!(request, ClientRequest::Master(MasterRequest::Unlink { path, .. }) if self.delegation_at(path).is_some())
+    }
+
+    /// Returns whether a change refers to anything in the delegated trees.
+    fn is_named_by(&self, request: &ClientRequest) -> bool {
+        let has = |id: &FileId| self.nodes.contains_key(id);
+        let enters = |path: &str| {
+            split_numbered(path).is_some_and(|(id, _)| has(&id)) || self.delegation_at(path).is_some()
+        };
+        match request {
+            ClientRequest::Master(
+                MasterRequest::MakeNode { path, .. }
+                | MasterRequest::Unlink { path, .. }
+                | MasterRequest::MakeUnnamed { directory: path, .. },
+            ) => enters(path.trim_end_matches('/')),
+            ClientRequest::Master(
+                MasterRequest::Move { from, to, .. } | MasterRequest::Exchange { first: from, second: to },
+            ) => enters(from) || enters(to),
+            ClientRequest::Master(MasterRequest::SetAcl { file, .. }) => has(file),
+            ClientRequest::Master(MasterRequest::Link { file, to }) => has(file) || enters(to),
+            _ => changed_file(request).is_some_and(|file| has(&file)),
+        }
+    }
+
+    /// Returns what a call must wait for before it goes to the master, and invalidates a file that it may
+    /// change. The master detects any other conflict, such as moving an ancestor directory, and recalls the
+    /// delegations.
+    pub(super) fn reach(&mut self, request: &ClientRequest) -> Reach {
+        let unless_apart = |is_near: bool| if is_near { Reach::Behind } else { Reach::Apart };
+        match request {
+            request
+                if let Some(file) = changed_file(request)
+                    && self.nodes.get(&file).is_some_and(|node| !node.status.directory) =>
+            {
+                self.forget(file);
+                Reach::Behind
+            }
+            request if self.is_named_by(request) => Reach::Names,
+            request if let Some(file) = read_file(request) => unless_apart(self.may_have(file)),
+            ClientRequest::Master(MasterRequest::Stat { path } | MasterRequest::List { path, .. }) => {
+                let is_near = |(id, rest): (FileId, &str)| {
+                    let shows_delegations = rest.is_empty() && self.delegations.contains_key(&id)
+                        || self.delegation_at(path).is_some();
+                    self.may_have(id) || shows_delegations || self.may_enter(path)
+                };
+                unless_apart(split_numbered(path).is_none_or(is_near))
+            }
+            ClientRequest::Master(MasterRequest::HoldFiles { hold, .. }) => {
+                unless_apart(hold.iter().any(|hold| self.may_have(hold.file)))
+            }
+            // Prefetched bytes are used only if their content id turns out to be current.
+            ClientRequest::Master(MasterRequest::LocateSmallFiles { .. }) | ClientRequest::Fetch(_) => {
+                Reach::Apart
+            }
+            // Keep-alives must not wait.
+            ClientRequest::Master(
+                MasterRequest::TestLock { .. }
+                | MasterRequest::ClusterStatus
+                | MasterRequest::Masters
+                | MasterRequest::FeatureLevel,
+            )
+            | ClientRequest::Read { .. }
+            | ClientRequest::Release { .. }
+            | ClientRequest::SetClock { .. }
+            | ClientRequest::Age => Reach::Apart,
+            _ => Reach::Behind,
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Tests of a mount's delegations. Each test scripts the client's responses and controls the time.
+
+mod acquire;
+mod blocked;
+mod fixture;
+mod lifetime;
+mod memory;
+mod queue;
+mod reach;
+mod unsent;
+
+use alloc::string::ToString;
+use alloc::vec;
+use bytes::Bytes;
+
+use self::fixture::*;
+use super::*;
+use crate::FileEdit;
+use cairn_core_types::id::{Durability, HandleId, UploadId};
+use cairn_core_types::message::{
+    Changed, DelegatedChange, Delegation, Edit, FileKind, FileStatus, Hold, Lock, Numbers, Step,
+};
+use cairn_core_types::time::UnixMs;
+
+/// Turns `7/name` into a numbered path. An ordinary path stays as it is.
+fn path(text: &str) -> String {
+    let (number, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
+    number.parse().map_or(text.into(), |number| cairn_core_types::path::numbered(FileId(number)) + rest)
+}
+
+fn master(request: MasterRequest) -> ClientRequest {
+    ClientRequest::Master(request)
+}
+
+fn make_node(at: &str, mode: u16, kind: FileKind, target: &str) -> ClientRequest {
+    let (target, options) = (target.into(), StorageOptions::default());
+    master(MasterRequest::MakeNode { path: path(at), mode, kind, target, options })
+}
+
+/// Creates a file, or a directory if the path ends in a slash.
+fn make(at: &str) -> ClientRequest {
+    make_node(at, if at.ends_with('/') { 0o755 } else { 0o644 }, FileKind::Regular, "")
+}
+
+fn unlink_keeping(at: &str, keep_ms: Option<u64>) -> ClientRequest {
+    master(MasterRequest::Unlink { path: path(at), directory: false, keep_ms })
+}
+
+fn unlink(at: &str) -> ClientRequest {
+    unlink_keeping(at, None)
+}
+
+fn rmdir(at: &str) -> ClientRequest {
+    master(MasterRequest::Unlink { path: path(at), directory: true, keep_ms: None })
+}
+
+fn rename(from: &str, to: &str) -> ClientRequest {
+    master(MasterRequest::Move { from: path(from), to: path(to), replace: true, keep_ms: None })
+}
+
+fn stat(at: &str) -> ClientRequest {
+    master(MasterRequest::Stat { path: path(at) })
+}
+
+fn stat_file(file: u64) -> ClientRequest {
+    master(MasterRequest::StatFile { file: FileId(file) })
+}
+
+fn list(at: &str) -> ClientRequest {
+    master(MasterRequest::List { path: path(at), after: None, limit: 100 })
+}
+
+fn open(file: u64) -> ClientRequest {
+    ClientRequest::OpenFile { file: FileId(file) }
+}
+
+fn set(file: u64, mode: Option<u16>, owner: Option<&str>, group: Option<&str>) -> ClientRequest {
+    let (owner, group) = (owner.map(String::from), group.map(String::from));
+    master(MasterRequest::SetAttributes { file: FileId(file), mode, owner, group, modified: None })
+}
+
+fn chmod(file: u64, mode: u16) -> ClientRequest {
+    set(file, Some(mode), None, None)
+}
+
+fn set_mtime(file: u64, modified: UnixNs) -> ClientRequest {
+    let file = FileId(file);
+    master(MasterRequest::SetAttributesNs { file, mode: None, owner: None, group: None, modified })
+}
+
+fn set_xattr(file: u64) -> ClientRequest {
+    master(MasterRequest::SetXattr { file: FileId(file), name: "user.a".into(), value: None, exists: None })
+}
+
+fn set_lock(file: u64) -> ClientRequest {
+    master(MasterRequest::SetLock { holder: FileId(1), file: FileId(file), lock: Lock::default() })
+}
+
+fn hold(file: u64) -> ClientRequest {
+    let hold = vec![Hold { file: FileId(file), is_writable: false }];
+    master(MasterRequest::HoldFiles { holder: FileId(1), hold, release: Vec::new() })
+}
+
+fn edit(file: u64, edits: &[FileEdit]) -> ClientRequest {
+    ClientRequest::Edit { file: FileId(file), storage: (3, 2), pack_key: <_>::default(), edits: edits.into() }
+}
+
+fn data_at(offset: u64, data: &'static str) -> FileEdit {
+    FileEdit::Write { offset, data: data.into() }
+}
+
+fn write(file: u64, offset: u64, data: &'static str) -> ClientRequest {
+    edit(file, &[data_at(offset, data)])
+}
+
+fn cut(file: u64, length: u64) -> ClientRequest {
+    edit(file, &[FileEdit::Cut { length }])
+}
+
+fn as_bob(request: ClientRequest) -> ClientRequest {
+    let identity = Identity { user: "bob".into(), groups: Vec::new() };
+    ClientRequest::As { identity, request: Box::new(request) }
+}
+
+fn control(call: DelegationCall) -> ClientRequest {
+    ClientRequest::Delegations(call)
+}
+
+fn reply(reply: MasterReply) -> ClientResult {
+    Ok(ClientResponse::Master(reply))
+}
+
+fn renewed(back: bool) -> ClientResult {
+    reply(MasterReply::Renewed { back, clock: UnixMs(0) })
+}
+
+fn timed_out() -> ClientResult {
+    Err(ClientError::Timeout("no master".into()))
+}
+
+fn gone() -> MasterError {
+    MasterError::UploadGone(UploadId(100))
+}
+
+fn denied() -> MasterError {
+    MasterError::PermissionDenied { path: "/d".into(), needs: "write".into() }
+}
+
+const FULL: MasterError = MasterError::NotEnoughServers { needed: 3, live: 0 };
+const DONE: ClientResult = Ok(ClientResponse::Done);

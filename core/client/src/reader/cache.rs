@@ -1,0 +1,171 @@
+//! A bounded LRU cache of extent locations.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{ExtentPlan, FilePlan};
+
+/// A content id and the file offset at which an extent starts. The bytes under one id never change, but
+/// entries can still become outdated: compaction moves extents, and a file may have grown differently after
+/// the cluster was restored from a backup.
+type Key = (FileId, u64);
+
+#[derive(Debug)]
+pub(crate) struct LocationCache {
+    capacity: usize,
+    entries: BTreeMap<Key, (Arc<ExtentPlan>, u64)>,
+    /// Entries by last use.
+    used: BTreeMap<u64, Key>,
+    clock: u64,
+}
+
+impl LocationCache {
+    pub(super) fn new(capacity: u32) -> LocationCache {
+        let capacity = (capacity as usize).max(1);
+        LocationCache { capacity, entries: BTreeMap::new(), used: BTreeMap::new(), clock: 0 }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Returns the extent that contains byte `offset` of `file`.
+    pub(super) fn lookup(&mut self, file: FileId, offset: u64) -> Option<Arc<ExtentPlan>> {
+        let (key, (extent, used)) = self.entries.range_mut((file, 0)..=(file, offset)).next_back()?;
+        if offset >= extent.file_offset + extent.length {
+            return None;
+        }
+        self.used.remove(used);
+        self.clock += 1;
+        *used = self.clock;
+        self.used.insert(self.clock, *key);
+        Some(extent.clone())
+    }
+
+    /// Caches a plan. If it has more extents than fit, keeps the first ones, because those were requested.
+    pub(crate) fn insert(&mut self, plan: FilePlan) {
+        let wanted: Vec<ExtentPlan> =
+            plan.extents.into_iter().filter(|e| e.length > 0).take(self.capacity).collect();
+        if let (Some(first), Some(last)) = (wanted.first(), wanted.last()) {
+            self.forget_within(plan.file, first.file_offset..last.file_offset + last.length);
+        }
+        for extent in wanted.into_iter().rev() {
+            let key = (plan.file, extent.file_offset);
+            self.clock += 1;
+            self.entries.insert(key, (Arc::new(extent), self.clock));
+            self.used.insert(self.clock, key);
+        }
+        while self.entries.len() > self.capacity {
+            let Some((_, oldest)) = self.used.pop_first() else { break };
+            self.entries.remove(&oldest);
+        }
+    }
+
+    /// Removes all extents that overlap a range.
+    fn forget_within(&mut self, file: FileId, range: Range<u64>) {
+        let up_to = self.entries.range((file, 0)..(file, range.end)).rev();
+        let has_some =
+            |(_, (extent, _)): &(_, &(Arc<ExtentPlan>, _))| extent.file_offset + extent.length > range.start;
+        let old: Vec<u64> = up_to.take_while(has_some).map(|((_, at), _)| *at).collect();
+        old.into_iter().for_each(|at| self.forget(file, at));
+    }
+
+    /// Removes the extent that starts at `file_offset`, for example because its replicas could not be read.
+    pub(super) fn forget(&mut self, file: FileId, file_offset: u64) {
+        if let Some((_, used)) = self.entries.remove(&(file, file_offset)) {
+            self.used.remove(&used);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_core_types::id::{ChunkId, ChunkVersion};
+    use cairn_core_types::message::SealedChunk;
+    use proptest::prelude::*;
+
+    fn plan(file: u64, first: u32, count: u32) -> FilePlan {
+        let extents = (first..first + count)
+            .map(|index| ExtentPlan {
+                index,
+                file_offset: u64::from(index) * 10,
+                chunk_offset: 0,
+                length: 10,
+                chunk: SealedChunk {
+                    chunk: ChunkId(u64::from(index)),
+                    version: ChunkVersion(2),
+                    length: 10,
+                    crc: 0,
+                },
+                replicas: Vec::new(),
+                group: None,
+                corrupt: 0,
+                is_hole: false,
+                decode: None,
+            })
+            .collect();
+        FilePlan { file: FileId(file), length: 1_000, extents, tail: None }
+    }
+
+    #[test]
+    fn inserting_a_plan_evicts_overlapping_extents() {
+        let mut cache = LocationCache::new(9);
+        let part = |file_offset, length, chunk| {
+            let mut plan = plan(7, 0, 1);
+            let extent = &mut plan.extents[0];
+            (extent.file_offset, extent.length, extent.chunk.chunk) = (file_offset, length, ChunkId(chunk));
+            plan
+        };
+        for (at, chunk) in [(0, 1), (10, 2), (20, 3), (30, 4)] {
+            cache.insert(part(at, 10, chunk));
+        }
+        cache.insert(part(5, 18, 9));
+        let found = [0, 4, 5, 22, 23, 29, 30].map(|at| cache.lookup(FileId(7), at).map(|e| e.chunk.chunk.0));
+        assert_eq!(found, [None, None, Some(9), Some(9), None, None, Some(4)]);
+        assert_eq!((cache.len(), cache.used.len()), (2, 2));
+    }
+
+    proptest! {
+        #[test]
+        fn cache_matches_an_lru_list_model(
+            capacity in 1_u32..6,
+            steps in proptest::collection::vec((0_u8..3, 0_u64..2, 0_u32..8, 1_u32..4), 1..100),
+        ) {
+            let mut cache = LocationCache::new(capacity);
+            let mut model: Vec<(u64, u32)> = Vec::new();
+            for (step, file, index, count) in steps {
+                match step {
+                    0 => {
+                        cache.insert(plan(file, index, count));
+                        for i in (index..index + count.min(capacity)).rev() {
+                            model.retain(|e| *e != (file, i));
+                            model.push((file, i));
+                        }
+                        while model.len() > capacity as usize {
+                            model.remove(0);
+                        }
+                    }
+                    1 => {
+                        let offset = u64::from(index) * 10 + u64::from(count);
+                        let found = cache.lookup(FileId(file), offset).map(|e| e.index);
+                        let expected = model.iter().position(|e| *e == (file, index));
+                        prop_assert_eq!(found, expected.map(|_| index));
+                        if let Some(at) = expected {
+                            let entry = model.remove(at);
+                            model.push(entry);
+                        }
+                    }
+                    _ => {
+                        cache.forget(FileId(file), u64::from(index) * 10);
+                        model.retain(|e| *e != (file, index));
+                    }
+                }
+                prop_assert_eq!(cache.len(), model.len());
+            }
+        }
+    }
+}

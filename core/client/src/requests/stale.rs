@@ -1,0 +1,76 @@
+//! Stale reads: how old a response may be, and which master serves reads while there is no leader.
+
+use cairn_core_types::id::Address;
+use cairn_core_types::message::UNBOUNDED_STALENESS;
+use cairn_core_types::time::{Span, Time};
+
+/// How long to use a fallback master before searching for a leader again.
+const FALLBACK_TTL: Span = Span::from_ms(30_000);
+
+/// The client's state for stale reads.
+#[derive(Debug, Default)]
+pub(crate) struct Staleness {
+    /// When the client's last change completed. Stale reads must include its own changes.
+    changed: Option<Time>,
+    offer: Option<Offer>,
+    /// The age of the oldest response accepted while there was no leader.
+    pub(crate) oldest_ms: Option<u64>,
+}
+
+/// The master with the newest catalog among those that reported no leader.
+#[derive(Debug)]
+struct Offer {
+    master: Address,
+    /// The age of its catalog at time `at`.
+    age_ms: u64,
+    at: Time,
+    /// The client searches for a leader until this time.
+    taken_from: Time,
+}
+
+impl Offer {
+    fn age_ms(&self, now: Time) -> u64 {
+        self.age_ms.saturating_add(now.since(self.at).as_ms())
+    }
+}
+
+impl Staleness {
+    pub(super) fn on_changed(&mut self, now: Time) {
+        self.changed = Some(now);
+    }
+
+    /// Records that a master has no leader and a catalog of age `age_ms`. `looks` is the time needed to try
+    /// all masters.
+    pub(super) fn on_leaderless_reply(&mut self, now: Time, master: &Address, age_ms: u64, looks: Span) {
+        let known = self.offer.take().filter(|offer| now < offer.taken_from + FALLBACK_TTL);
+        let taken_from = known.as_ref().map_or(now + looks, |offer| offer.taken_from);
+        let newer = known.filter(|offer| offer.master != *master && offer.age_ms(now) <= age_ms);
+        self.offer = newer.or_else(|| Some(Offer { master: master.clone(), age_ms, at: now, taken_from }));
+    }
+
+    /// Drops the fallback: after a sufficiently fresh response (`None`), or if it is `master`, which stopped
+    /// serving.
+    pub(super) fn forget(&mut self, master: Option<&Address>) {
+        self.offer.take_if(|offer| master.is_none_or(|master| offer.master == *master));
+    }
+
+    /// Returns the fallback master, if one is in use, and the age of its catalog.
+    pub(super) fn source(&self, now: Time) -> Option<(&Address, u64)> {
+        let offer = self.offer.as_ref()?;
+        (offer.taken_from..offer.taken_from + FALLBACK_TTL)
+            .contains(&now)
+            .then(|| (&offer.master, offer.age_ms(now)))
+    }
+
+    /// Returns the `stale_ms` for a request to `master`, given the configured limit. For the fallback master,
+    /// also returns the age of its catalog.
+    pub(super) fn terms(&self, now: Time, master: &Address, permitted_ms: u64) -> (u64, Option<u64>) {
+        match self.source(now) {
+            Some((source, age_ms)) if source == master => (UNBOUNDED_STALENESS, Some(age_ms)),
+            _ => (
+                self.changed.map_or(UNBOUNDED_STALENESS, |at| now.since(at).as_ms()).clamp(1, permitted_ms),
+                None,
+            ),
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Tests of file edits, including ones that do not reach the master for a while.
+
+use bytes::Bytes;
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::FileEdit;
+
+/// Writes to the beginning of a file.
+fn write(data: &'static [u8]) -> ClientRequest {
+    let edits = Vec::from([FileEdit::Write { offset: 0, data: Bytes::from_static(data) }]);
+    ClientRequest::Edit { file: FileId(4_711), storage: (0, 0), pack_key: PackKey::default(), edits }
+}
+
+/// The lengths of what edits write.
+fn lengths(edits: &[Edit]) -> Vec<u32> {
+    let written = |edit: &Edit| match edit {
+        Edit::Write { piece, .. } => piece.length,
+        other => panic!("{other:?}"),
+    };
+    edits.iter().map(written).collect()
+}
+
+/// Whether a message writes `length` bytes first.
+fn writes(message: &Message, length: u32) -> bool {
+    matches!(body(message), Some(MasterRequest::Edit { edits, .. }) if lengths(edits)[0] == length)
+}
+
+fn is_end(message: &Message) -> bool {
+    matches!(body(message), Some(MasterRequest::EndPack { .. }))
+}
+
+fn is_done(result: &ClientResult) -> bool {
+    matches!(result, Ok(ClientResponse::Edited { .. }))
+}
+
+fn is_timeout(result: &ClientResult) -> bool {
+    matches!(result, Err(ClientError::Timeout(_)))
+}
+
+/// Creates a cluster that drops every request whose first edit writes five bytes, and every `EndPack` before
+/// the `heard`-th.
+fn deaf(heard: usize) -> Cluster {
+    let mut ends = 0;
+    Cluster::scripted(move |_, message| {
+        ends += usize::from(is_end(message));
+        if writes(message, 5) || is_end(message) && ends < heard { Fate::Lost } else { Fate::Fine }
+    })
+}
+
+#[test]
+fn timed_out_edit_is_not_applied_when_it_arrives_late() {
+    let mut cluster = deaf(3);
+    let older = cluster.ask(write(b"older"));
+    assert!(is_timeout(&older), "{older:?}");
+    let newer = cluster.ask(write(b"newer one"));
+    assert!(is_done(&newer), "{newer:?}");
+    let (_, late) = cluster.sent.iter().find(|(_, message)| writes(message, 5)).cloned().expect("an edit");
+    let answer = cluster.come_late(&late);
+    assert_eq!(lengths(&cluster.edited), [9], "{answer:?}");
+}
+
+#[test]
+fn edits_queued_behind_a_timed_out_edit_are_applied() {
+    let mut cluster = deaf(3);
+    let calls = [&b"older"[..], b"behind", b"at last"].map(|data| cluster.call(write(data)));
+    let [older, behind, last] = calls.map(|call| cluster.settle(call));
+    assert!(is_timeout(&older) && is_done(&behind) && is_done(&last), "{older:?} {behind:?} {last:?}");
+    assert_eq!(lengths(&cluster.edited), [6, 7]);
+    cluster.drain();
+    for (name, size) in cluster.client.table_sizes().into_iter().filter(|(name, _)| *name != "packs") {
+        assert!(size < 5, "{size} {name}");
+    }
+}
+
+#[test]
+fn client_does_not_spin_while_waiting_for_a_pack() {
+    let mut begun = 0;
+    let mut cluster = Cluster::scripted(move |_, message| {
+        let begins = matches!(body(message), Some(MasterRequest::BeginPack { .. }));
+        begun += usize::from(begins);
+        if begins && begun < 40 { Fate::Lost } else { Fate::Fine }
+    });
+    let calls = [&b"one"[..], b"two"].map(|data| cluster.call(write(data)));
+    let mut turns = 0;
+    while calls.iter().any(|call| !cluster.answers.contains_key(call)) {
+        cluster.turn();
+        turns += 1;
+        assert!(turns < 300, "the client is spinning at {}", cluster.now);
+    }
+    assert!(cluster.now.0 > 6_000_000_000, "{}", cluster.now);
+    assert_eq!(lengths(&cluster.edited), [3, 3]);
+}
+
+#[test]
+fn edit_times_out_when_the_master_is_unreachable() {
+    let mut cluster = deaf(usize::MAX);
+    let older = cluster.ask(write(b"older"));
+    assert!(is_timeout(&older), "{older:?}");
+    assert!((60..=125).contains(&(cluster.now.0 / 1_000_000_000)), "gave up at {}", cluster.now);
+}
+
+#[test]
+fn expired_packs_are_not_reported_as_a_missing_file() {
+    let mut cluster = Cluster::scripted(|_, message| match body(message) {
+        Some(MasterRequest::OpenTail { .. }) => Fate::Refused(MasterError::NotFound("file-7".into())),
+        _ => Fate::Fine,
+    });
+    let result = cluster.ask(write(b"data"));
+    assert!(matches!(result, Err(ClientError::Master(MasterError::UploadGone(_)))), "{result:?}");
+    let is_begin = |message: &Message| matches!(body(message), Some(MasterRequest::BeginPack { .. }));
+    assert_eq!(cluster.count(is_begin), 4, "the client tries three more packs");
+}
+
+#[test]
+fn batched_calls_get_their_own_results_when_others_are_rejected() {
+    // The other calls queue behind the first one, which has to be retried.
+    let mut is_first = true;
+    let mut cluster = Cluster::scripted(move |_, message| {
+        let is_edit = matches!(body(message), Some(MasterRequest::Edit { .. }));
+        match is_edit && core::mem::take(&mut is_first) {
+            true => Fate::Refused(MasterError::Busy("one moment".into())),
+            false => Fate::Fine,
+        }
+    });
+    let write = |offset| FileEdit::Write { offset, data: Bytes::from_static(b"bytes") };
+    let of_file = |(file, offsets): (u64, &[u64])| {
+        let edits = offsets.iter().copied().map(write).collect();
+        ClientRequest::Edit { file: FileId(file), storage: (0, 0), pack_key: PackKey::default(), edits }
+    };
+    let first = cluster.call(of_file((9, &[0])));
+    let all: [(u64, &[u64]); 4] = [(1, &[REFUSED, 0, 10]), (2, &[0]), (3, &[0, REFUSED]), (4, &[0, 10])];
+    let calls = all.map(|one| cluster.call(of_file(one)));
+    let told = calls.map(|call| match cluster.settle(call) {
+        Ok(ClientResponse::Edited { content, .. }) => Some(content),
+        _ => None,
+    });
+    assert_eq!(told, [None, Some(FileId(2)), None, Some(FileId(4))]);
+    assert!(is_done(&cluster.settle(first)));
+    let of_record = |message: &Message| match body(message) {
+        Some(MasterRequest::Edit { edits, .. }) => edits.len(),
+        _ => 0,
+    };
+    assert_eq!(
+        cluster.sent.iter().map(|(_, message)| of_record(message)).max(),
+        Some(8),
+        "one request contains all edits"
+    );
+}
+
+/// Stores some small files, a moment later. Returns how many of them were packed.
+fn store_small(cluster: &mut Cluster) -> usize {
+    cluster.now = cluster.now + Span::from_ms(1_500);
+    let before = cluster.edited.len();
+    for _ in 0..5 {
+        cluster.put("/small", b"bytes", 5).unwrap();
+    }
+    cluster.edited.len() - before
+}
+
+/// The pack of an edit that was sent.
+fn pack_of((_, message): &(Address, Message)) -> Option<FileId> {
+    match body(message) {
+        Some(MasterRequest::Edit { pack, .. }) => Some(*pack),
+        _ => None,
+    }
+}
+
+/// Changes three files. Returns how many packs that took.
+fn change_three(cluster: &mut Cluster) -> usize {
+    let before = cluster.sent.len();
+    for _ in 0..3 {
+        let edits = Vec::from([FileEdit::Append { data: Bytes::from_static(b"bytes") }]);
+        let file = FileId(10_000 + cluster.sent.len() as u64);
+        assert!(is_done(&cluster.ask(ClientRequest::Edit {
+            file,
+            storage: (0, 0),
+            pack_key: PackKey::default(),
+            edits
+        })));
+    }
+    cluster.sent[before..].iter().filter_map(pack_of).collect::<BTreeSet<_>>().len()
+}
+
+#[test]
+fn client_shares_packs_once_tokens_support_byte_ranges() {
+    let mut cluster = Cluster::fine();
+    cluster.alone = true;
+    assert_eq!([(); 3].map(|()| store_small(&mut cluster)), [0; 3]);
+    assert_eq!(change_three(&mut cluster), 3);
+    cluster.alone = false;
+    assert!(store_small(&mut cluster) >= 4);
+    assert_eq!(change_three(&mut cluster), 1);
+}
+
+#[test]
+fn existing_pack_is_not_shared_after_authentication_is_enabled() {
+    let mut cluster = Cluster::fine();
+    assert_eq!(change_three(&mut cluster), 1);
+    cluster.alone = true;
+    // Zeros need their own pack, and opening it tells the client about the change.
+    let edits = Vec::from([FileEdit::Grow { from: 0, length: 9 }]);
+    assert!(is_done(&cluster.ask(ClientRequest::Edit {
+        file: FileId(9),
+        storage: (0, 0),
+        pack_key: PackKey::default(),
+        edits
+    })));
+    assert_eq!(store_small(&mut cluster), 0);
+    assert_eq!(change_three(&mut cluster), 3);
+}
+
+/// Appends `length` bytes to a file. Returns the pack that stores them.
+fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
+    let edits = Vec::from([FileEdit::Append { data: std::vec![7; length].into() }]);
+    assert!(is_done(&cluster.ask(ClientRequest::Edit {
+        file: FileId(file),
+        storage: (0, 0),
+        pack_key: PackKey::default(),
+        edits
+    })));
+    cluster.sent.iter().rev().find_map(pack_of).expect("an edit")
+}
+
+#[test]
+fn large_files_get_their_own_packs_and_idle_ones_are_limited() {
+    let mut cluster = Cluster::new(ClientConfig::default(), |_, _| Fate::Fine);
+    cluster.capacity = 64 << 20;
+    let shared = add(&mut cluster, 1, 5);
+    let own = add(&mut cluster, 1, 8 << 20);
+    assert_ne!(own, shared);
+    assert_eq!([add(&mut cluster, 2, 5), add(&mut cluster, 1, 5)], [shared, own]);
+    for file in 3..7 {
+        assert!(![shared, own].contains(&add(&mut cluster, file, 8 << 20)));
+    }
+    assert_eq!(cluster.count(is_end), 2);
+}
+
+#[test]
+fn no_long_batch_is_sent_to_a_chunk_that_is_known_to_be_too_full() {
+    let mut cluster = Cluster::fine();
+    for _ in 0..3 {
+        add(&mut cluster, 1, 50);
+    }
+    let chunk = |(_, message): &(_, Message)| match message {
+        Message::Append(AppendMessage::Batch { chunk, payload, .. }) if payload.offset == 0 => Some(*chunk),
+        _ => None,
+    };
+    let chunks: Vec<_> = cluster.sent.iter().filter_map(chunk).collect();
+    assert!(matches!(chunks[..], [first, second, third] if first == second && second != third), "{chunks:?}");
+}

@@ -1,0 +1,451 @@
+//! Uploads one file. A window of buffered bytes is split into frames and streamed into consecutive chunks.
+//!
+//! Chunks form the file in the order of their ordinals, so a chunk receives data only when the length of
+//! every earlier chunk is certain: sealed, or fully committed and being sealed. The grant for the next chunk
+//! is fetched while the current one drains. After any failure the chunk is sealed at the length that its
+//! replicas agree on, and the remaining bytes go into the next chunk.
+
+mod buffer;
+mod chunk_stream;
+mod pump;
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use bytes::Bytes;
+
+use self::buffer::SendBuffer;
+use self::chunk_stream::{Phase, Stream};
+use super::action::{Context, Origin};
+use super::retry::pause;
+use super::suspects::{Suspects, suspects_after_timeout};
+use super::{ClientResponse, ClientResult};
+use cairn_core_types::config::{ClientConfig, ms};
+use cairn_core_types::error::{ChunkError, ClientError, MasterError};
+use cairn_core_types::id::{CallId, ChunkId, ChunkVersion, HandleId, Peer, ServerId, UploadId, WriterId};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::{AppendMessage, Grant, Identity, MasterReply, MasterRequest, SealedChunk};
+use cairn_core_types::payload::MAX_PAYLOAD;
+use cairn_core_types::reached;
+use cairn_core_types::time::Time;
+
+/// A file being written.
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    /// The identity that will own the file.
+    pub(super) identity: Arc<Identity>,
+    handle: HandleId,
+    upload: UploadId,
+    writer: WriterId,
+    buffer: SendBuffer,
+    /// Writes that don't fit into the window yet, in order.
+    waiting: VecDeque<(CallId, Bytes)>,
+    streams: VecDeque<Stream>,
+    next_ordinal: u32,
+    /// The total length of the sealed chunks.
+    sealed_bytes: u64,
+    closing: Option<CallId>,
+    completing: bool,
+    /// `CompleteUpload` has been sent.
+    completion_sent: bool,
+    /// The fatal error, which every later call also returns.
+    failed: Option<ClientError>,
+    /// The writer has finished and its handle can be removed.
+    pub(super) gone: bool,
+    avoid: Suspects,
+    /// When bytes were last committed, or work started.
+    progress: Time,
+    /// The number of consecutive chunks that failed without progress.
+    consecutive_failures: u32,
+    /// The latest failure, for the error message.
+    last_failure: Option<String>,
+    /// When a request last referred to the upload, which keeps it alive.
+    named: Time,
+    /// The number of chunks abandoned before they were full.
+    pub(super) recoveries: u64,
+}
+
+impl Writer {
+    pub(super) fn new(
+        (handle, upload, writer): (HandleId, UploadId, WriterId),
+        identity: Arc<Identity>,
+        config: &ClientConfig,
+        now: Time,
+    ) -> Writer {
+        let buffer = SendBuffer::new(config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize);
+        Writer { identity, handle, upload, writer, buffer, progress: now, named: now, ..Writer::default() }
+    }
+
+    pub(super) fn on_write(&mut self, cx: &mut Context<'_>, call: CallId, data: Bytes) {
+        if let Some(error) = &self.failed {
+            return cx.reply(call, Err(error.clone()));
+        }
+        if self.closing.is_some() {
+            return cx.reply(call, Err(ClientError::BadHandle));
+        }
+        self.waiting.push_back((call, data));
+        self.pump(cx);
+    }
+
+    pub(super) fn on_close(&mut self, cx: &mut Context<'_>, call: CallId) {
+        if self.closing.is_some() {
+            return cx.reply(call, Err(ClientError::BadHandle));
+        }
+        self.closing = Some(call);
+        if let Some(error) = self.failed.clone() {
+            return self.respond_to_close(cx, Err(error), true);
+        }
+        if self.buffer.held() == 0 {
+            self.progress = cx.now;
+        }
+        self.pump(cx);
+    }
+
+    pub(super) fn on_abort(&mut self, cx: &mut Context<'_>, call: CallId) {
+        self.fail(cx, ClientError::BadHandle);
+        if !self.gone {
+            self.abort_upload(cx);
+            self.gone = true;
+        }
+        cx.reply(call, Ok(ClientResponse::Done));
+    }
+
+    /// Handles the master's response about chunk `ordinal`.
+    pub(super) fn on_chunk_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        ordinal: u32,
+        result: Result<MasterReply, ClientError>,
+    ) {
+        let Some(index) = self.streams.iter().position(|s| s.ordinal == ordinal && s.asked) else { return };
+        match (result, self.streams[index].phase) {
+            (Ok(MasterReply::Grant(grant)), Phase::Opening) => self.on_grant(cx, index, grant),
+            (Ok(MasterReply::Sealed(sealed)), Phase::Opening | Phase::Sealing) => {
+                self.on_sealed(cx, index, sealed);
+            }
+            (Err(ClientError::Master(error)), _) => self.on_refusal(cx, index, error),
+            (Err(error), _) => {
+                let error = match self.last_failure.take() {
+                    Some(last_failure) => ClientError::WriteRefused(last_failure),
+                    None => error,
+                };
+                self.fail(cx, error);
+            }
+            (Ok(reply), phase) => {
+                let text = format!("unexpected response for chunk {ordinal} in phase {phase:?}: {reply:?}");
+                self.fail(cx, ClientError::Master(MasterError::Protocol(text)));
+            }
+        }
+        self.pump(cx);
+    }
+
+    fn on_grant(&mut self, cx: &mut Context<'_>, index: usize, grant: Grant) {
+        let stream = &mut self.streams[index];
+        let valid =
+            !grant.addresses.is_empty() && grant.members.len() == grant.addresses.len() && grant.capacity > 0;
+        if !valid {
+            let error = MasterError::Protocol(format!("the grant of {} is not usable", grant.chunk));
+            return self.fail(cx, ClientError::Master(error));
+        }
+        let primary = Peer::Dial(grant.addresses[0].clone());
+        let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: self.writer };
+        stream.grant = Some(grant);
+        stream.phase = Phase::Writing;
+        stream.asked = false;
+        stream.waiting_since = cx.now;
+        cx.send(primary, open);
+    }
+
+    fn on_sealed(&mut self, cx: &mut Context<'_>, index: usize, sealed: SealedChunk) {
+        let Some(stream) = self.streams.remove(index) else { return };
+        let named = stream.grant.as_ref().is_none_or(|grant| grant.chunk == sealed.chunk);
+        if !named || sealed.length < stream.committed || sealed.length > stream.sent {
+            let text = format!(
+                "{} was sealed at {} bytes, but {} were committed of {} sent to {:?}",
+                sealed.chunk,
+                sealed.length,
+                stream.committed,
+                stream.sent,
+                stream.grant.map(|g| g.chunk),
+            );
+            cx.note(Level::Alarm, text.clone());
+            return self.fail(cx, ClientError::WriteRefused(text));
+        }
+        self.sealed_bytes += sealed.length;
+        let base = stream.base.unwrap_or(self.buffer.sent());
+        if sealed.length < stream.sent {
+            reached!("client.resumed_below_sent");
+            if sealed.length > stream.committed {
+                reached!("client.resumed_above_committed");
+            }
+        }
+        if sealed.length > stream.committed || stream.is_settled() && stream.sent > 0 {
+            self.note_progress(cx);
+        }
+        if stream.committed < stream.sent {
+            let resume = base + sealed.length;
+            self.buffer.release(resume);
+            self.buffer.rewind(resume);
+        }
+    }
+
+    fn on_refusal(&mut self, cx: &mut Context<'_>, index: usize, error: MasterError) {
+        let passing = matches!(error, MasterError::NotEnoughServers { .. } | MasterError::QuorumLost { .. });
+        if !passing {
+            return self.fail(cx, ClientError::Master(error));
+        }
+        reached!("client.write_refused_for_now");
+        if cx.now >= self.progress + cx.timeout() {
+            reached!("client.write_refused");
+            return self.fail(cx, ClientError::WriteRefused(error.to_string()));
+        }
+        if self.last_failure.is_none() {
+            cx.note(Level::Info, error.to_string());
+        }
+        self.last_failure = Some(error.to_string());
+        let stream = &mut self.streams[index];
+        stream.asked = false;
+        stream.due = cx.now + pause(stream.attempt, cx.config.retry_ms, cx.rng);
+        stream.attempt += 1;
+    }
+
+    /// Handles the response to [`MasterRequest::KeepUpload`].
+    pub(super) fn on_keep_upload_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Result<MasterReply, ClientError>,
+    ) {
+        if let Err(error @ ClientError::Master(MasterError::UploadGone(_))) = result
+            && !self.completing
+        {
+            self.fail(cx, error);
+        }
+    }
+
+    /// Handles the response to [`MasterRequest::CompleteUpload`].
+    pub(super) fn on_complete_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Result<MasterReply, ClientError>,
+    ) {
+        match result {
+            Ok(MasterReply::Status(status)) => {
+                self.respond_to_close(cx, Ok(ClientResponse::Status(status)), false);
+            }
+            Ok(reply) => {
+                let text = format!("unexpected response to completing the upload: {reply:?}");
+                self.respond_to_close(cx, Err(ClientError::Master(MasterError::Protocol(text))), false);
+            }
+            Err(ClientError::Master(_)) if !self.streams.is_empty() => {
+                // The seal may have failed. Request it separately, which yields a more specific error.
+                reached!("client.seals_alone");
+                self.completing = false;
+                for stream in &mut self.streams {
+                    stream.attempt = 1;
+                }
+                self.pump(cx);
+            }
+            Err(error) => {
+                // After a timeout the file may already exist. A rejection means that it does not.
+                let refused = matches!(error, ClientError::Master(_));
+                self.respond_to_close(cx, Err(error), refused);
+            }
+        }
+    }
+
+    /// Handles a commit reported by a chunk's primary.
+    pub(super) fn on_committed(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &Peer,
+        (chunk, version): (ChunkId, ChunkVersion),
+        end: u64,
+        everywhere: u64,
+    ) {
+        let Some(index) = self.find(chunk, version) else { return };
+        let stream = &mut self.streams[index];
+        if !stream.is_primary(from) || end > stream.sent {
+            return;
+        }
+        stream.everywhere = stream.everywhere.max(everywhere.min(end));
+        if stream.everywhere == stream.sent {
+            stream.hasten(cx.now);
+        }
+        if stream.phase != Phase::Writing {
+            return self.pump(cx);
+        }
+        if end > stream.committed {
+            stream.committed = end;
+            stream.waiting_since = cx.now;
+            let base = stream.base.unwrap_or(0);
+            self.buffer.release(base + end);
+            self.note_progress(cx);
+        }
+        self.pump(cx);
+    }
+
+    /// Handles a failure reported by a chunk's primary.
+    pub(super) fn on_failed(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &Peer,
+        (chunk, version): (ChunkId, ChunkVersion),
+        server: ServerId,
+        error: &ChunkError,
+    ) {
+        let Some(index) = self.find(chunk, version) else { return };
+        if !self.streams[index].is_primary(from) {
+            return;
+        }
+        if self.streams[index].phase != Phase::Writing {
+            self.streams[index].hasten(cx.now);
+            return self.pump(cx);
+        }
+        reached!("client.append_failed");
+        let culprit = match error {
+            ChunkError::ReplicaLost { server, .. } => *server,
+            _ => server,
+        };
+        self.give_up_chunk(cx, index, [culprit], error.to_string());
+        self.pump(cx);
+    }
+
+    /// Handles a lost connection to a chunkserver.
+    pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
+        let mut lost = false;
+        for index in 0..self.streams.len() {
+            // Abandoning a chunk may fail the writer, which clears all streams.
+            let Some(stream) = self.streams.get(index) else { break };
+            if stream.phase == Phase::Sealing && stream.is_primary(peer) {
+                if let Some(stream) = self.streams.get_mut(index) {
+                    stream.hasten(cx.now);
+                }
+                lost = true;
+            } else if stream.phase == Phase::Writing && stream.is_primary(peer) {
+                reached!("client.primary_lost");
+                let primary = stream.grant.as_ref().and_then(|grant| Some(grant.members.first()?.server));
+                self.give_up_chunk(cx, index, primary, format!("connection to {peer} was lost"));
+                lost = true;
+            }
+        }
+        if lost {
+            self.pump(cx);
+        }
+    }
+
+    pub(super) fn on_wake(&mut self, cx: &mut Context<'_>) {
+        let limit = ms(cx.config.append_timeout_ms.max(1));
+        for index in 0..self.streams.len() {
+            let Some(stream) = self.streams.get(index) else { break };
+            let stuck = stream.phase == Phase::Writing
+                && stream.sent > stream.committed
+                && cx.now >= stream.waiting_since + limit;
+            if stuck {
+                reached!("client.append_timed_out");
+                let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
+                let suspects = stream.grant.as_ref().map(suspects_after_timeout).unwrap_or_default();
+                self.give_up_chunk(cx, index, suspects, text);
+            }
+        }
+        self.pump(cx);
+        if self.failed.is_none() && !self.completing && cx.now >= self.keep_at(cx.config) {
+            self.named = cx.now;
+            let deadline = cx.now + ms(cx.config.keep_upload_ms);
+            cx.ask(MasterRequest::KeepUpload { upload: self.upload }, Origin::Keep(self.handle), deadline);
+        }
+    }
+
+    /// When to call [`Writer::on_wake`].
+    pub(super) fn next_wake(&self, config: &ClientConfig) -> Option<Time> {
+        if self.failed.is_some() || self.completing {
+            return None;
+        }
+        let streams = self.streams.iter().filter_map(|stream| match stream.phase {
+            Phase::Opening | Phase::Sealing => (!stream.asked).then_some(stream.due),
+            Phase::Writing => (stream.sent > stream.committed)
+                .then(|| stream.waiting_since + ms(config.append_timeout_ms.max(1))),
+        });
+        streams.chain([self.keep_at(config)]).min()
+    }
+
+    fn keep_at(&self, config: &ClientConfig) -> Time {
+        self.named + ms(config.keep_upload_ms.max(1))
+    }
+
+    /// Returns the index of a chunk in `streams`.
+    pub(super) fn find(&self, chunk: ChunkId, version: ChunkVersion) -> Option<usize> {
+        let matches = |grant: &Grant| grant.chunk == chunk && grant.version == version;
+        self.streams.iter().position(|s| s.grant.as_ref().is_some_and(matches))
+    }
+
+    fn note_progress(&mut self, cx: &Context<'_>) {
+        self.progress = cx.now;
+        self.consecutive_failures = 0;
+        self.last_failure = None;
+    }
+
+    /// Seals a chunk before it is full. The next chunks avoid the `suspects` for a while.
+    fn give_up_chunk(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: usize,
+        suspects: impl IntoIterator<Item = ServerId>,
+        why: String,
+    ) {
+        let stream = &mut self.streams[index];
+        let Some(grant) = &stream.grant else { return };
+        cx.note(Level::Warn, format!("sealing {} early: {why}", grant.chunk));
+        self.avoid.add(cx, suspects);
+        stream.seal(cx.now);
+        self.consecutive_failures += 1;
+        self.recoveries += 1;
+        let stream = &self.streams[index];
+        if stream.base.unwrap_or(0) + stream.committed == self.buffer.end() && self.buffer.held() == 0 {
+            // A failure after all data was committed does not count as a lack of progress.
+            self.progress = cx.now;
+        }
+        if cx.now >= self.progress + cx.timeout() {
+            reached!("client.write_refused");
+            return self.fail(cx, ClientError::WriteRefused(why));
+        }
+        self.last_failure = Some(why);
+    }
+
+    /// Fails all waiting and later calls with `error`.
+    fn fail(&mut self, cx: &mut Context<'_>, error: ClientError) {
+        if self.failed.is_some() {
+            return;
+        }
+        for (call, _) in core::mem::take(&mut self.waiting) {
+            cx.reply(call, Err(error.clone()));
+        }
+        self.streams.clear();
+        self.buffer.clear();
+        let error = match error {
+            ClientError::Master(_) | ClientError::WriteRefused(_) if self.completion_sent => {
+                // A delayed copy of the `CompleteUpload` request may still be executed.
+                reached!("client.offer_outstanding");
+                ClientError::Timeout(format!("the file may or may not have been created: {error}"))
+            }
+            error => error,
+        };
+        self.failed = Some(error.clone());
+        self.respond_to_close(cx, Err(error), true);
+    }
+
+    fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult, abort: bool) {
+        if let Some(call) = self.closing.take() {
+            cx.reply(call, result);
+            self.gone = true;
+            if abort {
+                self.abort_upload(cx);
+            }
+        }
+    }
+
+    fn abort_upload(&self, cx: &mut Context<'_>) {
+        let deadline = cx.now + cx.timeout();
+        cx.ask(MasterRequest::AbortUpload { upload: self.upload }, Origin::Ignored, deadline);
+    }
+}

@@ -1,0 +1,88 @@
+//! The state of one chunk of an upload, from the request for its grant to its seal.
+
+use cairn_core_types::id::{Address, Peer};
+use cairn_core_types::message::Grant;
+use cairn_core_types::time::Time;
+
+/// The phase of a chunk's life cycle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Waiting for a grant from the master.
+    #[default]
+    Opening,
+    /// Records may be sent.
+    Writing,
+    /// Waiting for the master to seal it.
+    Sealing,
+}
+
+/// One chunk in progress. Offsets are relative to the chunk.
+#[derive(Debug, Default)]
+pub(super) struct Stream {
+    pub(super) ordinal: u32,
+    pub(super) phase: Phase,
+    pub(super) grant: Option<Grant>,
+    /// The file offset of its first byte. Set when the lengths of all earlier chunks are known, just before
+    /// its first record.
+    pub(super) base: Option<u64>,
+    pub(super) records: u64,
+    pub(super) sent: u64,
+    pub(super) committed: u64,
+    /// The length that every replica has acknowledged as READY.
+    pub(super) everywhere: u64,
+    /// When the oldest uncommitted record was sent, or the last commit arrived.
+    pub(super) waiting_since: Time,
+    /// When to send the request to the master, and whether it was sent.
+    pub(super) due: Time,
+    pub(super) asked: bool,
+    pub(super) attempt: u32,
+}
+
+impl Stream {
+    pub(super) fn new(ordinal: u32, due: Time) -> Stream {
+        Stream { ordinal, waiting_since: due, due, ..Stream::default() }
+    }
+
+    /// Returns the address to which records are sent.
+    pub(super) fn primary(&self) -> Option<&Address> {
+        self.grant.as_ref()?.addresses.first()
+    }
+
+    pub(super) fn is_primary(&self, peer: &Peer) -> bool {
+        matches!(peer, Peer::Dial(address) if self.primary() == Some(address))
+    }
+
+    /// Returns the number of bytes that the chunk can still accept.
+    pub(super) fn room(&self) -> u64 {
+        match (&self.grant, self.phase) {
+            (Some(grant), Phase::Writing) => grant.capacity.saturating_sub(self.sent),
+            _ => 0,
+        }
+    }
+
+    /// Returns whether the final length is known before the seal: the chunk accepts no more data, and a seal
+    /// retains all committed bytes.
+    pub(super) fn is_settled(&self) -> bool {
+        self.phase == Phase::Sealing && self.committed == self.sent
+    }
+
+    /// Whether everything that fits was sent and committed.
+    pub(super) fn is_full(&self) -> bool {
+        self.phase == Phase::Writing && self.room() == 0 && self.committed == self.sent
+    }
+
+    /// Schedules the seal request for `due`.
+    pub(super) fn seal(&mut self, due: Time) {
+        self.phase = Phase::Sealing;
+        self.asked = false;
+        self.attempt = 0;
+        self.due = due;
+    }
+
+    /// Stops delaying the seal for the slowest replica.
+    pub(super) fn hasten(&mut self, now: Time) {
+        if self.phase == Phase::Sealing && !self.asked && self.attempt == 0 {
+            self.due = self.due.min(now);
+        }
+    }
+}

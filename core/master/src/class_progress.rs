@@ -1,0 +1,181 @@
+//! Storage class queries on the leader: whether the cluster can provide a class, and how far files are from
+//! being stored in theirs.
+
+use alloc::collections::BTreeSet;
+
+use crate::balance::Balancer;
+use crate::class_scan::{ClassScan, Conflict};
+use crate::cluster::Cluster;
+use crate::cluster::candidates::tier;
+use crate::compaction::Compaction;
+use crate::context::Context;
+use crate::context::outbox::Outbox;
+use crate::seal::Seals;
+use crate::stripes::{Stripes, shards};
+use cairn_core_catalog::ChunkTarget;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::message::{ClassProgress, Identity, MasterReply, Medium, StorageClass};
+
+/// The number of names and chunks that are examined for one page of results.
+const PAGE_BUDGET: usize = 2_000;
+
+/// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct AwaitedTails {
+    /// Only chunks older than the latest change of a class are sealed, so that polling does not cut an active writer's chunks short again and again.
+    before: Option<ChunkId>,
+    to_seal: BTreeSet<ChunkId>,
+}
+
+/// The components that one progress query consults. It also speeds up the class scan and requests seals for the files that it finds pending.
+pub(crate) struct ProgressCheck<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) stripes: &'a Stripes,
+    pub(crate) balancer: &'a Balancer,
+    pub(crate) seals: &'a Seals,
+    pub(crate) compaction: &'a Compaction,
+    pub(crate) scan: &'a mut ClassScan,
+    pub(crate) awaited: &'a mut AwaitedTails,
+}
+
+impl ProgressCheck<'_> {
+    /// [`cairn_core_types::message::MasterRequest::CheckClass`].
+    pub(super) fn class_progress(
+        &mut self,
+        identity: &Identity,
+        path: &str,
+        after: Option<FileId>,
+    ) -> Result<MasterReply, MasterError> {
+        let top = self.cx.catalog.found_at(identity, path)?;
+        if self.cluster.awaits_reports(self.cx) {
+            return Err(self.cx.awaiting_reports());
+        }
+        // If the cursor's entry has been removed, its successor is unknown, so start over.
+        let mut next = match after.filter(|after| self.cx.catalog.is_below(*after, top)) {
+            Some(after) => self.cx.catalog.next_below(top, after),
+            None => Some(top),
+        };
+        let (mut progress, mut looks) = (ClassProgress::default(), 0);
+        while let Some(name) = next {
+            looks += 1 + self.count_file(self.cx.catalog.resolve_hard_link(name), &mut progress);
+            next = self.cx.catalog.next_below(top, name);
+            if looks >= PAGE_BUDGET {
+                progress.next = next.map(|_| name);
+                break;
+            }
+        }
+        Ok(MasterReply::ClassProgress(progress))
+    }
+
+    /// Adds a file to `progress`, and returns its number of chunks.
+    fn count_file(&mut self, file: FileId, progress: &mut ClassProgress) -> usize {
+        let mut is_due = false;
+        if let Some((tail, ..)) = self.cx.catalog.tail(file) {
+            is_due = self.cx.catalog.must_raise_tail(file);
+            let in_memory = self.cluster.must_leave_memory(self.cx, file, tail);
+            progress.pending += u64::from(is_due || in_memory || self.cluster.could_widen(self.cx, tail));
+            progress.in_memory += u64::from(in_memory);
+        }
+        let wishes = self.cx.catalog.chunk_targets_of(file, self.cx.wall.at(self.cx.now));
+        let (bytes, encoded) = self.cx.catalog.encoded_share(file);
+        (progress.bytes, progress.coded_bytes) =
+            (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(encoded));
+        self.count_unencoded(file, bytes.saturating_sub(encoded), progress);
+        let mut awaits_scan = false;
+        for ChunkTarget { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none())
+        {
+            let (locations, expected) = (&self.cluster.locations, self.cx.expected(*id));
+            if !locations.is_readable(*id, expected) {
+                *if shards::is_recoverable(self.cx, self.cluster, *id) {
+                    &mut progress.pending
+                } else {
+                    &mut progress.missing
+                } += 1;
+                continue;
+            }
+            let is_held = asked != goal && self.scan.is_held(*id);
+            // For a shared chunk, it is not yet known what the other files require.
+            let changes = *goal != chunk.keeping() || asked != goal && !is_held && !chunk.in_parts;
+            let (good, replicas) = (locations.good(*id, expected), locations.replicas(*id, expected));
+            let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
+            let is_ephemeral = chunk.class == StorageClass::Scratch
+                || good <= goal.replicas / 2
+                    && !locations.is_memory_durable()
+                    && media.clone().any(|m| m == Some(Medium::Ram));
+            let in_memory = is_ephemeral && goal.class != StorageClass::Scratch;
+            let moves =
+                self.balancer.moves_to_media(self.cx) && media.any(|m| tier(m, goal.class, false) != Some(0));
+            let cools = asked.class == StorageClass::Cold
+                && !chunk.is_encoded()
+                && match chunk.class {
+                    // A chunk that is leaving a stripe becomes a candidate again when that stripe has ended.
+                    StorageClass::Cold => !self.stripes.is_idle() || chunk.group.is_some(),
+                    _ if !chunk.in_parts || is_held => false,
+                    _ => match self.scan.conflict(*id) {
+                        Some(Conflict::Mixed) => self.compaction.will_separate(*id),
+                        Some(Conflict::Replicated) => false,
+                        None => {
+                            awaits_scan = true;
+                            true
+                        }
+                    },
+                };
+            let lacks = good < if chunk.is_encoded() { 1 } else { goal.replicas };
+            is_due |= changes;
+            let has_surplus = locations.index().is_over_replicated(*id)
+                && !chunk.group.is_some_and(|(stripe, _)| self.stripes.is_crowded(stripe));
+            progress.pending += u64::from(changes || moves || cools || lacks || has_surplus);
+            progress.in_memory += u64::from(in_memory);
+            progress.held += u64::from(is_held);
+        }
+        if is_due {
+            self.scan.prioritize(file);
+        } else if awaits_scan {
+            self.scan.wake();
+        }
+        wishes.len()
+    }
+
+    /// Counts the `unencoded` bytes of a file by reason, and as pending those chunks that will be encoded once they are sealed or compacted.
+    fn count_unencoded(&mut self, file: FileId, unencoded: u64, progress: &mut ClassProgress) {
+        let Some(young) = self.cx.catalog.first_young_chunk(file, self.cx.wall.at(self.cx.now)) else {
+            progress.other_class_bytes = progress.other_class_bytes.saturating_add(unencoded);
+            return;
+        };
+        let before = young.min(*self.awaited.before.get_or_insert(self.cx.catalog.next_chunk()));
+        let tail = self.cx.catalog.tail(file).map(|(chunk, ..)| (chunk, 0));
+        for (id, bytes) in self.cx.catalog.bytes_by_chunk(file).into_iter().chain(tail) {
+            let Some(chunk) = self.cx.catalog.chunk(id).filter(|chunk| !chunk.is_encoded()) else { continue };
+            let length = chunk.sealed(id).map(|sealed| sealed.length);
+            if length.is_none() && id < before && self.seals.is_stuck(self.cx, self.cluster, id).is_none() {
+                self.awaited.to_seal.insert(id);
+                progress.pending += 1;
+            } else if self.compaction.is_encoding(id) && chunk.class != StorageClass::Cold {
+                progress.pending += 1;
+            }
+            let reason = match (length, chunk.class) {
+                (Some(length), StorageClass::Cold) if length < self.cx.config.cold_least_bytes => {
+                    &mut progress.short_bytes
+                }
+                (Some(_), StorageClass::Cold) => &mut progress.unmatched_bytes,
+                (Some(_), _) if id < young => &mut progress.shared_bytes,
+                _ => &mut progress.young_bytes,
+            };
+            *reason = reason.saturating_add(bytes);
+        }
+    }
+}
+
+impl AwaitedTails {
+    pub(super) fn on_class_set(&mut self, next_chunk: ChunkId) {
+        self.before = Some(next_chunk);
+    }
+
+    pub(super) fn seal_awaited_tails(&mut self, out: &mut Outbox) {
+        for chunk in core::mem::take(&mut self.to_seal) {
+            out.want_seal(chunk);
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! A background scan that finds files that are not stored as their storage class requires.
+//!
+//! The scan starts with the subtree whose class was set last. It then cycles through all files indefinitely,
+//! because files also move between directories. A new leader therefore needs no persistent work list.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem::take;
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::context::outbox::Outbox;
+use cairn_core_catalog::command::{Change, ChunkGoal, MAX_DELETED, MAX_TARGET_CHANGES};
+use cairn_core_catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_snapshot};
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::message::{FileToDelete, Keeping, StorageClass};
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time, UnixMs};
+
+/// The maximum number of subtrees that are queued for priority scanning.
+const MAX_DUE: usize = 1_000;
+/// The interval between steps while the scan is finding work. Afterwards it runs with the other background
+/// steps.
+const STEP_INTERVAL: Span = Span::from_ms(20);
+/// The maximum number of chunks in one search through the snapshots.
+const MAX_UNCHECKED: usize = 100_000;
+/// How long a `scratch` file whose in-memory data was lost keeps its name, so that its owner can notice the
+/// loss.
+const LOST_FILE_TTL: Span = Span::from_ms(24 * 60 * 60 * 1000);
+
+/// Chunks that are stored better than their files require, but predate a snapshot that may still need them
+/// that way.
+#[derive(Clone, Debug, Default, Hash)]
+struct Older {
+    /// Chunks that have not been searched for in the snapshots yet.
+    unchecked: BTreeMap<ChunkId, ChunkGoal>,
+    /// Chunks that a snapshot is known to reference.
+    held: BTreeSet<ChunkId>,
+    /// The number of deleted snapshots when `held` was computed. `held` is valid only while this number is
+    /// unchanged.
+    dropped: u64,
+}
+
+impl Older {
+    /// Queues a chunk for the snapshot search. Returns `false` if a snapshot is known to reference it, so
+    /// that it cannot be downgraded.
+    fn note(&mut self, goal: ChunkGoal) -> bool {
+        let is_open = !self.held.contains(&goal.chunk);
+        if is_open && self.unchecked.len() < MAX_UNCHECKED {
+            self.unchecked.insert(goal.chunk, goal);
+        }
+        is_open
+    }
+}
+
+/// Why a shared chunk is stored better than some of its files need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Conflict {
+    /// Its files have different classes. Compaction separates them.
+    Mixed,
+    /// Some of its files are due for erasure coding, and younger or deleted ones need replicas.
+    Replicated,
+}
+
+/// The position and findings of the scan.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct ClassScan {
+    /// Directories to scan first, each with the name at which to resume.
+    due: Vec<(FileId, String)>,
+    /// The cursor of the scan over all files.
+    next: FileId,
+    /// What files require of the chunks that they share, collected in this round.
+    demands: BTreeMap<ChunkId, SharedDemand>,
+    /// The conflicts found in the last complete round.
+    conflicts: BTreeMap<ChunkId, Conflict>,
+    /// Shared chunks that were stored better than any file required in the last round, each with the lower
+    /// requirement and its referenced bytes.
+    spare: BTreeMap<ChunkId, (Keeping, u64)>,
+    older: Older,
+    /// Files whose in-memory data is lost, with the time at which that was detected.
+    lost: BTreeMap<FileId, Time>,
+    next_step: Time,
+    /// Whether a `SetGoals` record is proposed but not yet applied.
+    ordering: bool,
+    /// Whether the last complete round found nothing.
+    is_over: bool,
+    /// Whether the current round has found anything.
+    found: bool,
+    /// Whether a class changed during this round. If so, `demands` may understate what files require.
+    is_invalidated: bool,
+}
+
+impl ClassScan {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {
+        [
+            ("demands on shared chunks", self.demands.len()),
+            ("directories to walk through", self.due.len()),
+            ("chunks that snapshots hold", self.older.held.len()),
+            ("chunks to look for in snapshots", self.older.unchecked.len()),
+        ]
+    }
+
+    /// Scans a file or directory first, because its storage class was set.
+    pub(crate) fn begin_at(&mut self, id: FileId) {
+        self.prioritize(id);
+        self.is_invalidated = true;
+        self.older.unchecked.clear();
+        self.conflicts.clear();
+    }
+
+    /// Marks the demands on a chunk as out of date, because compaction moved an extent out of it.
+    pub(crate) fn on_moved_from(&mut self, chunk: ChunkId) {
+        self.demands.entry(chunk).and_modify(|demand| demand.is_stale = true);
+        // The extent may have been the last one that a snapshot had in the chunk.
+        self.older.held.remove(&chunk);
+        self.older.unchecked.remove(&chunk);
+        if self.conflicts.remove(&chunk).is_some() {
+            self.wake();
+        }
+    }
+
+    /// Runs at full speed until a whole round finds nothing.
+    pub(crate) fn wake(&mut self) {
+        (self.is_over, self.found) = (false, true);
+    }
+
+    pub(crate) fn conflict(&self, chunk: ChunkId) -> Option<Conflict> {
+        self.conflicts.get(&chunk).copied()
+    }
+
+    /// Chunks that hold files of different classes.
+    pub(crate) fn mixed(&self) -> impl Iterator<Item = ChunkId> {
+        self.conflicts.iter().filter(|(_, it)| **it == Conflict::Mixed).map(|(chunk, _)| *chunk)
+    }
+
+    /// Scans a file or directory first, because a client is waiting for it.
+    pub(crate) fn prioritize(&mut self, id: FileId) {
+        // If the queue is full, the next round covers it.
+        if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
+            self.due.push((id, String::new()));
+        }
+        self.wake();
+    }
+
+    /// Returns the chunks that can be downgraded if no snapshot references them.
+    pub(crate) fn unchecked(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
+        &self.older.unchecked
+    }
+
+    /// Records the result of searching the snapshots for those chunks.
+    pub(crate) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
+        if dropped == self.older.dropped {
+            self.older.held.extend(held.iter().filter(|chunk| self.older.unchecked.contains_key(chunk)));
+        }
+        self.older.unchecked.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
+    }
+
+    /// Returns whether a snapshot is known to prevent downgrading a chunk.
+    pub(crate) fn is_held(&self, chunk: ChunkId) -> bool {
+        self.older.held.contains(&chunk)
+    }
+
+    /// Schedules the next step, one interval after `now`.
+    pub(crate) fn rest(&mut self, now: Time) {
+        self.next_step = now + STEP_INTERVAL;
+    }
+
+    pub(crate) fn on_ordered(&mut self) {
+        self.ordering = false;
+    }
+
+    /// Examines up to `budget` entries. Returns the files whose storage must change and, at the end of a
+    /// round, the shared chunks to downgrade.
+    fn step(
+        &mut self,
+        catalog: &Catalog,
+        budget: usize,
+        (now, at, is_lost): (Time, UnixMs, Option<impl Fn(ChunkId) -> bool>),
+    ) -> (Vec<FileId>, Vec<ChunkGoal>) {
+        let (dropped, _) = catalog.snapshot_only_state();
+        if core::mem::replace(&mut self.older.dropped, dropped) != dropped {
+            self.older.held.clear();
+        }
+        let (mut files, mut looks) = (Vec::new(), 0);
+        while looks < budget && files.len() < MAX_TARGET_CHANGES {
+            let id = match self.next_due(catalog) {
+                Some(Some(id)) => id,
+                // A directory, or a name that no longer exists.
+                Some(None) => {
+                    looks += 1;
+                    continue;
+                }
+                None => {
+                    let Some(id) = catalog.node_after(self.next) else {
+                        return (files, self.end_round(catalog));
+                    };
+                    self.next = FileId(id.0 + 1);
+                    id
+                }
+            };
+            let (is_right, parts) =
+                catalog.matches_class(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
+            looks += parts;
+            // A lost file cannot be recovered, so it keeps its class and stays recognizable as lost.
+            if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
+                self.lost.entry(id).or_insert(now);
+            } else if !is_right {
+                files.push(id);
+            }
+        }
+        (files, Vec::new())
+    }
+
+    /// Advances the priority queue. Returns `None` if it is empty, and `Some(None)` if this step yielded no
+    /// file.
+    fn next_due(&mut self, catalog: &Catalog) -> Option<Option<FileId>> {
+        let (directory, from) = self.due.pop()?;
+        if !catalog.is_directory(directory) {
+            return Some(Some(directory));
+        }
+        let next = catalog.entries_from(directory, &from).next();
+        if let Some((mut name, id)) = next {
+            name.push('\0');
+            self.due.push((directory, name));
+            self.due.push((catalog.resolve_hard_link(id), String::new()));
+        }
+        Some(None)
+    }
+
+    /// Ends a round. Returns the shared chunks to downgrade: those for which two consecutive rounds found the
+    /// same lower requirement.
+    fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
+        (self.next, self.is_over) = (FileId(0), !take(&mut self.found));
+        let (before, is_invalidated) = (take(&mut self.spare), take(&mut self.is_invalidated));
+        self.lost.retain(|file, _| !catalog.is_discarded(*file));
+        let mut goals = Vec::new();
+        if is_invalidated {
+            self.demands.clear();
+            return goals;
+        }
+        self.conflicts.clear();
+        for (id, users) in take(&mut self.demands) {
+            let Some(chunk) = catalog.chunk(id).filter(|chunk| chunk.in_parts && chunk.open().is_none())
+            else {
+                continue;
+            };
+            let Some(demand) = users.keeping() else { continue };
+            if users.is_stale {
+                self.is_over = false;
+            } else if users.is_mixed() {
+                self.conflicts.insert(id, Conflict::Mixed);
+            } else if users.wants_cold && demand.class != StorageClass::Cold {
+                self.conflicts.insert(id, Conflict::Replicated);
+            }
+            let Keeping { class, replicas } = chunk.keeping();
+            let less = Keeping { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
+            if less == chunk.keeping() {
+                continue;
+            }
+            let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: less };
+            if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES {
+                self.spare.insert(id, (less, chunk.refs));
+            } else if catalog.may_be_in_snapshot(id) {
+                match target_if_in_snapshot(less, chunk.keeping()) {
+                    keeping if keeping != chunk.keeping() => goals.push(ChunkGoal { keeping, ..goal }),
+                    _ => self.is_over &= !self.older.note(goal),
+                }
+            } else {
+                goals.push(goal);
+            }
+        }
+        goals
+    }
+
+    /// Whether the last full round found nothing to change.
+    pub(crate) fn is_over(&self) -> bool {
+        self.is_over
+    }
+
+    /// Returns the time of the next step, if the scan is still finding work.
+    pub(super) fn next_class_scan_step(&self, cx: &Context) -> Option<Time> {
+        let ClassScan { is_over, ordering, next_step, .. } = *self;
+        (cx.catalog.has_classes() && !is_over && !ordering && !cx.log.is_full()).then_some(next_step)
+    }
+
+    /// Runs one step of the scan, if a storage class was ever set.
+    pub(super) fn step_class_scan(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
+        if !cx.catalog.has_classes() || self.ordering || cx.log.is_full() {
+            return;
+        }
+        let budget = cx.config.step_budget as usize;
+        let (.., lost) = cluster.replica_counts(cx);
+        let is_lost = (lost > 0).then_some(|chunk| cluster.is_lost_scratch(cx, chunk));
+        let (files, chunks) = self.step(&cx.catalog, budget, (cx.now, cx.wall.at(cx.now), is_lost));
+        self.delete_lost(cx, cluster, out);
+        if files.is_empty() && chunks.is_empty() {
+            return;
+        }
+        reached!("walk.goals");
+        (self.ordering, self.found) = (true, true);
+        out.propose(Change::SetGoals { files, chunks });
+    }
+
+    /// Deletes `scratch` files that have been lost for a day. There may be many, so this runs only while the
+    /// scan is idle.
+    fn delete_lost(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
+        if !self.is_over || self.lost.is_empty() {
+            return;
+        }
+        let old: Vec<_> =
+            self.lost.extract_if(.., |_, since| cx.now >= *since + LOST_FILE_TTL).take(MAX_DELETED).collect();
+        let is_lost = |file: &FileId| cx.catalog.has_chunk(*file, |chunk| cluster.is_lost_scratch(cx, chunk));
+        let old = old.into_iter().map(|(file, _)| file).filter(is_lost);
+        let files: Vec<FileToDelete> = old.filter_map(|file| cx.catalog.scratch_to_delete(file)).collect();
+        if !files.is_empty() {
+            out.propose(Change::DeleteFiles {
+                identity: as_root(),
+                files,
+                undelete_ms: cx.config.undelete_ms,
+            });
+        }
+    }
+}

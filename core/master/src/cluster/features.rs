@@ -1,0 +1,69 @@
+//! Properties that hold only if all chunkservers have them: byte-range tokens, and memory-only storage. The leader logs both.
+
+use super::Cluster;
+use crate::context::Context;
+use crate::context::outbox::Outbox;
+use crate::raft::Group;
+use crate::servers::Registration;
+use cairn_core_catalog::Place;
+use cairn_core_catalog::command::Change;
+use cairn_core_types::levels;
+
+impl Cluster {
+    /// In a secure cluster, enables chunk sharing between files once all chunkservers enforce the byte ranges
+    /// of tokens.
+    pub(crate) fn enable_token_ranges(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+        let is_due = cx.access.has_members()
+            && !cx.catalog.has_range_tokens()
+            && cx.catalog.rules().level >= levels::JOINED;
+        if is_due
+            && self.absent(cx).next().is_none()
+            && self.servers.iter().next().is_some()
+            && self.servers.iter().all(|(_, server)| server.checks_byte_ranges)
+            && !raft.proposes(|change| *change == Change::Windows {})
+        {
+            out.propose(Change::Windows {});
+        }
+    }
+
+    /// Lets replicas in memory count as durable if the cluster has no disks. An absent server may have disks,
+    /// unless the log records that the cluster has none.
+    pub(crate) fn compare_media(&mut self, cx: &Context) {
+        let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
+        let is_replaced =
+            |place: &Place| self.servers.iter().any(|(_, known)| known.address == place.address);
+        let must_do = !has_disk
+            && self.servers.iter().next().is_some()
+            && (cx.catalog.is_memory_only() || self.absent(cx).all(|(_, place)| is_replaced(place)));
+        self.locations.set_memory_durable(must_do);
+    }
+
+    /// Logs whether the cluster is memory-only when that changes, because the next leader may not see all
+    /// chunkservers.
+    pub(crate) fn log_memory_only_change(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+        let is_so = self.locations.is_memory_durable();
+        let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
+        if is_so != cx.catalog.is_memory_only()
+            && (is_so || has_disk)
+            && cx.catalog.rules().level >= levels::JOINED
+            && !cx.log.is_full()
+            && !raft.proposes(|change| matches!(change, Change::SetMemoryOnly { .. }))
+        {
+            out.propose(Change::SetMemoryOnly { is_so });
+        }
+    }
+}
+
+/// Returns the reason to decline a chunkserver that does not enforce byte ranges, if this cluster requires
+/// that.
+pub(crate) fn lacks_token_ranges(
+    cx: &Context,
+    raft: &Group,
+    asked: &Registration,
+) -> Option<alloc::string::String> {
+    let has_range_tokens =
+        cx.catalog.has_range_tokens() || raft.proposes(|change| *change == Change::Windows {});
+    let reason = "files of different users share chunks in this cluster, and a chunkserver of this \
+            release would let them read each other's data: upgrade it";
+    (has_range_tokens && !asked.checks_byte_ranges).then(|| reason.into())
+}

@@ -1,0 +1,372 @@
+//! Drops orphaned, stale and surplus replicas, and frees expired trash.
+//!
+//! Every drop is logged with its reason before it is sent (chunk protocol, rule 14), and is validated again
+//! once the record is applied. The chunkserver moves the replica to its quarantine.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use crate::cluster::Cluster;
+use crate::cluster::racks::Spread;
+use crate::context::Context;
+use crate::context::outbox::Outbox;
+use crate::history::hold::is_held;
+use crate::locations::{Quality, Replica, is_base};
+use crate::repair::Repair;
+use crate::servers::Server;
+use crate::stripes::{Stripes, shards};
+use cairn_core_catalog::command::{Change, ReplicaDrop};
+use cairn_core_types::config::ms;
+use cairn_core_types::id::{ChunkId, ServerId, TrashId, VolumeId};
+use cairn_core_types::message::{DropReason, ReplicaReport, ReplicaState, ToServer};
+use cairn_core_types::reached;
+use cairn_core_types::time::Time;
+
+/// The maximum number of replicas in one `DropReplicas` record.
+const BATCH: usize = 256;
+/// The maximum number of trash entries that are freed with one log sync.
+const RECLAIM_BATCH: usize = 64;
+
+/// The replicas that are waiting to be dropped.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct ReplicaDeletion {
+    queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
+    /// Since when each chunk has been over-replicated.
+    over_replicated_chunks: BTreeMap<ChunkId, Time>,
+    /// Since when each chunk has had an unsealed replica that it does not need.
+    unsealed_surplus: BTreeMap<ChunkId, Time>,
+    /// The cursor of the scan over over-replicated chunks.
+    over_replicated_cursor: ChunkId,
+    /// The cursor of the scan over chunks with stale or duplicate replicas.
+    cursor: ChunkId,
+    /// Whether a `DropReplicas` record is proposed and its orders are not yet sent.
+    ordering: bool,
+    /// Drops that are logged but not yet sent.
+    ordered: Option<Vec<ReplicaDrop>>,
+    /// The number of `ReclaimTrash` records that are proposed but not yet applied.
+    reclaiming: usize,
+    dropped: u64,
+}
+
+impl ReplicaDeletion {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 3] {
+        [
+            ("queued drops", self.queue.len()),
+            ("over-replicated chunks", self.over_replicated_chunks.len()),
+            ("chunks with unsealed surplus replicas", self.unsealed_surplus.len()),
+        ]
+    }
+
+    /// Returns whether pending drops or trash reclamation will free space.
+    pub(crate) fn is_freeing(&self) -> bool {
+        self.reclaiming > 0 || self.ordering || !self.queue.is_empty()
+    }
+
+    /// Returns the number of queued drops.
+    pub(super) fn queued(&self) -> u64 {
+        self.queue.len() as u64
+    }
+
+    /// Records that these drops are logged.
+    pub(crate) fn on_ordered(&mut self, drops: Vec<ReplicaDrop>) {
+        self.ordered.get_or_insert_default().extend(drops);
+    }
+
+    /// Queues a reported replica to be dropped.
+    pub(crate) fn queue(&mut self, server: ServerId, replica: &ReplicaReport, reason: DropReason) {
+        let drop = ReplicaDrop {
+            chunk: replica.chunk,
+            version: replica.version,
+            server,
+            volume: replica.volume,
+            reason,
+        };
+        self.queue.insert((replica.chunk, server, replica.volume), drop);
+    }
+
+    /// The number of replicas whose deletion was ordered.
+    pub(crate) fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    /// Runs one bounded step. If the log is full, work that must be logged waits, but seal orders are still
+    /// sent.
+    pub(super) fn step_drops(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) {
+        self.queue_stale(cx, cluster, repair, out);
+        if cx.log.is_full() {
+            return;
+        }
+        self.reclaim_trash(cx, out);
+        self.queue_excess(cx, cluster, repair, stripes);
+        self.order_drops(cx, cluster, repair, stripes, out);
+    }
+
+    /// Proposes the next batch of drops. There may be millions, so the following batch is proposed as soon as
+    /// this one is applied.
+    pub(super) fn order_drops(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) {
+        if self.ordering || self.queue.is_empty() || cx.log.is_full() {
+            return;
+        }
+        let mut drops = Vec::new();
+        while drops.len() < BATCH {
+            let Some((_, drop)) = self.queue.pop_first() else { break };
+            if may_drop(cx, cluster, repair, stripes, &drop) && !is_held(cx, drop.chunk) {
+                drops.push(drop);
+            }
+        }
+        if !drops.is_empty() {
+            self.ordering = true;
+            out.propose(Change::DropReplicas { drops });
+        }
+    }
+
+    /// Handles an applied `ReclaimTrash` record. The next ones are proposed at once, because users can delete
+    /// faster than background steps run.
+    pub(super) fn on_trash_reclaimed(&mut self, cx: &Context, out: &mut Outbox) {
+        self.reclaiming -= 1;
+        if cx.is_ready() {
+            self.reclaim_trash(cx, out);
+        }
+    }
+
+    fn reclaim_trash(&mut self, cx: &Context, out: &mut Outbox) {
+        if self.reclaiming > 0 || !cx.wall.is_settled() {
+            return;
+        }
+        let wall = cx.wall.at(cx.now);
+        for entry in cx.catalog.expired_trash(wall, cx.config.undelete_ms, RECLAIM_BATCH) {
+            self.reclaim(cx, entry, out);
+        }
+    }
+
+    /// Proposes one step of freeing a trash entry.
+    pub(super) fn reclaim(&mut self, cx: &Context, entry: TrashId, out: &mut Outbox) {
+        self.reclaiming += 1;
+        out.propose(Change::ReclaimTrash { entry, budget: cx.config.step_budget });
+    }
+
+    /// Queues one replica of each chunk that has been over-replicated for a while: from the rack with the
+    /// most replicas, then from the fullest server. The delay keeps a flapping server from causing drops.
+    fn queue_excess(&mut self, cx: &Context, cluster: &Cluster, repair: &Repair, stripes: &Stripes) {
+        let timeout = ms(cx.config.dead_after_ms);
+        let budget = cx.config.step_budget as usize;
+        let locations = &cluster.locations;
+        self.over_replicated_chunks.retain(|chunk, _| locations.index().is_over_replicated(*chunk));
+        let over_replicated_chunks: Vec<ChunkId> =
+            locations.index().over_replicated_after(self.over_replicated_cursor).take(budget).collect();
+        self.over_replicated_cursor = if over_replicated_chunks.len() < budget {
+            ChunkId(0)
+        } else {
+            over_replicated_chunks[over_replicated_chunks.len() - 1]
+        };
+        for chunk in over_replicated_chunks {
+            let first = *self.over_replicated_chunks.entry(chunk).or_insert(cx.now);
+            let replaced = repair.moves().source(chunk);
+            let expected = cx.expected(chunk);
+            let Some((_, goal)) = expected else { continue };
+            if cx.now < first + timeout && replaced.is_none() && goal.sole_stripe().is_none()
+                || repair.targets(chunk).next().is_some()
+                || stripes.is_encoding(chunk)
+            {
+                continue;
+            }
+            let replicas = cluster.locations.replicas(chunk, expected);
+            let good: Vec<_> = replicas
+                .iter()
+                .filter(|(quality, r)| *quality == Quality::Good && cluster.counts_towards_target(r, goal))
+                .filter_map(|(_, r)| Some((r, cluster.servers.by_id(r.server)?)))
+                .collect();
+            // The source of a move goes first, even if its stripe prefers it to the other copies.
+            let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
+            let is_spare = |(r, _): &&(&Replica, &Server)| {
+                let is_surplus =
+                    |name| stripes.is_shard_copy_surplus(cx, cluster, repair, name, chunk, r.server);
+                goal.group.is_some_and(is_surplus)
+            };
+            if let Some((source, _)) = good.iter().find(was_replaced).filter(is_spare) {
+                self.queue(source.server, &source.report, DropReason::Excess);
+                self.over_replicated_chunks.insert(chunk, cx.now);
+                continue;
+            }
+            let home =
+                goal.group.and_then(|group| shards::assigned_server(cx, cluster, repair, group, chunk));
+            let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
+            if goal.sole_stripe().is_some() {
+                // If the stripe is complete, drop all surplus copies of the shard at once.
+                for (replica, _) in good.iter().filter(|_| home.is_some()) {
+                    self.queue(replica.server, &replica.report, DropReason::Excess);
+                }
+                continue;
+            }
+            let racks = good.iter().map(|(_, server)| server.rack.as_str());
+            let spread: Spread<'_> = racks.chain(home.and_then(|home| cluster.rack_of(home))).collect();
+            let rack_load = |rack: &str| spread.rack_load(rack);
+            let victim = good.iter().find(was_replaced).or_else(|| {
+                good.iter().max_by_key(|(_, server)| {
+                    (rack_load(&server.rack), core::cmp::Reverse(server.free_bytes()))
+                })
+            });
+            if let Some((replica, _)) = victim {
+                reached!("collect.excess");
+                self.queue(replica.server, &replica.report, DropReason::Excess);
+                self.over_replicated_chunks.insert(chunk, cx.now);
+            }
+        }
+    }
+
+    /// Queues the replicas that do not match the log. They are dropped only once the chunk meets its
+    /// replication target without them. Unsealed replicas of the right version are sent the seal order again
+    /// instead, until they have been surplus for a while: a bad sector can make every attempt fail.
+    fn queue_stale(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair, out: &mut Outbox) {
+        let budget = cx.config.step_budget as usize;
+        self.unsealed_surplus.retain(|chunk, _| cluster.locations.index().needs_replica_cleanup(*chunk));
+        let needs_cleanup: Vec<ChunkId> =
+            cluster.locations.index().needing_cleanup_after(self.cursor).take(budget).collect();
+        self.cursor =
+            if needs_cleanup.len() < budget { ChunkId(0) } else { needs_cleanup[needs_cleanup.len() - 1] };
+        for chunk in needs_cleanup {
+            let expected = cx.expected(chunk);
+            let Some((sealed, goal)) = expected else { continue };
+            let is_whole = cluster.locations.good(chunk, expected) >= goal.replicas;
+            for (quality, replica) in cluster.locations.replicas(chunk, expected) {
+                let report = replica.report;
+                let unsealed = matches!(report.state, ReplicaState::Open | ReplicaState::Fenced);
+                if quality == Quality::Good {
+                    // The chunk has enough durable replicas, so the one in memory is surplus.
+                    if is_whole && !cluster.locations.lasts(&replica, goal) {
+                        self.queue(replica.server, &report, DropReason::Excess);
+                    }
+                    continue;
+                }
+                let is_sealable = unsealed && is_base(report.version, sealed);
+                let is_abandoned = is_sealable
+                    && is_whole
+                    && cx.now
+                        >= *self.unsealed_surplus.entry(chunk).or_insert(cx.now)
+                            + ms(cx.config.dead_after_ms);
+                if is_sealable && !is_abandoned {
+                    cluster.servers.send(
+                        replica.server,
+                        ToServer::Seal { base: report.version, sealed },
+                        out,
+                    );
+                } else if repair.targets(chunk).all(|target| target != replica.server)
+                    && report.version <= sealed.version
+                {
+                    self.queue(replica.server, &report, DropReason::Stale);
+                }
+            }
+        }
+    }
+
+    /// Sends the drop orders that are still valid, once they are committed and all changes committed with
+    /// them are applied. From then on, the dropped replicas no longer count.
+    ///
+    /// Returns whether any orders were pending.
+    pub(super) fn send_committed(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) -> bool {
+        let Some(drops) = self.ordered.take() else { return false };
+        self.ordering = false;
+        for drop in drops {
+            if !may_drop(cx, cluster, repair, stripes, &drop) {
+                reached!("collect.order_withdrawn");
+                continue;
+            }
+            let Some(peer) = cluster.servers.peer(drop.server) else { continue };
+            self.dropped += 1;
+            let expected = cx.expected(drop.chunk);
+            cluster.locations.remove(drop.server, drop.chunk, drop.volume, expected);
+            cluster.locations.leave(drop.server, drop.chunk);
+            out.send(
+                peer,
+                ToServer::Drop {
+                    chunk: drop.chunk,
+                    version: drop.version,
+                    volume: drop.volume,
+                    reason: drop.reason,
+                },
+            );
+        }
+        true
+    }
+
+    /// Queues all replicas of a chunk that has left the catalog.
+    pub(super) fn on_chunk_removed(&mut self, cluster: &mut Cluster, chunk: ChunkId, reason: DropReason) {
+        self.over_replicated_chunks.remove(&chunk);
+        for (_, replica) in cluster.locations.replicas(chunk, None) {
+            self.queue(replica.server, &replica.report, reason);
+        }
+        cluster.locations.refresh(chunk, None);
+    }
+}
+
+/// Returns whether `drop` is safe in the current state.
+pub(super) fn may_drop(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    stripes: &Stripes,
+    drop: &ReplicaDrop,
+) -> bool {
+    let chunk = drop.chunk;
+    match drop.reason {
+        DropReason::Unknown => false,
+        DropReason::Reclaimed | DropReason::SpaceNeeded => {
+            cx.catalog.has_allocated(chunk)
+                && cx.catalog.chunk(chunk).is_none()
+                && !cx.catalog.is_pending_parity(chunk)
+        }
+        DropReason::Stale | DropReason::Excess => {
+            let expected = cx.expected(chunk);
+            let Some((_, goal)) = expected else { return false };
+            if let Some(group) = goal.group {
+                let is_spare = stripes.is_shard_copy_surplus(cx, cluster, repair, group, chunk, drop.server);
+                if !is_spare || goal.replicas == 1 {
+                    return is_spare;
+                }
+            }
+            let replicas = cluster.locations.replicas(chunk, expected);
+            let good: Vec<_> = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).collect();
+            let others: BTreeSet<ServerId> = good
+                .iter()
+                .filter(|(_, r)| r.server != drop.server && r.is_confirmed())
+                .filter(|(_, r)| {
+                    cluster.servers.has_trusted_reports(r.server) && cluster.counts_towards_target(r, goal)
+                })
+                .map(|(_, r)| r.server)
+                .collect();
+            let enough = others.len() >= usize::from(goal.replicas);
+            // A stale replica may have become good since it was queued.
+            let lasts = |replica| cluster.locations.lasts(replica, goal);
+            let is_good = good.iter().any(|(_, r)| r.server == drop.server && lasts(r));
+            enough && !(is_good && would_vacate_rack(cx, cluster, chunk, drop.server))
+        }
+    }
+}
+
+/// Returns whether a replica is the only one in its rack while another rack has several. This is checked
+/// again before a drop is sent, because placement, or the master's knowledge of it, may have changed while
+/// the record was being committed.
+pub(super) fn would_vacate_rack(cx: &Context, cluster: &Cluster, chunk: ChunkId, server: ServerId) -> bool {
+    !cluster.may_leave(server, cluster.good_places(cx, chunk).into_iter().map(|(id, _)| id))
+}

@@ -1,0 +1,465 @@
+//! Garbage collection, and queries that need a scan of all files.
+//!
+//! Whenever references may have changed, the leader scans all files and snapshots in bounded steps, and frees
+//! the chunks that nothing refers to any more. The same job runner finds the extents to compact and the users
+//! of a chunk, and estimates the space that deleting snapshots would free.
+
+mod pages;
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use self::pages::PageRequest;
+use crate::class_scan::ClassScan;
+use crate::cluster::Cluster;
+use crate::compaction::Compaction;
+use crate::compaction::plan::{Plan, Step};
+use crate::context::Context;
+use crate::context::outbox::Outbox;
+use crate::stripes::shards;
+use cairn_core_catalog::command::{Change, ChunkGoal, MAX_FREED, MAX_TARGET_CHANGES};
+use cairn_core_catalog::{Finder, GcPass, Holders, Space, Uses};
+use cairn_core_types::config::ms;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, ClientId, FileId, Peer, RequestId};
+use cairn_core_types::message::{ChunkUsers, LivePart, MasterReply, PartPlace};
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time};
+
+/// The number of entries that one step scans, as a multiple of `step_budget`. Entries are much cheaper than
+/// other background work.
+const ENTRIES: usize = 16;
+const MIN_ENTRIES: usize = 200;
+/// The interval between steps.
+pub(super) const STEP_INTERVAL: Span = Span::from_ms(10);
+/// At most this much of a step's delay counts as duration of its pass. The pause after a pass is a multiple of
+/// that duration, so a stall of the master would otherwise suspend garbage collection for much longer.
+const MAX_STEP_DELAY: Span = Span::from_ms(100);
+/// If there may be chunks to free, the pause after a pass is this multiple of its duration.
+const PAUSE_FACTOR: u64 = 4;
+/// The multiple that applies if only the space statistics may have changed.
+const STATS_PAUSE_FACTOR: u64 = 20;
+const MIN_STATS_PAUSE: Span = Span::from_ms(500);
+/// The maximum number of extents listed for one compaction.
+const MAX_LISTED_EXTENTS: usize = 200_000;
+/// The limit if storage classes are in use. It is lower because planning looks up the class of each extent's
+/// file in one step.
+const MAX_PLANNED_EXTENTS: usize = 50_000;
+/// The list of extents is discarded if no page was requested for this long.
+const LIST_TTL: Span = Span::from_ms(60_000);
+/// A compactor's queued query is dropped if the compactor has sent no request for this long after an empty page.
+const ABANDONED_AFTER: Span = Span::from_ms(10_000);
+/// The maximum number of queued queries.
+const MAX_QUERIES: usize = 100;
+
+/// The catalog's change counters. A pass is due when they differ from those of the last one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct State {
+    kept: (u64, u64),
+    parts: u64,
+}
+
+impl State {
+    fn of(cx: &Context) -> State {
+        State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.partial_chunks_version() }
+    }
+}
+
+/// Returns the number of rows that one step of a scan of all files may visit.
+pub(super) fn scan_budget(cx: &Context) -> usize {
+    (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(MIN_ENTRIES)
+}
+
+/// A client request that needs a scan of all files.
+#[derive(Clone, Debug, Hash)]
+struct PendingQuery {
+    from: Peer,
+    asked: (ClientId, RequestId),
+    at: Time,
+    /// When the client was last sent an empty page.
+    empty_page_at: Time,
+    /// Since when a request has been waiting. `None` between an empty page and the next request.
+    unanswered_since: Option<Time>,
+    about: ScanQuery,
+}
+
+/// The subject of such a request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum ScanQuery {
+    /// The live extents of chunks that are at least `dead_percent` dead.
+    Parts { dead_percent: u8, limit: usize },
+    /// The files and snapshots that have extents in a chunk.
+    Users(ChunkId),
+    /// The space that deleting these snapshots would free.
+    Snapshots(Vec<u16>),
+}
+
+#[derive(Clone, Debug, Hash)]
+enum Job {
+    GcPass(GcPass),
+    EstimateReclaimable(GcPass),
+    Find(Finder),
+    Hold(Holders),
+}
+
+/// The extents to move, in order, as of log record `since`.
+#[derive(Clone, Debug, Default, Hash)]
+struct List {
+    since: u64,
+    /// The compactor that requested the list, and its query.
+    query: Option<(ClientId, ScanQuery)>,
+    parts: Vec<LivePart>,
+    is_cut: bool,
+    /// The bytes of the extents that were not sent to a compactor yet.
+    left: u64,
+    /// The number of leading extents that a compactor may have now.
+    released: usize,
+    /// The steps that follow those. `None` if there is nothing to wait for, not even the encoding of the last
+    /// step.
+    steps: Option<VecDeque<Step>>,
+}
+
+/// The state of garbage collection and compaction.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct GarbageCollector {
+    job: Option<Job>,
+    questions: VecDeque<PendingQuery>,
+    next_step: Time,
+    /// The catalog state that the last pass saw. `began` and `ended` are its start and end times.
+    last_pass: Option<State>,
+    began: Time,
+    ended: Time,
+    /// The duration of that pass, without stalls of the master.
+    took: Span,
+    /// Writers wait for the next pass, so it starts without a pause.
+    is_pass_awaited: bool,
+    uses: Uses,
+    /// The bytes that deleting each snapshot alone would free.
+    frees: BTreeMap<u16, u64>,
+    list: List,
+    /// When a compactor last requested extents.
+    listed: Time,
+    /// The total bytes of all extents sent to compactors.
+    handed_out: u64,
+    /// See [`cairn_core_types::message::ClusterStatus::cleanings_asked`].
+    asked: u64,
+    /// The compactor that waits for its next step.
+    waiting: Option<PageRequest>,
+}
+
+impl GarbageCollector {
+    /// Discards all jobs and results. Proposals of the last pass may be lost with the term, so the next term
+    /// must begin with a new pass.
+    pub(super) fn on_leadership_lost(&mut self) {
+        *self = GarbageCollector { asked: self.asked, ..GarbageCollector::default() };
+    }
+
+    /// The bytes that deleting each snapshot would free, as of the last mark phase.
+    pub(super) fn frees(&self) -> &BTreeMap<u16, u64> {
+        &self.frees
+    }
+
+    /// Records that a user has requested a compaction.
+    pub(super) fn request_compaction(&mut self) {
+        self.asked += 1;
+    }
+
+    pub(super) fn compaction_requests(&self) -> u64 {
+        self.asked
+    }
+
+    /// Whether a compactor has asked for a new list, which will replace the current one.
+    pub(super) fn has_list_request(&self) -> bool {
+        self.questions.iter().any(|question| matches!(question.about, ScanQuery::Parts { .. }))
+    }
+
+    pub(super) fn table_sizes(&self) -> [(&'static str, usize); 1] {
+        let job = match &self.job {
+            Some(Job::GcPass(gc_pass) | Job::EstimateReclaimable(gc_pass)) => gc_pass.entry_count(),
+            Some(Job::Find(finder)) => finder.entry_count(),
+            Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
+            None => 0,
+        };
+        [("extents and queries of garbage collection", job + self.list.parts.len() + self.questions.len())]
+    }
+
+    /// Returns the bytes that compactors have yet to fetch, and the bytes that they have fetched so far.
+    pub(super) fn cleaning(&self) -> (u64, u64) {
+        (self.list.left, self.handed_out)
+    }
+
+    /// Returns whether a garbage collection pass is running, which may free snapshot-only chunks.
+    pub(super) fn is_pass_running(&self) -> bool {
+        matches!(self.job, Some(Job::GcPass(_)))
+    }
+
+    /// The results of the last pass.
+    pub(super) fn uses(&self) -> &Uses {
+        &self.uses
+    }
+
+    /// Returns whether the last pass has seen all changes before `since`, and all that may free a snapshot-only
+    /// chunk. Otherwise starts another one as soon as possible.
+    pub(super) fn await_pass(&mut self, cx: &Context, since: Time) -> bool {
+        let state = State::of(cx);
+        let is_recent = self
+            .last_pass
+            .is_some_and(|last| last == state || last.kept == state.kept && self.began >= since);
+        self.is_pass_awaited = !is_recent;
+        is_recent && !self.is_pass_running()
+    }
+
+    /// Returns the time of the next step, if a job is running or a query is waiting.
+    pub(super) fn next_gc_step(&self) -> Option<Time> {
+        let GarbageCollector { job, questions, next_step, .. } = self;
+        (job.is_some() || !questions.is_empty()).then_some(*next_step)
+    }
+
+    /// Returns the space in use by category, counting each byte once.
+    pub(super) fn space(&self, cx: &Context) -> Space {
+        let (space, uses) = (cx.catalog.space(), &self.uses);
+        let with = |bytes: u64, more: i64| bytes.saturating_add_signed(more);
+        Space {
+            shared: with(space.shared, uses.shared),
+            snapshots: with(space.snapshots, uses.kept),
+            dead: with(space.dead, uses.dead),
+            ..space
+        }
+    }
+
+    /// Queues a query, which is answered after a scan of all files.
+    pub(super) fn on_scan_query(
+        &mut self,
+        cx: &Context,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        about: ScanQuery,
+        out: &mut Outbox,
+    ) {
+        let questions = &mut self.questions;
+        // A client that timed out sends a new request, which takes over the scan in progress.
+        let same = |question: &&mut PendingQuery| question.asked.0 == asked.0 && question.about == about;
+        if let Some(question) = questions.iter_mut().find(same) {
+            (question.from, question.asked) = (from, asked);
+            question.unanswered_since.get_or_insert(cx.now);
+        } else if questions.len() < MAX_QUERIES {
+            // The result of the client's previous search must not pass for the result of this one.
+            self.list.query.take_if(|(owner, its)| *owner == asked.0 && *its == about);
+            questions.push_back(PendingQuery {
+                from,
+                asked,
+                at: cx.now,
+                empty_page_at: cx.now,
+                unanswered_since: Some(cx.now),
+                about,
+            });
+        } else {
+            let why = "too many space usage queries are in progress";
+            out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
+        }
+    }
+
+    /// Runs one step of the current job, or starts the next job. A step takes a few milliseconds and is
+    /// followed by a pause.
+    pub(super) fn gc_pass(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        scan: &mut ClassScan,
+        compaction: &mut Compaction,
+        out: &mut Outbox,
+    ) {
+        if cx.now < self.next_step {
+            return;
+        }
+        self.begin_step(cx.now);
+        if cx.now > self.listed + LIST_TTL {
+            self.list = List::default();
+        }
+        self.send_empty_pages(cx.now, out);
+        let Some(mut job) = self.job.take().or_else(|| self.next_job(cx, cluster, scan, compaction)) else {
+            return;
+        };
+        let budget = scan_budget(cx);
+        let is_over = match &mut job {
+            Job::GcPass(gc_pass) | Job::EstimateReclaimable(gc_pass) => gc_pass.step(&cx.catalog, budget),
+            Job::Find(finder) => finder.step(budget),
+            Job::Hold(holders) => holders.step(budget),
+        };
+        match job {
+            job if !is_over => self.job = Some(job),
+            Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, out),
+            Job::EstimateReclaimable(gc_pass) => {
+                let bytes = gc_pass.rest(&cx.catalog);
+                if let Some(PendingQuery { from, asked, .. }) = self.questions.pop_front() {
+                    out.reply(from, asked.1, Ok(MasterReply::Weight { bytes }));
+                }
+            }
+            Job::Find(finder) => {
+                if let Some(query) = self.questions.pop_front()
+                    && let Some(answer) = self.found(cx, cluster, compaction, finder, &query)
+                {
+                    out.reply(query.from, query.asked.1, Ok(answer));
+                }
+            }
+            Job::Hold(holders) => end_holders(scan, holders, out),
+        }
+    }
+
+    /// Adds the time since the last step to the duration of a running pass, and schedules the next step.
+    fn begin_step(&mut self, now: Time) {
+        if self.is_pass_running() {
+            self.took = self.took + STEP_INTERVAL + now.since(self.next_step).min(MAX_STEP_DELAY);
+        }
+        self.next_step = now + STEP_INTERVAL;
+    }
+
+    /// Returns whether the pause after the last pass is over.
+    fn is_pass_due(&self, now: Time, may_free: bool) -> bool {
+        let took = self.took.as_ms();
+        match may_free {
+            true => now >= self.ended + ms(took * PAUSE_FACTOR),
+            false => now >= self.ended + ms(took * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE),
+        }
+    }
+
+    fn next_job(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        scan: &ClassScan,
+        compaction: &mut Compaction,
+    ) -> Option<Job> {
+        // A search for a compactor that is gone would delay the others, and replace the list that one is using.
+        self.questions.retain(|query| {
+            query.unanswered_since.is_some() || cx.now < query.empty_page_at + ABANDONED_AFTER
+        });
+        let state = State::of(cx);
+        let GarbageCollector { last_pass, began, questions, .. } = &*self;
+        let is_known = *last_pass == Some(state);
+        let may_free = last_pass.is_none_or(|last_pass| state.kept != last_pass.kept);
+        match questions.front() {
+            Some(PendingQuery { about: ScanQuery::Parts { .. }, asked, .. })
+                if compaction.is_busy_for(cx.now, asked.0) =>
+            {
+                return None;
+            }
+            // The last pass is current, or began after the request arrived.
+            Some(PendingQuery { about: ScanQuery::Parts { dead_percent, .. }, at, .. })
+                if is_known || began >= at =>
+            {
+                let wanted = compaction.select_for_compaction(cx, cluster, scan, &self.uses, *dead_percent);
+                let limit = if cx.catalog.has_classes() { MAX_PLANNED_EXTENTS } else { MAX_LISTED_EXTENTS };
+                return Some(Job::Find(Finder::new(&cx.catalog, wanted, limit)));
+            }
+            Some(PendingQuery { about: ScanQuery::Parts { .. }, .. }) => {}
+            Some(PendingQuery { about: ScanQuery::Users(chunk), .. }) => {
+                let wanted = BTreeMap::from([(*chunk, 0)]);
+                return Some(Job::Find(Finder::new(&cx.catalog, wanted, MAX_LISTED_EXTENTS)));
+            }
+            Some(PendingQuery { about: ScanQuery::Snapshots(numbers), .. }) => {
+                return Some(Job::EstimateReclaimable(GcPass::of_snapshots(&cx.catalog, numbers)));
+            }
+            None if is_known || !self.is_pass_awaited && !self.is_pass_due(cx.now, may_free) => {
+                let spare = scan.unchecked();
+                return (!spare.is_empty()).then(|| Job::Hold(Holders::new(&cx.catalog, spare.clone())));
+            }
+            None => {}
+        }
+        (self.last_pass, self.began, self.took) = (Some(state), cx.now, Span::ZERO);
+        self.is_pass_awaited = false;
+        Some(Job::GcPass(GcPass::new(&cx.catalog)))
+    }
+
+    fn end_gc_pass(&mut self, cx: &Context, gc_pass: &GcPass, out: &mut Outbox) {
+        let catalog = &cx.catalog;
+        self.ended = cx.now;
+        (self.frees, self.uses) = (gc_pass.alone(catalog), gc_pass.uses(catalog));
+        let (since, free) = (gc_pass.since, gc_pass.unneeded(catalog));
+        for chunks in free.chunks(MAX_FREED) {
+            reached!("snapshots.freed");
+            out.propose(Change::FreeKept { chunks: chunks.to_vec(), since });
+        }
+    }
+
+    /// Builds the response from a finished search for extents, if a request is waiting for it.
+    fn found(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        compaction: &mut Compaction,
+        finder: Finder,
+        query: &PendingQuery,
+    ) -> Option<MasterReply> {
+        let (since, is_cut) = (finder.since, finder.is_cut);
+        match &query.about {
+            ScanQuery::Parts { limit, .. } => {
+                let Plan { parts, unpaced: released, steps } =
+                    compaction.plan_compaction(cx, cluster, finder);
+                let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
+                let (left, owner) = (bytes_of(&parts), Some((query.asked.0, query.about.clone())));
+                self.list = List { since, query: owner, left, parts, is_cut, released, steps };
+                let start = PartPlace { file: FileId(since), offset: 0 };
+                query.unanswered_since.is_some().then(|| self.next_extent_page(cx, compaction, start, *limit))
+            }
+            ScanQuery::Users(chunk) => {
+                let group = shards::stripe_plan(cx, cluster, *chunk, false);
+                Some(MasterReply::Users(ChunkUsers { group, ..cx.catalog.users_of(*chunk, finder) }))
+            }
+            ScanQuery::Snapshots(_) => Some(MasterReply::Done),
+        }
+    }
+}
+
+fn bytes_of(parts: &[LivePart]) -> u64 {
+    parts.iter().map(|part| u64::from(part.length)).sum()
+}
+
+/// Downgrades the chunks that no snapshot references to what their files require.
+fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
+    // Classes may have changed during the search.
+    let unchecked = scan.unchecked();
+    let is_wanted = |goal: &ChunkGoal| unchecked.get(&goal.chunk) == Some(goal);
+    let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();
+    for chunks in free.chunks(MAX_TARGET_CHANGES) {
+        out.propose(Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });
+    }
+    scan.on_searched(holders);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_core_catalog::Catalog;
+
+    fn at(millis: u64) -> Time {
+        Time::ZERO + Span::from_ms(millis)
+    }
+
+    /// Returns a collector whose pass began at time zero.
+    fn with_running_pass() -> GarbageCollector {
+        let job = Some(Job::GcPass(GcPass::new(&Catalog::default())));
+        GarbageCollector { job, next_step: at(10), last_pass: Some(State::default()), ..Default::default() }
+    }
+
+    #[test]
+    fn stall_during_a_pass_does_not_multiply_the_pause_after_it() {
+        for (steps, pause) in [([10, 20, 50], 200), ([10, 20, 3_600_000], 520)] {
+            let mut gc = with_running_pass();
+            for step in steps {
+                gc.begin_step(at(step));
+            }
+            gc.ended = at(steps[2]);
+            assert!(!gc.is_pass_due(at(steps[2] + pause - 1), true), "{steps:?}");
+            assert!(gc.is_pass_due(at(steps[2] + pause), true), "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn deposed_leader_forgets_its_pass_but_not_the_count_of_compaction_requests() {
+        let mut gc = with_running_pass();
+        gc.request_compaction();
+        gc.on_leadership_lost();
+        assert_eq!((gc.is_pass_running(), gc.last_pass, gc.compaction_requests()), (false, None, 1));
+    }
+}

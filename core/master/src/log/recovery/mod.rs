@@ -1,0 +1,663 @@
+//! Opens the operation log at startup: formats an empty directory, loads a checkpoint, replays the segments
+//! and truncates a torn tail. Refuses to open a log that is damaged, incomplete or from another cluster.
+
+mod anchor;
+mod format;
+mod received;
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use self::anchor::Anchor;
+use self::format::{Format, NEW_IDENTITY};
+use super::checkpoint::CheckpointReader;
+use super::oplog::{Segment, path, segment_header, segment_name};
+use super::{checkpoint, identity};
+use cairn_core_catalog::Catalog;
+use cairn_core_catalog::command::{Change, Command};
+use cairn_core_types::disk::VOLUME_IDENTITY;
+use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
+use cairn_core_types::id::ClusterId;
+use cairn_core_types::levels::LATEST;
+use cairn_core_types::limits::LOG_PIECE;
+use cairn_core_types::log::{
+    COMMIT_INDEX_VERSION, FileHeader, HEADER_BYTES, HeaderError, LogKind, Scan, number_in,
+};
+use cairn_core_types::reached;
+
+/// Names the cluster that a master's directory belongs to.
+pub(crate) const IDENTITY: &str = "cairn-master";
+
+/// The data read since the last step.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Found {
+    /// The last log index of each checkpoint in the directory, once it has been listed.
+    pub(crate) checkpoints: Vec<u64>,
+    /// The catalog loaded from a checkpoint.
+    pub(crate) catalog: Option<Box<Catalog>>,
+    /// Records after the checkpoint: `(index, op, payload)`.
+    pub(crate) records: Vec<(u64, u8, Vec<u8>)>,
+    /// Problems that recovery worked around.
+    pub(crate) troubles: Vec<String>,
+    /// A checkpoint received from another master and not yet installed: its last log index, and its catalog
+    /// if it is readable.
+    pub(crate) taken: Option<(u64, Option<Box<Catalog>>)>,
+}
+
+/// The result of one recovery step.
+#[derive(Clone, Debug, Hash)]
+pub(crate) enum Step {
+    /// Start this disk operation. `found` is the data read so far.
+    Disk { request: DiskRequest, found: Found },
+    /// The log is open.
+    Opened {
+        cluster: ClusterId,
+        segment: Segment,
+        next_index: u64,
+        found: Found,
+        /// All segments before the open one: first index and length.
+        closed: Vec<(u64, u64)>,
+        bytes: u64,
+        bytes_read: u64,
+        /// Bytes of records after the checkpoint.
+        grown: u64,
+        /// The commit index recorded in the log.
+        decided: u64,
+    },
+    /// The directory is empty, and waits for a checkpoint from another master.
+    Blank,
+    /// The log cannot be opened. The message names the file, the position and the remedy.
+    Failed(String),
+    /// A write has failed. That does not show the log to be damaged, so the master keeps its vote, and the next
+    /// start continues as after a crash.
+    WriteFailed(String),
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+enum State {
+    #[default]
+    Start,
+    List,
+    Format(Format),
+    /// Reading the header of a received checkpoint, which is to replace the files `old`.
+    CopyHeader {
+        index: u64,
+        old: Vec<DiskPath>,
+    },
+    /// Installing a received checkpoint in place of the directory's contents.
+    Copy {
+        index: u64,
+        steps: VecDeque<DiskRequest>,
+    },
+    /// Reading a received checkpoint, to compare it with the log.
+    Waiting {
+        index: u64,
+        reader: Option<Box<CheckpointReader>>,
+        offset: u64,
+    },
+    Identity,
+    /// Reading the checkpoint `index`.
+    Checkpoint {
+        index: u64,
+        reader: Box<CheckpointReader>,
+        offset: u64,
+    },
+    Read {
+        scan: Option<Scan>,
+        offset: u64,
+    },
+    RemoveTornSegment,
+    Truncate,
+    /// Reading the end of the log again, to write it again.
+    Reread {
+        from: u64,
+    },
+    Rewrite {
+        from: u64,
+    },
+    Sync,
+    SyncDir,
+}
+
+impl State {
+    fn only_reads(&self) -> bool {
+        use State::{CopyHeader, Identity, List, Read, Reread};
+        matches!(self, List | CopyHeader { .. } | Identity | Read { .. } | Reread { .. })
+    }
+}
+
+/// The state machine that opens the log.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Recovery {
+    cluster: ClusterId,
+    first: (u8, Vec<u8>),
+    /// Whether an empty directory waits to join a cluster instead of being formatted for a new one.
+    joins: bool,
+    /// Whether to install a received checkpoint in place of the log.
+    replaces: bool,
+    /// The last log index of a received checkpoint in the directory, if there is one.
+    waiting: Option<u64>,
+    /// Whether the identity file has been read.
+    is_identified: bool,
+    state: State,
+    /// Segments not read yet: first index and length.
+    segments: VecDeque<(u64, u64)>,
+    segment: Segment,
+    next_index: u64,
+    /// Checkpoints that were not tried yet, the newest last.
+    checkpoints: Vec<u64>,
+    /// Errors from the checkpoints that could not be loaded.
+    unusable: Vec<String>,
+    /// The last log index in the loaded checkpoint.
+    known: u64,
+    anchor: Option<Anchor>,
+    closed: Vec<(u64, u64)>,
+    /// The offset in the last segment from which no later batch proves the data durable.
+    unconfirmed_from: Option<u64>,
+    found: Found,
+    bytes: u64,
+    bytes_read: u64,
+    grown: u64,
+    decided: u64,
+}
+
+impl Recovery {
+    pub(crate) fn new(cluster: ClusterId, first: (u8, Vec<u8>), joins: bool) -> Recovery {
+        Recovery { cluster, first, joins, next_index: 1, ..Recovery::default() }
+    }
+
+    /// Makes recovery install the received checkpoint in place of the log.
+    pub(crate) fn replacing(self) -> Recovery {
+        Recovery { replaces: true, ..self }
+    }
+
+    /// Returns the first step.
+    pub(crate) fn start(&mut self) -> Step {
+        self.go(State::List, DiskRequest::List(path("")))
+    }
+
+    /// Returns whether the directory has a received checkpoint, which can replace an unreadable log.
+    pub(crate) fn has_copy(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// Returns whether the directory is being formatted for a new cluster.
+    pub(crate) fn is_formatting(&self) -> bool {
+        matches!(self.state, State::Format(_))
+    }
+
+    /// Returns the directory's cluster id, if the identity file was readable.
+    pub(crate) fn owner(&self) -> Option<ClusterId> {
+        self.is_identified.then_some(self.cluster)
+    }
+
+    /// Handles the completion of a disk operation and returns the next step.
+    pub(crate) fn on_disk(&mut self, result: DiskResult) -> Step {
+        let missing_is_fine = matches!(
+            self.state,
+            State::Format(Format::RemoveSegment) | State::CopyHeader { .. } | State::Copy { .. }
+        );
+        let done = match result {
+            Ok(done) => done,
+            Err(DiskError::NotFound) if missing_is_fine => DiskOk::Done,
+            Err(_) if let State::Waiting { index, .. } = self.state => {
+                return self.on_received_read(index, None);
+            }
+            // Fall back to the previous checkpoint and the log.
+            Err(error) if let State::Checkpoint { index, .. } = self.state => {
+                return self.bad_checkpoint(index, &error.to_string());
+            }
+            Err(error) if self.state.only_reads() => return Step::Failed(self.describe(&error)),
+            Err(error) => return Step::WriteFailed(self.describe(&error)),
+        };
+        match (core::mem::replace(&mut self.state, State::Start), done) {
+            (State::List, DiskOk::Entries(entries)) => self.on_list(&entries),
+            (State::Format(step), DiskOk::Done) => self.on_format(step),
+            (State::CopyHeader { index, old }, DiskOk::Data(data)) => {
+                self.on_copy_header(index, old, &data.bytes)
+            }
+            (State::CopyHeader { .. }, DiskOk::Done) => self.start(),
+            (State::Copy { index, steps }, _) => self.next_of_copy(index, steps),
+            (State::Identity, DiskOk::Data(data)) => self.on_identity(&data.bytes),
+            (State::Checkpoint { index, reader, offset }, DiskOk::Data(data)) => {
+                self.on_checkpoint(reader, index, offset, &data.bytes)
+            }
+            (State::Waiting { index, reader, offset }, DiskOk::Data(data)) => {
+                self.on_waiting(index, reader, offset, &data.bytes)
+            }
+            (State::Read { scan, offset }, DiskOk::Data(data)) => self.on_read(scan, offset, &data.bytes),
+            (State::RemoveTornSegment | State::Truncate, DiskOk::Done) => self.sync(),
+            (State::Reread { from }, DiskOk::Data(data)) if !data.bytes.is_empty() => {
+                let to = from + data.bytes.len() as u64;
+                let path = self.segment.path.clone();
+                let data = alloc::vec![data.bytes];
+                let request = DiskRequest::Write { path, offset: from, data, create: false };
+                self.go(State::Rewrite { from: to }, request)
+            }
+            (State::Rewrite { from }, DiskOk::Done) => self.write_again(from),
+            (State::Sync, DiskOk::Done) => self.go(State::SyncDir, DiskRequest::SyncDir(path(""))),
+            (State::SyncDir, DiskOk::Done) => self.end(),
+            (state, done) => Step::Failed(format!("unexpected disk result {done:?} during {state:?}")),
+        }
+    }
+
+    fn describe(&self, error: &DiskError) -> String {
+        format!(
+            "the master's directory can't be opened: {error} (while {}); check the disk and the permissions, then start again",
+            self.activity()
+        )
+    }
+
+    fn activity(&self) -> String {
+        match &self.state {
+            State::Format(_) => "formatting".to_string(),
+            State::CopyHeader { index, .. } | State::Copy { index, .. } | State::Waiting { index, .. } => {
+                format!("installing {}", checkpoint::received_name(*index))
+            }
+            State::Identity => format!("reading {IDENTITY}"),
+            State::Checkpoint { index, .. } => format!("reading {}", checkpoint::name(*index)),
+            State::Read { .. } => format!("reading {}", self.segment.path.name),
+            State::RemoveTornSegment | State::Truncate => {
+                format!("truncating {}", self.segment.path.name)
+            }
+            State::Reread { .. } | State::Rewrite { .. } | State::Sync => {
+                format!("making the end of {} durable", self.segment.path.name)
+            }
+            State::Start | State::List | State::SyncDir => "listing it".to_string(),
+        }
+    }
+
+    fn go(&mut self, state: State, request: DiskRequest) -> Step {
+        self.state = state;
+        Step::Disk { request, found: core::mem::take(&mut self.found) }
+    }
+
+    fn on_list(&mut self, entries: &[Entry]) -> Step {
+        let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+        if let Some(index) = entries.iter().find_map(|entry| checkpoint::received_index(&entry.name)) {
+            if self.replaces || !has(IDENTITY) {
+                return self.install_received(index, entries);
+            }
+            self.waiting = Some(index);
+        }
+        let mut segments: Vec<(u64, u64)> =
+            entries.iter().filter_map(|entry| Some((segment_index(&entry.name)?, entry.length))).collect();
+        segments.sort_unstable();
+        self.checkpoints = entries.iter().filter_map(|entry| checkpoint::index(&entry.name)).collect();
+        self.checkpoints.sort_unstable();
+        self.found.checkpoints = self.checkpoints.clone();
+        if has(VOLUME_IDENTITY) {
+            return Step::Failed(
+                "the directory is a chunkserver's volume; give the master a directory of its own".into(),
+            );
+        }
+        if has(IDENTITY) {
+            return match segments.first() {
+                Some((first, _)) if *first == 1 || !self.checkpoints.is_empty() => {
+                    self.bytes = segments.iter().map(|(_, length)| length).sum();
+                    self.segments = segments.into();
+                    let request = DiskRequest::Read {
+                        path: path(IDENTITY),
+                        offset: 0,
+                        length: identity::BYTES as u32 * 2,
+                    };
+                    self.go(State::Identity, request)
+                }
+                first => Step::Failed(format!(
+                    "the operation log begins with {} but {} is missing: put the missing segments back (from a \
+                     backup or another disk); starting without them would lose files",
+                    first.map_or("nothing".to_string(), |(index, _)| segment_name(*index)),
+                    segment_name(1)
+                )),
+            };
+        }
+        if !segments.is_empty() && !has(NEW_IDENTITY) {
+            return Step::Failed(format!(
+                "the directory has log segments but no {IDENTITY}: put that file back from a backup, or use an \
+                 empty directory for a new cluster"
+            ));
+        }
+        if self.joins {
+            return Step::Blank;
+        }
+        self.format(Format::WriteNew)
+    }
+
+    fn on_identity(&mut self, bytes: &[u8]) -> Step {
+        match identity::decode(bytes) {
+            Ok(cluster) => {
+                (self.cluster, self.is_identified) = (cluster, true);
+                self.next_checkpoint()
+            }
+            Err(reason) => Step::Failed(format!(
+                "{IDENTITY} {reason}: put it back from a backup, or run the release that wrote it"
+            )),
+        }
+    }
+
+    /// Tries the newest remaining checkpoint, or starts replaying the log if none is left.
+    fn next_checkpoint(&mut self) -> Step {
+        match self.checkpoints.pop() {
+            Some(index) => {
+                let reader = Box::new(CheckpointReader::new(self.cluster, index));
+                self.read_checkpoint(reader, index, 0)
+            }
+            None => self.first_segment(),
+        }
+    }
+
+    fn read_checkpoint(&mut self, reader: Box<CheckpointReader>, index: u64, offset: u64) -> Step {
+        let path = path(&checkpoint::name(index));
+        let request = DiskRequest::Read { path, offset, length: LOG_PIECE };
+        self.go(State::Checkpoint { index, reader, offset }, request)
+    }
+
+    fn on_checkpoint(
+        &mut self,
+        mut reader: Box<CheckpointReader>,
+        index: u64,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Step {
+        self.bytes_read += bytes.len() as u64;
+        if let Err(why) = reader.feed(bytes) {
+            return self.bad_checkpoint(index, &why);
+        }
+        if bytes.len() as u64 == u64::from(LOG_PIECE) {
+            return self.read_checkpoint(reader, index, offset + bytes.len() as u64);
+        }
+        match reader.finish() {
+            Ok(catalog) => {
+                reached!("checkpoint.loaded");
+                self.anchor = Anchor::of(&catalog);
+                self.found.catalog = Some(Box::new(catalog));
+                self.known = index;
+                self.first_segment()
+            }
+            Err(why) => self.bad_checkpoint(index, &why),
+        }
+    }
+
+    fn bad_checkpoint(&mut self, index: u64, why: &str) -> Step {
+        reached!("checkpoint.unusable");
+        let name = checkpoint::name(index);
+        let trouble = format!("{name} can't be used: {why}; starting without it");
+        self.unusable.push(trouble.clone());
+        self.found.troubles.push(trouble);
+        self.next_checkpoint()
+    }
+
+    /// Skips the segments that the checkpoint covers, and starts reading the next one.
+    fn first_segment(&mut self) -> Step {
+        while let Some((next, _)) = self.segments.get(1)
+            && *next <= self.known + 1
+        {
+            self.closed.extend(self.segments.pop_front());
+        }
+        match self.segments.front() {
+            Some((first, _)) if *first <= self.known + 1 => {
+                self.next_index = *first;
+                self.next_segment()
+            }
+            first => {
+                let first = first.map_or("nothing".to_string(), |(index, _)| segment_name(*index));
+                let troubles: String = self.unusable.iter().map(|text| format!(" {text}.")).collect();
+                self.damaged(format!(
+                    "the operation log begins with {first}, and record {} is needed first: put the missing files back (from a \
+                     backup or another disk); starting without them would lose files.{troubles}",
+                    self.known + 1
+                ))
+            }
+        }
+    }
+
+    fn next_segment(&mut self) -> Step {
+        let Some((first_index, _)) = self.segments.front() else { return self.sync() };
+        // In a log of release 0.1.0, a segment may start at an earlier index, to replace uncommitted records.
+        if *first_index > self.next_index {
+            return self.damaged(format!(
+                "the operation log ends at record {} but the next segment is {}: a segment between them is missing \
+                 or was cut short; put it back from a backup",
+                self.next_index - 1,
+                segment_name(*first_index)
+            ));
+        }
+        self.segment = Segment::blank(*first_index);
+        self.read(None, 0)
+    }
+
+    fn read(&mut self, scan: Option<Scan>, offset: u64) -> Step {
+        let request = DiskRequest::Read { path: self.segment.path.clone(), offset, length: LOG_PIECE };
+        self.go(State::Read { scan, offset }, request)
+    }
+
+    fn on_read(&mut self, scan: Option<Scan>, offset: u64, bytes: &[u8]) -> Step {
+        self.bytes_read += bytes.len() as u64;
+        let mut body = bytes;
+        let mut scan = match scan {
+            Some(scan) => scan,
+            None => match check_segment(bytes, self.cluster, self.segment.first_index) {
+                Ok(()) => {
+                    body = &bytes[HEADER_BYTES as usize..];
+                    self.segment.decides = FileHeader::version(bytes) == COMMIT_INDEX_VERSION;
+                    Scan::new(self.segment.first_index)
+                }
+                Err(error) => return self.bad_header(&error, bytes.len() as u64),
+            },
+        };
+        scan.feed(body);
+        self.take_records(&mut scan);
+        if bytes.len() as u64 == u64::from(LOG_PIECE) {
+            return self.read(Some(scan), offset + bytes.len() as u64);
+        }
+        self.end_of_segment(scan)
+    }
+
+    fn take_records(&mut self, scan: &mut Scan) {
+        while let Some(record) = scan.next_record() {
+            self.segment.continue_at(record.0, self.next_index);
+            if let Some(anchor) = self.anchor.as_mut().filter(|_| record.0 == self.known) {
+                anchor.compare(record.1, &record.2);
+            }
+            // A batch that overwrites records after the checkpoint may start at an index that the checkpoint
+            // covers.
+            let replaces = record.0 < self.next_index && self.next_index > self.known + 1;
+            self.next_index = record.0 + 1;
+            self.grown += if record.0 > self.known { record.2.len() as u64 } else { 0 };
+            if record.0 > self.known || replaces {
+                self.found.records.push(record);
+            }
+        }
+    }
+
+    /// Handles an invalid segment header. The newest segment may have been created just before a crash, and
+    /// then holds no records.
+    fn bad_header(&mut self, error: &SegmentError, length: u64) -> Step {
+        let torn = matches!(error, SegmentError::Unreadable(_));
+        if torn && self.segments.len() == 1 && self.segment.first_index > 1 && length <= HEADER_BYTES {
+            reached!("oplog.torn_segment_header");
+            let request = DiskRequest::Truncate { path: self.segment.path.clone(), length: 0 };
+            self.segment.end = 0;
+            return self.go(State::RemoveTornSegment, request);
+        }
+        Step::Failed(format!(
+            "operation log {} at byte 0: {error}; if it is damaged, put it back from a backup. Nothing was changed",
+            self.segment.path.name
+        ))
+    }
+
+    fn end_of_segment(&mut self, mut scan: Scan) -> Step {
+        let end = scan.finish();
+        self.take_records(&mut scan);
+        let name = self.segment.path.name.clone();
+        let read = self.segments.pop_front();
+        self.decided = self.decided.max(end.map_or(0, |end| end.decided));
+        let (valid_end, torn, marked, durable) = match end {
+            Ok(end) => (end.valid_end, end.torn, end.ends_with_end_marker, end.durable_end),
+            Err(damage) => {
+                return self.damaged(format!(
+                    "operation log {name} is {damage}. Starting would lose acknowledged changes: put the file \
+            back from a backup or another disk. Nothing was changed"
+                ));
+            }
+        };
+        if !self.segments.is_empty() {
+            if torn > 0 {
+                return self.damaged(format!(
+                    "operation log {name} is damaged at byte {valid_end}: later segments show that it was complete. \
+                     Put the file back from a backup. Nothing was changed"
+                ));
+            }
+            self.closed.extend(read);
+            return self.next_segment();
+        }
+        self.segment.end = valid_end;
+        self.segment.durable_end = valid_end;
+        self.segment.marked = marked || valid_end == HEADER_BYTES;
+        self.unconfirmed_from = Some(if durable <= HEADER_BYTES { 0 } else { durable });
+        if torn == 0 {
+            return self.sync();
+        }
+        reached!("oplog.torn_tail");
+        self.bytes = self.bytes.saturating_sub(torn);
+        let request = DiskRequest::Truncate { path: self.segment.path.clone(), length: valid_end };
+        self.go(State::Truncate, request)
+    }
+
+    /// Rewrites the end of the log, starting at `from`, with its current contents.
+    fn write_again(&mut self, from: u64) -> Step {
+        let left = self.segment.end.saturating_sub(from);
+        if left == 0 {
+            return self.sync();
+        }
+        reached!("oplog.written_again");
+        let path = self.segment.path.clone();
+        let length = left.min(u64::from(LOG_PIECE)) as u32;
+        self.go(State::Reread { from }, DiskRequest::Read { path, offset: from, length })
+    }
+
+    /// Makes the log's end and the newest file name durable before they are used, because both may be only in
+    /// the page cache. An earlier failed sync may have marked the last batch's pages clean, so that batch is
+    /// rewritten first.
+    fn sync(&mut self) -> Step {
+        if self.segment.end == 0 {
+            // The torn header was truncated, so write it again. Ordering does not matter, because the file
+            // holds nothing else.
+            self.segment.end = HEADER_BYTES;
+            self.segment.durable_end = HEADER_BYTES;
+            (self.segment.marked, self.segment.decides) = (true, false);
+            let data = alloc::vec![segment_header(self.cluster, self.segment.first_index)];
+            let request =
+                DiskRequest::Write { path: self.segment.path.clone(), offset: 0, data, create: false };
+            return self.go(State::Truncate, request);
+        }
+        if let Some(from) = self.unconfirmed_from.take() {
+            return self.write_again(from);
+        }
+        let request = DiskRequest::Sync(self.segment.path.clone());
+        self.go(State::Sync, request)
+    }
+
+    /// Fails recovery because the log has lost data, which may include acknowledged changes.
+    fn damaged(&self, text: String) -> Step {
+        reached!("oplog.damage");
+        Step::Failed(text)
+    }
+
+    /// Finishes recovery once the whole log has been read and is durable.
+    fn end(&mut self) -> Step {
+        if self.anchor.as_ref().is_some_and(Anchor::is_contradicted) {
+            return self.damaged(format!(
+                "record {} of the operation log is not the one at which {} was made: a segment is an older \
+                 copy; put the current one back, or restore a backup",
+                self.known,
+                checkpoint::name(self.known)
+            ));
+        }
+        match self.waiting.take_if(|_| self.next_index > self.known) {
+            Some(index) => self.read_received(index),
+            None => self.opened(),
+        }
+    }
+
+    fn opened(&mut self) -> Step {
+        if self.next_index <= self.known {
+            return self.damaged(format!(
+                "the operation log ends at record {}, and {} was made at record {}: later records are lost; \
+            put the last segments back from a backup or another disk. Nothing was changed",
+                self.next_index - 1,
+                checkpoint::name(self.known),
+                self.known
+            ));
+        }
+        Step::Opened {
+            cluster: self.cluster,
+            segment: self.segment.clone(),
+            next_index: self.next_index,
+            found: core::mem::take(&mut self.found),
+            closed: core::mem::take(&mut self.closed),
+            bytes: self.bytes,
+            bytes_read: self.bytes_read,
+            grown: self.grown,
+            decided: self.decided.max(self.known),
+        }
+    }
+}
+
+/// Decodes record `index` of the log. Fails if this release cannot apply it.
+pub fn read_record(index: u64, op: u8, payload: &[u8]) -> Result<Command, String> {
+    let command = Command::decode(op, payload).map_err(|error| {
+        format!("operation log, record {index}: {error}. Run the release that wrote it; nothing was changed")
+    })?;
+    if let Change::Raise { level, .. } = command.change
+        && level > LATEST
+    {
+        return Err(format!(
+            "operation log, record {index}: the log needs feature level {level}, and this release \
+            supports {LATEST}. Run the release that wrote it; nothing was changed"
+        ));
+    }
+    Ok(command)
+}
+
+/// An error in the header of a log segment.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SegmentError {
+    /// Another release wrote it.
+    #[error("has format version {0}; run the release that wrote it")]
+    Version(u32),
+    /// The header is truncated, incompletely written or corrupt.
+    #[error("can't be read ({0})")]
+    Unreadable(HeaderError),
+    /// The file belongs to another log.
+    #[error("belongs to another cluster or volume ({kind:?} of {owner}); remove the foreign file")]
+    Foreign { kind: LogKind, owner: u64 },
+    /// The first index in the header differs from the one in the file name.
+    #[error("begins with record {0} and was renamed; restore its original name")]
+    Renamed(u64),
+}
+
+/// Checks that `bytes` start with the header of the segment of `cluster` that begins at `first_index`.
+pub fn check_segment(bytes: &[u8], cluster: ClusterId, first_index: u64) -> Result<(), SegmentError> {
+    let FileHeader { kind, owner, first_index: begins, .. } = match FileHeader::decode(bytes) {
+        Ok(header) => header,
+        // Version 0 counts as unreadable: a torn header can be truncated, or have zeros after a valid prefix.
+        Err(HeaderError::Version(version)) if version != 0 => return Err(SegmentError::Version(version)),
+        Err(error) => return Err(SegmentError::Unreadable(error)),
+    };
+    if kind != LogKind::Master || owner != cluster.0 {
+        return Err(SegmentError::Foreign { kind, owner });
+    }
+    if begins != first_index {
+        return Err(SegmentError::Renamed(begins));
+    }
+    Ok(())
+}
+
+/// Parses the first log index from a segment's file name.
+pub fn segment_index(name: &str) -> Option<u64> {
+    number_in(name, "master-", ".log")
+}

@@ -1,0 +1,305 @@
+//! Routes what the log delivers: recovered records, committed changes, and the events that the catalog reports for them.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use super::events::audit;
+use crate::context::{NO_SPACE, Phase};
+use crate::delegations::Delegations;
+use crate::history::hold::announce_hold;
+use crate::log::oplog::Outcome;
+use crate::raft::Group;
+use crate::raft::proposal::Proposal;
+use crate::requests::deletes;
+use crate::{Fx, Master, read_record};
+use cairn_core_catalog::Event;
+use cairn_core_catalog::command::Change;
+use cairn_core_types::config::ms;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, ServerId};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::DropReason;
+use cairn_core_types::time::Time;
+
+/// A `Recount` record covers this many nodes for each unit of the step budget.
+const RECOUNT_NODES_PER_UNIT: u32 = 5;
+
+impl Master {
+    pub(super) fn take_log_outcome(&mut self, now: Time, outcome: Outcome, fx: &mut Fx) {
+        if let Some((op, request)) = outcome.disk {
+            fx.disk(op, request);
+        }
+        if outcome.blocked {
+            let waits = match self.cx.phase {
+                Phase::Starting => "startup waits until space is available",
+                _ => "changes wait until space is available, reads continue",
+            };
+            fx.note(Level::Alarm, format!("{NO_SPACE}: {waits}"));
+        }
+        if let Some(reason) = outcome.failed {
+            return self.halt(reason, true, fx);
+        }
+        if let Some(reason) = outcome.unreadable {
+            if outcome.has_copy {
+                // A crash during the installation of a checkpoint also leads here.
+                let action = "installing a checkpoint from another master, so no action is needed";
+                fx.note(
+                    Level::Warn,
+                    format!("{action}. It replaces a log that could not be opened ({reason})"),
+                );
+                return self.drive(now, fx, |group, _, out| group.restart_recovery(true, out));
+            }
+            return self.drive(now, fx, |group, _, out| group.on_log_unreadable(reason, out));
+        }
+        if outcome.blank {
+            let me = self.cluster.rng.u64().max(1);
+            return self.drive(now, fx, |group, _, out| group.await_invitation(me, out));
+        }
+        for trouble in outcome.found.troubles {
+            fx.note(Level::Alarm, trouble);
+        }
+        self.checkpoints.on_found(outcome.found.checkpoints);
+        self.group.transfer.waiting = outcome.found.taken.or(self.group.transfer.waiting.take());
+        self.group.decided = self.group.decided.max(outcome.decided);
+        if let Some(catalog) = outcome.found.catalog {
+            self.checkpoints.on_loaded(catalog.applied());
+            self.cx.catalog = *catalog;
+        }
+        for (index, op, payload) in outcome.found.records {
+            let recovered = match self.cx.catalog.has_masters() {
+                true => self.restore(index, op, payload),
+                false => self.recover_record(index, op, &payload),
+            };
+            if let Err(reason) = recovered {
+                return self.halt(reason, true, fx);
+            }
+        }
+        if outcome.opened {
+            self.drive(now, fx, Group::join);
+        }
+        if outcome.written {
+            self.advance_raft_group(now, fx);
+        }
+        if outcome.closed {
+            self.halt("stopped; the operation log is complete on disk".to_string(), false, fx);
+        }
+    }
+
+    fn recover_record(&mut self, index: u64, op: u8, payload: &[u8]) -> Result<(), String> {
+        let command = read_record(index, op, payload)?;
+        if index <= self.cx.catalog.applied() {
+            return Err(format!(
+                "the operation log has record {index} twice: remove what does not belong to this master"
+            ));
+        }
+        self.cx.catalog.apply(&command);
+        Ok(())
+    }
+
+    /// Applies a committed command, updates the volatile state, and responds to the client.
+    pub(super) fn apply(&mut self, now: Time, proposal: Proposal, fx: &mut Fx) {
+        let Proposal { command, asked, one_by_one } = proposal;
+        if let Change::Edit { identity, pack, edits, .. } = &command.change {
+            self.compaction.record_cold_edits(&self.cx, &mut self.scan, identity, *pack, edits);
+        }
+        let mut applied = self.cx.catalog.apply(&command);
+        if applied.reply.is_ok() {
+            self.space.packs.on_applied(&self.cx, &command);
+        }
+        if let Some(all) = one_by_one {
+            applied.reply = deletes::all_deleted(&self.cx, asked, &all);
+        }
+        let asker = || asked.and_then(|asked| self.clients.first_waiter(asked));
+        audit(self.cx.access.on_change(&command.change, &applied.reply, asker), fx);
+        for event in applied.events {
+            self.on_event(now, event, fx);
+        }
+        match command.change {
+            Change::Start {} => self.on_started(now, fx),
+            Change::SkipChunkIds { .. } => {
+                // The other history may have added chunkservers that an earlier confirmation did not cover.
+                self.cluster.is_restore_finished = false;
+                self.run(fx, |m, out| m.witnesses.on_ids_skipped(&m.cx, &m.group, &mut m.cluster, out))
+            }
+            Change::Accept { .. } if !self.group.adopts => {
+                self.run(fx, |m, out| m.witnesses.skip_replaced_log_ids(&m.cx, &m.group, &mut m.cluster, out))
+            }
+            Change::Accept { .. } => {
+                let text = format!(
+                    "the cluster continues from record {} of this log, without anything stored since; \
+            start the master again",
+                    self.cx.catalog.applied()
+                );
+                fx.note(Level::Info, text);
+                self.on_shutdown(now, fx);
+            }
+            Change::DropReplicas { drops } => self.deletion.on_ordered(drops),
+            Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
+                if let Err(error) = &applied.reply {
+                    self.run(fx, |m, out| m.seals.fail_seal(chunk, error, out));
+                }
+            }
+            Change::ReclaimTrash { .. } => self.run(fx, |m, out| m.deletion.on_trash_reclaimed(&m.cx, out)),
+            Change::Recount { .. } => self.step_recount(now),
+            Change::SetGoals { .. } => self.scan.on_ordered(),
+            Change::BeginGroup { data, .. } => self.run(fx, |m, out| {
+                m.stripes.on_stripe_begun(
+                    &m.cx,
+                    &mut m.cluster,
+                    &mut m.repair,
+                    &data,
+                    applied.reply.is_ok(),
+                    out,
+                )
+            }),
+            Change::SealGroup { group, .. } => self.stripes.on_sealed(group),
+            Change::EndGroup { group } | Change::DissolveGroup { group } => self.stripes.on_ended(group),
+            Change::StepClock { .. } => self.cx.wall.on_clock_stepped(),
+            Change::RevokeDelegations { holder } => self.delegations.end_recall(holder),
+            _ => {}
+        }
+        if let Some(asked) = asked {
+            self.answer(asked, applied.reply, fx);
+        }
+    }
+
+    fn on_event(&mut self, now: Time, event: Event, fx: &mut Fx) {
+        match event {
+            Event::ChunkGranted(_) => {}
+            Event::ChunkSealed(sealed) => {
+                self.repair.delay(sealed.chunk, now + ms(self.cx.config.repair_delay_ms));
+                self.run(fx, |m, out| m.seals.on_chunk_sealed(&m.cx, &mut m.cluster, sealed, out));
+                self.run(fx, |m, out| m.tails.on_tail_sealed(sealed.chunk, out));
+                self.run(fx, |m, out| {
+                    m.snapshots.on_tail_closed(&m.cx, &m.group, &m.cluster, &m.seals, sealed.chunk, out)
+                });
+            }
+            Event::ChunksRemoved { chunks, at_once } => {
+                self.on_chunks_removed(&chunks, at_once, fx);
+                chunks.iter().for_each(|chunk| self.run(fx, |m, out| m.tails.on_tail_sealed(*chunk, out)));
+            }
+            Event::UploadBegun(upload) => self.clients.on_upload_begun(upload, now),
+            Event::UploadGone(upload) => self.clients.on_upload_gone(upload),
+            Event::PackBegun(pack) => {
+                self.clients.touch_pack(pack, now);
+                self.space.packs.on_begun(pack);
+            }
+            Event::PackGone(pack) => {
+                self.clients.on_pack_gone(pack);
+                self.space.packs.on_gone(pack);
+                self.delegations.end_recall(pack);
+            }
+            Event::RecallNeeded(holders) => drop(self.run(fx, |m, out| {
+                m.delegations.recall_delegations(
+                    &m.cx,
+                    &m.cluster,
+                    &m.clients,
+                    holders,
+                    "another client",
+                    out,
+                )
+            })),
+            Event::ClassSet(id) => {
+                self.scan.begin_at(id);
+                self.compaction.on_class_set();
+                self.awaited.on_class_set(self.cx.catalog.next_chunk());
+                self.balancer.begin();
+            }
+            Event::PermissionsChanged(id) => {
+                self.run(fx, |m, out| m.tails.on_permissions_changed(&m.cx, id, out))
+            }
+            Event::StripeEnded(group) => self.cluster.locations.touch_stripe(group),
+            Event::TargetsChanged(chunks) => {
+                self.stripes.on_targets_changed();
+                for chunk in chunks {
+                    let expected = self.cx.expected(chunk);
+                    self.cluster.locations.refresh(chunk, expected);
+                    if self.is_ready() && self.cx.catalog.open_chunk(chunk).is_some() {
+                        // An open chunk has only the replicas in its grant, so it must be sealed before its
+                        // new target can apply.
+                        self.want_seal(chunk, fx);
+                    }
+                }
+            }
+            Event::Drain(server, draining) => self.on_drain(server, draining, fx),
+            Event::Revoked(name) => self.on_revoked(now, &name, fx),
+        }
+    }
+
+    /// Handles a revoked principal. If it is a chunkserver, its session ends and it cannot register again.
+    fn on_revoked(&mut self, now: Time, name: &str, fx: &mut Fx) {
+        // Tokens stay valid for a day or two, and must not allow further writes.
+        self.tails.seal_all_tails(&self.cx);
+        let revoked = self.cluster.servers.iter().find(|(id, _)| id.to_string() == name);
+        if let Some(peer) = revoked.and_then(|(_, server)| server.peer.clone()) {
+            self.on_peer_lost(now, &peer, fx);
+            self.hang_up(peer, fx);
+        }
+    }
+
+    fn on_started(&mut self, now: Time, fx: &mut Fx) {
+        if self.cx.phase == Phase::Starting {
+            self.cx.phase = Phase::Ready { since: now };
+        }
+        self.next_tick = now;
+        self.cx.access.begin_keys(now, self.cx.catalog.epoch(), ms(self.cx.config.token_key_ms));
+        self.with_raft_group(now, Group::raise_feature_level);
+        self.cluster.servers.begin(self.cx.catalog.epoch());
+        self.witnesses.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
+        self.clients.begin(now, &self.cx.catalog);
+        self.space.packs.on_leadership(&self.cx);
+        self.delegations = Delegations::new(now);
+        // The previous leader may have stopped between a change of permissions and the seal that enforces it.
+        self.tails.recheck_tails(&self.cx);
+        fx.note(
+            Level::Info,
+            format!("serving {} from log record {} on", self.cx.catalog.cluster(), self.cx.catalog.applied()),
+        );
+        self.run(fx, |m, out| announce_hold(&m.cx, out));
+        for registration in core::mem::take(&mut self.early) {
+            self.on_register(now, registration, fx);
+        }
+    }
+
+    /// Proposes the next batch of the count of file lengths after an upgrade, unless one is in flight. Requests are served between the batches.
+    pub(super) fn step_recount(&mut self, now: Time) {
+        let is_due = self.cx.catalog.supports_quotas_and_acls() && self.cx.catalog.recount_cursor().is_some();
+        if is_due
+            && self.is_ready()
+            && self.is_trusted()
+            && !self.cx.log.is_full()
+            && !self.group.proposes(|change| matches!(change, Change::Recount { .. }))
+        {
+            self.propose(
+                now,
+                Change::Recount { nodes: self.cx.config.step_budget.saturating_mul(RECOUNT_NODES_PER_UNIT) },
+            );
+        }
+    }
+
+    fn on_drain(&mut self, server: ServerId, draining: bool, fx: &mut Fx) {
+        self.cluster.locations.set_draining(server, draining);
+        self.stripes.compare_layout(&self.cx, &self.cluster);
+        let what = if draining { "is being drained for removal" } else { "is no longer being drained" };
+        fx.note(Level::Info, format!("{server} {what}"));
+    }
+
+    pub(super) fn send_drops(&mut self, fx: &mut Fx) {
+        if self.run(fx, |m, out| m.deletion.send_committed(&m.cx, &mut m.cluster, &m.repair, &m.stripes, out))
+            && self.is_ready()
+            && self.is_trusted()
+        {
+            self.run(fx, |m, out| m.deletion.order_drops(&m.cx, &m.cluster, &m.repair, &m.stripes, out));
+        }
+    }
+
+    /// Handles chunks that were removed from the catalog: all their known replicas are orphans.
+    fn on_chunks_removed(&mut self, chunks: &[ChunkId], at_once: bool, fx: &mut Fx) {
+        let reason = if at_once { DropReason::SpaceNeeded } else { DropReason::Reclaimed };
+        for &chunk in chunks {
+            self.repair.forget(chunk);
+            self.run(fx, |m, out| m.seals.fail_seal(chunk, &MasterError::ChunkNotOpen(chunk), out));
+            self.deletion.on_chunk_removed(&mut self.cluster, chunk, reason);
+        }
+    }
+}

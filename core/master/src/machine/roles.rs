@@ -1,0 +1,249 @@
+//! A master's role in the Raft group (waiting, following or leading), and whether it may serve requests. The
+//! Raft component returns actions, which this module executes on the rest of the master.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::balance::Balancer;
+use crate::class_scan::ClassScan;
+use crate::context::{Context, Phase};
+use crate::delegations::Delegations;
+use crate::deletion::ReplicaDeletion;
+use crate::log::checkpoint::Checkpoints;
+use crate::raft::actions::{Action, Actions};
+use crate::raft::{Group, View};
+use crate::repair::Repair;
+use crate::seal::Seals;
+use crate::space::SpaceReclaimer;
+use crate::status::backlog::Meters;
+use crate::stripes::Stripes;
+use crate::stripes::assessment::Assessment;
+use crate::tails::OpenTails;
+use crate::{Fx, Master, read_record};
+use cairn_core_catalog::Catalog;
+use cairn_core_catalog::command::{Change, Command};
+use cairn_core_types::consensus::{Entry, Standing};
+use cairn_core_types::id::Peer;
+use cairn_core_types::reached;
+use cairn_core_types::time::{Time, UnixMs};
+
+impl Master {
+    /// Returns the Raft term and leader as far as this master knows.
+    pub fn standing(&self) -> Standing {
+        self.group.consensus.standing()
+    }
+
+    /// Runs a step of the Raft group that produces no actions.
+    pub(super) fn with_raft_group<R>(
+        &mut self,
+        now: Time,
+        step: impl FnOnce(&mut Group, View<'_>) -> R,
+    ) -> R {
+        let (at, may_serve) = (self.cx.wall.at(now), self.witnesses.may_serve(&self.cx));
+        let Context { config, catalog, log, .. } = &self.cx;
+        step(&mut self.group, View { now, at, may_serve, config, catalog, log })
+    }
+
+    /// Runs a step of the Raft group and executes its actions.
+    pub(super) fn drive<R>(
+        &mut self,
+        now: Time,
+        fx: &mut Fx,
+        step: impl FnOnce(&mut Group, View<'_>, &mut Actions) -> R,
+    ) -> R {
+        let mut actions = Actions::default();
+        let result = self.with_raft_group(now, |group, view| step(group, view, &mut actions));
+        for action in actions.0 {
+            self.act(now, action, fx);
+        }
+        result
+    }
+
+    fn act(&mut self, now: Time, action: Action, fx: &mut Fx) {
+        match action {
+            Action::Send(to, message) => fx.send(to, message),
+            Action::Disk(op, request) => fx.disk(op, request),
+            Action::Note(level, text) => fx.note(level, text),
+            Action::HangUp(peer) => self.hang_up(peer, fx),
+            Action::Answer(asked, result) => self.answer(asked, result, fx),
+            Action::Log(entry) => self.cx.log.append(entry),
+            Action::Halt(reason, failed) => self.halt(reason, failed, fx),
+            Action::StartSingleMaster => self.start_single_master(now, fx),
+            Action::AwaitCopy(reason) => {
+                let me = self.cluster.rng.u64().max(1);
+                self.drive(now, fx, |group, _, out| group.await_copy(me, &reason, out));
+            }
+            Action::StepDown(askers) => self.discard_leader_state(askers, fx),
+            Action::ReadAgain(replaces) => {
+                self.checkpoints = Checkpoints::default();
+                self.cx.catalog = Catalog::default();
+                self.cx.log.reopen(replaces);
+            }
+        }
+    }
+
+    /// Recovers a record from a log that is replicated with Raft.
+    pub(super) fn restore(&mut self, index: u64, op: u8, payload: Vec<u8>) -> Result<(), String> {
+        match self.group.restore(&self.cx.catalog, index, op, payload)? {
+            true => self.apply_restored(),
+            false => Ok(()),
+        }
+    }
+
+    fn apply_restored(&mut self) -> Result<(), String> {
+        for entry in self.group.take_restored() {
+            self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
+        }
+        Ok(())
+    }
+
+    fn start_single_master(&mut self, now: Time, fx: &mut Fx) {
+        if let Err(reason) = self.apply_restored() {
+            return self.halt(reason, true, fx);
+        }
+        self.group.start_single_master(self.cx.log.last());
+        self.become_serving_leader(now);
+    }
+
+    /// Runs a Raft tick if one is due, and advances the pending work of the Raft group.
+    pub(super) fn count_raft_ticks(&mut self, now: Time, fx: &mut Fx) {
+        if self.group.next_raft_tick().is_none_or(|at| now < at) {
+            return;
+        }
+        self.drive(now, fx, Group::tick);
+        self.cluster.servers.report_reachable_servers(&self.cx, &mut self.group);
+        if self.group.runs_raft() && !self.is_ready() {
+            self.start_checkpoint(now, fx);
+        }
+        self.drive(now, fx, Group::advance_startup_quorum);
+        self.drive(now, fx, Group::accept_backup_if_alone);
+        self.drive(now, fx, Group::resolve_split_brain);
+        let is_ready = self.is_ready();
+        self.drive(now, fx, |group, view, out| group.advance_membership(view, is_ready, out));
+        let is_quiet = self.checkpoints.is_idle();
+        self.drive(now, fx, |group, view, out| group.advance_transfers(view, is_quiet, out));
+        if self.group.is_over(now) {
+            self.close_log();
+        }
+    }
+
+    /// Executes the Raft group's actions, applies committed records, and starts writing new ones.
+    pub(super) fn advance_raft_group(&mut self, now: Time, fx: &mut Fx) {
+        // Loop, so that a new request to the other masters is sent at once.
+        while self.cx.phase != Phase::Halted && self.advance_once(now, fx) {}
+    }
+
+    /// Returns whether there is more to do.
+    fn advance_once(&mut self, now: Time, fx: &mut Fx) -> bool {
+        loop {
+            let mut any = false;
+            while let Some(work) = self.group.consensus.work() {
+                self.drive(now, fx, |group, view, out| group.take_work(view, work, out));
+                any = true;
+            }
+            any |= self.finish_work(now, fx);
+            if !any || self.cx.phase == Phase::Halted {
+                break;
+            }
+        }
+        if !self.drive(now, fx, Group::check_leadership) {
+            return false;
+        }
+        self.fail_unaccepted_changes(fx);
+        self.drive(now, fx, Group::release_held)
+    }
+
+    /// Reports durable records to the Raft group and applies those that are committed. Returns whether there
+    /// was any progress.
+    fn finish_work(&mut self, now: Time, fx: &mut Fx) -> bool {
+        let any = self.drive(now, fx, Group::finish_work);
+        let was_member = self.group.is_raft_member(&self.cx.catalog);
+        let decided = self.group.take_committed();
+        let count = decided.len();
+        for record in decided {
+            match record {
+                Ok(proposal) => self.apply(now, proposal, fx),
+                Err(entry) => {
+                    if let Err(reason) = self.follow(now, &entry) {
+                        self.halt(reason, true, fx);
+                        return true;
+                    }
+                }
+            }
+            if self.cx.catalog.has_masters() && !self.group.runs_raft() && !self.group.adopts {
+                // This record makes the master part of a Raft group, which must commit the later records
+                // anew. No client has seen their outcome.
+                reached!("group.founded");
+                self.drive(now, fx, Group::start_raft);
+                return true;
+            }
+        }
+        self.send_drops(fx);
+        if was_member && !self.group.is_raft_member(&self.cx.catalog) && self.group.runs_raft() {
+            self.drive(now, fx, |group, _, out| group.on_removed(now, out));
+        }
+        any || count > 0
+    }
+
+    /// Applies a committed record that was proposed by another leader, or by this master in an earlier term.
+    fn follow(&mut self, now: Time, entry: &Entry) -> Result<(), String> {
+        if entry.op != 0 {
+            self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
+            return Ok(());
+        }
+        let change = Change::Lead { term: entry.term };
+        self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change, time: None });
+        let standing = self.group.consensus.standing();
+        if standing.leads && standing.term == entry.term {
+            // All records of earlier leaders have been applied.
+            reached!("group.leads");
+            self.become_serving_leader(now);
+        }
+        Ok(())
+    }
+
+    /// Discards all leader-only state. Disconnects every waiting peer, including `askers`, so that it retries
+    /// at the new leader.
+    fn discard_leader_state(&mut self, askers: Vec<Peer>, fx: &mut Fx) {
+        let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
+        let waiting = self.clients.waiting_peers();
+        let sealing = self.seals.waiting_peers();
+        let asking = self.tails.askers().chain(askers);
+        let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(asking).collect();
+        peers.into_iter().for_each(|peer| self.hang_up(peer, fx));
+        self.cx.phase = Phase::Starting;
+        self.cx.wall.on_leadership_lost();
+        self.cluster.reset();
+        self.assessment = Assessment::default();
+        self.seals = Seals::default();
+        self.tails = OpenTails::default();
+        self.repair = Repair::default();
+        self.stripes = Stripes::default();
+        self.balancer = Balancer::default();
+        self.deletion = ReplicaDeletion::default();
+        self.scan = ClassScan::default();
+        self.gc.on_leadership_lost();
+        self.space = SpaceReclaimer::default();
+        self.meters = Meters::default();
+        self.clients.reset(self.cx.config.remembered_clients);
+        self.delegations = Delegations::default();
+        self.witnesses.end();
+    }
+
+    /// Takes over as the leader.
+    fn become_serving_leader(&mut self, now: Time) {
+        self.group.leader_term = Some(self.group.consensus.standing().term);
+        self.with_raft_group(now, Group::begin_run);
+        if let Some(step) = self.cx.wall.compare_clock(now, &self.cx.catalog) {
+            self.propose(now, step);
+        }
+        if self.group.adopts {
+            // Determining which ids the longer log may have issued needs rules that the backup may not have
+            // yet.
+            self.with_raft_group(now, Group::propose_feature_level);
+            let drawn = self.cluster.rng.u64();
+            return self.propose(now, Change::Accept { drawn });
+        }
+        self.propose(now, Change::Start {});
+    }
+}

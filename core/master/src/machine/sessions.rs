@@ -1,0 +1,531 @@
+//! Handles messages from chunkservers: registrations, heartbeats and block reports.
+
+use alloc::format;
+use alloc::string::String;
+
+use super::events::audit;
+use crate::access::Refusal;
+use crate::cluster::features;
+use crate::context::Phase;
+use crate::locations::is_base;
+use crate::seal::backup::is_accepted;
+use crate::servers::{Admission, Registration};
+use crate::{Fx, Master, drain};
+use cairn_core_catalog::command::Change;
+use cairn_core_catalog::{Chunk, Owner, Place};
+use cairn_core_types::config::ms;
+use cairn_core_types::id::{ChunkVersion, ClusterId, Peer, ServerId};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::{
+    CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, DropReason, FromServer, PROBES, RECONSTRUCTS, ReplicaReport,
+    ReplicaState, ToServer, VolumeStatus,
+};
+use cairn_core_types::reached;
+use cairn_core_types::time::Time;
+
+/// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
+const MAX_PATHS: usize = 1_000;
+
+impl Master {
+    pub(super) fn on_server_message(&mut self, now: Time, from: Peer, message: FromServer, fx: &mut Fx) {
+        if let FromServer::Register {
+            server,
+            cluster,
+            boot,
+            process,
+            address,
+            rack,
+            volumes,
+            obeyed,
+            knows,
+            paths,
+            lineage,
+        } = message
+        {
+            if knows & PROBES != 0 {
+                return self.on_probe(now, from, server, cluster, fx);
+            }
+            let confirms = knows & CONFIRMS_RUNS != 0;
+            let peer = from;
+            let asked = Registration {
+                peer,
+                server,
+                cluster,
+                boot,
+                process,
+                address,
+                rack,
+                volumes,
+                obeyed,
+                lineage,
+                confirms,
+                checks_byte_ranges: knows & CHECKS_BYTE_RANGES != 0,
+                derives: knows & RECONSTRUCTS != 0,
+                decodes: knows & DECODES != 0,
+                paths: paths.into_iter().take(MAX_PATHS).collect(),
+            };
+            return self.on_register(now, asked, fx);
+        }
+        let Some(server) = self.cluster.servers.by_peer(&from) else { return };
+        if self.cluster.servers.hear(now, server) {
+            self.on_revived(server, fx);
+        }
+        match message {
+            FromServer::Register { .. } => {}
+            FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace } => {
+                self.cluster.servers.count(server, traffic, pace);
+                self.on_heartbeat(now, server, from, (sequence, acked), volumes, load, fx);
+                if !self.witnesses.votes_against(server) {
+                    let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
+                    self.group.on_leader_recorded(now, &self.cx.catalog, (server, confirms), acked, written);
+                }
+            }
+            FromServer::BlockReport { report, replicas, last } => {
+                let expected = |chunk| self.cx.expected(chunk);
+                let concerns = self.cluster.locations.report_part(server, report, &replicas, last, expected);
+                for replica in &concerns {
+                    self.handle_reported_replica(server, replica, fx);
+                }
+                if last {
+                    self.run(fx, |m, out| m.witnesses.on_full_report(server, out));
+                }
+            }
+            FromServer::ReplicaChanged(replica) => self.on_replica_changed(server, &replica, fx),
+            FromServer::Vote { chunk, version, incarnation, vote, marks } => {
+                self.run(fx, |m, out| {
+                    m.seals.on_vote(
+                        &m.cx,
+                        &mut m.cluster,
+                        &m.tails,
+                        (server, incarnation),
+                        (chunk, version),
+                        (vote, marks),
+                        out,
+                    )
+                });
+            }
+            FromServer::Measured { chunk, version, question, committed, idle_ms } => {
+                self.run(fx, |m, out| {
+                    m.tails.on_measured(&m.cx, server, (chunk, version), question, committed, idle_ms, out)
+                });
+            }
+            FromServer::Retire { chunk, version } => {
+                let is_tail =
+                    |entry: &Chunk| entry.version == version && matches!(entry.owner, Owner::File(_));
+                if self.cx.catalog.chunk(chunk).is_some_and(|entry| is_tail(&entry)) {
+                    reached!("seal.tail_retired");
+                    self.want_seal(chunk, fx);
+                }
+            }
+            FromServer::CopyDone { target, error } => {
+                self.run(fx, |m, out| {
+                    m.stripes.on_shard_created(
+                        &m.cx,
+                        &mut m.cluster,
+                        &mut m.repair,
+                        server,
+                        target,
+                        error.as_deref(),
+                        out,
+                    )
+                });
+                let is_reconstruction = self.repair.is_reconstruction(target.chunk, server);
+                if is_reconstruction {
+                    self.stripes.count_reconstruction(error.is_none());
+                }
+                // The replica counts through the server's own report of it, because one that already existed
+                // may be on another volume.
+                if self.run(fx, |m, out| m.repair.on_copy_done(&m.cx, server, target.chunk, error, out))
+                    && self.cx.grace_is_over()
+                {
+                    self.step_repairs(fx);
+                }
+            }
+            FromServer::Checked { group, chunk, error } => self.run(fx, |m, out| {
+                m.stripes.on_checked(
+                    &m.cx,
+                    &mut m.cluster,
+                    &mut m.repair,
+                    group,
+                    (server, chunk),
+                    error.as_deref(),
+                    out,
+                )
+            }),
+            FromServer::TurnedAway { peer, chunk, reason, others } => {
+                let text =
+                    format!("{server} denied {peer:?} access to {chunk}: {reason:?}; {others} others since");
+                audit(self.cx.access.on_refusal_by(server, &text), fx);
+            }
+            FromServer::DropDone { chunk, version, dropped } => {
+                self.cluster.locations.drop_answered(server, chunk);
+                if dropped {
+                    self.cluster.locations.dropped(server, chunk, version, self.cx.expected(chunk));
+                } else {
+                    reached!("collect.drop_refused");
+                    fx.note(
+                        Level::Warn,
+                        format!(
+                            "{server} refused to drop {chunk} {version}: its replica has a newer version"
+                        ),
+                    );
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_register(&mut self, now: Time, asked: Registration, fx: &mut Fx) {
+        if self.cx.phase == Phase::Closing {
+            // After `--accept-backup`, this process has no epoch that would make a session id unique.
+            return self.hang_up(asked.peer, fx);
+        }
+        self.group.callers.on_server(now, asked.server);
+        if self.cx.phase == Phase::Starting
+            && self.group.leader_term.is_none()
+            && (self.cx.catalog.has_masters() || self.group.membership.awaits().is_some())
+        {
+            // This master is not the leader, so the chunkserver tries the next one.
+            if asked.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
+                let is_returning = self.witnesses.comes_from_mistaken_history(&self.cx, &self.group, &asked);
+                let obeyed = if is_returning { self.cx.catalog.position() } else { asked.obeyed };
+                return self.group.on_leader_search(asked.peer, asked.server, obeyed);
+            }
+            return self.hang_up(asked.peer, fx);
+        }
+        if let Some(reason) = self.check_server_admission(now, &asked, fx) {
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        if self.cx.phase == Phase::Starting {
+            self.early.retain(|other| other.peer != asked.peer);
+            self.early.push(asked);
+            return;
+        }
+        if let Some(reason) = features::lacks_token_ranges(&self.cx, &self.group, &asked) {
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        if asked.cluster == Some(self.cx.log.cluster())
+            && let Some(reason) =
+                self.run(fx, |m, out| m.witnesses.check_history(&m.cx, &m.group, &asked, out))
+        {
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        if let Some(cluster) = asked.cluster.filter(|cluster| {
+            *cluster != self.cx.log.cluster() && self.witnesses.awaits_first_server(&self.cx)
+        }) {
+            // This master's disk may not be mounted. Decline only temporarily, so that the other cluster's
+            // chunkservers keep running.
+            self.witnesses.on_foreign(cluster);
+            let reason = format!(
+                "it has no chunkserver yet, and this one belongs to {cluster}: is the master's disk \
+            not mounted?"
+            );
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        let admission = self.cluster.servers.register(now, self.cx.log.cluster(), asked.clone());
+        self.take_admission(now, &asked, admission, fx);
+    }
+
+    fn take_admission(&mut self, now: Time, asked: &Registration, admission: Admission, fx: &mut Fx) {
+        let server = asked.server;
+        match admission {
+            Admission::Parked => {
+                fx.note(
+                    Level::Info,
+                    format!("{server} is registering again while its old process may still be running"),
+                );
+            }
+            Admission::Refused(reason) => {
+                reached!("servers.refused");
+                fx.note(Level::Warn, format!("{server} at {} refused: {reason}", asked.address));
+                fx.send(asked.peer.clone(), ToServer::Refused { reason });
+            }
+            Admission::Admitted { session, replaced } => {
+                self.witnesses.on_admitted();
+                if let Some(peer) = replaced {
+                    self.hang_up(peer, fx);
+                }
+                let has = |volume| asked.volumes.iter().any(|v| v.volume == volume);
+                self.cluster.locations.new_session(server, has);
+                self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
+                self.cluster.locations.set_volumes(server, &asked.volumes);
+                self.forget_gone_servers(fx);
+                self.cluster.compare_media(&self.cx);
+                self.stripes.compare_layout(&self.cx, &self.cluster);
+                fx.note(Level::Info, format!("{server} at {} registered as {session}", asked.address));
+                fx.send(
+                    asked.peer.clone(),
+                    ToServer::Registered {
+                        cluster: self.cx.log.cluster(),
+                        session,
+                        heartbeat_ms: self.cx.config.heartbeat_ms,
+                        block_report_ms: self.cx.config.block_report_ms,
+                    },
+                );
+                if let Some(keys) = self.cx.access.issue_keys(now, server, &asked.peer) {
+                    fx.send(asked.peer.clone(), keys);
+                }
+                self.repair.copies_lost_with(&self.cx, server);
+                self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
+                self.run(fx, |m, out| m.seals.fence_again(&m.cx, &mut m.cluster, &m.tails, server, out));
+                self.run(fx, |m, out| m.tails.query_lengths_on(&m.cx, &m.cluster, server, out));
+                let place = Place { address: asked.address.clone(), rack: asked.rack.clone() };
+                if self.cx.catalog.place(server) != Some(&place) {
+                    let Place { address, rack } = place;
+                    self.propose(now, Change::SetServer { server, address, rack });
+                }
+            }
+        }
+    }
+
+    /// Admits restarted servers whose old process has not been heard from again.
+    pub(super) fn admit_contenders(&mut self, now: Time, fx: &mut Fx) {
+        if !self.cluster.servers.has_contenders() {
+            return;
+        }
+        for asked in self.cluster.servers.take_admissible_contenders(now, ms(self.cx.config.heartbeat_ms * 2))
+        {
+            if let Some(reason) = self
+                .check_server_admission(now, &asked, fx)
+                .or_else(|| features::lacks_token_ranges(&self.cx, &self.group, &asked))
+            {
+                fx.send(asked.peer, ToServer::Declined { reason });
+                continue;
+            }
+            let admission = self.cluster.servers.readmit(now, asked.clone());
+            self.take_admission(now, &asked, admission, fx);
+        }
+    }
+
+    fn on_heartbeat(
+        &mut self,
+        now: Time,
+        server: ServerId,
+        from: Peer,
+        (sequence, acked): (u64, u64),
+        volumes: alloc::vec::Vec<VolumeStatus>,
+        load: u32,
+        fx: &mut Fx,
+    ) {
+        self.cluster.locations.set_volumes(server, &volumes);
+        let next_chunk = self.cx.catalog.next_chunk();
+        let duplicate =
+            self.cluster.servers.heartbeat(now, server, volumes, load, (sequence, acked), next_chunk);
+        if let Some(peer) = duplicate {
+            reached!("servers.duplicate");
+            let reason = format!(
+                "{server} is already running elsewhere: each chunkserver needs data directories of its own; stop the \
+                 other process or remove the copied directory"
+            );
+            fx.note(Level::Alarm, reason.clone());
+            fx.send(peer, ToServer::Refused { reason });
+        }
+        // Send this log's position only once it is verified, so that a server with data unknown to this log
+        // does not adopt it as authoritative.
+        let is_trusted = self.cluster.locations.has_reported_all(server)
+            && self.witnesses.outdated().is_none()
+            && !self.witnesses.awaits_skipped_ids(server)
+            && self.group.master_ahead(self.witnesses.view(&self.cx)).is_none();
+        let position = if is_trusted { self.cx.catalog.position() } else { None };
+        if position.is_some() {
+            self.group.on_position_sent(now, server, sequence);
+        }
+        let (lease_ms, masters) = (self.cx.config.lease_ms, self.cx.master_addresses());
+        let lineage = position.map(|_| self.cx.catalog.lineage());
+        let probe = self.group.wants_probes(self.witnesses.view(&self.cx));
+        let ack = ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe };
+        fx.send(from.clone(), ack);
+        if let Some(keys) = self.cx.access.resend_keys(now, server, &from, (sequence, acked)) {
+            fx.send(from, keys);
+        }
+    }
+
+    /// Handles a message on the old connection of a server that was declared dead.
+    fn on_revived(&mut self, server: ServerId, fx: &mut Fx) {
+        reached!("servers.revived");
+        fx.note(Level::Info, format!("{server} is responding again"));
+        if let Some(peer) = self.cluster.servers.peer(server) {
+            fx.send(peer, ToServer::RequestReport);
+        }
+        self.run(fx, |m, out| m.seals.fence_again(&m.cx, &mut m.cluster, &m.tails, server, out));
+    }
+
+    fn on_replica_changed(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
+        let expected = self.cx.expected(replica.chunk);
+        if replica.state == ReplicaState::Gone {
+            // A server has at most one replica of a chunk, and may not know on which volume it was.
+            self.cluster.locations.dropped(server, replica.chunk, ChunkVersion(u32::MAX), expected);
+            return;
+        }
+        if replica.state == ReplicaState::Damaged {
+            // If the chunk was sealed without this replica, it may simply have fallen behind, and its disk is
+            // fine.
+            let left_behind = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
+            let (level, what) = match left_behind {
+                true => (Level::Info, "obsolete (see its own log)"),
+                false => (Level::Warn, "damaged"),
+            };
+            fx.note(level, format!("{server} reports its replica of {} {what}", replica.chunk));
+        }
+        self.cluster.locations.set(server, *replica, expected);
+        self.handle_reported_replica(server, replica, fx);
+    }
+
+    /// Acts on a reported replica: orders it sealed, queues it for dropping if its chunk is gone, or treats
+    /// it as evidence of another log.
+    fn handle_reported_replica(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
+        let chunk = replica.chunk;
+        if replica.state == ReplicaState::Damaged {
+            self.seals.void_vote(server, chunk);
+        }
+        if !self.cx.catalog.has_allocated(chunk) {
+            if chunk >= self.cx.catalog.next_chunk()
+                && !self.run(fx, |m, out| {
+                    m.witnesses.skip_if_of_mistaken_history(
+                        &m.cx,
+                        &m.group,
+                        &mut m.cluster,
+                        server,
+                        chunk,
+                        out,
+                    )
+                })
+            {
+                self.run(fx, |m, out| {
+                    m.witnesses.on_foreign_chunk_id(&m.cx, &m.group, &mut m.cluster, server, chunk, out)
+                });
+            }
+            return;
+        }
+        if self.cx.catalog.is_pending_parity(chunk) {
+            return;
+        }
+        let Some(entry) = self.cx.catalog.chunk(chunk) else {
+            return self.deletion.queue(server, replica, DropReason::Reclaimed);
+        };
+        let unsealed = matches!(replica.state, ReplicaState::Open | ReplicaState::Fenced);
+        match entry.sealed(chunk) {
+            Some(sealed) if unsealed && is_base(replica.version, sealed) => {
+                if let Some(peer) = self.cluster.servers.peer(server) {
+                    fx.send(peer, ToServer::Seal { base: replica.version, sealed });
+                }
+            }
+            Some(_) => {}
+            None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {
+                if is_accepted(&self.cx, chunk) {
+                    // Another log may still turn out to be the authoritative one.
+                    if self.witnesses.outdated().is_none() {
+                        self.run(fx, |m, out| {
+                            m.seals.adopt_seal(&m.cx, &mut m.cluster, &m.tails, chunk, out)
+                        });
+                    }
+                    return;
+                }
+                if self.run(fx, |m, out| {
+                    m.witnesses.skip_if_of_mistaken_history(
+                        &m.cx,
+                        &m.group,
+                        &mut m.cluster,
+                        server,
+                        chunk,
+                        out,
+                    )
+                }) {
+                    return;
+                }
+                let what = format!("{chunk} {:?} at {}", replica.state, replica.version);
+                self.run(fx, |m, out| m.witnesses.on_unknown_replica(server, &what, out));
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn on_peer_lost(&mut self, now: Time, peer: &Peer, fx: &mut Fx) {
+        self.cx.access.lost(peer);
+        self.group.on_searcher_lost(peer);
+        self.early.retain(|asked| asked.peer != *peer);
+        self.seals.on_peer_lost(peer);
+        self.tails.on_peer_lost(peer);
+        let Some(server) = self.cluster.servers.lose(peer) else { return };
+        fx.note(Level::Info, format!("connection to {server} lost"));
+        self.repair.copies_lost_with(&self.cx, server);
+        self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
+        if self.is_ready() {
+            self.admit_contenders(now, fx);
+            self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
+        }
+    }
+
+    pub(super) fn declare_silent_servers_dead(&mut self, now: Time, fx: &mut Fx) {
+        let mut dead = self.cluster.servers.declare_dead(now, ms(self.cx.config.dead_after_ms));
+        // Process draining servers last, so that replicas on the other dead servers no longer count when
+        // their drain is evaluated.
+        dead.sort_by_key(|server| !self.cluster.stays(*server));
+        for &server in &dead {
+            reached!("servers.dead");
+            let is_drained = drain::is_drained(&self.cx, &self.cluster, &self.stripes, server);
+            if is_drained {
+                self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
+            } else {
+                let replicas = self.cluster.locations.held_by(server);
+                let text = format!("{server} is dead: silent for too long; it had {replicas} replicas");
+                fx.note(Level::Warn, text);
+            }
+            self.cluster.locations.server_died(server);
+            if is_drained {
+                self.cluster.locations.set_draining(server, false);
+            }
+            // With few replicas per server, this finishes reindexing before the next dead server is
+            // evaluated.
+            self.assessment.prioritize(now);
+            self.reindex_replicas();
+            self.repair.copies_lost_with(&self.cx, server);
+            self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
+            self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
+        }
+        if !dead.is_empty() {
+            self.forget_gone_servers(fx);
+        }
+    }
+
+    pub(super) fn forget_absent(&mut self, fx: &mut Fx) {
+        if let Some(server) =
+            drain::remove_absent_drained_server(&self.cx, &self.group, &self.cluster, &self.stripes)
+        {
+            self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
+            self.cluster.locations.set_draining(server, false);
+            self.forget_gone_servers(fx);
+        }
+    }
+
+    /// Forgets all state about servers that were drained, or replaced by another server at the same address.
+    fn forget_gone_servers(&mut self, fx: &mut Fx) {
+        for peer in self.cluster.servers.forget_gone() {
+            self.hang_up(peer, fx);
+        }
+        let servers = &self.cluster.servers;
+        self.cx.access.forget_keys(|server| servers.by_id(server).is_some());
+        self.witnesses.forget_gone(|server| servers.by_id(server).is_some());
+        self.cluster.locations.forget_servers(|server| servers.by_id(server).is_none());
+    }
+
+    /// Returns the reason to reject a chunkserver's registration, if there is one.
+    fn check_server_admission(&mut self, now: Time, asked: &Registration, fx: &mut Fx) -> Option<String> {
+        let catalog = (self.cx.phase != Phase::Starting).then_some(&self.cx.catalog);
+        let caller = (&asked.peer, asked.server, &asked.address);
+        let Refusal { reason, line } =
+            self.cx.access.check_server_admission(catalog, (now, self.cx.wall.at(now)), caller)?;
+        audit(line, fx);
+        Some(reason)
+    }
+
+    /// Handles a probe, by which a chunkserver that has a session with the leader shows that it also reaches
+    /// this master.
+    fn on_probe(&mut self, now: Time, from: Peer, server: ServerId, cluster: Option<ClusterId>, fx: &mut Fx) {
+        // The leader is probed by servers that know it under another address, and counts them as connected already.
+        if self.group.leader_term.is_none() && cluster == Some(self.cx.catalog.cluster()) {
+            self.group.callers.on_server(now, server);
+        }
+        self.on_peer_lost(now, &from, fx);
+        self.hang_up(from, fx);
+    }
+}

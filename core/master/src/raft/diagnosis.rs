@@ -1,0 +1,135 @@
+//! Explains to operators why no master is serving, and what to do. Following the advice recovers all data
+//! that still exists.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::startup_quorum::startup_report_quorum;
+use super::{Group, View};
+use cairn_core_types::consensus::DivergedLeader;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::Address;
+use cairn_core_types::time::UnixMs;
+
+/// The remedy for a split brain.
+const SPLIT_BRAIN_REMEDY: &str = "nothing was removed. Compare the logs with cairn-master log, start the one to keep once with --accept-backup, and the \
+                       others on empty directories";
+
+/// Returns the message for a master that was replaced by another one started with `--accept-backup`.
+pub(super) fn given_up(other: &Address, adopted: Option<UnixMs>) -> String {
+    let when = adopted.map_or_else(String::new, |at| format!(", {at}"));
+    format!(
+        "the cluster went on without this master (--accept-backup on {other}{when}): start it on an \
+            empty directory to rejoin. Nothing was removed here"
+    )
+}
+
+fn list(names: &[String]) -> String {
+    match names {
+        [] => String::new(),
+        [name] => name.clone(),
+        [first @ .., last] => format!("{} and {last}", first.join(", ")),
+    }
+}
+
+impl Group {
+    /// Returns a message that names the leader, or explains why there is none.
+    pub(crate) fn leader_name(&self, view: View<'_>) -> String {
+        match view.catalog.masters().get(&self.consensus.standing().leader) {
+            Some(seat) => cairn_core_types::error::redirect(&seat.address),
+            None => self.why_no_leader(view),
+        }
+    }
+
+    /// Returns whether this master is serving clients.
+    pub(super) fn serves(&self, view: View<'_>) -> bool {
+        view.may_serve && self.may_lead(view).is_ok()
+    }
+
+    /// Checks that this leader may serve: no other master knows of records that it lacks, and enough
+    /// chunkservers have recorded it as their leader.
+    pub(crate) fn may_lead(&self, view: View<'_>) -> Result<(), MasterError> {
+        if let Some(why) = self.split_brain_objection(view) {
+            return Err(MasterError::Outdated(why));
+        }
+        if let Some(why) = self.why_superseded(view) {
+            return Err(MasterError::Unavailable(why));
+        }
+        if let Some((address, position)) = self.master_ahead(view) {
+            let index = position.index;
+            return Err(MasterError::Outdated(match self.is_divergence_mutual(view.now) {
+                true => format!(
+                    "the master at {address} was at record {index} of another history of this cluster: {SPLIT_BRAIN_REMEDY}"
+                ),
+                false => format!(
+                    "the master at {address} knows that the cluster was at record {index}, and this master's directory lacks some of that: it is \
+                     an older copy. Nothing was changed. Stop this master, and start it with the right directory, or on an empty one"
+                ),
+            }));
+        }
+        if let Some((more, known)) = self.missing_confirmations(view) {
+            return Err(MasterError::Unavailable(format!(
+                "the masters have just started: waiting for {more} more of {known} chunkservers"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Explains why there is no leader, as far as this master can tell, and what to do.
+    pub(crate) fn why_no_leader(&self, view: View<'_>) -> String {
+        if let Some(why) = self.why_superseded(view) {
+            return why;
+        }
+        if let Some(DivergedLeader { same, .. }) = self.consensus.standing().parted {
+            return format!(
+                "after record {same} this master's log differs from the other masters', and both were \
+            committed: {SPLIT_BRAIN_REMEDY}"
+            );
+        }
+        let silent: Vec<String> = self.silent_masters(view).map(|address| address.to_string()).collect();
+        let (here, all) = (self.live_voter_count(view), view.catalog.voters());
+        if here * 2 > all
+            && !silent.is_empty()
+            && let Some((old, new)) = self.unrecorded_move(view)
+        {
+            return format!(
+                "no master leads: no response from {}, and the move of the master at {old} to {new} is not recorded yet. \
+            Start every master, or move that one back",
+                list(&silent)
+            );
+        }
+        // A follower that merely lags catches up once the master with the whole log is elected.
+        let own_end = self.consensus.standing().end;
+        let can_catch_up =
+            here * 2 > all && self.live_voters(view).any(|(_, other)| !other.lacks && other.end > own_end);
+        if !can_catch_up && let Some(known) = self.newest_known(view) {
+            let switch_on = match silent.is_empty() {
+                true => "start the master that has the rest".to_string(),
+                false => format!("start {}", list(&silent)),
+            };
+            return format!(
+                "the reachable masters have older copies of the log (this one up to record {}; the cluster \
+            was at {known}): {switch_on}. If it is lost, start the newest once with --accept-backup",
+                self.log_end(view)
+            );
+        }
+        let away = "if their addresses have changed, list them in the setting `masters`; if they are lost \
+            permanently, continue with one master: see --accept-backup";
+        if here * 2 <= all {
+            return match silent.is_empty() {
+                true => "the masters are electing a leader".to_string(),
+                false => format!("no master leads: no response from {}; {away}", list(&silent)),
+            };
+        }
+        let (servers, server_reports) = self.server_reports(view);
+        let more = (startup_report_quorum(servers as usize) as u32).saturating_sub(server_reports);
+        if more == 0 || self.consensus.standing().vouched || all > 1 && (here == all || silent.is_empty()) {
+            return "the masters are electing a leader".to_string();
+        }
+        format!(
+            "the masters have just started: waiting for {}, or for {more} more of {servers} chunkservers",
+            list(&silent)
+        )
+    }
+}

@@ -1,0 +1,157 @@
+//! The status that masters report to each other.
+//!
+//! A message can arrive long after its sender has died: a frozen process reads minutes of backlog at once. So
+//! only a response proves that a master is alive, and only as of the time when the request was sent.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use serde::{Deserialize, Serialize};
+
+use cairn_core_types::id::Address;
+use cairn_core_types::message::LogPosition;
+use cairn_core_types::time::{Span, Time, UnixMs};
+
+/// How long a status report stays valid.
+const STATUS_TTL: Span = Span::from_ms(2_500);
+/// A response is accepted for this long after its request.
+const REQUEST_TTL: Span = Span::from_ms(10_000);
+
+/// A master's status report.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Default))]
+pub(super) struct PeerStatus {
+    /// Its current term, and the term and index of its last record.
+    pub(super) term: u64,
+    pub(super) end: (u64, u64),
+    /// The last position that it knows to be committed.
+    pub(super) decided: Option<LogPosition>,
+    /// When its log was last accepted with `--accept-backup`.
+    pub(super) adopted: Option<UnixMs>,
+    /// Whether its state has been confirmed since it started, so that it may vote freely.
+    pub(super) vouched: bool,
+    /// Whether another master, or most chunkservers, know of a committed record that it lacks.
+    pub(super) lacks: bool,
+    /// The number of chunkservers in its catalog, and how many of them have reported their last known leader
+    /// to it.
+    pub(super) servers: u32,
+    pub(super) server_reports: u32,
+    /// Whether it, or the leader that it follows, is serving clients.
+    pub(super) serves: bool,
+    /// Whether its disk is full.
+    pub(super) full: bool,
+    /// Whether it is the leader or is in contact with one.
+    pub(super) has_leader: bool,
+    /// The id and term of a leader that lacks a record which this master knows to be committed.
+    pub(super) parted: Option<(u64, u64)>,
+    /// By how much it advances the term in a startup quorum check, and whether it has done so in the current
+    /// one.
+    pub(super) ahead: u64,
+    pub(super) has_gone_ahead: bool,
+    /// The sender's clock, if it requests the receiver's status.
+    pub(super) asks: Option<Time>,
+    /// In a response: the `asks` value of the request.
+    pub(super) answers: Option<Time>,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Received {
+    at: Time,
+    address: Address,
+    stand: PeerStatus,
+    answer: Option<(Time, PeerStatus)>,
+}
+
+/// The times of the status requests that this process sent recently.
+///
+/// A peer that was frozen also responds to the requests of this master's earlier processes. Their clocks are
+/// unrelated to this one, so such a response could pass for recent long into the future.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct StatusRequests(VecDeque<Time>);
+
+impl StatusRequests {
+    pub(super) fn on_sent(&mut self, now: Time) {
+        while self.0.pop_front_if(|sent| now >= *sent + REQUEST_TTL).is_some() {}
+        self.0.push_back(now);
+    }
+
+    /// Turns a response to an unknown request into a plain report.
+    pub(super) fn verify(&self, status: PeerStatus) -> PeerStatus {
+        PeerStatus { answers: status.answers.filter(|asked| self.0.contains(asked)), ..status }
+    }
+}
+
+/// The latest status report of each other master.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct PeerStatuses(BTreeMap<u64, Received>);
+
+impl PeerStatuses {
+    /// Stores a master's status report.
+    pub(super) fn hear(&mut self, now: Time, master: u64, address: Address, stand: PeerStatus) {
+        self.0.retain(|_, said| now < said.at + STATUS_TTL);
+        let known = self.0.remove(&master).and_then(|said| said.answer);
+        // Ignore a response that is older than the one already stored.
+        let answered = stand.answers.filter(|asked| known.as_ref().is_none_or(|(last, _)| asked >= last));
+        let answer = answered.map(|asked| (asked, stand.clone())).or(known);
+        self.0.insert(master, Received { at: now, address, stand, answer });
+    }
+
+    /// Returns the recently received reports, with their senders. A report may have been delayed, but its
+    /// commit position remains true.
+    pub(super) fn heard(&self, now: Time) -> impl Iterator<Item = (u64, &Address, &PeerStatus)> {
+        let is_new = move |(_, said): &(&u64, &Received)| now < said.at + STATUS_TTL;
+        self.0.iter().filter(is_new).map(|(master, said)| (*master, &said.address, &said.stand))
+    }
+
+    /// Returns the masters that are alive: those that responded to a recent request.
+    pub(super) fn here(&self, now: Time) -> impl Iterator<Item = (u64, &PeerStatus)> {
+        self.0.iter().filter_map(move |(master, said)| {
+            let (asked, stand) = said.answer.as_ref()?;
+            (now < *asked + STATUS_TTL).then_some((*master, stand))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_to_an_earlier_process_does_not_hide_later_ones() {
+        let at = |seconds: u64| Time(seconds * 1_000_000_000);
+        let (mut requests, mut statuses) = (StatusRequests::default(), PeerStatuses::default());
+        requests.on_sent(at(1));
+        for (asked, has_leader) in [(at(86_400), true), (at(1), false)] {
+            let status = PeerStatus { answers: Some(asked), has_leader, ..PeerStatus::default() };
+            statuses.hear(at(2), 2, Address::new("m2"), requests.verify(status));
+        }
+        assert!(statuses.here(at(2)).map(|(_, status)| status.has_leader).eq([false]));
+        assert_eq!(statuses.here(at(60)).count(), 0);
+        requests.on_sent(at(60));
+        assert_eq!(requests.0, [at(60)], "expired requests are removed");
+    }
+
+    #[test]
+    fn only_a_response_to_a_recent_request_proves_a_master_alive() {
+        let at = |seconds: u64| Time(seconds * 1_000_000_000);
+        let said = |end, answers| PeerStatus {
+            term: 1,
+            end: (1, end),
+            vouched: true,
+            ahead: 1,
+            answers,
+            ..PeerStatus::default()
+        };
+        let mut stands = PeerStatuses::default();
+        let here = |stands: &PeerStatuses, now| {
+            stands.here(now).map(|(_, stand)| stand.end.1).collect::<alloc::vec::Vec<_>>()
+        };
+        stands.hear(at(10), 2, Address::new("m2"), said(5, None));
+        assert!(here(&stands, at(10)).is_empty(), "an unrequested report may have been sent long ago");
+        stands.hear(at(10), 2, Address::new("m2"), said(7, Some(at(9))));
+        stands.hear(at(10), 2, Address::new("m2"), said(6, Some(at(8))));
+        stands.hear(at(11), 2, Address::new("m2"), said(3, None));
+        assert_eq!((here(&stands, at(11)), stands.heard(at(11)).count()), (alloc::vec![7], 1));
+        assert_eq!((here(&stands, at(12)), stands.heard(at(12)).count()), (alloc::vec![], 1));
+        stands.hear(at(20), 3, Address::new("m3"), said(3, None));
+        assert_eq!(stands.0.len(), 1, "expired reports are removed");
+    }
+}

@@ -1,0 +1,21 @@
+//! A change that the leader has proposed and that is not committed yet.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use cairn_core_catalog::command::Command;
+use cairn_core_types::id::{ClientId, RequestId};
+use cairn_core_types::message::{FileToDelete, Identity};
+
+/// A command that is proposed but not yet applied.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Proposal {
+    pub(crate) command: Command,
+    /// The request that is waiting for it, if any.
+    pub(crate) asked: Option<(ClientId, RequestId)>,
+    /// If this is the last record of a bulk deletion, all files of that request.
+    pub(crate) one_by_one: Option<OneByOne>,
+}
+
+/// The caller and the files of a bulk deletion that is logged as one record per file.
+pub(crate) type OneByOne = Box<(Identity, Vec<FileToDelete>)>;

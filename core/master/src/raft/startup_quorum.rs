@@ -1,0 +1,584 @@
+//! The startup quorum check: decides which master may lead after masters have restarted.
+//!
+//! A disk may have lost acknowledged writes, because it was rolled back or restored from a copy. So a master
+//! that has just started cannot vote until a leader has confirmed it. If there is no leader, the masters
+//! exchange their status. The check passes once a majority of the voters is present, and either all voters
+//! are or half of the chunkservers have reported their last known leader. The masters with the newest log may
+//! then lead, unless that log lacks a record that another master, or most chunkservers, know to be committed.
+//!
+//! A disk may also have lost a vote. So the participants advance their term by a large random number, to a
+//! term in which no master has voted. A leader that was elected without all voters serves only after half of
+//! the chunkservers have durably recorded it as their leader, so that they can testify against an outdated
+//! master that starts later.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::actions::{Action, Actions};
+use super::messages::PeerMessage;
+use super::peers::{PeerStatus, PeerStatuses, StatusRequests};
+use super::{Group, View};
+use cairn_core_catalog::Catalog;
+use cairn_core_catalog::command;
+use cairn_core_types::config::ms;
+use cairn_core_types::consensus::{Entry, Trust};
+use cairn_core_types::id::{Address, Peer, ServerId};
+use cairn_core_types::levels;
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::LogPosition;
+use cairn_core_types::reached;
+use cairn_core_types::rng::Rng;
+use cairn_core_types::time::{Span, Time, UnixMs};
+
+/// Interval between status reports during an election, and otherwise.
+const ELECTION_STATUS_INTERVAL: Span = Span::from_ms(100);
+const STATUS_INTERVAL: Span = Span::from_ms(1_000);
+/// How long a chunkserver's report stays valid. Chunkservers repeat it while they look for the leader.
+const SERVER_REPORT_TTL: Span = Span::from_ms(5_000);
+/// Range of the term jump: larger than any realistic number of elections, and wide enough that no number
+/// repeats.
+const TERM_JUMP: core::ops::Range<u64> = 1 << 24..1 << 40;
+/// A leader transfers leadership after its disk has been full for this long.
+const FULL_DISK_TIMEOUT: Span = Span::from_ms(500);
+/// A normal election is shorter than this. A longer time without a leader is logged.
+const LEADERLESS_WARNING_DELAY: Span = Span::from_ms(5_000);
+/// A higher term marks a message as malformed.
+const MAX_TERM: u64 = 1 << 62;
+/// The feature level from which masters send and understand status reports.
+pub(super) const STATUS_LEVEL: u32 = levels::GROUPS;
+/// A chunkserver that does not confirm recording its leader is assumed to have done so after this time.
+const ASSUME_RECORDED_AFTER: Span = Span::from_ms(1_000);
+
+/// Returns how many of `servers` chunkservers must report. Half is enough, so that one of two equal racks can
+/// run without the other. With two or three servers, half would say too little about the rest, so a majority
+/// is needed.
+pub(super) fn startup_report_quorum(servers: usize) -> usize {
+    if servers < 4 { servers / 2 + 1 } else { servers.div_ceil(2) }
+}
+
+/// State of the startup quorum check.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct StartupQuorum {
+    /// The other masters' status reports.
+    pub(super) stands: PeerStatuses,
+    requests: StatusRequests,
+    /// The last known leader position that each chunkserver reported while there was no leader, with the time
+    /// of the report.
+    server_reports: BTreeMap<ServerId, (Time, LogPosition)>,
+    /// Chunkservers that have just asked for the leader. One that disconnects before the next tick is
+    /// ignored, because its request was old.
+    callers: Vec<(Peer, ServerId, Option<LogPosition>)>,
+    /// Index and time of each [`Change::Start`](command::Change::Start) record in the log that may not be
+    /// committed yet.
+    later: Vec<(u64, UnixMs)>,
+    /// The index of the first record that names each chunkserver, whether or not it is known to be committed.
+    logged_servers: Vec<(u64, ServerId)>,
+    /// When the latest client request in the log was proposed, whether or not it is known to be committed.
+    pub(super) last_request: UnixMs,
+    ahead: u64,
+    has_gone_ahead: bool,
+    /// Whether this master has already campaigned without waiting for its election timeout.
+    has_campaigned: bool,
+    next_status_at: Time,
+    /// Since when there has been no leader, and the last reason that was logged.
+    leaderless: Option<(Time, Option<String>)>,
+    /// Since when this master has been the leader with a full disk.
+    full_since: Option<Time>,
+    /// Whether this master was confirmed before it was elected.
+    was_confirmed: bool,
+    /// The chunkservers that have recorded this master as their leader. Set while a leader that was elected
+    /// without all voters waits for enough of them.
+    written: Option<BTreeSet<ServerId>>,
+    leader_since: Time,
+    /// When each chunkserver was first sent this leader's position, and the sequence number of that
+    /// heartbeat.
+    told: BTreeMap<ServerId, (Time, u64)>,
+}
+
+impl StartupQuorum {
+    pub(crate) fn new(seed: u64) -> StartupQuorum {
+        let ahead = Rng::stream(seed, "terms ahead").between(TERM_JUMP.start, TERM_JUMP.end);
+        StartupQuorum { ahead, ..StartupQuorum::default() }
+    }
+
+    /// Returns when this master last became the leader.
+    pub(super) fn leader_since(&self) -> Time {
+        self.leader_since
+    }
+
+    /// Records that `entry` is now the last record in the log.
+    pub(super) fn on_record(&mut self, entry: &Entry) {
+        while self.later.pop_if(|(first, _)| *first >= entry.index).is_some() {}
+        if let Some(began) = command::begun(entry.op, &entry.payload) {
+            self.later.push((entry.index, began));
+        }
+        while self.logged_servers.pop_if(|(index, _)| *index >= entry.index).is_some() {}
+        if let Some(server) = command::registered_server(entry.op, &entry.payload)
+            && self.logged_servers.iter().all(|(_, known)| *known != server)
+        {
+            self.logged_servers.push((entry.index, server));
+        }
+        self.last_request = command::requested_at(&entry.payload).unwrap_or(self.last_request);
+    }
+
+    /// Resets the state, because the log is about to be read again.
+    pub(super) fn restart_recovery(&mut self) {
+        *self = StartupQuorum { ahead: self.ahead, ..StartupQuorum::default() };
+    }
+}
+
+impl Group {
+    /// Returns whether the log, including uncommitted records, contains `position`.
+    pub(super) fn log_has_passed(&self, view: View<'_>, position: LogPosition) -> bool {
+        let applied = view.catalog.applied();
+        let later = self.startup.later.iter().filter(|(first, _)| *first > applied);
+        view.catalog.will_have_passed(position, later.copied(), self.log_end(view))
+    }
+
+    /// Returns the index of the last record in the log, committed or not.
+    pub(super) fn log_end(&self, view: View<'_>) -> u64 {
+        let end = if self.membership.runs_raft { self.consensus.standing().end.1 } else { view.log.last() };
+        end.max(view.catalog.applied())
+    }
+
+    /// Returns the other voters that are alive.
+    pub(super) fn live_voters(&self, view: View<'_>) -> impl Iterator<Item = (u64, &PeerStatus)> {
+        // A master that was started with `--accept-backup` or whose disk hangs reports no last term, and
+        // takes no part in elections.
+        let here = self.startup.stands.here(view.now).filter(|(_, stand)| stand.end.0 > 0);
+        here.filter(move |(master, _)| view.catalog.has_vote(*master))
+    }
+
+    /// Returns the other voters that are alive and whose disk is not full.
+    pub(super) fn voters_with_space(&self, view: View<'_>) -> impl Iterator<Item = (u64, &PeerStatus)> {
+        self.live_voters(view).filter(|(_, stand)| !stand.full)
+    }
+
+    /// Counts the voters that are alive, including this master and masters of an earlier release, which send
+    /// no status reports.
+    pub(super) fn live_voter_count(&self, view: View<'_>) -> usize {
+        let voters = view.catalog.masters().keys().filter(|master| view.catalog.has_vote(**master));
+        let says = |master: u64| self.live_voters(view).any(|(other, _)| other == master);
+        let is_old = |master: u64| self.level_of(master).is_some_and(|level| level < STATUS_LEVEL);
+        voters
+            .filter(|&&master| {
+                master == self.membership.me
+                    || says(master)
+                    || is_old(master) && self.is_recently_heard(view.now, master)
+            })
+            .count()
+    }
+
+    /// Returns the positions that chunkservers have reported recently.
+    fn recent_server_reports(&self, now: Time) -> impl Iterator<Item = (ServerId, LogPosition)> {
+        let is_new = move |(_, (at, _)): &(&ServerId, &(Time, LogPosition))| now < *at + SERVER_REPORT_TTL;
+        self.startup.server_reports.iter().filter(is_new).map(|(server, (_, position))| (*server, *position))
+    }
+
+    /// Returns the number of chunkservers in the catalog, and how many of them have reported their last known
+    /// leader.
+    pub(super) fn server_reports(&self, view: View<'_>) -> (u32, u32) {
+        // If all masters of a new cluster restart, none may know yet that the first registrations are committed.
+        let applied = view.catalog.places().count();
+        let is_pending = |(index, _): &&(u64, ServerId)| applied == 0 && *index > view.catalog.applied();
+        let logged: Vec<ServerId> =
+            self.startup.logged_servers.iter().filter(is_pending).map(|(_, server)| *server).collect();
+        let is_known = |server| view.catalog.place(server).is_some() || logged.contains(&server);
+        let reports = self.recent_server_reports(view.now).filter(|(server, _)| is_known(*server));
+        ((applied + logged.len()) as u32, reports.count() as u32)
+    }
+
+    /// Returns whether the startup quorum is met for a candidate that has reports from `server_reports` of its
+    /// `servers` chunkservers.
+    fn has_startup_quorum(&self, view: View<'_>, (servers, server_reports): (u32, u32)) -> bool {
+        let (here, all) = (self.live_voter_count(view), view.catalog.voters());
+        let (servers, server_reports) = (servers as usize, server_reports as usize);
+        // If the log names no other master, or no chunkserver yet, no other node can know of a newer log.
+        let is_alone =
+            view.catalog.masters().len() == 1 && view.catalog.applied() == self.log_end(view) || servers == 0;
+        here * 2 > all
+            && (here == all && (all > 1 || is_alone)
+                || server_reports > 0 && server_reports >= startup_report_quorum(servers))
+    }
+
+    /// Returns whether another master, or most chunkservers, know of a committed record that this log lacks.
+    pub(super) fn lacks_committed(&self, view: View<'_>) -> bool {
+        let against = self
+            .recent_server_reports(view.now)
+            .filter(|(_, position)| !self.log_has_passed(view, *position))
+            .count();
+        let (servers, server_reports) = self.server_reports(view);
+        // Unless more than half of the chunkservers have reported, a single objection is enough.
+        let max = if server_reports * 2 > servers { self.recent_server_reports(view.now).count() } else { 0 };
+        against * 2 > max || self.master_ahead(view).is_some() || self.superseded_by(view).is_some()
+    }
+
+    /// Returns the highest index that the cluster is known to have reached, if this log lacks committed
+    /// records.
+    pub(super) fn newest_known(&self, view: View<'_>) -> Option<u64> {
+        let server_reports = self.recent_server_reports(view.now).map(|(_, position)| position);
+        let known = server_reports.chain(self.master_ahead(view).map(|(_, position)| position));
+        let lacks = known.filter(|position| !self.log_has_passed(view, *position));
+        lacks.map(|position| position.index).max().filter(|_| self.lacks_committed(view))
+    }
+
+    /// Returns a master that knows of a committed record that this log lacks, with its commit position.
+    pub(crate) fn master_ahead(&self, view: View<'_>) -> Option<(&Address, LogPosition)> {
+        // In a Raft group, only objections from its own members count.
+        let counts =
+            |master: u64| !view.catalog.has_masters() || view.catalog.masters().contains_key(&master);
+        let own = (self.membership.me, self.consensus.standing().term);
+        let mut others = self.startup.stands.heard(view.now).filter(|(master, ..)| counts(*master));
+        others.find_map(|(_, address, stand)| {
+            // A position cannot distinguish two records with the same index, so also check for a reported
+            // conflict.
+            let lacks =
+                |position: &LogPosition| stand.parted == Some(own) || !self.log_has_passed(view, *position);
+            stand.decided.filter(lacks).map(|position| (address, position))
+        })
+    }
+
+    /// Returns whether another master also lacks committed records, so that the logs have diverged.
+    pub(super) fn is_divergence_mutual(&self, now: Time) -> bool {
+        let mut others = self.startup.stands.heard(now);
+        others.any(|(_, _, stand)| stand.lacks || stand.parted.is_some())
+    }
+
+    pub(super) fn own_status(&self, view: View<'_>) -> PeerStatus {
+        let standing = self.consensus.standing();
+        let (servers, server_reports) = self.server_reports(view);
+        PeerStatus {
+            term: standing.term,
+            // Without a last term, masters of every release count this one as stopped, so they need the
+            // chunkservers as witnesses. They still respect its commit position.
+            end: if self.blocks_election(view) { (0, standing.end.1) } else { standing.end },
+            decided: if self.membership.runs_raft {
+                view.catalog.position()
+            } else {
+                self.committed_position(view)
+            },
+            adopted: view.catalog.adopted(),
+            vouched: standing.vouched,
+            lacks: self.lacks_committed(view) || self.split_brain_objection(view).is_some(),
+            servers,
+            server_reports,
+            serves: self.is_served(view),
+            full: view.log.is_full() || self.votes.have_no_space(),
+            has_leader: standing.leads || self.follows(view.now),
+            parted: standing.parted.map(|parted| (parted.leader, parted.term)),
+            ahead: self.startup.ahead,
+            has_gone_ahead: self.startup.has_gone_ahead,
+            asks: None,
+            answers: None,
+        }
+    }
+
+    /// Sends this master's status when it is due, and acts on the other masters' status.
+    pub(crate) fn advance_startup_quorum(&mut self, view: View<'_>, out: &mut Actions) {
+        if !self.membership.runs_raft && self.membership.accept_deadline.is_none() {
+            return;
+        }
+        let standing = self.consensus.standing();
+        let is_leaderless = !standing.leads && !self.follows(view.now);
+        if view.now >= self.startup.next_status_at {
+            let is_soon = is_leaderless || !standing.vouched;
+            self.startup.next_status_at =
+                view.now + if is_soon { ELECTION_STATUS_INTERVAL } else { STATUS_INTERVAL };
+            self.send_status(view, is_leaderless, out);
+            self.send_fitness(view, out);
+            self.log_leaderless_reason(view, is_leaderless, out);
+        }
+        self.respond_to_callers(view.now, out);
+        if !self.membership.runs_raft {
+            return;
+        }
+        if !standing.leads {
+            self.startup.was_confirmed = standing.vouched;
+        }
+        self.transfer_if_disk_full(view);
+        self.transfer_if_unfit(view, out);
+        let unvouched = !standing.vouched;
+        let others_have_room = || self.voters_with_space(view).next().is_some();
+        let has_room = (!view.log.is_full() || !others_have_room()) && !self.should_not_campaign(view);
+        if !unvouched {
+            self.consensus.trust(Trust { stands: has_room, ..Trust::default() });
+        }
+        let trusted_leaders = self
+            .startup
+            .stands
+            .here(view.now)
+            .map(|(master, _)| master)
+            .chain(self.old_masters(view))
+            .collect();
+        if !is_leaderless {
+            (self.startup.has_gone_ahead, self.startup.has_campaigned) = (false, false);
+            self.startup.server_reports.clear();
+            // The leader can confirm this master once it has responded to a status request.
+            if unvouched {
+                self.consensus.trust(Trust { trusted_leaders, ..Trust::default() });
+            }
+            return;
+        }
+        if self.live_voters(view).any(|(_, stand)| stand.has_leader) {
+            // That leader will contact this master shortly, and confirm it.
+            if unvouched {
+                self.consensus.trust(Trust { trusted_leaders, ..Trust::default() });
+            }
+            return;
+        }
+        let is_new = |(_, stand): (u64, &PeerStatus)| !stand.vouched;
+        if (unvouched || self.live_voters(view).any(is_new))
+            && self.has_startup_quorum(view, self.server_reports(view))
+        {
+            self.go_ahead(view);
+        }
+        if unvouched {
+            self.trust_newest(view, has_room, trusted_leaders);
+        }
+    }
+
+    /// Returns the reachable masters of an earlier release, which send no status reports.
+    fn old_masters(&self, view: View<'_>) -> impl Iterator<Item = u64> {
+        let others = view.catalog.masters().keys().copied();
+        others.filter(move |master| {
+            self.level_of(*master).is_some_and(|level| level < STATUS_LEVEL)
+                && self.is_recently_heard(view.now, *master)
+        })
+    }
+
+    /// Logs why there is no leader once that has lasted a while, and again whenever the reason changes.
+    fn log_leaderless_reason(&mut self, view: View<'_>, is_leaderless: bool, out: &mut Actions) {
+        if !is_leaderless || !self.membership.runs_raft {
+            self.startup.leaderless = None;
+            return;
+        }
+        let (since, told) = self.startup.leaderless.get_or_insert((view.now, None)).clone();
+        let reason = self.why_no_leader(view);
+        if view.now >= since + LEADERLESS_WARNING_DELAY && told.as_ref() != Some(&reason) {
+            out.note(Level::Warn, reason.clone());
+            self.startup.leaderless = Some((since, Some(reason)));
+        }
+    }
+
+    /// Allows only the masters with the newest log among those present to campaign and to get this master's
+    /// vote.
+    fn trust_newest(&mut self, view: View<'_>, has_room: bool, trusted_leaders: Vec<u64>) {
+        let own = self.consensus.standing().end;
+        let newest = self.live_voters(view).map(|(_, stand)| stand.end).fold(own, Ord::max);
+        let is_newest = |end: (u64, u64)| end >= newest;
+        let votes_for = self.live_voters(view).filter(|(_, stand)| {
+            is_newest(stand.end)
+                && !stand.lacks
+                && self.has_startup_quorum(view, (stand.servers, stand.server_reports))
+        });
+        let has_startup_quorum = self.has_startup_quorum(view, self.server_reports(view));
+        let old = self.old_masters(view).filter(|_| has_startup_quorum);
+        let votes_for: Vec<u64> = votes_for.map(|(master, _)| master).chain(old).collect();
+        let may_lead = is_newest(own) && !self.lacks_committed(view) && has_startup_quorum;
+        // Among masters with the same log, the one with the highest id campaigns first.
+        let is_first = votes_for.iter().all(|other| *other < self.membership.me);
+        let stands = may_lead && has_room;
+        self.consensus.trust(Trust { stands, votes_for, trusted_leaders });
+        if stands && is_first && !self.startup.has_campaigned && self.writing.is_empty() {
+            reached!("group.roll_called");
+            self.startup.has_campaigned = true;
+            self.consensus.stand();
+        }
+    }
+
+    /// Advances to a term in which no master has voted, because a disk may have lost a vote.
+    fn go_ahead(&mut self, view: View<'_>) {
+        if core::mem::replace(&mut self.startup.has_gone_ahead, true) {
+            return;
+        }
+        let others = || self.live_voters(view).map(|(_, stand)| stand);
+        let there = others().filter(|stand| stand.has_gone_ahead).map(|stand| stand.term).max();
+        let newest = others().map(|stand| stand.term).fold(self.consensus.standing().term, Ord::max);
+        let ahead = others().map(|stand| stand.ahead).fold(self.startup.ahead, Ord::max);
+        // All masters use the term that the first one advanced to.
+        let term = there.filter(|term| *term == newest).unwrap_or_else(|| newest.saturating_add(ahead));
+        self.consensus.go_ahead(term);
+    }
+
+    /// Transfers leadership if this leader's disk is full and a majority of the voters has space.
+    fn transfer_if_disk_full(&mut self, view: View<'_>) {
+        if !self.consensus.standing().leads || !view.log.is_full() {
+            self.startup.full_since = None;
+            return;
+        }
+        let since = *self.startup.full_since.get_or_insert(view.now);
+        if view.now >= since + FULL_DISK_TIMEOUT && self.others_can_elect(view) {
+            reached!("group.full_leader_yields");
+            self.startup.full_since = Some(view.now);
+            self.consensus.hand_over(&self.unable(view));
+        }
+    }
+
+    /// Returns the masters whose disk is too full or too slow to lead. A slow disk is acceptable if no voter,
+    /// including this one, has a healthy disk and a current log.
+    pub(super) fn unable(&self, view: View<'_>) -> Vec<u64> {
+        let is_slow = |master: u64| self.callers.is_quick(view.now, master) == Some(false);
+        let progress = self.relative_progress();
+        let any_is_healthy = !view.log.is_full() && !self.callers.disk.is_slow(view.now)
+            || self.voters_with_space(view).any(|(master, _)| !is_slow(master) && progress(master).is_ge());
+        let heard = self.startup.stands.heard(view.now);
+        let unable = heard.filter(|(master, _, stand)| stand.full || any_is_healthy && is_slow(*master));
+        unable.map(|(master, ..)| master).collect()
+    }
+
+    fn send_status(&mut self, view: View<'_>, is_leaderless: bool, out: &mut Actions) {
+        self.startup.requests.on_sent(view.now);
+        let stand = PeerStatus { asks: Some(view.now), ..self.own_status(view) };
+        let others = view.catalog.masters().iter().filter(|(master, _)| **master != self.membership.me);
+        for (master, seat) in others {
+            let peer_message = match self.understands(view, *master) {
+                true => PeerMessage::PeerStatus(stand.clone()),
+                // The response to an invitation reveals the master's feature level.
+                false if is_leaderless => PeerMessage::Invite,
+                false => continue,
+            };
+            let heard = self.membership.heard.get(master).map(|heard| &heard.address);
+            self.send_at(view, heard.unwrap_or(&seat.address), *master, peer_message, out);
+        }
+        // Also try the configured addresses. All masters may have moved, or they may be the Raft group that
+        // this master left, which knows only the address of its former member.
+        let accepted = view.catalog.left_group_at();
+        let has_just_left =
+            accepted.is_some_and(|at| view.at.0.saturating_sub(at.0) < view.config.accept_backup_hold_ms);
+        if !is_leaderless && !has_just_left {
+            return;
+        }
+        let seats = || view.catalog.masters().values().map(|seat| &seat.address);
+        for address in &self.membership.named {
+            if *address != self.membership.address && !seats().any(|known| known == address) {
+                let is_raised = view.catalog.rules().level >= STATUS_LEVEL;
+                let peer_message =
+                    if is_raised { PeerMessage::PeerStatus(stand.clone()) } else { PeerMessage::Invite };
+                self.send_at(view, address, 0, peer_message, out);
+            }
+        }
+    }
+
+    fn understands(&self, view: View<'_>, master: u64) -> bool {
+        view.catalog.rules().level >= STATUS_LEVEL
+            || self.level_of(master).is_some_and(|level| level >= STATUS_LEVEL)
+    }
+
+    /// Handles a status report from another master of this cluster.
+    pub(super) fn on_peer_status(
+        &mut self,
+        view: View<'_>,
+        (from, address, level): (u64, Address, u32),
+        stand: PeerStatus,
+        out: &mut Actions,
+    ) {
+        if stand.term > MAX_TERM {
+            return out.note(Level::Warn, "ignored a malformed message from another master");
+        }
+        let stand = self.startup.requests.verify(stand);
+        if stand.asks.is_some() {
+            let own = PeerStatus { answers: stand.asks, ..self.own_status(view) };
+            self.respond_with_status(view, (from, &address, level), own, out);
+        }
+        if self.compare_histories(view, (from, &address, level), &stand, out) {
+            return;
+        }
+        self.compare_with_leader(view.now, from, &stand);
+        self.startup.stands.hear(view.now, from, address, stand);
+    }
+
+    /// Queues a chunkserver that is looking for the leader and reports its last known one. Its connection is
+    /// closed on the next tick.
+    pub(crate) fn on_leader_search(&mut self, peer: Peer, server: ServerId, obeyed: Option<LogPosition>) {
+        self.startup.callers.push((peer, server, obeyed));
+    }
+
+    pub(crate) fn on_searcher_lost(&mut self, peer: &Peer) {
+        self.startup.callers.retain(|(caller, ..)| caller != peer);
+    }
+
+    fn respond_to_callers(&mut self, now: Time, out: &mut Actions) {
+        for (peer, server, obeyed) in core::mem::take(&mut self.startup.callers) {
+            if let Some(position) = obeyed {
+                self.startup.server_reports.insert(server, (now, position));
+            }
+            out.push(Action::HangUp(peer));
+        }
+    }
+
+    /// Decides whether this new leader must wait for chunkservers to record it before it serves.
+    pub(crate) fn begin_run(&mut self, view: View<'_>) {
+        let unheard = self.live_voter_count(view) < view.catalog.voters();
+        let says = |vouched: bool| self.live_voters(view).filter(move |(_, stand)| stand.vouched == vouched);
+        // A voter that is not heard from may have voted from a rolled-back disk, so require a confirmed
+        // majority. Masters of an earlier release send no status, and count as confirmed.
+        let silent = self.live_voter_count(view).saturating_sub(1 + says(true).count() + says(false).count());
+        let vouched = usize::from(self.startup.was_confirmed) + says(true).count() + silent;
+        let unvouched = says(false).next().is_some() || vouched * 2 <= view.catalog.voters();
+        // No other master confirms one that continues alone after `--accept-backup`.
+        let is_alone = !view.catalog.has_masters() && view.catalog.term() > 0;
+        let needs_servers = is_alone || view.catalog.has_masters() && unheard && unvouched;
+        self.startup.written = needs_servers.then(BTreeSet::new);
+        self.startup.leader_since = view.now;
+        self.startup.server_reports.clear();
+        self.startup.told.clear();
+    }
+
+    /// Clears the state of a leader that has stepped down.
+    pub(super) fn end_run(&mut self) {
+        self.startup.written = None;
+        self.startup.server_reports.clear();
+    }
+
+    /// Records that a heartbeat response has sent this leader's position to a chunkserver.
+    pub(crate) fn on_position_sent(&mut self, now: Time, server: ServerId, sequence: u64) {
+        if self.startup.written.is_some() {
+            self.startup.told.entry(server).or_insert((now, sequence));
+        }
+    }
+
+    /// Handles a chunkserver's report of the leader run that it has durably recorded. A chunkserver of an
+    /// earlier release sends none (`confirms` is false), and is assumed to have recorded the run shortly
+    /// after the response that named it.
+    pub(crate) fn on_leader_recorded(
+        &mut self,
+        now: Time,
+        catalog: &Catalog,
+        (server, confirms): (ServerId, bool),
+        acked: u64,
+        written: Option<u64>,
+    ) {
+        if self.startup.written.is_none() {
+            return;
+        }
+        let own = catalog.position().map(|position| position.run);
+        let told = self.startup.told.get(&server);
+        let has_had_time =
+            told.is_some_and(|(at, sequence)| acked >= *sequence && now >= *at + ASSUME_RECORDED_AFTER);
+        if written.is_some() && written == own || !confirms && has_had_time {
+            let known = catalog.places().count();
+            let obeyed = self.startup.written.get_or_insert_default();
+            obeyed.insert(server);
+            let count = catalog.places().filter(|(server, _)| obeyed.contains(server)).count();
+            if count >= startup_report_quorum(known) {
+                reached!("group.run_written");
+                self.startup.written = None;
+            }
+        }
+    }
+
+    /// Returns how many more chunkservers must record this leader before it serves, and their total number.
+    /// Chunkservers may have been lost with the other masters, so a master that continues alone waits only
+    /// until the missing ones would count as dead.
+    pub(super) fn missing_confirmations(&self, view: View<'_>) -> Option<(usize, usize)> {
+        let written = self.startup.written.as_ref()?;
+        let known = view.catalog.places().count();
+        let is_late = view.now >= self.startup.leader_since + ms(view.config.dead_after_ms);
+        if !view.catalog.has_masters() && is_late && !written.is_empty() {
+            return None;
+        }
+        let count = view.catalog.places().filter(|(server, _)| written.contains(server)).count();
+        Some((startup_report_quorum(known).saturating_sub(count).max(1), known))
+    }
+}

@@ -1,0 +1,390 @@
+//! Transfers the leader's checkpoint to a follower that needs entries which the log no longer has. The
+//! follower requests the current catalog piece by piece.
+//!
+//! The follower writes and syncs the whole checkpoint, persists its id if that is new, and renames the file.
+//! It then recovers as at startup: it reads its own log, and installs the checkpoint unless the log has
+//! caught up meanwhile. So a crash leaves either the old directory or the new one, and no record that was
+//! acknowledged during the transfer is lost.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use bytes::Bytes;
+
+use super::actions::Actions;
+use super::messages::PeerMessage;
+use super::peers::PeerStatus;
+use super::vote_file::Vote;
+use super::{Group, View};
+use crate::log::checkpoint::{self, COPY, PIECE};
+use crate::log::oplog::path;
+use cairn_core_catalog::Catalog;
+use cairn_core_catalog::command::begun;
+use cairn_core_catalog::tree::image::ImageWriter;
+use cairn_core_types::consensus::Entry;
+use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
+use cairn_core_types::id::{Address, OpId};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::LogPosition;
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time};
+
+/// A transfer is abandoned after the peer has been silent for this long.
+const TRANSFER_TIMEOUT: Span = Span::from_ms(20_000);
+/// How long the receiver has to load the complete checkpoint, which may be large.
+const LOAD_TIMEOUT: Span = Span::from_ms(600_000);
+/// Delay before an unanswered request or offer is repeated.
+const RETRY_INTERVAL: Span = Span::from_ms(1_000);
+/// Disk operation ids for transfers. The log, checkpoints and the vote file use other ranges.
+const OPERATIONS: core::ops::Range<u64> = 1 << 61..1 << 62;
+
+/// Checkpoint transfers in progress.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct CheckpointTransfer {
+    /// Outgoing transfers, by receiver.
+    sending: BTreeMap<u64, Outgoing>,
+    /// The incoming transfer.
+    incoming: Option<Incoming>,
+    /// The sender to notify once the checkpoint is installed, and the checkpoint's last log index.
+    sender_to_notify: Option<(u64, Address, u64)>,
+    /// A received checkpoint that recovery found next to the log: its last log index, and its catalog if it
+    /// is readable.
+    pub(crate) waiting: Option<(u64, Option<Box<Catalog>>)>,
+    /// The disk operation that removes an unneeded checkpoint.
+    removes: Option<OpId>,
+    operations: u64,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Outgoing {
+    index: u64,
+    term: u64,
+    head: Option<Bytes>,
+    writer: Box<ImageWriter>,
+    /// The offset and bytes of the piece that was requested last.
+    offset: u64,
+    piece: Bytes,
+    offered: Time,
+    until: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Hash)]
+enum Step {
+    /// Removing a partial checkpoint that a crashed process may have left.
+    Clearing,
+    Asking,
+    Writing(u64),
+    Syncing,
+    Voting,
+    /// Waiting for writes in flight, which must not overlap with replacing the directory's contents.
+    Settling,
+    Renaming,
+    SyncingDirectory,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Incoming {
+    from: u64,
+    address: Address,
+    index: u64,
+    offset: u64,
+    step: Step,
+    heard: Time,
+    asked: Time,
+}
+
+impl CheckpointTransfer {
+    pub(crate) fn owns(&self, op: OpId) -> bool {
+        OPERATIONS.contains(&op.0)
+    }
+
+    /// Returns whether the directory's contents are about to be replaced. Nothing may be written or
+    /// acknowledged meanwhile.
+    pub(crate) fn takes_over(&self) -> bool {
+        let settles = |incoming: &Incoming| {
+            matches!(incoming.step, Step::Settling | Step::Renaming | Step::SyncingDirectory)
+        };
+        self.incoming.as_ref().is_some_and(settles)
+    }
+
+    pub(super) fn is_sending_to(&self, master: u64) -> bool {
+        self.sending.contains_key(&master)
+    }
+
+    /// Returns the lowest index after which a receiver will need log entries.
+    pub(crate) fn needs_after(&self) -> Option<u64> {
+        self.sending.values().map(|sending| sending.index).min()
+    }
+
+    /// Abandons the outgoing transfers when this master steps down.
+    pub(super) fn stop_sending(&mut self) {
+        self.sending.clear();
+    }
+
+    fn start(&mut self, step: Step, request: DiskRequest, out: &mut Actions) {
+        if let Some(incoming) = &mut self.incoming {
+            incoming.step = step;
+            self.operations += 1;
+            out.disk(OpId(OPERATIONS.start + self.operations), request);
+        }
+    }
+}
+
+impl Group {
+    /// Starts a transfer to a master that needs entries which the log no longer has.
+    pub(super) fn offer_checkpoint(&mut self, view: View<'_>, master: u64, out: &mut Actions) {
+        reached!("transfer.offered");
+        let (index, term) = (view.catalog.applied(), view.catalog.term().max(1));
+        let (head, writer) = checkpoint::begin(view.catalog);
+        let sending = Outgoing {
+            index,
+            term,
+            head: Some(head),
+            writer: Box::new(writer),
+            offset: 0,
+            piece: Bytes::new(),
+            offered: view.now,
+            until: view.now + TRANSFER_TIMEOUT,
+        };
+        self.transfer.sending.insert(master, sending);
+        self.send_to(view, master, PeerMessage::Offer { index, term }, out);
+    }
+
+    /// Handles a request for the next piece, or for the previous one again.
+    pub(super) fn on_next(&mut self, view: View<'_>, from: u64, index: u64, offset: u64, out: &mut Actions) {
+        let Some(sending) = self.transfer.sending.get_mut(&from).filter(|sending| sending.index == index)
+        else {
+            return;
+        };
+        if offset == sending.offset + sending.piece.len() as u64 {
+            let piece = match sending.head.take() {
+                Some(head) => head,
+                None => sending.writer.next_piece(PIECE).unwrap_or_default().into(),
+            };
+            (sending.offset, sending.piece) = (offset, piece);
+        } else if offset != sending.offset {
+            // The receiver has started over.
+            return self.offer_checkpoint(view, from, out);
+        }
+        sending.until = view.now + if sending.piece.is_empty() { LOAD_TIMEOUT } else { TRANSFER_TIMEOUT };
+        let bytes = sending.piece.clone();
+        self.send_to(view, from, PeerMessage::Piece { index, offset, bytes }, out);
+    }
+
+    pub(super) fn on_transfer_done(&mut self, from: u64, index: u64) {
+        if self.transfer.sending.get(&from).is_some_and(|sending| sending.index == index) {
+            self.transfer.sending.remove(&from);
+            self.consensus.supplied(from, true);
+        }
+    }
+
+    /// Handles the leader's offer of a checkpoint.
+    pub(super) fn on_offer(
+        &mut self,
+        view: View<'_>,
+        (from, address): (u64, Address),
+        (index, term): (u64, u64),
+        out: &mut Actions,
+    ) {
+        let is_transfer_active = |incoming: &Incoming| {
+            // The leader offers a newer checkpoint when it is asked again for the start of one that it has
+            // already sent.
+            let is_replaced = (incoming.from, incoming.step, incoming.offset) == (from, Step::Asking, 0)
+                && index > incoming.index;
+            (incoming.from, incoming.index) == (from, index)
+                || view.now < incoming.heard + TRANSFER_TIMEOUT && !is_replaced
+        };
+        // Never replace records that are known to be committed with a log that lacks them.
+        let lacks = |(master, _, stand): (u64, &Address, &PeerStatus)| master == from && stand.lacks;
+        let has_diverged =
+            self.consensus.standing().parted.is_some() || self.startup.stands.heard(view.now).any(lacks);
+        if self.transfer.incoming.as_ref().is_some_and(is_transfer_active)
+            || self.leader_term.is_some()
+            || has_diverged
+        {
+            return;
+        }
+        let runs_raft = self.membership.runs_raft;
+        if runs_raft && (view.catalog.applied() >= index || self.consensus.has(index, term)) {
+            return self.send_at(view, &address, from, PeerMessage::Supplied { index }, out);
+        }
+        out.note(
+            Level::Info,
+            format!("receiving a checkpoint from the master at {address}, up to record {index}"),
+        );
+        let incoming = Incoming {
+            from,
+            address,
+            index,
+            offset: 0,
+            step: Step::Clearing,
+            heard: view.now,
+            asked: view.now,
+        };
+        self.transfer.incoming = Some(incoming);
+        self.transfer.start(Step::Clearing, DiskRequest::Remove(path(COPY)), out);
+    }
+
+    fn request_piece(&mut self, view: View<'_>, out: &mut Actions) {
+        let Some(incoming) = &mut self.transfer.incoming else { return };
+        (incoming.step, incoming.asked) = (Step::Asking, view.now);
+        let Incoming { from, address, index, offset, .. } = incoming.clone();
+        self.send_at(view, &address, from, PeerMessage::Next { index, offset }, out);
+    }
+
+    pub(super) fn on_piece(&mut self, now: Time, index: u64, offset: u64, bytes: Bytes, out: &mut Actions) {
+        let is_next = |incoming: &&mut Incoming| {
+            incoming.step == Step::Asking && (incoming.index, incoming.offset) == (index, offset)
+        };
+        let Some(incoming) = self.transfer.incoming.as_mut().filter(is_next) else { return };
+        incoming.heard = now;
+        if bytes.is_empty() {
+            return self.transfer.start(Step::Syncing, DiskRequest::Sync(path(COPY)), out);
+        }
+        let step = Step::Writing(bytes.len() as u64);
+        let data = alloc::vec![bytes];
+        self.transfer.start(step, DiskRequest::Write { path: path(COPY), offset, data, create: true }, out);
+    }
+
+    /// Installs a received checkpoint if the log is behind it, and removes it otherwise. Returns whether it
+    /// is being installed.
+    pub(super) fn install_or_remove_checkpoint(&mut self, view: View<'_>, out: &mut Actions) -> bool {
+        let Some((index, catalog)) = self.transfer.waiting.take() else { return false };
+        if catalog.is_some_and(|catalog| self.is_behind(view, &catalog)) {
+            self.restart_recovery(true, out);
+            return true;
+        }
+        reached!("transfer.needed_no_more");
+        self.remove_copy(index, out);
+        false
+    }
+
+    fn remove_copy(&mut self, index: u64, out: &mut Actions) {
+        self.transfer.operations += 1;
+        let op = OpId(OPERATIONS.start + self.transfer.operations);
+        self.transfer.removes = Some(op);
+        out.disk(op, DiskRequest::Remove(path(&checkpoint::received_name(index))));
+    }
+
+    /// Returns whether `copy` has records that the log lacks, and every record that the log knows to be
+    /// committed.
+    fn is_behind(&self, view: View<'_>, copy: &Catalog) -> bool {
+        if copy.cluster() != view.catalog.cluster() {
+            // This master's own cluster was never used.
+            return true;
+        }
+        let (index, term) = (copy.applied(), copy.term().max(1));
+        let is_there = |entry: &Entry| (entry.index, entry.term) == (index, term);
+        let has_it = view.catalog.applied() >= index || self.restored.iter().any(is_there);
+        !has_it && self.committed_position(view).is_none_or(|position| copy.has_passed(position))
+    }
+
+    /// Returns the last position that the replayed log knows to be committed.
+    pub(super) fn committed_position(&self, view: View<'_>) -> Option<LogPosition> {
+        let mut position = view.catalog.position();
+        for entry in self.restored.iter().take_while(|entry| entry.index <= self.decided) {
+            position = match begun(entry.op, &entry.payload) {
+                Some(began) => Some(LogPosition { run: entry.index, began, index: entry.index }),
+                None => position.map(|known| LogPosition { index: entry.index, ..known }),
+            };
+        }
+        position
+    }
+
+    pub(crate) fn on_transfer_disk(
+        &mut self,
+        view: View<'_>,
+        op: OpId,
+        result: DiskResult,
+        out: &mut Actions,
+    ) {
+        if self.transfer.removes.take_if(|removes| *removes == op).is_some() {
+            // If the removal failed, the next startup compares the checkpoint again.
+            return;
+        }
+        let Some(incoming) = &mut self.transfer.incoming else { return };
+        match (incoming.step, result) {
+            (Step::Clearing, Ok(_) | Err(DiskError::NotFound)) => self.request_piece(view, out),
+            (step, Err(error)) => {
+                let index = incoming.index;
+                self.transfer.incoming = None;
+                if matches!(step, Step::Renaming | Step::SyncingDirectory) {
+                    self.remove_copy(index, out);
+                }
+                out.note(
+                    Level::Alarm,
+                    format!("the checkpoint received from the leader can't be written: {error}"),
+                );
+            }
+            (Step::Writing(length), Ok(_)) => {
+                incoming.offset += length;
+                self.request_piece(view, out);
+            }
+            (Step::Syncing, Ok(_)) if self.membership.awaits.is_some() => {
+                incoming.step = Step::Voting;
+                let vote = Vote { me: self.membership.me, ..Vote::default() };
+                self.votes.write(vote, out);
+            }
+            (Step::Syncing, Ok(_)) => incoming.step = Step::Settling,
+            (Step::Renaming, Ok(_)) => {
+                self.transfer.start(Step::SyncingDirectory, DiskRequest::SyncDir(path("")), out);
+            }
+            (Step::SyncingDirectory, Ok(_)) => {
+                reached!("transfer.taken");
+                let Incoming { from, address, index, .. } = incoming.clone();
+                (self.transfer.incoming, self.transfer.sender_to_notify) =
+                    (None, Some((from, address, index)));
+                self.restart_recovery(false, out);
+            }
+            (Step::Asking | Step::Voting | Step::Settling, Ok(_)) => {}
+        }
+    }
+
+    /// Continues the transfer after a new master's id has become durable.
+    pub(super) fn on_id_persisted(&mut self) {
+        if let Some(incoming) =
+            self.transfer.incoming.as_mut().filter(|incoming| incoming.step == Step::Voting)
+        {
+            incoming.step = Step::Settling;
+        }
+    }
+
+    /// Handles retries and timeouts, because messages can be lost and peers can die. `is_quiet` is set if no
+    /// local checkpoint is being written.
+    pub(crate) fn advance_transfers(&mut self, view: View<'_>, is_quiet: bool, out: &mut Actions) {
+        if let Some(incoming) = &self.transfer.incoming {
+            match incoming.step {
+                Step::Asking if view.now >= incoming.heard + TRANSFER_TIMEOUT => {
+                    self.transfer.incoming = None
+                }
+                Step::Asking if view.now >= incoming.asked + RETRY_INTERVAL => self.request_piece(view, out),
+                Step::Settling if is_quiet && view.log.is_quiet() && self.votes.is_idle() => {
+                    let to = path(&checkpoint::received_name(incoming.index));
+                    self.transfer.start(Step::Renaming, DiskRequest::Rename { from: path(COPY), to }, out);
+                }
+                _ => {}
+            }
+        }
+        let silent = self.transfer.sending.extract_if(.., |_, sending| view.now >= sending.until);
+        silent.map(|(master, _)| master).for_each(|master| self.consensus.supplied(master, false));
+        // Repeat the offer before the first piece and after the last: a receiver that crashed or failed to
+        // store the checkpoint does not report it.
+        let is_due =
+            |sending: &Outgoing| sending.piece.is_empty() && view.now >= sending.offered + RETRY_INTERVAL;
+        let unheard = self.transfer.sending.iter_mut().filter(|(_, sending)| is_due(sending));
+        let offers = unheard.map(|(master, sending)| {
+            sending.offered = view.now;
+            (*master, PeerMessage::Offer { index: sending.index, term: sending.term })
+        });
+        for (master, offer) in offers.collect::<alloc::vec::Vec<_>>() {
+            self.send_to(view, master, offer, out);
+        }
+    }
+
+    /// Tells the sender that its checkpoint has been processed.
+    pub(super) fn acknowledge_checkpoint(&mut self, view: View<'_>, out: &mut Actions) {
+        if let Some((from, address, index)) = self.transfer.sender_to_notify.take() {
+            self.send_at(view, &address, from, PeerMessage::Supplied { index }, out);
+        }
+    }
+}

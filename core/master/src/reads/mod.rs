@@ -1,0 +1,64 @@
+//! Read plans: which chunkservers a client asks for each extent of a file.
+
+mod degraded;
+pub(super) mod small_files;
+pub(super) mod stale;
+
+use crate::cluster::Cluster;
+use crate::cluster::replicas::lost;
+use crate::context::Context;
+use crate::stripes::{Stripes, shards};
+use crate::tails::OpenTails;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::message::{ExtentPlan, FilePlan, Identity};
+use cairn_core_types::reached;
+
+/// Completes a file's read plan, for a read from `offset`, with the servers that can serve each extent.
+pub(super) fn located(
+    cx: &Context,
+    cluster: &mut Cluster,
+    stripes: &mut Stripes,
+    tails: &OpenTails,
+    identity: &Identity,
+    mut plan: FilePlan,
+    offset: u64,
+) -> Result<FilePlan, MasterError> {
+    for extent in &mut plan.extents {
+        // The servers of an open chunk may not have reported it yet.
+        extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
+            Some(_) => cluster.open_chunk_places(cx, extent.chunk.chunk),
+            None => cluster.places(cx, extent.chunk.chunk),
+        };
+        if extent.replicas.is_empty() {
+            extent.corrupt = cluster.corrupt_replicas(cx, extent.chunk.chunk);
+        }
+        if cx.catalog.has_cold() {
+            // The other shards contain other users' files.
+            let reads_all = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
+            extent.group = shards::stripe_plan(cx, cluster, extent.chunk.chunk, reads_all);
+            if !reads_all {
+                extent.decode = degraded::decode_plan(cx, cluster, extent.chunk.chunk);
+            }
+        }
+    }
+    let is_away =
+        |first: &&ExtentPlan| first.replicas.iter().all(|at| cluster.servers.peer(at.server).is_none());
+    if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_away) {
+        // Clients of earlier releases may be unable to do a degraded read.
+        stripes.request_reconstruction(first.chunk.chunk);
+    }
+    let first = plan.extents.first().filter(|first| first.replicas.is_empty());
+    if let Some(first) = first
+        && cluster.is_lost_scratch(cx, first.chunk.chunk)
+    {
+        return Err(lost("the file"));
+    }
+    let is_decodable = |first: &ExtentPlan| first.group.as_ref().is_some_and(|it| it.there >= it.code.data);
+    if first.is_some_and(|first| !is_decodable(first)) && cluster.awaits_reports(cx) {
+        reached!("requests.awaits_reports");
+        return Err(cx.awaiting_reports());
+    }
+    tails.fill_plan(cx, cluster, &mut plan, offset);
+    cx.access.sign_plan(&mut plan, cx.catalog.has_range_tokens());
+    Ok(plan)
+}

@@ -1,0 +1,186 @@
+//! Replica moves in flight, and the background bandwidth that each chunkserver has used. Balancing and erasure coding share both.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::{Copy, Repair};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::context::outbox::Outbox;
+use crate::locations::small_sort::sort_few;
+use crate::locations::{Quality, Replica};
+use cairn_core_types::config::ms;
+use cairn_core_types::id::{Address, ChunkId, ServerId, VolumeId};
+use cairn_core_types::message::{SealedChunk, ToServer};
+use cairn_core_types::time::{Span, Time};
+
+/// The maximum number of moves in flight. The main limit is on their bytes, which lets many small chunks move
+/// at once.
+const MOST: usize = 256;
+/// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
+const USAGE_LAG_HEARTBEATS: u64 = 2;
+
+/// A replica to be dropped once its replacement exists.
+#[derive(Clone, Debug, Hash)]
+struct Move {
+    from: ServerId,
+    volume: VolumeId,
+    bytes: u64,
+    until: Time,
+}
+
+/// The moves in flight, and their cost.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Moves {
+    moves: BTreeMap<ChunkId, Move>,
+    /// Until when each server's background bandwidth is used up.
+    busy: BTreeMap<ServerId, Time>,
+    /// Bytes that have left a volume but may not be reflected in its reported usage yet, with the time at
+    /// which the entry expires.
+    left: Vec<(Time, VolumeId, u64)>,
+    /// Total bytes for which moves were ordered.
+    pub(super) moved: u64,
+}
+
+impl Moves {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 1] {
+        [("moves", self.moves.len())]
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.moves.len()
+    }
+
+    /// Whether any chunkserver is still using its background bandwidth.
+    pub(crate) fn is_throttling(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    /// Cancels the move of a chunk that has become under-replicated, so that the source replica is not
+    /// dropped.
+    pub(super) fn forget(&mut self, chunk: ChunkId) {
+        self.moves.remove(&chunk);
+    }
+
+    /// Returns the replica that a move of `chunk` replaces.
+    pub(crate) fn source(&self, chunk: ChunkId) -> Option<(ServerId, VolumeId)> {
+        self.moves.get(&chunk).map(|planned| (planned.from, planned.volume))
+    }
+
+    /// Per volume, the bytes that are moving away, or have moved and may still be reported as used.
+    pub(crate) fn leaving_bytes(&self) -> BTreeMap<VolumeId, u64> {
+        let mut leaving: BTreeMap<VolumeId, u64> = BTreeMap::new();
+        let in_flight = self.moves.values().map(|planned| (planned.volume, planned.bytes));
+        for (volume, bytes) in in_flight.chain(self.left.iter().map(|(_, volume, bytes)| (*volume, *bytes))) {
+            *leaving.entry(volume).or_default() += bytes;
+        }
+        leaving
+    }
+}
+
+impl Repair {
+    /// Forgets moves that have ended or timed out.
+    pub(crate) fn expire_moves(&mut self, cx: &Context, cluster: &Cluster) {
+        let locations = &cluster.locations;
+        let is_there = |chunk: ChunkId, planned: &Move| {
+            let holds =
+                |(_, r): &(Quality, Replica)| (r.server, r.report.volume) == (planned.from, planned.volume);
+            locations.replicas(chunk, None).iter().any(holds)
+        };
+        let told = cx.now + ms(cx.config.heartbeat_ms * USAGE_LAG_HEARTBEATS);
+        let mover = &mut self.moves;
+        mover.left.retain(|(until, ..)| cx.now < *until);
+        mover.moves.retain(|chunk, planned| {
+            let stays = is_there(*chunk, planned);
+            if !stays {
+                mover.left.push((told, planned.volume, planned.bytes));
+            }
+            cx.now < planned.until && stays
+        });
+        mover.busy.retain(|_, until| cx.now < *until);
+    }
+
+    /// Returns whether another move may start. A few moves of any size are allowed, and more while their
+    /// total is below one second of background bandwidth.
+    pub(crate) fn has_room_for_moves(&self, cx: &Context) -> bool {
+        let moves = &self.moves.moves;
+        let bytes = moves.values().map(|planned| planned.bytes).fold(0, u64::saturating_add);
+        let few = (cx.config.repair_streams as usize / 4).max(1);
+        moves.len() < few || moves.len() < MOST && bytes < cx.config.background_bytes_per_second
+    }
+
+    pub(crate) fn begin_move(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        sealed: SealedChunk,
+        from: &Replica,
+        (to, volume): (ServerId, VolumeId),
+        out: &mut Outbox,
+    ) -> bool {
+        if self.is_throttled(cx, from.server)
+            || self.is_throttled(cx, to)
+            || !self.order_move(cx, cluster, sealed, (to, volume), false, out)
+        {
+            return false;
+        }
+        // Charge the bandwidth of both servers.
+        [from.server, to].into_iter().for_each(|end| self.charge_bandwidth(cx, end, sealed.length));
+        let mover = &mut self.moves;
+        mover.moved = mover.moved.saturating_add(sealed.length);
+        let timeout = cx.config.repair_timeout_ms.saturating_add(cx.config.dead_after_ms);
+        let (volume, bytes, until) = (from.report.volume, sealed.length, cx.now + Span::from_ms(timeout));
+        mover.moves.insert(sealed.chunk, Move { from: from.server, volume, bytes, until });
+        true
+    }
+
+    /// Charges `bytes` of background I/O to a server, which throttles it for the corresponding time.
+    pub(crate) fn charge_bandwidth(&mut self, cx: &Context, server: ServerId, bytes: u64) {
+        let rate = cx.config.background_bytes_per_second;
+        let cost = Span(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0).saturating_mul(1_000));
+        let until = self.moves.busy.entry(server).or_insert(cx.now);
+        *until = cx.now.max(*until) + cost;
+    }
+
+    /// Returns whether a server's background bandwidth is used up beyond the next background step.
+    pub(crate) fn is_throttled(&self, cx: &Context, server: ServerId) -> bool {
+        self.moves.busy.get(&server).is_some_and(|until| *until > cx.now + cx.tick())
+    }
+
+    /// Orders a server to copy a chunk that is not under-replicated, or to move its own replica to another
+    /// volume. Returns whether the order was sent.
+    pub(crate) fn order_move(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        sealed: SealedChunk,
+        (target, volume): (ServerId, VolumeId),
+        is_for_new_stripe: bool,
+        out: &mut Outbox,
+    ) -> bool {
+        let chunk = sealed.chunk;
+        let replicas = cluster.locations.replicas(chunk, cx.expected(chunk));
+        let good = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).map(|(_, r)| r.server);
+        let mut holders: Vec<ServerId> = good.filter(|id| cluster.servers.peer(*id).is_some()).collect();
+        // Prefer other sources, because the target also has to write.
+        sort_few(&mut holders, |id| (*id == target, self.streams(*id)));
+        let (Some(&source), Some(peer)) = (holders.first(), cluster.servers.peer(target)) else {
+            return false;
+        };
+        // A new stripe needs all its copies at once, and they may share a source. Their bandwidth is already
+        // charged.
+        if (self.is_busy(cx, target) || self.is_busy(cx, source)) && !is_for_new_stripe {
+            return false;
+        }
+        let tokens = cx.access.read_tokens((chunk, sealed.version), holders.iter().copied());
+        let address = |id: &ServerId| Some(cluster.servers.by_id(*id)?.address.clone());
+        let sources: Vec<Address> = holders.iter().filter_map(address).collect();
+        let deadline = cx.now + ms(cx.config.repair_timeout_ms);
+        self.copies
+            .insert((chunk, target), Copy { sources: [source].into_iter().collect(), deadline, moves: true });
+        cluster.servers.reserve(target, volume, sealed.length);
+        let moves = holders.contains(&target);
+        out.send(peer, ToServer::Copy { sealed, sources, tokens, volume, moves });
+        true
+    }
+}

@@ -1,0 +1,88 @@
+//! Checks on the data that a request builds on: chunks that must be sealed first, and chunks that were lost from memory.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::cluster::Cluster;
+use crate::cluster::replicas::lost;
+use crate::context::Context;
+use cairn_core_catalog::OpenChunk;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::message::{Edit, Identity, MasterRequest};
+use cairn_core_types::requests::Source;
+
+/// Returns the chunk that must be sealed before an upload can complete.
+pub(crate) fn last_open(
+    cx: &Context,
+    identity: &Identity,
+    body: &MasterRequest,
+) -> Option<(ChunkId, ChunkVersion, OpenChunk)> {
+    let MasterRequest::CompleteUpload { upload, .. } = body else { return None };
+    let chunks = &cx.catalog.writable_upload(identity, *upload).ok()?.chunks;
+    chunks.iter().find_map(|chunk| {
+        let entry = cx.catalog.chunk(*chunk)?;
+        Some((*chunk, entry.version, entry.open()?.clone()))
+    })
+}
+
+/// Returns the length of an upload's last chunk according to the writer's total, if all other chunks are
+/// sealed.
+pub(crate) fn rest_of_upload(cx: &Context, body: &MasterRequest, last: ChunkId) -> Option<u64> {
+    let MasterRequest::CompleteUpload { upload, length } = body else { return None };
+    let others = cx.catalog.upload(*upload)?.chunks.iter().filter(|chunk| **chunk != last);
+    let lengths: Option<Vec<u64>> = others.map(|chunk| Some(cx.catalog.sealed(*chunk)?.length)).collect();
+    length.checked_sub(lengths?.iter().sum())
+}
+
+/// Returns an open tail that must be sealed before the request can copy or edit its file.
+pub(crate) fn growing_source(
+    cx: &Context,
+    identity: &Identity,
+    body: &MasterRequest,
+    before: ChunkId,
+) -> Option<ChunkId> {
+    let tail = |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < before);
+    match body.rules().source {
+        // The length of a file is unknown while a client is appending to it.
+        Source::Edits(edits) => {
+            let files = edits.iter().filter_map(Edit::file);
+            let mut may_write =
+                files.filter(|file| !cx.access.is_closed() || cx.catalog.may_seal(identity, *file).is_ok());
+            may_write.find_map(tail)
+        }
+        Source::Files(sources) => {
+            // A caller that may not read a file is about to be rejected, and must not cause a seal.
+            let may_read =
+                |path: &&String| !cx.access.is_closed() || cx.catalog.plan(identity, path, 0, 0, 1).is_ok();
+            sources.iter().filter(may_read).find_map(|source| tail(cx.catalog.file_at(source)?))
+        }
+        Source::Upload(_) | Source::Nothing => None,
+    }
+}
+
+/// Rejects a request that needs `scratch` data that is lost.
+pub(crate) fn check_in_memory(
+    cx: &Context,
+    cluster: &Cluster,
+    body: &MasterRequest,
+) -> Result<(), MasterError> {
+    if !cx.catalog.has_classes() {
+        return Ok(());
+    }
+    let files = match body.rules().source {
+        Source::Upload(upload) => {
+            let mut chunks = cx.catalog.upload(upload).into_iter().flat_map(|upload| &upload.chunks);
+            let is_lost = chunks.any(|chunk| cluster.is_lost_scratch(cx, *chunk));
+            return if is_lost { Err(lost("the start of the upload")) } else { Ok(()) };
+        }
+        Source::Files(files) => files,
+        Source::Edits(_) | Source::Nothing => return Ok(()),
+    };
+    for path in files {
+        if cx.catalog.has_chunk_at(path, |chunk| cluster.is_lost_scratch(cx, chunk)) {
+            return Err(lost(path));
+        }
+    }
+    Ok(())
+}

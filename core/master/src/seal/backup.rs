@@ -1,0 +1,144 @@
+//! Seals chunks that were open in a restored backup. Before an operator accepted this log, a longer log
+//! continued to use these chunks. If that log sealed one, only its replicas know the length.
+//!
+//! Any sealed replica is trusted: whichever log sealed it, it holds all committed data. Votes are not trusted
+//! until every server has sent a block report, because the granted replicas may have voted for that seal and
+//! since moved to other servers. Those may have joined after the backup, so only an operator knows them all.
+
+use alloc::format;
+
+use super::ballot::Decision;
+use super::{ABSENT, SealTask, Seals};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::context::outbox::Outbox;
+use crate::tails::OpenTails;
+use cairn_core_catalog::{Chunk, Owner};
+use cairn_core_types::config::ms;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::ChunkId;
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::{Identity, MasterReply, ReplicaReport, ReplicaState};
+use cairn_core_types::reached;
+
+impl Seals {
+    /// Starts logging the seal of such a chunk, after a replica was reported as sealed or newer.
+    pub(crate) fn adopt_seal(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        tails: &OpenTails,
+        chunk: ChunkId,
+        out: &mut Outbox,
+    ) {
+        let Some(entry) = cx.catalog.chunk(chunk) else { return };
+        let Some(grant) = entry.open().cloned() else { return };
+        self.seal_task(cx.now, chunk, entry.version, grant).is_wanted = true;
+        self.advance_seal(cx, cluster, tails, chunk, out);
+    }
+
+    /// Returns whether such a chunk cannot be sealed with the chunkservers that are present.
+    pub(crate) fn awaits_replica_of_backup(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+        is_accepted(cx, chunk) && self.is_stuck(cx, cluster, chunk).is_some()
+    }
+
+    /// Returns whether the tail of any append log or pack cannot be sealed until an operator finishes the restore.
+    pub(crate) fn awaits_finish_restore(&self, cx: &Context, cluster: &Cluster) -> bool {
+        let waits = |(&chunk, task): (&ChunkId, &SealTask)| {
+            task.votes.contains(&Some(ABSENT))
+                && cx.catalog.chunk(chunk).is_some_and(|entry| may_have_data(cx, chunk, &entry))
+                && self.awaits_replica_of_backup(cx, cluster, chunk)
+        };
+        !cluster.is_restore_finished && self.tasks.iter().any(waits)
+    }
+}
+
+/// Handles [`cairn_core_types::message::MasterRequest::FinishRestore`]. The waiting seals continue at their next retry.
+pub(crate) fn finish_restore(
+    cx: &Context,
+    cluster: &mut Cluster,
+    identity: &Identity,
+    out: &mut Outbox,
+) -> Result<MasterReply, MasterError> {
+    let denied =
+        |_| MasterError::PermissionDenied { path: "finishing a restore".into(), needs: "root".into() };
+    cx.catalog.require_root(identity).map_err(denied)?;
+    if !core::mem::replace(&mut cluster.is_restore_finished, true) {
+        let user = &identity.user;
+        out.note(
+            Level::Info,
+            format!("{user:?} confirmed that no other chunkservers will connect after the restore"),
+        );
+    }
+    Ok(MasterReply::Done)
+}
+
+/// Returns whether an open chunk may have been changed under the longer log that this accepted backup
+/// replaced.
+pub(crate) fn is_accepted(cx: &Context, chunk: ChunkId) -> bool {
+    cx.catalog.predates_accepted_backup(chunk)
+}
+
+/// Returns the longest replica of an open chunk that was sealed under the longer log.
+pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Option<ReplicaReport> {
+    if !is_accepted(cx, chunk) {
+        return None;
+    }
+    let entry = cx.catalog.chunk(chunk)?;
+    let capacity = entry.open()?.capacity;
+    let replicas = cluster.locations.replicas(chunk, None);
+    let reports = replicas.iter().map(|(_, replica)| replica.report);
+    let sealed = reports.filter(|report| {
+        let is_next = report.version == entry.version.next() && report.length <= capacity;
+        is_next && report.state == ReplicaState::Sealed
+    });
+    sealed.max_by_key(|report| report.length)
+}
+
+/// Returns whether a granted server that has no data may have had some, which the longer log moved to another
+/// server. Its vote then says nothing about the chunk's length.
+pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+    let Some(entry) = cx.catalog.chunk(chunk).filter(|_| is_accepted(cx, chunk)) else { return false };
+    // Extents prove that the chunk had data, even if it is now on a server that this log does not know.
+    let has_extents = entry.in_parts && entry.refs > 0;
+    let is_unconfirmed = may_have_data(cx, chunk, &entry) && !cluster.is_restore_finished;
+    has_extents
+        || is_unconfirmed
+        || (matches!(entry.owner, Owner::File(_)) && has_unreported_disk(cx, cluster))
+}
+
+/// Returns whether the chunk table cannot tell if an open chunk has acknowledged data. It counts neither the
+/// records of an append log nor the extents of snapshots.
+fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
+    match entry.in_parts {
+        true => entry.refs == 0 && cx.catalog.may_be_in_snapshot(chunk),
+        false => matches!(entry.owner, Owner::File(_)),
+    }
+}
+
+/// Returns whether the replicas on any disk are unknown. One disk can hold the only replica of an
+/// erasure-coded chunk. An operator gives up a server's disks by draining it.
+fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
+    let has_reported = |id| {
+        let is_readable = cluster.servers.by_id(id).is_some_and(|server| !server.has_disk_out());
+        is_readable && cluster.locations.has_reported_all(id)
+    };
+    cx.catalog.places().any(|(id, _)| !cx.catalog.is_draining(id) && !has_reported(id))
+}
+
+/// Returns whether a server may yet report a sealed replica of such a chunk.
+pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+    if !cx.is_ready() || !is_accepted(cx, chunk) {
+        return false;
+    }
+    let is_away = cx.is_new(ms(cx.config.dead_after_ms)) && cluster.absent(cx).next().is_some();
+    is_away
+        || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_reported_all(id))
+}
+
+/// Returns the decision to keep waiting until all servers have reported.
+pub(super) fn wait_for_all(task: &SealTask) -> Decision {
+    reached!("seal.awaits_backup");
+    let answered = task.votes.iter().flatten().count() as u8;
+    Decision::Wait { needed: answered.max(task.members as u8), answered }
+}

@@ -1,0 +1,587 @@
+//! The master's registry of chunkservers: registration, sessions, heartbeats, liveness, space and load.
+//!
+//! Invariant: at most one process per server id has a session. A second process, the *contender*, waits while
+//! the first may be alive. If the first proves that it is, the contender is a duplicate (a copied directory)
+//! and is rejected. Otherwise the server was restarted, and the contender is admitted.
+
+mod reachability;
+mod speed;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use self::reachability::Demand;
+use self::speed::Speed;
+use crate::context::outbox::Outbox;
+use cairn_core_types::id::{
+    Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
+};
+use cairn_core_types::message::{
+    Lineage, LogPosition, Medium, Member, Pace, ToServer, Traffic, VolumeCondition, VolumeStatus,
+};
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time};
+
+/// A chunkserver's registration request.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Registration {
+    pub(super) peer: Peer,
+    pub(super) server: ServerId,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) boot: BootId,
+    pub(super) process: ProcessId,
+    pub(super) address: Address,
+    pub(super) rack: String,
+    pub(super) volumes: Vec<VolumeStatus>,
+    /// The log position of the leader that it last followed.
+    pub(super) obeyed: Option<LogPosition>,
+    /// The history that `obeyed` belongs to.
+    pub(super) lineage: Option<Lineage>,
+    /// Whether it reports when it has persisted its last known leader.
+    pub(super) confirms: bool,
+    pub(super) checks_byte_ranges: bool,
+    /// Whether it can encode and reconstruct shards.
+    pub(super) derives: bool,
+    /// Whether it decodes for readers.
+    pub(super) decodes: bool,
+    /// The paths of its volumes.
+    pub(super) paths: Vec<String>,
+}
+
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Server {
+    pub(super) address: Address,
+    pub(super) rack: String,
+    pub(super) boot: BootId,
+    pub(super) process: ProcessId,
+    pub(super) session: SessionId,
+    /// The session's connection, while it is open.
+    pub(super) peer: Option<Peer>,
+    pub(super) volumes: Vec<VolumeStatus>,
+    /// Whether it reports when it has persisted its last known leader.
+    pub(super) confirms: bool,
+    pub(super) checks_byte_ranges: bool,
+    /// Whether it can encode and reconstruct shards.
+    pub(super) derives: bool,
+    /// Whether it decodes for readers.
+    pub(super) decodes: bool,
+    /// The paths of its volumes.
+    pub(super) paths: Vec<String>,
+    /// The bytes reserved on each volume since the last heartbeat. They are already subtracted from its free
+    /// bytes.
+    reserved: BTreeMap<VolumeId, u64>,
+    /// The reported free space accounts for the chunks below this id.
+    reported_before: ChunkId,
+    pub(super) load: u32,
+    /// Its most recently reported traffic.
+    pub(super) traffic: Option<Traffic>,
+    pub(super) speed: Speed,
+    pub(super) last_heard: Time,
+    /// Whether it was heard from within `dead_after_ms`.
+    pub(super) live: bool,
+    /// Whether it was completely drained when it died.
+    is_drained: bool,
+    /// Set if another process claims its id or address. Until this process proves that it is alive, its
+    /// replica reports are not trusted.
+    liveness_check: Option<LivenessCheck>,
+}
+
+/// A check of whether a process is still alive after its successor arrived. A message alone proves nothing,
+/// because it may be delayed. The proof is a heartbeat that acknowledges a response sent after the check
+/// began.
+#[derive(Clone, Debug, Hash)]
+struct LivenessCheck {
+    /// When the process was last heard from, or when the check began.
+    heard: Time,
+    /// The sequence number of the first heartbeat that was answered since the check began.
+    witness: Option<u64>,
+}
+
+impl LivenessCheck {
+    fn since(now: Time) -> LivenessCheck {
+        LivenessCheck { heard: now, witness: None }
+    }
+}
+
+impl Server {
+    /// Returns a volume's free bytes without the deduction for reservations.
+    pub(super) fn free_of(&self, volume: &VolumeStatus) -> u64 {
+        volume.free_bytes.saturating_add(self.reserved.get(&volume.volume).copied().unwrap_or(0))
+    }
+
+    /// Returns whether it is live and connected.
+    pub(super) fn is_usable(&self) -> bool {
+        self.live && self.peer.is_some()
+    }
+
+    /// Returns whether one of its disks is unreadable.
+    pub(super) fn has_disk_out(&self) -> bool {
+        use VolumeCondition::{Failed, Missing, Starting};
+        self.volumes.iter().any(|volume| matches!(volume.condition, Some(Failed | Missing | Starting)))
+    }
+
+    /// Returns whether one of its volumes has failed, is missing or has become read-only.
+    pub(super) fn has_lost_use_of(&self, id: VolumeId) -> bool {
+        use VolumeCondition::{Failed, Missing, ReadOnly};
+        self.volumes
+            .iter()
+            .any(|it| it.volume == id && matches!(it.condition, Some(Failed | Missing | ReadOnly)))
+    }
+
+    /// Returns whether it is much slower than the other servers.
+    pub(super) fn is_slow(&self) -> bool {
+        self.speed.is_slow()
+    }
+
+    /// Returns the medium of one of its volumes, if reported.
+    pub(super) fn medium_of(&self, volume: VolumeId) -> Option<Medium> {
+        self.volumes.iter().find(|known| known.volume == volume)?.medium
+    }
+
+    /// Returns whether it has a volume that is not RAM. An unreadable volume may be a disk, so it counts.
+    pub(super) fn has_disk(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.medium != Some(Medium::Ram))
+    }
+
+    /// Returns the reported free bytes on its volumes.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.volumes.iter().fold(0, |sum, v| sum.saturating_add(v.free_bytes))
+    }
+
+    /// Returns the reported capacity of its volumes.
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.volumes.iter().fold(0, |sum, v| sum.saturating_add(v.total_bytes))
+    }
+
+    /// Returns whether the data that `member` acknowledged can still be on this server: the volume exists
+    /// and, in async mode, the machine has not rebooted.
+    pub(super) fn stands(&self, member: &Member, durability: Durability) -> bool {
+        self.volumes.iter().any(|v| v.volume == member.volume)
+            && match durability {
+                Durability::Sync => true,
+                Durability::Async => self.boot == member.boot,
+            }
+    }
+}
+
+/// The outcome of a registration.
+#[derive(Clone, Debug, Hash)]
+pub(super) enum Admission {
+    /// Registered under this session; `replaced` is the connection of an older session.
+    Admitted { session: SessionId, replaced: Option<Peer> },
+    /// Another process of this server was heard from recently. The registration waits until it is known
+    /// whether that one is alive.
+    Parked,
+    /// Rejected permanently, for this reason.
+    Refused(String),
+}
+
+/// All chunkservers that have registered since the master started.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Servers {
+    map: BTreeMap<ServerId, Server>,
+    /// The server whose session each connection carries. Other connections may only register.
+    by_peer: BTreeMap<Peer, ServerId>,
+    /// Registrations that wait because another process has the session.
+    contenders: BTreeMap<ServerId, Registration>,
+    epoch: u32,
+    sessions: u32,
+    demand: Demand,
+}
+
+impl Servers {
+    /// Sets the master's epoch, which prefixes new session ids.
+    pub(super) fn begin(&mut self, epoch: u32) {
+        self.epoch = epoch;
+    }
+
+    /// Returns whether a server is declared dead or unknown.
+    pub(super) fn is_dead(&self, server: ServerId) -> bool {
+        self.by_id(server).is_none_or(|server| !server.live)
+    }
+
+    pub(super) fn by_id(&self, server: ServerId) -> Option<&Server> {
+        self.map.get(&server)
+    }
+
+    fn doubt(&mut self, now: Time, server: ServerId) {
+        if let Some(entry) = self.map.get_mut(&server) {
+            entry.liveness_check = Some(LivenessCheck::since(now));
+        }
+    }
+
+    /// Returns whether a server's reports can be trusted: it is reachable, and no other process claims its
+    /// place.
+    pub(super) fn has_trusted_reports(&self, server: ServerId) -> bool {
+        self.map.get(&server).is_some_and(|s| s.is_usable() && s.liveness_check.is_none())
+    }
+
+    /// Returns the connection to a server, if it is usable.
+    pub(super) fn peer(&self, server: ServerId) -> Option<Peer> {
+        self.map.get(&server).filter(|s| s.is_usable()).and_then(|s| s.peer.clone())
+    }
+
+    /// Sends a message to a server, if it is reachable.
+    pub(super) fn send(&self, server: ServerId, message: ToServer, out: &mut Outbox) {
+        if let Some(peer) = self.peer(server) {
+            out.send(peer, message);
+        }
+    }
+
+    pub(super) fn by_peer(&self, peer: &Peer) -> Option<ServerId> {
+        self.by_peer.get(peer).copied()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ServerId, &Server)> {
+        self.map.iter().map(|(id, server)| (*id, server))
+    }
+
+    /// Returns the servers that are live and connected.
+    pub(super) fn usable(&self) -> impl Iterator<Item = (ServerId, &Server)> {
+        self.iter().filter(|(_, server)| server.is_usable())
+    }
+
+    /// Handles a registration.
+    pub(super) fn register(&mut self, now: Time, cluster: ClusterId, asked: Registration) -> Admission {
+        if let Some(foreign) = asked.cluster.filter(|c| *c != cluster) {
+            return Admission::Refused(format!(
+                "this chunkserver's volumes belong to {foreign}, this master serves {cluster}; point it at its own \
+                 master, or give it empty volumes"
+            ));
+        }
+        if let Some(old) = self.map.get(&asked.server) {
+            let speaks = old.is_usable() && old.peer.as_ref() != Some(&asked.peer);
+            if speaks && old.process != asked.process {
+                reached!("servers.contender");
+                // A retry by the same process does not restart the liveness check.
+                if self.contenders.get(&asked.server).is_none_or(|known| known.process != asked.process) {
+                    self.doubt(now, asked.server);
+                }
+                self.contenders.insert(asked.server, asked);
+                return Admission::Parked;
+            }
+        }
+        self.admit(now, asked)
+    }
+
+    fn admit(&mut self, now: Time, asked: Registration) -> Admission {
+        self.contenders.remove(&asked.server);
+        self.check_replaced_servers(now, &asked);
+        self.sessions += 1;
+        let session = SessionId(u64::from(self.epoch) << 32 | u64::from(self.sessions));
+        // Retain the speed history: a restart does not make a disk faster.
+        let speed = self.map.get(&asked.server).map(|old| old.speed.clone()).unwrap_or_default();
+        let server = Server {
+            address: asked.address,
+            rack: asked.rack,
+            boot: asked.boot,
+            process: asked.process,
+            session,
+            peer: Some(asked.peer.clone()),
+            volumes: asked.volumes,
+            confirms: asked.confirms,
+            checks_byte_ranges: asked.checks_byte_ranges,
+            derives: asked.derives,
+            decodes: asked.decodes,
+            paths: asked.paths,
+            reserved: BTreeMap::new(),
+            reported_before: ChunkId(0),
+            load: 0,
+            traffic: None,
+            speed,
+            last_heard: now,
+            live: true,
+            is_drained: false,
+            liveness_check: None,
+        };
+        let replaced = self.map.insert(asked.server, server).and_then(|old| old.peer);
+        if let Some(peer) = &replaced {
+            self.by_peer.remove(peer);
+        }
+        let replaced = replaced.filter(|peer| *peer != asked.peer);
+        self.by_peer.insert(asked.peer, asked.server);
+        Admission::Admitted { session, replaced }
+    }
+
+    /// Starts a liveness check of other servers at the same address. Two servers cannot share one, so unless
+    /// they respond, their disks were replaced.
+    fn check_replaced_servers(&mut self, now: Time, asked: &Registration) {
+        for (id, other) in &mut self.map {
+            if *id != asked.server && other.live && other.address == asked.address {
+                reached!("servers.replaced_while_live");
+                other.liveness_check = Some(LivenessCheck::since(now));
+            }
+        }
+    }
+
+    /// Records a message from a server. Returns `true` if it was declared dead, in which case it is live
+    /// again.
+    pub(super) fn hear(&mut self, now: Time, server: ServerId) -> bool {
+        let Some(entry) = self.map.get_mut(&server).filter(|entry| !entry.live) else { return false };
+        entry.live = true;
+        entry.last_heard = now;
+        true
+    }
+
+    /// Records a heartbeat. `sequence` is its number, and `acked` that of the latest heartbeat whose response
+    /// the server has received. No chunk from `next_chunk` on has been opened yet. Returns the connection of
+    /// a contender that this proves to be a duplicate.
+    pub(super) fn heartbeat(
+        &mut self,
+        now: Time,
+        server: ServerId,
+        volumes: Vec<VolumeStatus>,
+        load: u32,
+        (sequence, acked): (u64, u64),
+        next_chunk: ChunkId,
+    ) -> Option<Peer> {
+        let entry = self.map.get_mut(&server)?;
+        entry.last_heard = now;
+        entry.volumes = volumes;
+        entry.reserved.clear();
+        entry.reported_before = next_chunk;
+        entry.load = load;
+        let doubt = entry.liveness_check.as_mut()?;
+        doubt.heard = now;
+        if doubt.witness.is_some_and(|witness| acked >= witness) {
+            entry.liveness_check = None;
+            return self.contenders.remove(&server).map(|asked| asked.peer);
+        }
+        doubt.witness = doubt.witness.or(Some(sequence));
+        None
+    }
+
+    /// Records a server's reported traffic and latency.
+    pub(super) fn count(&mut self, server: ServerId, traffic: Option<Traffic>, pace: Option<Pace>) {
+        if let Some(entry) = self.map.get_mut(&server) {
+            entry.traffic = traffic;
+            entry.speed.told = pace;
+        }
+    }
+
+    /// Handles a closed connection. Returns the server whose session it carried.
+    pub(super) fn lose(&mut self, peer: &Peer) -> Option<ServerId> {
+        self.contenders.retain(|_, asked| asked.peer != *peer);
+        let server = self.by_peer.remove(peer)?;
+        if let Some(entry) = self.map.get_mut(&server).filter(|e| e.peer.as_ref() == Some(peer)) {
+            entry.peer = None;
+        }
+        Some(server)
+    }
+
+    /// Removes and returns the contenders whose predecessor is disconnected or has been silent for long
+    /// enough. The caller admits them with [`Servers::readmit`].
+    pub(super) fn take_admissible_contenders(&mut self, now: Time, timeout: Span) -> Vec<Registration> {
+        let map = &self.map;
+        let ripe = |id: &ServerId| {
+            map.get(id).filter(|rival| rival.is_usable()).is_none_or(|rival| {
+                rival.liveness_check.as_ref().is_none_or(|doubt| now >= doubt.heard + timeout)
+            })
+        };
+        let ids: Vec<ServerId> = self.contenders.keys().filter(|id| ripe(id)).copied().collect();
+        ids.iter().filter_map(|id| self.contenders.remove(id)).collect()
+    }
+
+    /// Admits a contender whose predecessor has gone silent.
+    pub(super) fn readmit(&mut self, now: Time, asked: Registration) -> Admission {
+        reached!("servers.contender_admitted");
+        self.admit(now, asked)
+    }
+
+    /// Returns whether any contender is waiting.
+    pub(super) fn has_contenders(&self) -> bool {
+        !self.contenders.is_empty()
+    }
+
+    /// Declares silent servers dead and returns them.
+    pub(super) fn declare_dead(&mut self, now: Time, dead_after: Span) -> Vec<ServerId> {
+        let mut dead = Vec::new();
+        for (id, server) in &mut self.map {
+            if server.live && now >= server.last_heard + dead_after {
+                server.live = false;
+                dead.push(*id);
+            }
+        }
+        dead
+    }
+
+    /// Marks a server that has just died as completely drained.
+    pub(super) fn mark_drained(&mut self, server: ServerId) {
+        if let Some(entry) = self.map.get_mut(&server) {
+            entry.is_drained = true;
+        }
+    }
+
+    /// Forgets dead servers that will not return: those that were drained, and those whose address a live
+    /// server now has because their disks were replaced. Returns their open connections for the caller to
+    /// close, so that a server that is alive after all registers again.
+    pub(super) fn forget_gone(&mut self) -> Vec<Peer> {
+        let live: BTreeSet<Address> =
+            self.map.values().filter(|s| s.live).map(|s| s.address.clone()).collect();
+        self.map.retain(|_, server| {
+            let replaced = live.contains(&server.address);
+            if !server.live && replaced {
+                reached!("servers.replaced");
+            }
+            server.live || !(replaced || server.is_drained)
+        });
+        let map = &self.map;
+        let mut closed = Vec::new();
+        self.by_peer.retain(|peer, server| {
+            let known = map.contains_key(server);
+            if !known {
+                closed.push(peer.clone());
+            }
+            known
+        });
+        closed
+    }
+
+    /// Returns when the next server will be declared dead if it stays silent.
+    pub(super) fn next_death(&self, dead_after: Span) -> Option<Time> {
+        self.map.values().filter(|s| s.live).map(|s| s.last_heard + dead_after).min()
+    }
+
+    /// Releases the reservations on volumes that would have `floor` bytes free without them. Returns whether
+    /// there were any.
+    pub(super) fn release_reserved(&mut self, floor: u64) -> bool {
+        let mut any = false;
+        for server in self.map.values_mut() {
+            for volume in &mut server.volumes {
+                let reserved = server.reserved.get(&volume.volume).copied().unwrap_or(0);
+                if volume.writable && volume.free_bytes < floor && volume.free_bytes + reserved >= floor {
+                    volume.free_bytes += reserved;
+                    server.reserved.remove(&volume.volume);
+                    any = true;
+                }
+            }
+        }
+        any
+    }
+
+    /// Subtracts a sealed chunk from a volume's free space until the next heartbeat. Unlike a reservation,
+    /// this cannot be released, because a heavy writer quickly fills every chunk.
+    pub(super) fn spend(&mut self, server: ServerId, volume: VolumeId, chunk: ChunkId, bytes: u64) {
+        let Some(server) = self.map.get_mut(&server).filter(|server| chunk >= server.reported_before) else {
+            return;
+        };
+        if let Some(entry) = server.volumes.iter_mut().find(|v| v.volume == volume) {
+            entry.free_bytes = entry.free_bytes.saturating_sub(bytes);
+        }
+    }
+
+    /// Reserves space on a volume until the next heartbeat reports the real usage.
+    pub(super) fn reserve(&mut self, server: ServerId, volume: VolumeId, bytes: u64) {
+        let Some(server) = self.map.get_mut(&server) else { return };
+        server.load = server.load.saturating_add(1);
+        if let Some(entry) = server.volumes.iter_mut().find(|v| v.volume == volume) {
+            let taken = entry.free_bytes.min(bytes);
+            entry.free_bytes -= taken;
+            *server.reserved.entry(volume).or_default() += taken;
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use alloc::string::ToString;
+    use cairn_core_types::id::ConnId;
+
+    fn registration(server: u64, peer: u64, process: u64, address: &str) -> Registration {
+        Registration {
+            peer: Peer::Conn(ConnId(peer)),
+            server: ServerId(server),
+            cluster: None,
+            boot: BootId(process),
+            process: ProcessId(process),
+            address: Address::new(address),
+            rack: "rack".to_string(),
+            volumes: Vec::new(),
+            obeyed: None,
+            lineage: None,
+            confirms: true,
+            checks_byte_ranges: true,
+            derives: true,
+            decodes: true,
+            paths: Vec::new(),
+        }
+    }
+
+    pub(in crate::servers) fn register(servers: &mut Servers, at: u64, server: u64, address: &str) {
+        let asked = registration(server, server, server, address);
+        let admission = servers.register(Time(at), ClusterId(1), asked);
+        assert!(matches!(admission, Admission::Admitted { .. }), "{admission:?}");
+    }
+
+    fn ids(servers: &Servers) -> Vec<u64> {
+        servers.iter().map(|(id, _)| id.0).collect()
+    }
+
+    #[test]
+    fn server_is_not_trusted_while_a_contender_waits() {
+        let asked = |peer, process| registration(1, peer, process, "a");
+        let beat = |servers: &mut Servers, at, sequence, acked| {
+            servers.heartbeat(Time(at), ServerId(1), Vec::new(), 0, (sequence, acked), ChunkId(0))
+        };
+        let mut servers = Servers::default();
+        servers.register(Time(0), ClusterId(1), asked(1, 1));
+        assert!(servers.has_trusted_reports(ServerId(1)));
+        let held = servers.register(Time(10), ClusterId(1), asked(2, 2));
+        assert!(matches!(held, Admission::Parked));
+        assert!(!servers.has_trusted_reports(ServerId(1)));
+        assert_eq!(beat(&mut servers, 12, 7, 6), None);
+        assert_eq!(beat(&mut servers, 13, 8, 6), None);
+        assert!(!servers.has_trusted_reports(ServerId(1)), "it may have sent both heartbeats before it died");
+        assert!(
+            servers.take_admissible_contenders(Time(22), Span(10)).is_empty(),
+            "it was heard from recently"
+        );
+        assert_eq!(beat(&mut servers, 15, 9, 7), Some(Peer::Conn(ConnId(2))));
+        assert!(servers.has_trusted_reports(ServerId(1)), "it is alive, so the contender is a copy");
+        servers.register(Time(20), ClusterId(1), asked(3, 3));
+        assert!(!servers.has_trusted_reports(ServerId(1)));
+        let ripe = servers.take_admissible_contenders(Time(30), Span(10));
+        assert!(matches!(servers.readmit(Time(30), ripe[0].clone()), Admission::Admitted { .. }));
+        assert!(servers.has_trusted_reports(ServerId(1)));
+    }
+
+    #[test]
+    fn server_whose_address_is_taken_is_not_trusted_until_it_responds() {
+        let mut servers = Servers::default();
+        register(&mut servers, 0, 1, "a");
+        register(&mut servers, 0, 2, "b");
+        register(&mut servers, 5, 3, "a");
+        let trusted = |servers: &Servers| [1, 2, 3].map(|id| servers.has_trusted_reports(ServerId(id)));
+        assert_eq!(trusted(&servers), [false, true, true], "its disks may be gone");
+        // Both were configured with the same address.
+        servers.heartbeat(Time(20), ServerId(1), Vec::new(), 0, (4, 3), ChunkId(0));
+        servers.heartbeat(Time(30), ServerId(1), Vec::new(), 0, (5, 4), ChunkId(0));
+        assert_eq!(trusted(&servers), [true, true, true]);
+    }
+
+    #[test]
+    fn a_dead_server_is_forgotten_when_another_lives_at_its_address() {
+        // The disks were replaced either before or after the old server was declared dead.
+        for replaced_first in [true, false] {
+            let mut servers = Servers::default();
+            register(&mut servers, 0, 1, "a");
+            register(&mut servers, 0, 2, "b");
+            if replaced_first {
+                register(&mut servers, 5, 3, "a");
+                assert_eq!(ids(&servers), [1, 2, 3]);
+            }
+            servers.heartbeat(Time(8), ServerId(2), Vec::new(), 0, (1, 0), ChunkId(0));
+            assert_eq!(servers.declare_dead(Time(11), Span(10)), [ServerId(1)]);
+            if !replaced_first {
+                assert_eq!(servers.forget_gone(), []);
+                assert_eq!(ids(&servers), [1, 2], "it was not replaced, so operators still see it");
+                register(&mut servers, 12, 3, "a");
+            }
+            assert_eq!(servers.forget_gone(), [Peer::Conn(ConnId(1))]);
+            assert_eq!(ids(&servers), [2, 3]);
+        }
+    }
+}

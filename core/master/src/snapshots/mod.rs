@@ -1,0 +1,269 @@
+//! The leader's work for snapshots: seals open tails before a snapshot is taken, and creates and deletes
+//! scheduled snapshots.
+
+pub(super) mod diffs;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::context::outbox::{ComponentEvent, Outbox, Parked};
+use crate::raft::Group;
+use crate::requests::pending;
+use crate::seal::Seals;
+use cairn_core_catalog::command::Change;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::machine::Level;
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time, UnixMs};
+
+/// The interval between checks of the schedules.
+const SCHEDULE_INTERVAL: Span = Span::from_ms(10_000);
+/// The maximum number of scheduled snapshots that are created or deleted at once.
+const MAX_DUE: usize = 100;
+/// Appenders are blocked until no tail has been sealed for this long.
+const HOLD: Span = Span::from_ms(1_000);
+/// The longest time for which appenders are blocked, however many tails there are.
+const MAX_HOLD: Span = Span::from_ms(4_000);
+/// After a hold that timed out, appenders are not blocked again for this long.
+const HOLD_COOLDOWN: Span = Span::from_ms(4_000);
+/// A scheduled snapshot that waits longer than this for a tail is reported to operators.
+const OVERDUE_AFTER: Span = Span::from_ms(2_000);
+
+/// Blocks new tails below a directory that is about to be snapshotted.
+#[derive(Clone, Debug, Hash)]
+struct Hold {
+    /// The tails that are being sealed.
+    open: BTreeSet<ChunkId>,
+    began: Time,
+    until: Time,
+}
+
+/// What a snapshot is waiting for.
+enum Wait {
+    /// The seal of this tail.
+    Seal(ChunkId),
+    /// The end of the appenders' turn. This tail was not sealed in time, or was opened since.
+    Turn(ChunkId),
+}
+
+/// The leader's volatile state for snapshots.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct SnapshotJobs {
+    holds: BTreeMap<FileId, Hold>,
+    next_due: Time,
+    /// Since when a scheduled snapshot has been overdue.
+    late: Option<Time>,
+    /// The reason why it is overdue, and the wall-clock time since when.
+    trouble: Option<(String, UnixMs)>,
+}
+
+impl SnapshotJobs {
+    pub(crate) fn expire_holds(&mut self, now: Time) {
+        self.holds.retain(|_, hold| now < hold.until + HOLD_COOLDOWN);
+    }
+
+    /// Why a scheduled snapshot is overdue, and since when.
+    pub(crate) fn trouble(&self) -> Option<(String, UnixMs)> {
+        self.trouble.clone()
+    }
+
+    /// Handles a request whose `change` creates a snapshot.
+    pub(super) fn on_snapshot(
+        &mut self,
+        cx: &Context,
+        raft: &Group,
+        cluster: &Cluster,
+        seals: &Seals,
+        held: Parked,
+        change: Change,
+        out: &mut Outbox,
+    ) {
+        let directory = directory_of(cx, &change);
+        // A request that would be rejected must not cause seals.
+        let closes =
+            |id: &FileId| cx.catalog.tails_below(*id).is_empty() || cx.catalog.check(&change).is_ok();
+        let why = match directory
+            .filter(closes)
+            .and_then(|directory| self.close_tails(cx, cluster, seals, directory, out))
+        {
+            Some(Wait::Seal(chunk)) => return out.after_seal(held, chunk),
+            Some(Wait::Turn(_)) => {
+                "sealing the logs below the directory took too long, so their writers resume first"
+            }
+            // Data appended to that tail before the restore is applied would be in neither state.
+            None if matches!(change, Change::RestoreSnapshot { .. })
+                && directory.is_some_and(|id| opens_tail_below(cx, raft, id)) =>
+            {
+                "a log below the directory is just being opened"
+            }
+            None if awaits_proposal(cx, raft, &change) => pending::LOG_IS_MOVING,
+            None => return out.submit(held.0, held.1, change),
+        };
+        out.reply(held.0, held.1.1, Err(MasterError::Busy(why.into())));
+    }
+
+    /// Seals the tails below a directory, and blocks new ones until the snapshot is logged. The snapshot is
+    /// then consistent across files: if it contains an append to one file, it also contains all earlier
+    /// appends to the others.
+    fn close_tails(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        seals: &Seals,
+        directory: FileId,
+        out: &mut Outbox,
+    ) -> Option<Wait> {
+        let mut open = cx.catalog.tails_below(directory);
+        if open.is_empty() {
+            self.holds.remove(&directory);
+            return None;
+        }
+        reached!("snapshots.tails_sealed");
+        let until = self.holds.get(&directory).map(|hold| hold.until);
+        if until.is_none_or(|until| cx.now >= until) {
+            // Seal slow tails first and without a hold, so that they do not block other appenders.
+            let slow: Vec<ChunkId> = open
+                .iter()
+                .copied()
+                .filter(|chunk| seals.is_slow_to_seal(cx, cluster, *chunk, HOLD))
+                .collect();
+            if !slow.is_empty() {
+                open = slow;
+            } else if until.is_some_and(|until| cx.now < until + HOLD_COOLDOWN) {
+                return Some(Wait::Turn(open[0]));
+            } else {
+                let hold = Hold { open: open.iter().copied().collect(), began: cx.now, until: cx.now + HOLD };
+                self.holds.insert(directory, hold);
+            }
+        }
+        open.iter().for_each(|chunk| out.want_seal(*chunk));
+        Some(Wait::Seal(open[0]))
+    }
+
+    /// Handles a sealed tail: extends its hold, and runs the schedules if it was the last tail that they
+    /// waited for.
+    pub(super) fn on_tail_closed(
+        &mut self,
+        cx: &Context,
+        raft: &Group,
+        cluster: &Cluster,
+        seals: &Seals,
+        chunk: ChunkId,
+        out: &mut Outbox,
+    ) {
+        let mut was_last = false;
+        for hold in self.holds.values_mut().filter(|hold| cx.now < hold.until) {
+            if hold.open.remove(&chunk) {
+                hold.until = (cx.now + HOLD).min(hold.began + MAX_HOLD);
+                was_last |= hold.open.is_empty();
+            }
+        }
+        if was_last && self.late.is_some() && cx.is_ready() && !cx.log.is_full() {
+            self.run_schedules(cx, raft, cluster, seals, out);
+        }
+    }
+
+    /// Returns whether a directory that contains `file` is about to be snapshotted.
+    pub(super) fn is_closing(&self, cx: &Context, file: FileId) -> bool {
+        let mut holds = self.holds.iter().filter(|(_, hold)| cx.now < hold.until);
+        holds.any(|(directory, _)| cx.catalog.is_below(file, *directory))
+    }
+
+    pub(super) fn step_schedules(
+        &mut self,
+        cx: &Context,
+        raft: &Group,
+        cluster: &Cluster,
+        seals: &Seals,
+        out: &mut Outbox,
+    ) {
+        if (cx.catalog.has_snapshots() || self.late.is_some()) && cx.now >= self.next_due {
+            self.run_schedules(cx, raft, cluster, seals, out);
+        }
+    }
+
+    fn run_schedules(
+        &mut self,
+        cx: &Context,
+        raft: &Group,
+        cluster: &Cluster,
+        seals: &Seals,
+        out: &mut Outbox,
+    ) {
+        if !cx.wall.is_settled() {
+            return;
+        }
+        self.next_due = cx.now + SCHEDULE_INTERVAL;
+        let (mut refused, mut awaited, mut room) = (None, None, MAX_DUE);
+        for change in cx.catalog.due_snapshots(cx.wall.at(cx.now)) {
+            if let Err(error) = cx.catalog.check(&change) {
+                refused.get_or_insert_with(|| error.to_string());
+            } else if let holders = cx.catalog.conflicting_holders(None, &change)
+                && !holders.is_empty()
+            {
+                out.push(ComponentEvent::Recall(holders, "a snapshot schedule"));
+                self.next_due = cx.now;
+            } else if let Some(Wait::Seal(chunk) | Wait::Turn(chunk)) = directory_of(cx, &change)
+                .and_then(|directory| self.close_tails(cx, cluster, seals, directory, out))
+            {
+                self.next_due = cx.now;
+                awaited.get_or_insert(chunk);
+            } else if awaits_proposal(cx, raft, &change) {
+                self.next_due = cx.now;
+            } else if room > 0 {
+                room -= 1;
+                out.propose(change);
+            }
+        }
+        let since = self.late.unwrap_or(cx.now);
+        self.late = (refused.is_some() || awaited.is_some()).then_some(since);
+        let awaited = awaited.filter(|_| cx.now >= since + OVERDUE_AFTER).map(|chunk| {
+            let log = cx.catalog.chunk_path(chunk).unwrap_or_default();
+            format!(
+                "the end of {log} ({chunk}) is not sealed, since its chunkservers are unreachable or \
+            slow; appends to other files continue"
+            )
+        });
+        let (trouble, known) = (refused.or(awaited), self.trouble.take());
+        if let Some(why) = trouble.as_ref().filter(|why| known.as_ref().is_none_or(|(told, _)| told != *why))
+        {
+            out.note(Level::Warn, format!("cannot create a scheduled snapshot: {why}"));
+        }
+        let since = known.map_or(cx.wall.at(since), |(_, since)| since);
+        self.trouble = trouble.map(|why| (why, since));
+    }
+}
+
+/// Returns the directory of which `change` creates a snapshot.
+fn directory_of(cx: &Context, change: &Change) -> Option<FileId> {
+    match change {
+        Change::ScheduledSnapshot { directory, .. } => Some(*directory),
+        Change::Snapshot { path, .. }
+        | Change::BorrowSnapshot { path, .. }
+        | Change::RestoreSnapshot { path, .. } => cx.catalog.file_at(path),
+        _ => None,
+    }
+}
+
+/// Whether `change` must wait for a proposal that changes what its directory or path contains.
+fn awaits_proposal(cx: &Context, raft: &Group, change: &Change) -> bool {
+    let path = match change {
+        Change::ScheduledSnapshot { directory, .. } => cx.catalog.path_of(*directory),
+        Change::Snapshot { path, .. }
+        | Change::BorrowSnapshot { path, .. }
+        | Change::RestoreSnapshot { path, .. } => Some(path.clone()),
+        _ => return pending::affects_deletion(&cx.catalog, raft, change),
+    };
+    pending::moves_open_tail(&cx.catalog, raft, path.as_slice())
+}
+
+fn opens_tail_below(cx: &Context, raft: &Group, directory: FileId) -> bool {
+    raft.proposes(
+        |change| matches!(change, Change::GrantTail { file, .. } if cx.catalog.is_below(*file, directory)),
+    )
+}

@@ -1,0 +1,154 @@
+//! Answers `fsck` queries: lists chunks that are missing, under-replicated or over-replicated, and stray
+//! replicas, whose chunk ids this log never allocated.
+
+use alloc::vec::Vec;
+
+use super::Report;
+use crate::locations::Replica;
+use crate::stripes::shards;
+use cairn_core_catalog::{Chunk, OpenChunk, Owner};
+use cairn_core_types::config::ms;
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::message::{
+    Finding, GroupProblem, Keeping, MasterReply, Member, Problem, ReplicaReport, Stray,
+};
+
+/// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
+/// requests wait meanwhile.
+pub(super) const MAX_FSCK_PAGE: u32 = 500;
+/// `fsck` checks files after all chunks. Its cursor is then a file id plus this value, which no chunk id
+/// reaches.
+const FILE_CURSOR_BASE: u64 = 1 << 63;
+
+impl Report<'_> {
+    pub(crate) fn fsck(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
+        let limit = limit.clamp(1, MAX_FSCK_PAGE) as usize;
+        let mut findings = Vec::new();
+        let first = after.and_then(|after| after.0.checked_sub(FILE_CURSOR_BASE));
+        if first.is_none() {
+            let chunks: Vec<ChunkId> =
+                self.cx.catalog.chunks_after(after).take(limit).map(|(id, _)| id).collect();
+            findings.extend(chunks.iter().filter_map(|chunk| self.finding(*chunk)));
+            if chunks.len() == limit {
+                return MasterReply::Findings { findings, next: chunks.last().copied() };
+            }
+        }
+        let left = limit.saturating_sub(findings.len()).max(1);
+        let (files, next) =
+            self.cx.catalog.files_with_missing_data(FileId(first.unwrap_or(0)), left, |chunk, entry| {
+                self.is_there(chunk, entry)
+            });
+        findings.extend(files.into_iter().filter_map(|(file, chunk)| {
+            let (path, Keeping { replicas: goal, class }) =
+                (self.cx.catalog.path_of(file), self.cx.catalog.chunk(chunk)?.keeping());
+            Some(Finding {
+                chunk,
+                path,
+                problem: Problem::Missing,
+                good: 0,
+                goal,
+                class: Some(class.before_encoding()),
+                lacks_racks: 0,
+                in_group: None,
+                corrupt: self.cluster.corrupt_replicas(self.cx, chunk) > 0,
+                tolerance: None,
+            })
+        }));
+        MasterReply::Findings { findings, next: next.map(|file| ChunkId(FILE_CURSOR_BASE + file.0)) }
+    }
+
+    /// Returns a page of replicas whose chunk ids this log did not issue.
+    pub(crate) fn strays(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
+        let limit = limit.clamp(1, MAX_FSCK_PAGE) as usize;
+        let chunks: Vec<ChunkId> = self.cluster.locations.chunks_after(after).take(limit).collect();
+        let next = if chunks.len() == limit { chunks.last().copied() } else { None };
+        let stray = |(_, replica): &(_, Replica)| {
+            let ReplicaReport { chunk, volume, length, .. } = replica.report;
+            Stray { chunk, server: replica.server, volume, length }
+        };
+        let unknown = chunks.into_iter().filter(|chunk| !self.cx.catalog.has_allocated(*chunk));
+        let strays = unknown.flat_map(|chunk| {
+            self.cluster.locations.replicas(chunk, None).iter().map(stray).collect::<Vec<Stray>>()
+        });
+        MasterReply::Strays { strays: strays.collect(), next }
+    }
+
+    /// Returns whether a quorum of an open chunk's replicas has lost acknowledged data, so that the committed
+    /// length cannot be determined. This happens after a power failure in `async` mode, or when their disks
+    /// are gone.
+    pub(super) fn is_lost(&self, open: &OpenChunk) -> bool {
+        let has_lost = |member: &&Member| {
+            let server = self.cluster.servers.by_id(member.server).filter(|server| server.is_usable());
+            server.is_some_and(|server| !server.stands(member, open.durability))
+        };
+        open.members.iter().filter(has_lost).count() >= usize::from(open.quorum)
+    }
+
+    /// Returns whether a chunk's data is available from the live servers.
+    fn is_there(&self, chunk: ChunkId, entry: &Chunk) -> bool {
+        match entry.open() {
+            Some(open) => {
+                !self.is_lost(open) && !self.seals.awaits_replica_of_backup(self.cx, self.cluster, chunk)
+            }
+            None => {
+                let expected = self.cx.expected(chunk);
+                self.cluster.locations.good(chunk, expected) > 0
+                    || self.cluster.locations.is_readable(chunk, expected)
+                    || entry.group.is_some() && shards::is_recoverable(self.cx, self.cluster, chunk)
+            }
+        }
+    }
+
+    fn finding(&self, chunk: ChunkId) -> Option<Finding> {
+        let entry = self.cx.catalog.chunk(chunk)?;
+        let expected = self.cx.expected(chunk);
+        let (mut good, goal) = (self.cluster.locations.good_on_writable(chunk, expected), entry.replicas());
+        let mut lacks_racks = 0;
+        let (in_group, crowds_rack) = match entry.group {
+            Some((group, _)) if self.cluster.locations.is_readable(chunk, expected) => {
+                self.stripes.shard_problem(self.cx, self.cluster, self.repair, group, chunk)
+            }
+            Some(_) => {
+                (shards::is_recoverable(self.cx, self.cluster, chunk).then_some(GroupProblem::Lost), false)
+            }
+            None => (None, false),
+        };
+        let problem = match entry.open() {
+            Some(open) => match entry.owner {
+                Owner::Upload(upload) => {
+                    let silent = ms(self.cx.config.upload_expiry_ms / 2);
+                    let seen = self.clients.uploads().get(&upload);
+                    seen.is_none_or(|seen| self.cx.now >= *seen + silent).then_some(Problem::Unsettled)?
+                }
+                Owner::File(_) if !self.is_there(chunk, &entry) => {
+                    good = 0;
+                    Problem::Missing
+                }
+                // Lost replicas are replaced after the next seal.
+                Owner::File(_) => {
+                    let live =
+                        |m: &&Member| self.cluster.servers.by_id(m.server).is_some_and(|server| server.live);
+                    good = match self.seals.is_stuck(self.cx, self.cluster, chunk) {
+                        // A live server does not count if its replica is damaged.
+                        Some((_, votes)) => votes,
+                        None => open.members.iter().filter(live).count() as u8,
+                    };
+                    (good < goal).then_some(Problem::UnderReplicated)?
+                }
+            },
+            None if !self.is_there(chunk, &entry) => Problem::Missing,
+            None if good < goal || in_group.is_some() => Problem::UnderReplicated,
+            None if self.cluster.locations.index().is_over_replicated(chunk) => Problem::OverReplicated,
+            None => {
+                lacks_racks = self.cluster.lacks_racks(self.cx, chunk).max(crowds_rack.into());
+                (lacks_racks > 0).then_some(Problem::UnderReplicated)?
+            }
+        };
+        // Earlier releases do not know the class `cold`.
+        let (path, class) = (self.cx.catalog.chunk_path(chunk), Some(entry.class.before_encoding()));
+        let corrupt = self.cluster.corrupt_replicas(self.cx, chunk) > 0;
+        let tolerance =
+            entry.group.and_then(|(stripe, _)| self.stripes.stripe_tolerance(self.cx, self.cluster, stripe));
+        Some(Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group, corrupt, tolerance })
+    }
+}

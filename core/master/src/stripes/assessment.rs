@@ -1,0 +1,63 @@
+//! Paces the reassessment of chunks and stripes after a chunkserver changes, so that requests are served in between.
+
+use core::hash::Hash;
+
+use super::{Stripes, health};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::repair::Repair;
+use cairn_core_types::time::{Span, Time};
+
+/// The interval between reindexing steps after an event that affected a whole server. Other requests are
+/// served in between.
+const REINDEX_INTERVAL: Span = Span::from_ms(2);
+
+/// When the next steps of the reassessment are due.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Assessment {
+    /// When to reindex the next batch of chunks after an event that affected a whole server.
+    next_reindex: Time,
+    /// When to assess the next batch of stripes, if any are queued.
+    next_stripe_assessment: Option<Time>,
+}
+
+impl Assessment {
+    pub(crate) fn next_chunks(&self) -> Time {
+        self.next_reindex
+    }
+
+    pub(crate) fn next_stripes(&self) -> Option<Time> {
+        self.next_stripe_assessment
+    }
+
+    /// Ends the pause before the next step for chunks.
+    pub(crate) fn prioritize(&mut self, now: Time) {
+        self.next_reindex = now;
+    }
+
+    /// Reindexes a batch of chunks after an event that affected a whole server, and assesses the affected
+    /// stripes. Other requests are served between batches.
+    pub(crate) fn reindex_replicas(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        stripes: &mut Stripes,
+    ) {
+        if self.next_stripe_assessment.is_some_and(|at| cx.now < at) {
+            self.next_reindex = self.next_reindex.max(self.next_stripe_assessment.unwrap_or(cx.now));
+            return;
+        }
+        if !cluster.locations.is_indexed() && cx.now >= self.next_reindex {
+            // A lost shard counts as missing until its stripe is assessed, so assessment must keep up.
+            let has_stripes = !cx.catalog.stripe_codes().is_empty();
+            let budget =
+                if has_stripes { health::stripes_per_step(cx) } else { cx.config.step_budget as usize };
+            cluster.locations.reindex_some(budget, |chunk| cx.expected(chunk));
+            self.next_reindex = cx.now + REINDEX_INTERVAL;
+        }
+        stripes.assess_stripes(cx, cluster, repair);
+        self.next_stripe_assessment =
+            stripes.should_assess_stripes(cx, cluster).then(|| cx.now + REINDEX_INTERVAL);
+    }
+}

@@ -1,0 +1,406 @@
+//! The index of stripes that need attention. A stripe is assessed again whenever the state of one of its
+//! shards changes. A lost shard that can be reconstructed does not count as missing.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use super::placement::{Place, fits_racks, homes, is_complete};
+use super::risk::{self, Layout, Tolerances};
+use super::select::code;
+use super::tolerance::guarantee;
+use super::{Counting, StripeShard, Stripes, shards};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::repair::Repair;
+use cairn_core_types::erasure::Code;
+use cairn_core_types::id::ChunkId;
+use cairn_core_types::message::{ColdStatus, FaultTolerance, GroupProblem};
+use cairn_core_types::time::Time;
+
+/// The repair priority of stripes that are not urgent, or that have already lost data. It sorts last.
+const LATER: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
+/// One repair step handles this many of the most endangered stripes, and as many others in rotation.
+const ROUND: usize = 32;
+/// The maximum number of shards that are queued for reconstruction on behalf of readers.
+const MAX_REQUESTED_SHARDS: usize = 256;
+
+/// Counts of the problems of one stripe, or their sum over all stripes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct StripeProblems {
+    /// Shards without a readable copy.
+    pub(super) lost: u64,
+    /// Lost shards that cause no data loss: they can be reconstructed, or no file needs them.
+    pub(crate) recoverable: u64,
+    /// Shards that share a server with another shard.
+    pub(crate) shared: u64,
+    /// Shards without a server of their own, if draining servers and read-only disks are not counted.
+    pub(crate) misplaced: u64,
+    /// Stripes that have too many shards in one rack.
+    pub(crate) few_racks: u64,
+    /// Degraded stripes: they have lost shards, or their shards share a server.
+    pub(super) hurt: u64,
+    /// Stripes that end as soon as their data chunks have their replicas.
+    ending: u64,
+    /// Dissolved stripes that still have chunks to copy.
+    pub(super) dissolving: u64,
+    /// Stripes below their guaranteed fault tolerance, and the bytes of their data.
+    pub(super) at_risk: u64,
+    pub(super) at_risk_bytes: u64,
+    /// Those that survive too few server failures, and those that do not survive a rack failure.
+    pub(super) server_risk: u64,
+    pub(super) rack_risk: u64,
+    /// Stripes whose code is too wide for the racks.
+    too_wide: u64,
+    /// Stripes that would fall below their guarantee without draining servers and read-only disks.
+    pub(crate) needs_draining_server: u64,
+}
+
+impl StripeProblems {
+    fn with(self, other: StripeProblems, how: fn(u64, u64) -> u64) -> StripeProblems {
+        StripeProblems {
+            lost: how(self.lost, other.lost),
+            recoverable: how(self.recoverable, other.recoverable),
+            shared: how(self.shared, other.shared),
+            misplaced: how(self.misplaced, other.misplaced),
+            few_racks: how(self.few_racks, other.few_racks),
+            hurt: how(self.hurt, other.hurt),
+            ending: how(self.ending, other.ending),
+            dissolving: how(self.dissolving, other.dissolving),
+            at_risk: how(self.at_risk, other.at_risk),
+            at_risk_bytes: how(self.at_risk_bytes, other.at_risk_bytes),
+            server_risk: how(self.server_risk, other.server_risk),
+            rack_risk: how(self.rack_risk, other.rack_risk),
+            too_wide: how(self.too_wide, other.too_wide),
+            needs_draining_server: how(self.needs_draining_server, other.needs_draining_server),
+        }
+    }
+}
+
+/// The assessment of a stripe.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct StripeAssessment {
+    pub(super) problems: StripeProblems,
+    pub(super) tolerance: FaultTolerance,
+    /// Its place in the repair order: its tolerance, or [`LATER`].
+    turn: FaultTolerance,
+    /// Whether it was dissolved and nothing is left to copy.
+    is_finished: bool,
+    /// When the stripe became degraded, or otherwise when it was last assessed.
+    pub(super) since: Time,
+}
+
+/// The index of stripes that need attention, in repair order.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Health {
+    pub(super) flagged: BTreeMap<ChunkId, StripeAssessment>,
+    order: BTreeSet<(FaultTolerance, ChunkId)>,
+    /// Dissolved stripes for which nothing is left to copy.
+    pub(super) finished: BTreeSet<ChunkId>,
+    pub(super) tolerances: Tolerances,
+    pub(super) layout: Layout,
+    /// The stripes after this one have not been assessed since the layout changed.
+    pub(super) rescan: Option<ChunkId>,
+    pub(super) problems: StripeProblems,
+    /// The cursor of the rotation through the less endangered stripes. `slow_cursor` is that of the
+    /// background scan over all stripes.
+    cursor: (FaultTolerance, ChunkId),
+    slow_cursor: ChunkId,
+    /// Unavailable shards that readers are waiting for.
+    pub(super) asked: BTreeSet<ChunkId>,
+    /// Whether every stripe has been assessed once since this master became the leader.
+    pub(super) was_assessed: bool,
+}
+
+impl Health {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [
+            ("stripes that need attention", self.flagged.len()),
+            ("shards that readers wait for", self.asked.len()),
+        ]
+    }
+
+    /// Records that a reader needs a shard whose server is unreachable.
+    pub(crate) fn request_reconstruction(&mut self, chunk: ChunkId) {
+        if self.asked.len() < MAX_REQUESTED_SHARDS {
+            self.asked.insert(chunk);
+        }
+    }
+
+    fn set(&mut self, name: ChunkId, found: Option<StripeAssessment>) {
+        self.tolerances.set(name, found.map(|found| found.tolerance));
+        let before = self.flagged.remove(&name);
+        if let Some(before) = before {
+            self.order.remove(&(before.turn, name));
+            self.finished.remove(&name);
+            self.problems = self.problems.with(before.problems, u64::saturating_sub);
+        }
+        let Some(found) = found.filter(|found| found.problems != StripeProblems::default()) else { return };
+        let degraded = before.filter(|before| before.problems.hurt + before.problems.at_risk > 0);
+        self.flagged.insert(name, StripeAssessment { since: degraded.unwrap_or(found).since, ..found });
+        self.order.insert((found.turn, name));
+        if found.is_finished {
+            self.finished.insert(name);
+        }
+        self.problems = self.problems.with(found.problems, u64::saturating_add);
+    }
+
+    /// Returns the stripes for one repair step, each with the number of server failures that it survives. The
+    /// most endangered comes last.
+    pub(crate) fn round(&mut self) -> Vec<(u8, ChunkId)> {
+        let later: Vec<_> =
+            self.order.range((Bound::Excluded(self.cursor), Bound::Unbounded)).take(ROUND).collect();
+        self.cursor = if later.len() < ROUND { <_>::default() } else { *later[ROUND - 1] };
+        let mut all: BTreeSet<_> = self.order.iter().take(ROUND).chain(later).copied().collect();
+        // Their data takes the most space that it ever does, so they do not wait for the cursor.
+        all.extend(
+            self.finished.iter().take(ROUND).filter_map(|name| Some((self.flagged.get(name)?.turn, *name))),
+        );
+        all.into_iter().rev().map(|(turn, name)| (turn.servers, name)).collect()
+    }
+}
+
+impl Stripes {
+    /// Returns whether stripes should be assessed now. This waits while chunkservers are still registering,
+    /// because every stripe would be assessed again for each of them.
+    pub(super) fn should_assess_stripes(&self, cx: &Context, cluster: &Cluster) -> bool {
+        self.has_stripes_to_assess(cluster)
+            && (self.health.was_assessed || cx.grace_is_over() || cluster.have_all_servers_reported(cx))
+    }
+
+    pub(crate) fn has_stripes_to_assess(&self, cluster: &Cluster) -> bool {
+        cluster.locations.has_touched_stripes() || self.health.rescan.is_some()
+    }
+
+    /// Returns whether stripes have been assessed, so that it is known which lost chunks cannot be
+    /// reconstructed.
+    pub(crate) fn are_stripes_assessed(&self, cluster: &Cluster) -> bool {
+        self.health.was_assessed || !self.has_stripes_to_assess(cluster)
+    }
+
+    /// Assesses a batch of the stripes whose shards or layout have changed.
+    pub(super) fn assess_stripes(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair) {
+        if !self.should_assess_stripes(cx, cluster) {
+            return;
+        }
+        let mut names = cluster.locations.take_touched_stripes(stripes_per_step(cx));
+        if let Some(after) = self.health.rescan {
+            let page: Vec<ChunkId> = cx.catalog.stripes_after(after).take(stripes_per_step(cx)).collect();
+            self.health.rescan = page.get(stripes_per_step(cx) - 1).copied();
+            names.extend(page);
+        }
+        let racks = shards::hosts_by_rack(cluster);
+        for name in names {
+            let found = shards::parts(cx, name)
+                .map(|(code, parts)| assess(cx, cluster, repair, code, &parts, &racks));
+            self.health.set(name, found);
+        }
+        self.health.was_assessed |= !self.has_stripes_to_assess(cluster);
+    }
+
+    /// Queues a batch of stripes for assessment although no change was reported: all their shards may be
+    /// absent, or the racks may have changed.
+    pub(crate) fn touch_some_stripes(&mut self, cx: &Context, cluster: &mut Cluster) {
+        let count = stripes_per_step(cx);
+        let page: Vec<ChunkId> = cx.catalog.stripes_after(self.health.slow_cursor).take(count).collect();
+        self.health.slow_cursor = page.get(count - 1).copied().unwrap_or_default();
+        page.into_iter().for_each(|name| cluster.locations.touch_stripe(name));
+    }
+
+    /// Whether a stripe has too many shards in one rack, so that it may need surplus copies in other racks.
+    pub(crate) fn is_crowded(&self, name: ChunkId) -> bool {
+        self.health.flagged.get(&name).is_some_and(|it| it.problems.too_wide + it.problems.few_racks > 0)
+    }
+
+    /// Returns the problem of a shard that is present, if any, and whether its rack holds too many shards of
+    /// the stripe.
+    pub(crate) fn shard_problem(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        name: ChunkId,
+        chunk: ChunkId,
+    ) -> (Option<GroupProblem>, bool) {
+        let Some((flagged, (code, parts))) = self.health.flagged.get(&name).zip(shards::parts(cx, name))
+        else {
+            return (None, false);
+        };
+        let is_left_out = |counting, per_rack| {
+            let homes = homes(&shards::places_of(cluster, repair, &parts, counting), per_rack);
+            parts.iter().zip(homes).any(|(part, home)| part.id() == chunk && home.is_none())
+        };
+        let shares = flagged.problems.shared > 0 && is_left_out(Counting::There, usize::MAX);
+        let crowds =
+            flagged.problems.few_racks > 0 && is_left_out(Counting::Staying, shards::per_rack(cluster, code));
+        // If shards are lost, report only those: the remaining ones are placed correctly.
+        let is_exposed = flagged.problems.rack_risk > 0
+            && flagged.problems.lost == 0
+            && is_in_fatal_rack(cluster, repair, code, &parts, chunk);
+        (shares.then_some(GroupProblem::SharedServer), crowds || is_exposed)
+    }
+
+    /// The first stripes in the repair order that lack a shard or are below their guarantee.
+    pub(super) fn endangered_stripes(
+        &self,
+        cx: &Context,
+    ) -> impl Iterator<Item = (StripeAssessment, Code, Vec<StripeShard>)> {
+        let Health { order, flagged, .. } = &self.health;
+        order.iter().take(ROUND).filter_map(|(_, name)| {
+            let flagged =
+                flagged.get(name).filter(|flagged| flagged.problems.hurt + flagged.problems.at_risk > 0)?;
+            shards::parts(cx, *name).map(|(code, parts)| (*flagged, code, parts))
+        })
+    }
+
+    /// Returns the number of servers needed by the most endangered stripes whose shards share a server.
+    pub(crate) fn servers_needed_by_stripes(&self, cx: &Context) -> Option<u8> {
+        let Health { order, flagged, .. } = &self.health;
+        let shares = order
+            .iter()
+            .take(ROUND)
+            .filter(|(_, name)| flagged.get(name).is_some_and(|it| it.problems.shared > 0));
+        shares.filter_map(|(_, name)| Some(cx.catalog.group(*name)?.code().width() as u8)).max()
+    }
+
+    pub(crate) fn cold_status(&self, cx: &Context, cluster: &Cluster, repair: &Repair) -> Box<ColdStatus> {
+        let (codes, bytes, racks) =
+            (cx.catalog.stripe_codes(), cx.catalog.stripe_bytes(), shards::hosts_by_rack(cluster));
+        let code = code(cx, cluster);
+        Box::new(ColdStatus {
+            code: code.as_ref().ok().copied(),
+            why_not: code.err().unwrap_or_default(),
+            groups: codes.values().sum(),
+            hurt: self.health.problems.hurt,
+            too_wide: codes
+                .iter()
+                .filter(|(code, _)| !fits_racks(**code, &racks))
+                .map(|(_, count)| count)
+                .sum(),
+            making: self.encoder.in_flight() as u64,
+            derived: self.encoder.derived,
+            widest: codes.keys().map(|code| code.width() as u8).max().unwrap_or(0),
+            coded_bytes: bytes.encoded,
+            saved_bytes: bytes.saved,
+            parity_bytes: bytes.parity,
+            dead_bytes: bytes.dead,
+            tolerance: self.lowest_tolerance(cx, cluster),
+            guaranteed: risk::lowest_guarantee(cx, cluster),
+            risk: self.stripe_risk(cx, cluster, repair),
+            codes: codes.keys().copied().collect(),
+            assessing: self.is_assessing_stripes(cx, cluster),
+        })
+    }
+
+    /// Returns the numbers of sealed chunks that are under-replicated (including missing), missing,
+    /// over-replicated, and lost from memory.
+    pub(crate) fn class_counts(&self, cx: &Context, cluster: &Cluster) -> (u64, u64, u64, u64) {
+        let (under, missing, over, lost) = cluster.replica_counts(cx);
+        let problems = self.health.problems;
+        (under + problems.shared, missing.saturating_sub(problems.recoverable), over, lost)
+    }
+}
+
+/// Returns the number of stripes that are assessed in one step.
+pub(super) fn stripes_per_step(cx: &Context) -> usize {
+    cx.config.step_budget as usize / Code::MOST.width() + 1
+}
+
+/// Computes a stripe's fault tolerance and what it needs. `racks` has the number of hosts in each rack.
+fn assess(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[StripeShard],
+    racks: &[usize],
+) -> StripeAssessment {
+    let tolerance_with =
+        |counting| shards::fatal_failures(cluster, repair, code, parts, counting).tolerance(code);
+    let (tolerance, guaranteed) = (tolerance_with(Counting::There), guarantee(code, racks.len()));
+    let (server_risk, rack_risk) =
+        (tolerance.servers < guaranteed.servers, tolerance.racks < guaranteed.racks);
+    let at_risk = server_risk || rack_risk;
+    let remaining = tolerance_with(Counting::Staying);
+    let data = parts.iter().filter(|part| part.is_live_data);
+    let problems = StripeProblems {
+        at_risk: at_risk.into(),
+        at_risk_bytes: if at_risk { data.map(|part| part.sealed.length).sum() } else { 0 },
+        server_risk: server_risk.into(),
+        rack_risk: rack_risk.into(),
+        too_wide: (!fits_racks(code, racks)).into(),
+        needs_draining_server: (remaining.servers < tolerance.servers
+            || remaining.racks < tolerance.racks.min(guaranteed.racks))
+        .into(),
+        ..problems_of(cx, cluster, repair, code, parts, racks.iter().sum())
+    };
+    // Nothing can be done soon for a stripe that has lost data.
+    let is_urgent = (problems.hurt > 0 || at_risk) && problems.recoverable == problems.lost;
+    let has_lost_data = parts.iter().any(|part| part.is_live_data && shards::is_lost_shard(cluster, part));
+    let is_finished = problems.dissolving == 0 && !has_lost_data && parts.iter().any(|part| part.is_leaving);
+    StripeAssessment {
+        problems,
+        tolerance,
+        turn: if is_urgent { tolerance } else { LATER },
+        is_finished,
+        since: cx.now,
+    }
+}
+
+fn problems_of(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[StripeShard],
+    hosts: usize,
+) -> StripeProblems {
+    let is_needed = parts.iter().any(|part| part.is_encoded);
+    let (staying, is_spread) =
+        shards::best_assignment(cluster, code, &shards::places_of(cluster, repair, parts, Counting::Staying));
+    let is_copied = |part: &StripeShard| {
+        let reachable = hosts.min(part.goal.replicas.into());
+        part.is_leaving
+            && !shards::is_lost_shard(cluster, part)
+            && cluster.good_places(cx, part.id()).len() < reachable
+    };
+    let (ending, dissolving) = ((!is_needed).into(), parts.iter().any(is_copied).into());
+    if is_spread {
+        return StripeProblems { ending, dissolving, ..StripeProblems::default() };
+    }
+    let count = |is: &dyn Fn(&StripeShard) -> bool| parts.iter().filter(|part| is(part)).count() as u64;
+    let lost = count(&|part| shards::is_lost_shard(cluster, part));
+    let is_broken = lost > code.parity.into();
+    let unassigned = |homes: &[Option<_>]| homes.iter().filter(|home| home.is_none()).count() as u64 - lost;
+    let shared = unassigned(&homes(&shards::places_of(cluster, repair, parts, Counting::There), usize::MAX));
+    StripeProblems {
+        lost,
+        recoverable: count(&|part| shards::is_lost_shard(cluster, part) && !(is_broken && part.is_live_data)),
+        shared: if is_needed { shared } else { 0 },
+        misplaced: if is_needed { unassigned(&staying) } else { 0 },
+        few_racks: (is_needed && is_complete(&staying)).into(),
+        hurt: (lost > 0 || is_needed && shared > 0).into(),
+        ending,
+        dissolving,
+        ..StripeProblems::default()
+    }
+}
+
+/// Whether a shard is only in one rack, together with more shards than the stripe can lose.
+fn is_in_fatal_rack(
+    cluster: &Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[StripeShard],
+    chunk: ChunkId,
+) -> bool {
+    let places = shards::places_of(cluster, repair, parts, Counting::There);
+    let Some((_, own)) = parts.iter().zip(&places).find(|(part, _)| part.id() == chunk) else {
+        return false;
+    };
+    own.first().is_some_and(|(_, rack)| {
+        let is_confined = |copies: &Vec<Place<'_>>| copies.iter().all(|(_, other)| other == rack);
+        is_confined(own) && places.iter().filter(|copies| is_confined(copies)).count() > code.parity.into()
+    })
+}

@@ -1,0 +1,262 @@
+//! Restores the fault tolerance of a stripe whose code no longer fits the cluster's servers or racks.
+//!
+//! The master *dissolves* such a stripe: it replicates the data chunks again, which is the fastest way to
+//! protect them. It then encodes them with a code that fits, if there is one. Replicas take more space, so
+//! only a few stripes are between these two steps at a time.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::health::StripeAssessment;
+use super::placement::Place;
+use super::select::code;
+use super::tolerance::capacity;
+use super::{Counting, StripeShard, Stripes, shards};
+use crate::cluster::Cluster;
+use crate::context::outbox::Outbox;
+use crate::context::{Context, Phase};
+use crate::repair::Repair;
+use crate::servers::Server;
+use cairn_core_types::config::ms;
+use cairn_core_types::erasure::Code;
+use cairn_core_types::id::{ChunkId, ServerId};
+use cairn_core_types::message::StorageClass;
+use cairn_core_types::time::Time;
+
+/// If a stripe can survive at least this many more server failures, its repair waits for absent servers,
+/// because most of them return.
+pub(super) const SAFE_TOLERANCE: u8 = 2;
+const NO_ROOM: &str = "too few chunkservers have room for a safer layout; add chunkservers (to the smaller racks, if there are several) or free space";
+const MOVES_DISABLED: &str = "`background_bytes_per_second` is 0, so the master moves no data between racks";
+
+/// How a stripe gets its fault tolerance back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// Reconstructing and moving shards is enough.
+    Repair,
+    /// Dissolve the stripe now.
+    Dissolve,
+    /// Dissolve the stripe at this time, unless the cluster recovers first.
+    DissolveAt(Time),
+    /// It cannot be restored, for this reason.
+    Blocked(&'static str),
+}
+
+/// A chunk that is to get replicas.
+struct Demand<'a> {
+    bytes: u64,
+    holders: Vec<Place<'a>>,
+    replicas: usize,
+}
+
+impl Stripes {
+    /// Decides how to restore a stripe. Both the repair step and `status` use this, so that `status` predicts
+    /// what will happen.
+    pub(super) fn remedy(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        state: &StripeAssessment,
+        code: Code,
+        parts: &[StripeShard],
+    ) -> Remedy {
+        if !parts.iter().any(|part| part.is_encoded) {
+            return Remedy::Repair;
+        }
+        let (problems, racks) = (state.problems, eligible_by_rack(cx, cluster, repair, parts));
+        let is_broken = problems.lost > code.parity.into();
+        let lacks_servers = is_broken || racks.iter().sum::<usize>() < code.width();
+        let lacks_racks = racks.len() > 1 && capacity(&racks, code.parity.into()) < code.width();
+        let is_evacuated = problems.misplaced > problems.shared || problems.needs_draining_server > 0;
+        let is_only_misplaced = !lacks_servers && problems.hurt == 0 && !is_evacuated;
+        if is_only_misplaced && cx.config.background_bytes_per_second == 0 {
+            return Remedy::Blocked(MOVES_DISABLED);
+        }
+        if !lacks_servers && !lacks_racks {
+            return Remedy::Repair;
+        }
+        if !has_room_for_replicas(cx, cluster, repair, parts, 1, !lacks_servers) {
+            return Remedy::Blocked(NO_ROOM);
+        }
+        // While shards can still be reconstructed, that is the cheaper way to regain some tolerance.
+        let is_critical = state.tolerance.servers == 0 && (problems.lost == 0 || is_broken);
+        // When writers run out of space, the master frees the trash and snapshots for them. Dissolving
+        // stripes would use up that space too.
+        let space = |of: fn(&Server) -> u64| shards::hosts(cluster).map(of).fold(0, u64::saturating_add);
+        let is_nearly_full = space(Server::free_bytes) < space(Server::total_bytes) / 10;
+        if !is_critical && !is_evacuated && (cluster.is_space_needed() || is_nearly_full && !lacks_servers) {
+            return Remedy::Blocked(NO_ROOM);
+        }
+        // Wait until the rack layout is stable: operators assign racks one server at a time.
+        let settled = self.health.layout.changed_at + ms(cx.config.dead_after_ms);
+        let settling = Some(settled).filter(|at| !lacks_servers && cx.now < *at);
+        match awaits_servers_until(cx, cluster, state.since).max(settling) {
+            Some(at) if !is_evacuated && !is_critical => Remedy::DissolveAt(at),
+            _ => Remedy::Dissolve,
+        }
+    }
+
+    /// Dissolves a stripe so that its data can be encoded again, unless that would exceed a limit on
+    /// concurrency, space or bandwidth. With `is_urgent`, the bandwidth limit is ignored, as for any repair.
+    /// Returns whether the stripe is being dissolved.
+    pub(super) fn dissolve_paced(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &mut Repair,
+        (name, parts): (ChunkId, &[StripeShard]),
+        is_urgent: bool,
+        out: &mut Outbox,
+    ) -> bool {
+        let data: Vec<StripeShard> = parts.iter().copied().filter(|part| part.is_encoded).collect();
+        let sources: Vec<(ServerId, u64)> = data
+            .iter()
+            .filter_map(|part| Some((*shards::sources(cluster, part).first()?, part.sealed.length)))
+            .collect();
+        let encoder = &self.encoder;
+        let in_transit = self.health.problems.dissolving as usize
+            + encoder.ending.len()
+            + encoder.to_encode.len().div_ceil(data.len().max(1));
+        if in_transit >= cx.config.repair_streams as usize
+            || encoder.ending.contains(&name)
+            || data.iter().any(|part| encoder.has(part.id()))
+            || !is_urgent && sources.iter().any(|(server, _)| repair.is_throttled(cx, *server))
+            || !has_room_for_replicas(cx, cluster, repair, parts, in_transit + 1, false)
+        {
+            return false;
+        }
+        self.dissolve(cx, name, parts, out);
+        let is_dissolved = self.encoder.ending.contains(&name);
+        for (server, bytes) in sources.into_iter().filter(|_| is_dissolved) {
+            repair.charge_bandwidth(cx, server, 2 * bytes);
+        }
+        is_dissolved
+    }
+
+    /// When the next repair of a stripe can start. `None` if no stripe needs one, or if all are blocked.
+    pub(crate) fn next_stripe_repair(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+    ) -> Option<Time> {
+        let start = |(state, code, parts): (StripeAssessment, Code, Vec<StripeShard>)| {
+            let can_reconstruct = (1..=code.parity.into()).contains(&state.problems.lost)
+                && parts.first().is_some_and(|part| cluster.could_place(cx, part.sealed.length, 1));
+            let waits = awaits_servers_until(cx, cluster, state.since)
+                .filter(|_| state.tolerance.servers >= SAFE_TOLERANCE);
+            let reconstruction = can_reconstruct.then_some(waits.unwrap_or(cx.now));
+            let other = match self.remedy(cx, cluster, repair, &state, code, &parts) {
+                Remedy::Repair => (state.problems.lost == 0 || state.problems.shared > 0).then_some(cx.now),
+                Remedy::Dissolve => Some(cx.now),
+                Remedy::DissolveAt(at) => Some(at),
+                Remedy::Blocked(_) => None,
+            };
+            reconstruction.into_iter().chain(other).min()
+        };
+        self.endangered_stripes(cx).filter_map(start).min()
+    }
+}
+
+/// Returns whether the `spare` bytes of the servers can hold all missing replicas of `chunks`. With
+/// `in_two_racks`, each chunk must also span at least two racks.
+fn replicas_fit<'a>(mut spare: Vec<(Place<'a>, u64)>, chunks: Vec<Demand<'a>>, in_two_racks: bool) -> bool {
+    chunks.into_iter().all(|Demand { bytes, mut holders, replicas }| {
+        while holders.len() < replicas {
+            let target = spare
+                .iter_mut()
+                .filter(|(place, free)| *free >= bytes && !holders.contains(place))
+                .max_by_key(|(place, free)| (holders.iter().all(|holder| holder.1 != place.1), *free));
+            let Some((place, free)) = target else { return false };
+            *free -= bytes;
+            holders.push(*place);
+        }
+        !in_two_racks || holders.iter().any(|holder| holder.1 != holders[0].1)
+    })
+}
+
+/// Returns the time until which the repair of a stripe, degraded since `since`, waits for absent servers, or
+/// `None` if it does not wait.
+pub(super) fn awaits_servers_until(cx: &Context, cluster: &Cluster, since: Time) -> Option<Time> {
+    let Phase::Ready { since: leader_since } = cx.phase else { return None };
+    let away_since = |(id, server): (ServerId, &Server)| match server.is_usable() {
+        true => (!cluster.locations.has_reported_all(id)).then_some(cx.now),
+        false => Some(server.last_heard + ms(cx.config.dead_after_ms)),
+    };
+    let absent = cluster.absent(cx).next().map(|_| leader_since + ms(cx.config.startup_grace_ms));
+    // A server that was lost long ago is no reason to wait.
+    let latest = cluster.servers.iter().filter_map(away_since).chain(absent).max()?;
+    Some(latest.min(since) + ms(cx.config.cold_repair_delay_ms)).filter(|until| cx.now < *until)
+}
+
+/// Per rack, the number of servers that hold a shard of this stripe or have room for one.
+fn eligible_by_rack(cx: &Context, cluster: &Cluster, repair: &Repair, parts: &[StripeShard]) -> Vec<usize> {
+    let holders = shards::places_of(cluster, repair, parts, Counting::Staying).concat();
+    let bytes = parts.iter().map(|part| part.sealed.length).max().unwrap_or(0);
+    let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
+    for (id, server) in shards::hosts_with_ids(cluster) {
+        let is_eligible = holders.iter().any(|holder| holder.0 == id)
+            || cluster.fitting_volumes(cx, server, StorageClass::Standard, bytes).next().is_some();
+        *racks.entry(&server.rack).or_default() += usize::from(is_eligible);
+    }
+    racks.into_values().collect()
+}
+
+/// Whether the data of `stripes` stripes like this one can return to replicas.
+fn has_room_for_replicas(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    parts: &[StripeShard],
+    stripes: usize,
+    in_two_racks: bool,
+) -> bool {
+    let longest = parts.iter().map(|part| part.sealed.length).max().unwrap_or(0);
+    // Encoding the data again needs room for parity before it frees any.
+    let headroom = if code(cx, cluster).is_ok() { 2 * longest } else { 0 };
+    let spare_on = |server: &Server| {
+        let volumes = cluster.fitting_volumes(cx, server, StorageClass::Standard, longest);
+        let free = volumes.map(|volume| volume.free_bytes.saturating_sub(cx.config.min_free_bytes));
+        free.fold(0, u64::saturating_add).saturating_sub(headroom) / stripes as u64
+    };
+    let spare: Vec<_> = shards::hosts_with_ids(cluster)
+        .map(|(id, server)| ((id, server.rack.as_str()), spare_on(server)))
+        .collect();
+    let demand = |(part, holders): (&StripeShard, _)| {
+        let goal = cx.catalog.chunk(part.id()).filter(|_| part.is_encoded)?.goal;
+        let replicas = usize::from(goal).min(spare.len()).max(2);
+        Some(Demand { bytes: part.sealed.length, holders, replicas })
+    };
+    let chunks = parts
+        .iter()
+        .zip(shards::places_of(cluster, repair, parts, Counting::Staying))
+        .filter_map(demand)
+        .collect();
+    replicas_fit(spare, chunks, in_two_racks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_fit_only_with_enough_servers_space_and_racks() {
+        let racks = ["a", "a", "a", "b"];
+        for (spare, in_two_racks, fits) in [
+            ([0, 2, 2, 0], false, true),
+            ([9, 2, 1, 0], false, false),
+            ([9, 9, 0, 0], false, false),
+            ([9, 9, 9, 1], true, false),
+            ([0, 1, 1, 2], true, true),
+        ] {
+            let spare: Vec<_> = (0..).map(ServerId).zip(racks).zip(spare).collect();
+            let chunk = || Demand { bytes: 1, holders: Vec::from([(ServerId(0), "a")]), replicas: 3 };
+            assert_eq!(
+                replicas_fit(spare.clone(), Vec::from([chunk(), chunk()]), in_two_racks),
+                fits,
+                "{spare:?}"
+            );
+        }
+    }
+}

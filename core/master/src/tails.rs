@@ -1,0 +1,444 @@
+//! Tracks the lengths of files that have an open tail. Only the tail's primary knows the committed length, so
+//! the master queries it before every response that contains the length.
+//!
+//! A silent primary may keep committing until its lease expires, so its last report is not enough. The master
+//! then seals the tail, which records the length in the log. If too many servers are lost to seal it,
+//! requests that need the length fail, because a length that is too short would pass for the whole file.
+//! Listings still succeed with the last known length, and the sealed part stays readable.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::context::outbox::{ComponentEvent, Outbox, Parked};
+use cairn_core_types::config::ms;
+use cairn_core_types::error::MasterError;
+use cairn_core_types::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, ServerId};
+use cairn_core_types::message::{
+    ExtentPlan, FilePlan, FileStatus, Identity, MasterReply, MasterRequest, SealedChunk, ToServer, Usage,
+};
+use cairn_core_types::reached;
+use cairn_core_types::time::{Span, Time, UnixMs};
+
+/// How long to wait for a disconnected primary, which may be reconnecting or switching to the new leader.
+const DISCONNECTED_TIMEOUT: Span = Span::from_ms(1_000);
+
+/// The primary's latest report about a tail.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Known {
+    committed: u64,
+    modified: UnixMs,
+}
+
+/// A client request that is waiting for primaries to report lengths.
+#[derive(Clone, Debug, Hash)]
+struct LengthQuery {
+    from: Peer,
+    asked: (ClientId, RequestId),
+    identity: Identity,
+    body: MasterRequest,
+    since: Time,
+    awaits: BTreeSet<ChunkId>,
+}
+
+/// The known tail lengths, the waiting requests, and the state of the background scan over tails.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct OpenTails {
+    known: BTreeMap<ChunkId, Known>,
+    questions: BTreeMap<u64, LengthQuery>,
+    last: u64,
+    /// The cursor of the scan over tails.
+    cursor: FileId,
+    /// When the next round of polling primaries starts. It polls the tails below `asks_below`, which were
+    /// opened before the previous round started.
+    next_round: Time,
+    asks_below: ChunkId,
+    next_below: ChunkId,
+    /// Tails below this chunk id are sealed in the next scan, because an appender may have lost its access.
+    seals_below: ChunkId,
+    /// Tails below this chunk id are sealed in the next scan if the permissions on their path may have
+    /// changed.
+    rechecks_below: ChunkId,
+    /// Tails below this chunk id are sealed if they are held up by a server that was found to be slow after
+    /// they were opened.
+    slow_below: ChunkId,
+    /// Whether the open chunks of uploads must be checked for such a server.
+    rechecks_uploads: bool,
+    /// Whether a primary has reported a length since the lengths were last compared with the quotas.
+    has_new_lengths: bool,
+}
+
+impl LengthQuery {
+    fn into_request(self) -> Parked {
+        (self.from, self.asked, self.identity, self.body)
+    }
+}
+
+impl OpenTails {
+    /// Returns the sizes of its tables.
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [("lengths of tails", self.known.len()), ("requests waiting for tail lengths", self.questions.len())]
+    }
+
+    /// Returns the time of the last write to a tail, if the primary has reported exactly this length.
+    pub(crate) fn modified(&self, chunk: ChunkId, length: u64) -> Option<UnixMs> {
+        self.known.get(&chunk).filter(|known| known.committed == length).map(|known| known.modified)
+    }
+
+    /// Returns the time of the last write to a tail that its primary has reported.
+    pub(crate) fn last_write(&self, chunk: ChunkId) -> Option<UnixMs> {
+        self.known.get(&chunk).map(|known| known.modified)
+    }
+
+    /// Returns the committed length of a tail that its primary last reported.
+    pub(crate) fn committed(&self, chunk: ChunkId) -> u64 {
+        self.known.get(&chunk).map_or(0, |known| known.committed)
+    }
+
+    /// Notes that a server has become slow, so that open chunks below `next` stop using it.
+    pub(crate) fn on_server_slow(&mut self, next: ChunkId) {
+        self.slow_below = next;
+        self.rechecks_uploads = true;
+    }
+
+    /// Returns the peers that are waiting for a length.
+    pub(crate) fn askers(&self) -> impl Iterator<Item = Peer> {
+        self.questions.values().map(|question| question.from.clone())
+    }
+
+    /// Discards the requests of a disconnected peer.
+    pub(crate) fn on_peer_lost(&mut self, peer: &Peer) {
+        self.questions.retain(|_, question| question.from != *peer);
+    }
+
+    /// Requests the lengths of `open` tails from their primaries, and parks the read until they are known.
+    pub(super) fn await_lengths(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        (from, asked, identity, body): Parked,
+        open: BTreeSet<ChunkId>,
+        out: &mut Outbox,
+    ) {
+        // A retry keeps the arrival time of the original request.
+        let first = self.questions.iter().find(|(_, question)| question.asked == asked);
+        let (old, since) = first.map_or((0, cx.now), |(number, question)| (*number, question.since));
+        self.questions.remove(&old);
+        self.last += 1;
+        let number = self.last;
+        for chunk in &open {
+            query_length(cx, cluster, *chunk, number, out);
+        }
+        let question = LengthQuery { from, asked, identity, body, since, awaits: open };
+        self.questions.insert(number, question);
+    }
+
+    /// Sends the pending length queries to a chunkserver that has just registered.
+    pub(super) fn query_lengths_on(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        server: ServerId,
+        out: &mut Outbox,
+    ) {
+        for (number, question) in &self.questions {
+            let of_server = question.awaits.iter().filter(|chunk| primary_of(cx, **chunk) == Some(server));
+            of_server.for_each(|chunk| query_length(cx, cluster, *chunk, *number, out));
+        }
+    }
+
+    /// Handles [`cairn_core_types::message::FromServer::Measured`].
+    pub(super) fn on_measured(
+        &mut self,
+        cx: &Context,
+        server: ServerId,
+        (chunk, version): (ChunkId, ChunkVersion),
+        question: u64,
+        committed: Option<u64>,
+        idle_ms: u64,
+        out: &mut Outbox,
+    ) {
+        let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.version == version) else { return };
+        let Some(open) = entry.open() else { return };
+        if open.members.first().is_none_or(|primary| primary.server != server) {
+            return;
+        }
+        let Some(committed) = committed.map(|committed| committed.min(open.capacity)) else {
+            reached!("growing.primary_knows_nothing");
+            return out.want_seal(chunk);
+        };
+        let modified = UnixMs(cx.wall.at(cx.now).0.saturating_sub(idle_ms));
+        let known = self.known.entry(chunk).or_insert(Known { committed, modified });
+        known.committed = known.committed.max(committed);
+        known.modified = known.modified.max(modified);
+        self.has_new_lengths = true;
+        if let Some(asked) = self.questions.get_mut(&question) {
+            asked.awaits.remove(&chunk);
+            if asked.awaits.is_empty() {
+                self.finish_length_query(question, out);
+            }
+        }
+    }
+
+    /// Handles a tail that was sealed or removed. The catalog has its length from now on.
+    pub(super) fn on_tail_sealed(&mut self, chunk: ChunkId, out: &mut Outbox) {
+        self.known.remove(&chunk);
+        self.stop_waiting_for_tail(chunk, out);
+    }
+
+    /// Stops waiting for this tail, and responds to the requests that wait for nothing else.
+    fn stop_waiting_for_tail(&mut self, chunk: ChunkId, out: &mut Outbox) {
+        let mut ready = Vec::new();
+        for (number, question) in &mut self.questions {
+            if question.awaits.remove(&chunk) && question.awaits.is_empty() {
+                ready.push(*number);
+            }
+        }
+        for number in ready {
+            self.finish_length_query(number, out);
+        }
+    }
+
+    /// Fails the requests that need a tail's length when it cannot be determined. Listings still succeed,
+    /// and [`partial_reply`] may replace the error.
+    pub(super) fn fail_length_queries(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
+        let lists = |body: &MasterRequest| matches!(body, MasterRequest::List { .. });
+        let asks = |question: &LengthQuery| question.awaits.contains(&chunk) && !lists(&question.body);
+        let hopeless = self.questions.extract_if(.., |_, question| asks(question));
+        for (_, question) in hopeless.collect::<Vec<_>>() {
+            out.push(ComponentEvent::RespondToRead(question.into_request(), Some(error.clone())));
+        }
+        self.stop_waiting_for_tail(chunk, out);
+    }
+
+    fn finish_length_query(&mut self, number: u64, out: &mut Outbox) {
+        let Some(question) = self.questions.remove(&number) else { return };
+        out.push(ComponentEvent::RespondToRead(question.into_request(), None));
+    }
+
+    /// Adds the known tail lengths to a response. A tail that was opened while others were being queried
+    /// counts as empty, which it was at that time.
+    pub(super) fn fill_lengths(&self, cx: &Context, result: &mut Result<MasterReply, MasterError>) {
+        match result {
+            Ok(MasterReply::Status(status)) => self.fill_status(cx, status),
+            Ok(MasterReply::Entries { entries, .. }) => {
+                entries.iter_mut().for_each(|status| self.fill_status(cx, status));
+            }
+            _ => {}
+        }
+    }
+
+    fn fill_status(&self, cx: &Context, status: &mut FileStatus) {
+        if !status.growing {
+            return;
+        }
+        let known = cx.catalog.tail(status.id).and_then(|(chunk, ..)| self.known.get(&chunk));
+        status.crc = 0;
+        if let Some(known) = known.filter(|known| known.committed > 0) {
+            status.length += known.committed;
+            status.extents += 1;
+            status.modified = status.modified.max(known.modified);
+        }
+    }
+
+    /// Adds the open tail to a file's read plan. `wanted` is the offset from which the client reads.
+    pub(super) fn fill_plan(&self, cx: &Context, cluster: &Cluster, plan: &mut FilePlan, wanted: u64) {
+        let Some(mut tail) = empty_tail(cx, plan.file) else { return };
+        let (chunk, file_offset) = (tail.chunk.chunk, tail.file_offset);
+        let length = self.known.get(&chunk).map_or(0, |known| known.committed);
+        (tail.length, tail.chunk.length) = (length, length);
+        tail.replicas = cluster.open_chunk_places(cx, chunk);
+        plan.length = file_offset + length;
+        let reaches = plan
+            .extents
+            .last()
+            .map_or(wanted >= file_offset, |last| last.file_offset + last.length == file_offset);
+        if reaches && length > 0 {
+            plan.extents.push(tail.clone());
+        }
+        plan.tail = Some(tail);
+    }
+
+    /// The tails whose primaries have not reported a requested length in time.
+    pub(super) fn unanswered(&self, cx: &Context, cluster: &Cluster) -> BTreeSet<ChunkId> {
+        let timeout = ms(cx.config.heartbeat_ms);
+        let is_silent = |since: Time, chunk: &ChunkId| {
+            let peer = primary_of(cx, *chunk).and_then(|server| cluster.servers.peer(server));
+            cx.now >= since + if peer.is_some() { timeout } else { timeout.min(DISCONNECTED_TIMEOUT) }
+        };
+        let asked = self.questions.values().flat_map(|q| q.awaits.iter().map(|chunk| (q.since, *chunk)));
+        asked.filter(|(since, chunk)| is_silent(*since, chunk)).map(|(_, chunk)| chunk).collect()
+    }
+
+    /// Seals the tails that the permissions of a file or directory govern. Their appenders then request a new tail, and are checked again.
+    pub(super) fn on_permissions_changed(&mut self, cx: &Context, id: FileId, out: &mut Outbox) {
+        match cx.catalog.tail(id).filter(|_| cx.is_ready()) {
+            Some((chunk, ..)) => out.want_seal(chunk),
+            None => self.recheck_tails(cx),
+        }
+    }
+
+    /// Makes the background step seal each open tail whose permissions may have changed since it was opened.
+    pub(super) fn recheck_tails(&mut self, cx: &Context) {
+        self.rechecks_below = cx.catalog.next_chunk();
+    }
+
+    /// Makes the background step seal all open tails, because a principal was removed.
+    pub(super) fn seal_all_tails(&mut self, cx: &Context) {
+        self.seals_below = cx.catalog.next_chunk();
+    }
+
+    /// Runs one bounded step of the scan that seals or polls open tails.
+    pub(super) fn step_growing(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
+        let budget = cx.config.step_budget as usize;
+        // During the grace period an absent server may still arrive. A slow server is present, so that case
+        // need not wait.
+        let have_come = cx.grace_is_over();
+        let tails: Vec<(FileId, ChunkId)> = cx.catalog.tails_after(self.cursor).take(budget).collect();
+        self.cursor = if tails.len() < budget { FileId(0) } else { tails[tails.len() - 1].0 };
+        for (file, chunk) in tails {
+            let is_over = cx.catalog.is_discarded(file)
+                || has_lost_replica(cx, cluster, chunk)
+                || cluster.could_widen(cx, chunk)
+                || cluster.must_leave_memory(cx, file, chunk)
+                || chunk < self.seals_below
+                || chunk < self.rechecks_below && cx.catalog.may_be_restricted(file);
+            if have_come && is_over || chunk < self.slow_below && is_held_up(cx, cluster, chunk) {
+                out.want_seal(chunk);
+            } else if have_come && chunk < self.asks_below {
+                // The client that requested the tail may never have opened it. Only this query reveals that
+                // the primary does not know the chunk.
+                query_length(cx, cluster, chunk, 0, out);
+            }
+        }
+        if core::mem::take(&mut self.rechecks_uploads) {
+            // The uploads continue in new chunks, whose placement avoids the slow server.
+            let held_up = cx.catalog.open_upload_chunks().filter(|chunk| is_held_up(cx, cluster, *chunk));
+            // After a restore, the granted servers may have passed the chunk on, and would seal it as empty.
+            let is_current = |chunk: &ChunkId| !cx.catalog.predates_accepted_backup(*chunk);
+            held_up.filter(is_current).for_each(|chunk| out.want_seal(chunk));
+        }
+        if core::mem::take(&mut self.has_new_lengths) {
+            // The appenders then request a new tail, which a full quota denies.
+            cx.catalog
+                .tails_over_quota(|chunk| self.committed(chunk))
+                .into_iter()
+                .for_each(|chunk| out.want_seal(chunk));
+        }
+        if self.cursor == FileId(0) {
+            self.asks_below = ChunkId(0);
+            if cx.now >= self.next_round {
+                self.next_round = cx.now + ms(cx.config.dead_after_ms);
+                self.asks_below = self.next_below;
+                self.next_below = cx.catalog.next_chunk();
+            }
+        }
+    }
+}
+
+fn primary_of(cx: &Context, chunk: ChunkId) -> Option<ServerId> {
+    let open = cx.catalog.open_chunk(chunk)?;
+    open.members.first().map(|member| member.server)
+}
+
+fn query_length(cx: &Context, cluster: &Cluster, chunk: ChunkId, question: u64, out: &mut Outbox) {
+    let Some(entry) = cx.catalog.chunk(chunk) else { return };
+    if let Some(peer) = primary_of(cx, chunk).and_then(|server| cluster.servers.peer(server)) {
+        out.send(peer, ToServer::Measure { chunk, version: entry.version, question });
+    }
+}
+
+/// Returns the open tails whose lengths `reply` contains.
+pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) -> BTreeSet<ChunkId> {
+    let tail = |file: FileId| cx.catalog.tail(file).map(|(chunk, ..)| chunk);
+    match reply {
+        // The reader already knows the file's length and has not reached the tail.
+        MasterReply::Located(plan) if is_sealed_at(cx, body, plan.file) => BTreeSet::new(),
+        MasterReply::Status(status) => tail(status.id).into_iter().collect(),
+        MasterReply::Entries { entries, .. } => entries.iter().filter_map(|entry| tail(entry.id)).collect(),
+        MasterReply::Located(plan) => tail(plan.file).into_iter().collect(),
+        MasterReply::Usage(_) => {
+            body.paths().into_iter().flat_map(|path| cx.catalog.tails_at(path)).collect()
+        }
+        _ => BTreeSet::new(),
+    }
+}
+
+/// Returns whether `body` requests bytes of an already opened file that lie before its tail.
+fn is_sealed_at(cx: &Context, body: &MasterRequest, file: FileId) -> bool {
+    let start = cx.catalog.tail(file).map(|(.., start)| start);
+    matches!(body, MasterRequest::LocateFile { offset, .. } if start.is_some_and(|start| *offset < start))
+}
+
+/// Returns the part of a reply that holds although the length of a tail is unknown, if there is one.
+pub(super) fn partial_reply(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
+    match reply {
+        MasterReply::Usage(usage) => Some(MasterReply::Usage(Usage { incomplete: true, ..usage })),
+        reply => restrict_to_sealed(cx, reply),
+    }
+}
+
+/// Returns a file's open tail as an extent without bytes or replicas.
+fn empty_tail(cx: &Context, file: FileId) -> Option<ExtentPlan> {
+    let (chunk, version, file_offset) = cx.catalog.tail(file)?;
+    Some(ExtentPlan {
+        index: cx.catalog.extents_of(file),
+        file_offset,
+        chunk_offset: 0,
+        length: 0,
+        chunk: SealedChunk { chunk, version, length: 0, crc: 0 },
+        replicas: Vec::new(),
+        group: None,
+        corrupt: 0,
+        is_hole: false,
+        decode: None,
+    })
+}
+
+/// Restricts a read plan to the sealed part of a file whose length is unknown. The plan reports the maximum
+/// possible length, and an empty tail ([`FilePlan::is_length_unknown`]). A reader that reaches the tail therefore
+/// gets an error that explains why, or, if the length is known by then, learns that its plan was incomplete.
+pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
+    let MasterReply::Located(mut plan) = reply else { return None };
+    let (chunk, _, start) = cx.catalog.tail(plan.file)?;
+    plan.extents.retain(|extent| extent.file_offset < start);
+    plan.length = start + cx.catalog.chunk(chunk)?.open()?.capacity;
+    plan.tail = empty_tail(cx, plan.file);
+    (!plan.extents.is_empty()).then_some(MasterReply::Located(plan))
+}
+
+/// Returns whether a slow server holds up this open chunk: it is the primary or precedes a fast server in
+/// the pipeline, or there are enough fast servers to replace it, so that the quorum need not always be the same
+/// replicas.
+fn is_held_up(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+    let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
+    let slow: Vec<bool> = open.members.iter().map(|member| cluster.servers.is_slow(member.server)).collect();
+    let quick = cluster.servers.iter().filter(|(_, server)| server.is_usable() && !server.is_slow()).count();
+    slow.first() == Some(&true)
+        || slow.windows(2).any(|pair| pair == [true, false])
+        || slow.contains(&true) && quick >= slow.len()
+}
+
+/// Returns whether a server of an open chunk is dead, has restarted, has lost the volume, or is draining.
+/// Without writes, nothing else would detect this.
+fn has_lost_replica(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+    let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
+    open.members.iter().any(|member| {
+        let Some(server) = cluster.servers.by_id(member.server) else { return true };
+        let stands = server.process == member.process && server.stands(member, open.durability);
+        !server.live || !stands || server.has_lost_use_of(member.volume) || !cluster.stays(member.server)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modification_time_applies_only_to_the_reported_length() {
+        let (mut growing, chunk, modified) = (OpenTails::default(), ChunkId(5), UnixMs(7));
+        growing.known.insert(chunk, Known { committed: 100, modified });
+        assert_eq!([100, 150].map(|length| growing.modified(chunk, length)), [Some(modified), None]);
+    }
+}

@@ -1,0 +1,307 @@
+//! Queries on the chunkservers and their replicas: where to read, where to write, and demands for space.
+
+use alloc::collections::BTreeSet;
+
+use super::*;
+use crate::cluster::candidates::tier;
+use crate::cluster::space_demand::Shortage;
+use crate::context::outbox::{ComponentEvent, Outbox};
+
+fn progress(f: &mut Fixture, after: Option<FileId>) -> Result<ClassProgress, MasterError> {
+    match f.rig.call(MasterRequest::CheckClass { path: "/".into(), after })? {
+        MasterReply::ClassProgress(progress) => Ok(progress),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn readers_get_memory_first_then_disks_in_random_order_then_unsealed_replicas_and_no_corrupt_ones() {
+    let mut f = Fixture::new("aaaaa", config());
+    let chunk = f.file("/f", 9, &[1, 2, 3, 4, 5]);
+    let sealed = f.sealed(chunk);
+    f.rig.changed(1, SealedChunk { version: ChunkVersion(1), ..sealed }, ReplicaState::Fenced);
+    f.rig.changed(2, sealed, ReplicaState::Damaged);
+    f.change_volume(5, |disk| disk.medium = Some(Medium::Ram));
+    let m = &mut f.rig.master;
+    let order = |_| Vec::from_iter(m.cluster.places(&m.cx, chunk).iter().map(|place| place.server.0));
+    let orders: BTreeSet<Vec<u64>> = (0..20).map(order).collect();
+    assert_eq!(Vec::from_iter(orders), [[5, 3, 4, 1], [5, 4, 3, 1]]);
+}
+
+#[test]
+fn damaged_replica_counts_as_corrupt_unless_it_only_missed_the_seal() {
+    use ReplicaState::{Damaged, Sealed};
+    assert_table(
+        &[((1, Damaged), 0), ((2, Damaged), 1), ((3, Damaged), 1), ((2, Sealed), 0)],
+        |(version, state)| {
+            let mut f = Fixture::new("aa", config());
+            let chunk = f.file("/f", 9, &[1, 2]);
+            f.rig.changed(1, SealedChunk { version: ChunkVersion(version), ..f.sealed(chunk) }, state);
+            f.rig.master.cluster.corrupt_replicas(&f.rig.master.cx, chunk)
+        },
+    );
+}
+
+#[test]
+fn media_are_ranked_by_class() {
+    use StorageClass::{Cold, Hot, Scratch, Standard};
+    // The ranks of memory, an SSD, a hard disk and an unknown medium.
+    let rows = [
+        ((Scratch, false), [Some(0), Some(1), Some(1), Some(1)]),
+        ((Hot, false), [None, Some(0), Some(1), Some(1)]),
+        ((Hot, true), [Some(2), Some(0), Some(1), Some(1)]),
+        ((Standard, true), [Some(2), Some(0), Some(0), Some(0)]),
+        ((Cold, false), [None, Some(0), Some(0), Some(0)]),
+    ];
+    assert_table(&rows, |(class, is_memory_durable)| {
+        [Some(Medium::Ram), Some(Medium::Ssd), Some(Medium::Hdd), None]
+            .map(|it| tier(it, class, is_memory_durable))
+    });
+}
+
+#[test]
+fn volume_is_drawn_from_the_best_medium_with_room_in_proportion_to_its_free_space() {
+    let mut f = Fixture::new("a", config());
+    [100, 900, 995].into_iter().for_each(|used| f.add_volume(1, Medium::Ssd, used));
+    let m = &mut f.rig.master;
+    let draw = |_| m.cluster.candidates(&m.cx, 1, StorageClass::Hot, &[], |_| true)[0].volume.0;
+    let drawn: Vec<u64> = (0..400).map(draw).collect();
+    let counts = [10, 11, 12, 13].map(|volume| drawn.iter().filter(|it| **it == volume).count());
+    assert!(matches!(counts, [0, _, 20..=60, 0]), "{counts:?}");
+}
+
+#[test]
+fn demand_for_space_is_recorded_only_if_a_working_disk_is_full() {
+    use VolumeCondition::{Failed, Full, Good, NoInodes, ReadOnly};
+    let rows = [
+        ((Good, true, Medium::Hdd), false),
+        ((Full, false, Medium::Hdd), true),
+        ((NoInodes, false, Medium::Hdd), true),
+        ((Failed, false, Medium::Hdd), false),
+        ((ReadOnly, false, Medium::Hdd), false),
+        ((Full, false, Medium::Ram), false),
+    ];
+    assert_table(&rows, |(condition, writable, medium)| {
+        let mut f = Fixture::new("aa", config());
+        f.change_volume(1, |it| {
+            (it.condition, it.writable, it.medium) = (Some(condition), writable, Some(medium))
+        });
+        let m = &mut f.rig.master;
+        m.cluster.record_space_demand(&m.cx, MIB, 2, Shortage::WriterBlocked);
+        m.cluster.is_space_needed()
+    });
+}
+
+#[test]
+fn demand_for_space_ends_after_ten_seconds_or_when_enough_remaining_servers_have_room() {
+    let rows: &[(&str, Event, _)] = &[
+        ("ten seconds", |f| f.skip(10_000), true),
+        ("longer", |f| f.skip(10_000 + STEP), false),
+        ("room", |f| f.fill(1, 989), false),
+        ("another server", |f| f.add_servers("a"), false),
+        (
+            "room on a draining server",
+            |f| {
+                f.drain(1);
+                f.fill(1, 0);
+            },
+            true,
+        ),
+        ("leadership lost", |f| f.rig.master.cluster.reset(), false),
+    ];
+    assert_events(rows, |event| {
+        let mut f = Fixture::new("aa", config());
+        f.fill(1, 990);
+        f.rig.master.cluster.record_space_demand(&f.rig.master.cx, MIB, 2, Shortage::WriterBlocked);
+        event(&mut f);
+        f.rig.master.cluster.expire_demands(&f.rig.master.cx);
+        f.rig.master.cluster.is_space_needed()
+    });
+}
+
+#[test]
+fn former_leader_forgets_all_reports_but_not_the_space_that_compaction_needs() {
+    let mut f = Fixture::new("aa", config());
+    f.file("/f", 9, &[1, 2]);
+    f.rig.call(MasterRequest::FinishRestore).unwrap();
+    f.rig.master.cluster.set_needs_reserve(true);
+    f.rig.master.cluster.reset();
+    assert_eq!((f.table("servers"), f.table("locations")), (0, 0));
+    assert!(!f.rig.master.is_restore_finished() && f.rig.master.cluster.is_space_needed());
+}
+
+#[test]
+fn suspect_replica_is_verified_only_on_a_connected_server() {
+    let mut f = Fixture::new("aa", config());
+    f.stop(1);
+    let (chunk, version, mut out) = (ChunkId(5), ChunkVersion(2), Outbox::default());
+    (1..=3).for_each(|n| f.rig.master.cluster.verify_replica(chunk, version, ServerId(n), &mut out));
+    let events = out.into_events();
+    let [ComponentEvent::Send(to, message)] = &events[..] else { panic!("{events:?}") };
+    assert_eq!((to, message), (&conn(2), &ToServer::Verify { chunk, version }.into()));
+}
+
+#[test]
+fn cluster_is_memory_only_when_no_server_has_a_disk_and_no_absent_one_may_have() {
+    let to_memory = |f: &mut Fixture, server| f.change_volume(server, |disk| disk.medium = Some(Medium::Ram));
+    let state = |f: &mut Fixture| {
+        let logged = f.rig.master.applied_index();
+        f.run(STARTUP_GRACE + STEP);
+        let is_memory_only = f.rig.master.catalog().is_memory_only();
+        assert_eq!(f.rig.master.cluster.locations.is_memory_durable(), is_memory_only);
+        (is_memory_only, f.rig.master.applied_index() - logged)
+    };
+    let mut f = Fixture::new("aa", config());
+    to_memory(&mut f, 1);
+    assert_eq!(state(&mut f), (false, 0));
+    f.stop(2);
+    f.restart_master();
+    assert_eq!(state(&mut f), (false, 0));
+    to_memory(&mut f, 2);
+    f.start(2);
+    // The change is proposed once, however long the log takes.
+    f.rig.disk_held = true;
+    f.run(3 * STEP);
+    assert_eq!(f.table("changes waiting for the log"), 1);
+    f.rig.release_disk();
+    assert_eq!(state(&mut f), (true, 0));
+    f.add_volume(1, Medium::Hdd, 0);
+    assert_eq!(state(&mut f), (false, 1));
+}
+
+#[test]
+fn progress_is_unavailable_while_a_server_may_still_report() {
+    let rows: &[(&str, Event, _)] = &[
+        ("all reported", Fixture::restart_master, Some(0)),
+        (
+            "absent",
+            |f| {
+                f.stop(2);
+                f.restart_master();
+            },
+            Some(2_000),
+        ),
+        (
+            "dies before its report",
+            |f| {
+                f.stop(2);
+                f.restart_master();
+                f.run(5 * STEP);
+                f.register(2);
+                f.stop(2);
+            },
+            Some(DEAD_AFTER),
+        ),
+    ];
+    assert_events(rows, |event| {
+        let mut f = Fixture::new("aa", config());
+        event(&mut f);
+        f.time_until(|f| progress(f, None).is_ok())
+    });
+}
+
+#[test]
+fn progress_continues_after_its_cursor_and_starts_over_if_that_file_is_gone() {
+    let mut f = Fixture::new("a", config());
+    [("/a", 1), ("/b", 20), ("/c", 300)]
+        .into_iter()
+        .for_each(|(path, length)| _ = f.file(path, length, &[1]));
+    let cursor = Some(f.rig.stat("/b").id);
+    assert_eq!(progress(&mut f, cursor).unwrap().bytes, 300);
+    f.rig.delete("/b", false);
+    assert_eq!(progress(&mut f, cursor).unwrap().bytes, 301);
+}
+
+#[test]
+fn file_that_a_client_waits_for_is_scanned_first_and_queued_once() {
+    let mut f = Fixture::new("aaa", MasterConfig { step_budget: 2, ..config() });
+    f.rig.mkdir("/d").unwrap();
+    f.rig.set_class("/d", Some(StorageClass::Standard), 3);
+    let chunk = *f.files(9, &[&[1, 2][..]; 30]).last().unwrap();
+    f.rig.call(MasterRequest::Rename { from: "/29".into(), to: "/d/f".into(), replace: false }).unwrap();
+    (0..2).for_each(|_| assert_eq!(progress(&mut f, None).unwrap().pending, 1));
+    assert_eq!(f.table("directories to walk through"), 1);
+    f.run(STEP);
+    assert_eq!(f.rig.master.catalog().chunk(chunk).unwrap().goal, 3);
+    (0..1_100).for_each(|n| f.rig.master.scan.prioritize(FileId(n)));
+    assert_eq!(f.table("directories to walk through"), 1_000);
+}
+
+#[test]
+fn class_scan_has_one_record_in_flight() {
+    let mut f = Fixture::new("aa", config());
+    f.files(9, &[&[1]]);
+    f.rig.set_class("/", Some(StorageClass::Standard), 1);
+    f.run(STEP);
+    f.rig.set_class("/", Some(StorageClass::Standard), 2);
+    f.rig.disk_held = true;
+    f.run(5 * STEP);
+    assert_eq!(f.table("changes waiting for the log"), 1);
+}
+
+#[test]
+fn scratch_file_is_deleted_a_day_after_its_loss_unless_a_server_may_still_have_it() {
+    let rows: &[(&str, Event, _)] = &[
+        ("lost", |_| {}, false),
+        ("server disconnected", |f| f.stop(2), true),
+        ("found again", |f| f.add_replica(2, ChunkId(1)), true),
+    ];
+    assert_events(rows, |event| {
+        let mut f = Fixture::new("aa", config());
+        f.rig.set_class("/", Some(StorageClass::Scratch), 1);
+        let chunk = f.file("/f", 9, &[1]);
+        f.run(1_000);
+        f.lose_replica(1, chunk);
+        f.run(STEP);
+        f.skip(24 * 60 * 60 * 1_000 - STEP);
+        assert!(f.rig.exists("/f"));
+        event(&mut f);
+        f.run(STEP);
+        f.rig.exists("/f")
+    });
+}
+
+#[test]
+fn pack_that_predates_a_snapshot_is_downgraded_only_if_the_snapshot_has_none_of_its_files() {
+    let mut f = Fixture::new("aaa", config());
+    f.rig.mkdir("/d").unwrap();
+    let chunks = ["/d/", "/"].map(|prefix| f.packed_files(prefix, 10));
+    f.rig.call(MasterRequest::CreateSnapshot { path: "/d".into(), name: "s".into() }).unwrap();
+    f.rig.set_class("/", Some(StorageClass::Standard), 1);
+    f.time_until(|f| !f.rig.status().classes_pending).expect("the scan becomes idle");
+    assert_eq!(chunks.map(|chunk| f.rig.master.catalog().chunk(chunk).unwrap().goal), [3, 1]);
+}
+
+#[test]
+fn cold_files_in_a_pack_are_pending_while_compaction_may_separate_them_from_another_class() {
+    // The class of the first of ten files, and the number of pending files.
+    assert_table(&[(StorageClass::Cold, 0), (StorageClass::Hot, 9)], |class| {
+        let mut f = Fixture::new("aaaaa", config());
+        f.packed_files("/", 100);
+        f.rig.set_class("/0", Some(class), 0);
+        f.rig.set_class("/", Some(StorageClass::Cold), 0);
+        assert!(progress(&mut f, None).unwrap().pending > 0);
+        f.run(2_000);
+        progress(&mut f, None).unwrap().pending
+    });
+}
+
+#[test]
+fn byte_ranges_are_enforced_once_every_server_of_a_secure_cluster_checks_them() {
+    let mut rig = Rig::guarded(MemoryDisk::new(), false, config());
+    let register = |rig: &mut Rig, server, knows| {
+        rig.knows = knows;
+        rig.register(server, server);
+        let is_declined = rig.orders(server).iter().any(|order| matches!(order, ToServer::Declined { .. }));
+        rig.pass(3 * STEP, &[]);
+        (is_declined, rig.master.catalog().has_range_tokens())
+    };
+    rig.pass(3 * STEP, &[]);
+    assert_eq!(register(&mut rig, 1, 0), (false, false));
+    assert_eq!(register(&mut rig, 2, CHECKS_BYTE_RANGES), (false, false));
+    rig.restart();
+    assert_eq!(register(&mut rig, 2, CHECKS_BYTE_RANGES), (false, false), "server 1 is absent");
+    assert_eq!(register(&mut rig, 1, CHECKS_BYTE_RANGES), (false, true));
+    let logged = rig.master.applied_index();
+    assert_eq!((register(&mut rig, 3, 0), rig.master.applied_index()), ((true, true), logged));
+}

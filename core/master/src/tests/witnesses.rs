@@ -1,0 +1,146 @@
+//! Tests of a master that starts on an outdated copy of its directory.
+
+use super::*;
+
+/// Sends a block report and a heartbeat for each server. Returns the log positions in the master's responses.
+fn positions(rig: &mut Rig, servers: &[u64]) -> Vec<Option<LogPosition>> {
+    for n in servers {
+        rig.report(*n, 1, &[]);
+        rig.message(conn(*n), heartbeat(9, 0, Vec::new()));
+    }
+    let told = |rig: &mut Rig, n: u64| {
+        rig.mail_of(n).into_iter().rev().find_map(|message| match message {
+            Message::ToServer(ToServer::HeartbeatAck { position, .. }) => position,
+            _ => None,
+        })
+    };
+    servers.iter().map(|n| told(rig, *n)).collect()
+}
+
+fn returns(rig: &mut Rig, n: u64, obeyed: Option<LogPosition>) -> bool {
+    rig.comes_back(n, obeyed);
+    rig.orders(n).iter().any(|order| matches!(order, ToServer::Registered { .. }))
+}
+
+/// Returns a copy of a master from before its last `mkdir`, the master itself, and the log position that each
+/// of three servers was sent.
+fn yesterday_and_today() -> (Rig, Rig, Vec<Option<LogPosition>>) {
+    let mut today = Rig::with_servers(3);
+    today.mkdir("/old").unwrap();
+    let mut yesterday = today.copied(Time(5_000_000_000));
+    yesterday.settle();
+    today.mkdir("/new").unwrap();
+    let obeyed = positions(&mut today, &[1, 2, 3]);
+    (yesterday, today, obeyed)
+}
+
+#[test]
+fn outdated_log_serves_only_status_requests() {
+    let (mut yesterday, _, obeyed) = yesterday_and_today();
+    let early = yesterday.mkdir("/before-anybody-came");
+    assert!(matches!(early, Err(MasterError::Unavailable(_))), "the log is not confirmed yet: {early:?}");
+    assert!(!returns(&mut yesterday, 1, obeyed[0]), "the server followed a longer log");
+    let refused = yesterday.mkdir("/too-late");
+    assert!(matches!(&refused, Err(MasterError::Outdated(why)) if why.contains("older copy")), "{refused:?}");
+    assert!(matches!(yesterday.call(MasterRequest::ClusterStatus), Ok(MasterReply::Cluster(_))));
+    assert!(!returns(&mut yesterday, 2, obeyed[1]));
+}
+
+#[test]
+fn uploads_and_packs_expire_only_after_a_server_has_confirmed_the_log() {
+    let mut rig = Rig::with_servers(3);
+    rig.config.upload_expiry_ms = 5_000;
+    let (upload, _) = rig.open_chunk("/f", 2);
+    rig.call(MasterRequest::BeginPack { options: three_with(2) }).unwrap();
+    let pending = |rig: &Rig| {
+        let catalog = rig.master.catalog();
+        (catalog.upload(upload).is_some(), catalog.packs().count())
+    };
+    rig.restart();
+    (0..60).for_each(|_| rig.pass(1_000, &[]));
+    assert_eq!(pending(&rig), (true, 1), "the log may be an older copy");
+    rig.register(1, 1);
+    rig.pass(2_000, &[1]);
+    assert_eq!(pending(&rig), (true, 1), "the other servers may still object");
+    rig.pass(5_000, &[1]);
+    assert_eq!(pending(&rig), (false, 0));
+}
+
+#[test]
+fn current_log_is_served_despite_a_server_from_a_cloned_cluster() {
+    let (_, mut today, obeyed) = yesterday_and_today();
+    today.restart();
+    let foreign = LogPosition { run: 77, began: UnixMs(1), index: 99 };
+    assert!(!returns(&mut today, 4, Some(foreign)), "no server has confirmed this log yet");
+    assert!(today.mkdir("/d").is_err());
+    assert!(returns(&mut today, 1, obeyed[0]));
+    assert!(today.mkdir("/d").is_ok(), "one server for and one against: the master serves");
+    assert!(returns(&mut today, 2, obeyed[1]) && returns(&mut today, 3, obeyed[2]));
+    assert!(returns(&mut today, 4, Some(foreign)), "its replicas are compared with this log");
+}
+
+#[test]
+fn accepted_backup_serves_and_reuses_no_id() {
+    let (yesterday, _, obeyed) = yesterday_and_today();
+    let mut restored = yesterday.adopting(7).copied(Time(9_000_000_000));
+    restored.settle();
+    for n in [1, 2, 3] {
+        assert!(returns(&mut restored, n, obeyed[n as usize - 1]));
+    }
+    assert!(restored.exists("/old") && !restored.exists("/new"));
+    let younger = SealedChunk { chunk: ChunkId(1), version: ChunkVersion(2), length: 3, crc: 4 };
+    restored.report(1, 1, &[younger]);
+    restored.pass(30_000, &[1, 2, 3]);
+    assert_eq!(restored.drops(1), [], "data stored after the backup is not dropped");
+    let (_, grant) = restored.open_chunk("/f", 2);
+    assert!(
+        grant.chunk > ChunkId(1_000_000),
+        "{}: the longer log allocated some of the next ids",
+        grant.chunk
+    );
+}
+
+#[test]
+fn chunk_that_the_log_never_allocated_is_not_dropped() {
+    let mut rig = Rig::with_servers(3);
+    let told = positions(&mut rig, &[2, 3]);
+    assert!(told.iter().all(Option::is_some), "{told:?}");
+    let unknown = SealedChunk { chunk: ChunkId(4_711), version: ChunkVersion(2), length: 3, crc: 0 };
+    rig.report(1, 1, &[unknown]);
+    rig.pass(30_000, &[1, 2, 3]);
+    assert!(rig.orders(1).is_empty());
+    assert!(rig.mkdir("/d").is_ok(), "a single deviating server does not stop the master");
+    let known = SealedChunk { chunk: ChunkId(4_712), ..unknown };
+    for n in [2, 3] {
+        rig.changed(n, known, ReplicaState::Sealed);
+    }
+    assert!(
+        matches!(rig.mkdir("/e"), Err(MasterError::Outdated(_))),
+        "a majority of servers shows that the log is outdated"
+    );
+}
+
+#[test]
+fn upload_aborted_on_an_outdated_master_keeps_its_chunk_after_the_acceptance() {
+    for backup_level in [cairn_core_types::levels::SAFETY, cairn_core_types::levels::LATEST] {
+        let config = MasterConfig { max_level: backup_level, ..fast_start_config() };
+        let mut rig = Rig::started(MemoryDisk::new(), config);
+        (1..=3).for_each(|n| rig.register(n, n));
+        let (upload, grant) = rig.open_chunk("/f", 2);
+        rig.config = fast_start_config();
+        rig.restart();
+        rig.pass(rig.config.dead_after_ms + 1_000, &[]);
+        rig.call(MasterRequest::AbortUpload { upload }).unwrap();
+
+        let mut restored = rig.adopting(7).copied(Time(9_000_000_000));
+        restored.settle();
+        let completed = SealedChunk { chunk: grant.chunk, version: ChunkVersion(2), length: 3, crc: 4 };
+        for n in 1..=3 {
+            assert!(returns(&mut restored, n, None));
+            restored.report(n, 1, &[completed]);
+        }
+        restored.pass(30_000, &[1, 2, 3]);
+        assert_eq!(restored.drops(1), []);
+        restored.mkdir("/served").unwrap();
+    }
+}

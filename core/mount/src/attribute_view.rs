@@ -1,0 +1,41 @@
+//! Merges the master's view of a file's length and times with the state and buffered writes of its open
+//! handles, so that all of them agree.
+
+use super::{Known, Nodes};
+use cairn_core_types::id::FileId;
+use cairn_core_types::time::UnixNs;
+
+/// A point-in-time view of an open file.
+#[derive(Clone, Copy, Debug)]
+pub struct Sight {
+    /// The stored content id and length.
+    pub stored: (FileId, u64),
+    /// When that version was written, if it was through this open file.
+    pub stamp: Option<UnixNs>,
+    /// The time of the last buffered write, and the length including all buffered writes.
+    pub held: Option<(UnixNs, u64)>,
+}
+
+impl Nodes {
+    /// Returns a file's attributes including local writes. `sight` informs the open file, if there is one, of a
+    /// content id and length, so that its later reads do not end earlier, and returns its view.
+    pub fn with_written(
+        &mut self,
+        number: u64,
+        seen: Known,
+        sight: impl FnOnce((FileId, u64)) -> Option<Sight>,
+    ) -> Known {
+        let newest = self.newest(number, seen);
+        let Some(sight) = sight(newest.version()) else { return newest };
+        self.stored(number, sight.stored, sight.stamp);
+        let mut known = self.newest(number, seen);
+        if let Some((written, end)) = sight.held {
+            (known.modified, known.changed) = (written, written.max(known.changed));
+            known.length = known.length.max(end);
+        }
+        known
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,109 @@
+//! Tracks the content id and length for which the kernel's page cache of a file is valid.
+//!
+//! The kernel pads the last page of a file with zeros. When it learns of a greater length, it updates the
+//! length first and invalidates its pages afterwards, so a read in between returns those zeros. The mount
+//! therefore invalidates stale pages before it reports the new length.
+
+use serde::{Deserialize, Serialize};
+
+use cairn_core_types::id::FileId;
+
+/// The state of one file in the kernel's page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cached {
+    content: FileId,
+    length: u64,
+    /// The content id that resulted from this host's last change, which went through the page cache.
+    own: FileId,
+}
+
+impl Cached {
+    /// Creates the state for a file with no cached pages.
+    pub fn new((content, length): (FileId, u64)) -> Cached {
+        Cached { content, length, own: content }
+    }
+
+    /// Returns the offset from which pages must be invalidated before the kernel learns of this content id
+    /// and length, if any. `is_strict` is set on open and lock, which must also see changes that other
+    /// clients made just before this host's own.
+    pub fn outdated(&mut self, (content, length): (FileId, u64), is_strict: bool) -> Option<u64> {
+        if length < self.length && !is_strict {
+            // The kernel invalidates everything itself when a file shrinks. Report the length at once: after
+            // an explicit invalidation it ignores replies in flight.
+            self.length = length;
+            return None;
+        }
+        let is_same = content == self.content || content == self.own && !is_strict;
+        match is_same && length >= self.length {
+            true => (length > self.length).then_some(self.length),
+            false => Some(0),
+        }
+    }
+
+    /// Records that the pages from `from` onwards were invalidated.
+    pub fn dropped(&mut self, from: u64, (content, length): (FileId, u64)) {
+        self.length = length;
+        if from == 0 {
+            self.content = content;
+        }
+    }
+
+    /// Returns the length up to which the kernel may have cached the file.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Records a write through the kernel. A write beyond a gap does not extend the cached length, because
+    /// other clients may have written in the gap.
+    pub fn written(&mut self, bytes: core::ops::Range<u64>) {
+        if bytes.start <= self.length {
+            self.length = self.length.max(bytes.end);
+        }
+    }
+
+    /// Records that the kernel itself set the file's length.
+    pub fn resized(&mut self, length: u64) {
+        self.length = length;
+    }
+
+    /// Records the content id that resulted from the kernel's writes.
+    pub fn sent(&mut self, content: FileId) {
+        self.own = content;
+    }
+
+    /// Marks the cached pages as invalid because the kernel's writes were rejected.
+    pub fn spoil(&mut self) {
+        (self.content, self.own) = (FileId(0), FileId(0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_invalidates_the_tail_and_a_foreign_overwrite_invalidates_everything() {
+        let (first, second, third) = (FileId(5), FileId(6), FileId(7));
+        let mut cached = Cached::new((first, 10));
+        assert_eq!(cached.outdated((first, 10), true), None);
+        assert_eq!(cached.outdated((first, 15), false), Some(10));
+        assert_eq!(
+            cached.outdated((first, 15), false),
+            Some(10),
+            "still outdated until the pages are dropped"
+        );
+        cached.dropped(10, (first, 15));
+        cached.written(15..20);
+        cached.written(30..40);
+        cached.sent(second);
+        assert_eq!(cached.outdated((second, 20), false), None);
+        assert_eq!(cached.outdated((second, 20), true), Some(0));
+        assert_eq!(cached.outdated((third, 20), false), Some(0));
+        assert_eq!(cached.outdated((third, 3), false), None);
+        assert_eq!(cached.outdated((third, 3), false), Some(0));
+        cached.dropped(0, (third, 3));
+        assert_eq!(cached.outdated((third, 3), true), None);
+        cached.spoil();
+        assert_eq!(cached.outdated((third, 3), false), Some(0));
+    }
+}

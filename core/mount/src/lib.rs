@@ -1,0 +1,32 @@
+//! A mount's caches and logic, independent of the kernel interface and of the network.
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+mod addressing;
+mod attribute_view;
+mod cached;
+mod handover;
+mod listing;
+mod locks;
+mod nodes;
+mod prefetch;
+mod write_buffer;
+pub mod write_path;
+
+pub use addressing::Naming;
+pub use attribute_view::Sight;
+pub use cached::Cached;
+#[cfg(any(test, feature = "fuzz"))]
+pub use handover::fuzz_saved_mount;
+pub use handover::{
+    LockWait, MAX_SAVED_BYTES, Negotiated, SavedFile, SavedHandle, SavedHolder, SavedMount, SavedMountError,
+};
+pub use listing::{Listing, Step};
+pub use locks::{Locks, Owner, SavedLocks};
+pub use nodes::{Known, Nodes, ROOT, Route, SavedNodes};
+pub use prefetch::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};
+pub use write_buffer::{Overlay, WriteBuffer};

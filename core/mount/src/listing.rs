@@ -1,0 +1,253 @@
+//! An open directory. The master returns its entries in pages, ordered by name; the kernel requests them by position, and may return to any position
+//! that it has seen: after a reply that did not fit the caller's buffer, and for `seekdir`.
+//!
+//! A position therefore identifies an entry, not an index: it means "after this name", whatever is created or deleted meanwhile. Only one page is held
+//! in full. For earlier pages the listing keeps the range of names and a fingerprint of each name. To return to such a page it fetches that range again,
+//! and the surviving entries get their former positions. Names that are new in the range are omitted until the next rewind, as POSIX allows.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use cairn_core_types::message::FileStatus;
+
+/// The memory for the earlier pages of one open directory: about a million positions. Beyond it the oldest positions expire.
+const MAX_HISTORY_BYTES: usize = 8 << 20;
+
+/// The position before the first entry.
+const START: u64 = 0;
+
+/// An entry, and the position at which the listing continues after it.
+type Entry = (u64, FileStatus);
+
+/// A page whose positions were handed out.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Page {
+    /// The name after which it was requested.
+    after: Option<String>,
+    last: String,
+    fingerprints: Vec<u64>,
+}
+
+impl Page {
+    fn bytes(&self) -> usize {
+        let names = self.after.as_ref().map_or(0, String::len) + self.last.len();
+        size_of::<Page>() + names + size_of_val(&self.fingerprints[..])
+    }
+}
+
+/// The page that is held in full.
+#[derive(Clone, Debug)]
+struct Loaded {
+    /// The position that this page directly follows, if it was fetched as a continuation.
+    follows: Option<u64>,
+    /// Its key in [`Listing::pages`]; `None` if the directory has no entries there.
+    base: Option<u64>,
+    entries: Vec<Entry>,
+    is_last: bool,
+}
+
+/// The purpose of the request that the caller was told to make.
+#[derive(Clone, Debug)]
+enum Request {
+    /// The entries after a position, which is at this name.
+    Continue { position: u64, after: Option<String> },
+    /// The next page on the way to a position that was never handed out.
+    Skip { after: Option<String> },
+    /// The entries of an earlier page. New names may have spread its range over several replies.
+    Reload { base: u64, after: Option<String>, found: Vec<Entry> },
+}
+
+impl Default for Request {
+    fn default() -> Request {
+        Request::Continue { position: START, after: None }
+    }
+}
+
+/// The state of one open directory. Its encoding has the positions, but no entries.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Listing {
+    /// By base: the entries of a page have the positions from `base + 1` on.
+    pages: BTreeMap<u64, Page>,
+    history_bytes: usize,
+    /// The highest position handed out so far.
+    highest: u64,
+    #[serde(skip)]
+    loaded: Option<Loaded>,
+    #[serde(skip)]
+    request: Request,
+}
+
+/// What follows a position.
+#[derive(Debug, PartialEq)]
+pub enum Step<'a> {
+    /// These entries, each with the position at which the listing continues after it.
+    Entries(&'a [(u64, FileStatus)]),
+    /// The caller must fetch the page that begins after this name, pass it to [`Listing::take`], and try again.
+    Ask(Option<String>),
+    /// The end of the directory.
+    End,
+    /// The position is too old to be remembered. Guessing would skip or repeat entries.
+    Expired,
+}
+
+/// FNV-1a. Fingerprints are compared only within one page.
+fn fingerprint(name: &str) -> u64 {
+    name.bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+}
+
+impl Listing {
+    /// What follows `position`. Position 0 is the start, and a first pass from there numbers the entries consecutively.
+    pub fn at(&mut self, position: u64) -> Step<'_> {
+        if self.loaded.as_ref().is_some_and(|loaded| loaded.follows == Some(position)) {
+            return self.entries_from(0);
+        }
+        if position == START {
+            return self.ask(Request::default());
+        }
+        if position > self.highest {
+            return self.skip();
+        }
+        let Some((&base, page)) = self.pages.range(..position).next_back() else { return Step::Expired };
+        let end = base + page.fingerprints.len() as u64;
+        if position > end {
+            return Step::Expired;
+        }
+        let (after, last) = (page.after.clone(), page.last.clone());
+        match self.loaded.as_ref().filter(|loaded| loaded.base == Some(base)) {
+            Some(loaded) => {
+                let index = loaded.entries.partition_point(|(other, _)| *other <= position);
+                if index < loaded.entries.len() || loaded.is_last {
+                    return self.entries_from(index);
+                }
+            }
+            None if position < end => {
+                return match &self.request {
+                    Request::Reload { base: other, after, .. } if *other == base => Step::Ask(after.clone()),
+                    _ => self.ask(Request::Reload { base, after, found: Vec::new() }),
+                };
+            }
+            None => {}
+        }
+        self.ask(Request::Continue { position, after: Some(last) })
+    }
+
+    fn entries_from(&self, index: usize) -> Step<'_> {
+        match self.loaded.as_ref().map_or(&[][..], |loaded| &loaded.entries[index..]) {
+            [] => Step::End,
+            entries => Step::Entries(entries),
+        }
+    }
+
+    /// A position from another handle of the directory is reached by counting entries.
+    fn skip(&mut self) -> Step<'_> {
+        let newest = self.pages.last_key_value();
+        let is_end = |loaded: &Loaded| {
+            loaded.is_last && loaded.base.is_none_or(|base| newest.is_some_and(|(key, _)| *key == base))
+        };
+        if self.loaded.as_ref().is_some_and(is_end) {
+            return Step::End;
+        }
+        let after = newest.map(|(_, page)| page.last.clone());
+        self.ask(Request::Skip { after })
+    }
+
+    fn ask(&mut self, request: Request) -> Step<'_> {
+        let (Request::Continue { after, .. } | Request::Skip { after } | Request::Reload { after, .. }) =
+            &request;
+        let after = after.clone();
+        self.request = request;
+        Step::Ask(after)
+    }
+
+    /// Makes the next read fetch the directory's current entries. Positions that were handed out stay valid, because `seekdir` to the start cannot be
+    /// told from `rewinddir`.
+    pub fn rewind(&mut self) {
+        (self.loaded, self.request) = (None, Request::default());
+    }
+
+    /// Whether the pending request continues a page of which a part has already arrived.
+    pub fn is_partly_reloaded(&self) -> bool {
+        matches!(&self.request, Request::Reload { found, .. } if !found.is_empty())
+    }
+
+    /// Takes the reply to the last [`Step::Ask`], or the first page if there was none. `more` says that the directory has further entries.
+    pub fn take(&mut self, entries: Vec<FileStatus>, more: bool) {
+        self.loaded = match core::mem::take(&mut self.request) {
+            Request::Continue { position, after } => {
+                Some(self.add_page(Some(position), after, entries, more))
+            }
+            Request::Skip { after } => Some(self.add_page(None, after, entries, more)),
+            Request::Reload { base, found, .. } => self.reload(base, found, entries, more),
+        };
+    }
+
+    fn add_page(
+        &mut self,
+        follows: Option<u64>,
+        after: Option<String>,
+        entries: Vec<FileStatus>,
+        more: bool,
+    ) -> Loaded {
+        let Some(last) = entries.last().map(|entry| entry.path.clone()) else {
+            return Loaded { follows, base: None, entries: Vec::new(), is_last: true };
+        };
+        let page = Page {
+            after,
+            last,
+            fingerprints: entries.iter().map(|entry| fingerprint(&entry.path)).collect(),
+        };
+        // An unchanged page keeps its positions, so that rereading a directory takes no more memory. Skipping must advance, so it takes new ones.
+        let known = follows.and_then(|_| self.pages.iter().rev().find(|(_, known)| **known == page));
+        let base = match known {
+            Some((base, _)) => *base,
+            None => self.remember(page),
+        };
+        Loaded { follows, base: Some(base), entries: (base + 1..).zip(entries).collect(), is_last: !more }
+    }
+
+    /// Assigns new positions to a page, and returns its base.
+    fn remember(&mut self, page: Page) -> u64 {
+        let base = self.highest;
+        self.highest += page.fingerprints.len() as u64;
+        self.history_bytes += page.bytes();
+        while self.history_bytes > MAX_HISTORY_BYTES
+            && let Some((_, oldest)) = self.pages.pop_first()
+        {
+            self.history_bytes -= oldest.bytes();
+        }
+        self.pages.insert(base, page);
+        base
+    }
+
+    /// Gives the surviving entries of an earlier page their positions. Returns `None` while a part of its range is still missing.
+    fn reload(
+        &mut self,
+        base: u64,
+        mut found: Vec<Entry>,
+        entries: Vec<FileStatus>,
+        more: bool,
+    ) -> Option<Loaded> {
+        let page = self.pages.get(&base)?;
+        let rest = entries.last().filter(|last| more && last.path < page.last).map(|last| last.path.clone());
+        for entry in entries.into_iter().take_while(|entry| entry.path <= page.last) {
+            // Both lists are ordered by name, so the search resumes behind the previous match.
+            let matched = found.last().map_or(base, |(position, _)| *position);
+            let (wanted, unmatched) =
+                (fingerprint(&entry.path), &page.fingerprints[(matched - base) as usize..]);
+            if let Some(index) = unmatched.iter().position(|other| *other == wanted) {
+                found.push((matched + index as u64 + 1, entry));
+            }
+        }
+        if rest.is_some() {
+            self.request = Request::Reload { base, after: rest, found };
+            return None;
+        }
+        Some(Loaded { follows: None, base: Some(base), entries: found, is_last: false })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,144 @@
+//! Tracks the file locks held by applications on this host. The master keeps them while their holder sends
+//! keep-alives. If the master may have expired them, they are dropped here too, so that no application writes
+//! under a lock that another client now holds.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+use serde::{Deserialize, Serialize};
+
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{Lock, LockKind, LockPlace, MasterRequest};
+use cairn_core_types::time::{Span, Time};
+
+/// The master expires a holder's locks after 30 seconds of silence. The mount must drop them earlier.
+const HOLDER_TIMEOUT: Span = Span::from_ms(25_000);
+
+/// An owner of whole-file or byte-range locks on one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Owner {
+    /// The locked file.
+    pub file: FileId,
+    /// See [`Lock::owner`].
+    pub id: u64,
+    /// Whether these are `flock` locks.
+    pub whole: bool,
+}
+
+impl Owner {
+    /// Returns the owner of this lock.
+    pub fn of(file: FileId, lock: &Lock) -> Owner {
+        Owner { file, id: lock.owner, whole: lock.place.whole }
+    }
+
+    /// Returns the request that releases all of the owner's locks.
+    pub fn free(self) -> Lock {
+        let place = LockPlace { whole: self.whole, from: 0, to: u64::MAX };
+        Lock { owner: self.id, process: 0, kind: LockKind::Free, place }
+    }
+}
+
+fn owners_of(file: FileId) -> RangeInclusive<Owner> {
+    Owner { file, id: 0, whole: false }..=Owner { file, id: u64::MAX, whole: true }
+}
+
+/// All locks of a mount.
+#[derive(Debug, Default)]
+pub struct Locks {
+    /// The pack whose end releases the locks, and when the last successful request for it was sent.
+    holder: Option<(FileId, Time)>,
+    /// The owners that may hold locks, and the handles through which they took them.
+    locks: BTreeMap<Owner, BTreeSet<u64>>,
+}
+
+/// The locks of a mount in the form in which a successor receives them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SavedLocks {
+    /// The pack whose end releases the locks.
+    pub holder: Option<FileId>,
+    locks: BTreeMap<Owner, BTreeSet<u64>>,
+}
+
+impl Locks {
+    /// Returns the state for a successor.
+    pub fn save(&self) -> SavedLocks {
+        SavedLocks { holder: self.holder(), locks: self.locks.clone() }
+    }
+
+    /// Takes over a predecessor's locks. The master must confirm the holder in response to a request sent at
+    /// `asked`, or else the caller must [end](Locks::end) them.
+    pub fn restore(saved: SavedLocks, asked: Time) -> Locks {
+        Locks { holder: saved.holder.map(|holder| (holder, asked)), locks: saved.locks }
+    }
+
+    /// Returns the pack whose end releases the locks, if one is open.
+    pub fn holder(&self) -> Option<FileId> {
+        self.holder.map(|(holder, _)| holder)
+    }
+
+    /// Records that the master responded to a request for `holder` sent at `asked`.
+    pub fn heard(&mut self, holder: FileId, asked: Time) {
+        self.holder = Some((holder, asked));
+    }
+
+    /// Returns the keep-alive request for the holder, and the deadline for its response.
+    pub fn keep_alive_request(&self) -> Option<(MasterRequest, Time)> {
+        let (holder, heard) = self.holder?;
+        Some((
+            MasterRequest::TestLock { holder, file: holder, lock: Lock::default() },
+            heard + HOLDER_TIMEOUT,
+        ))
+    }
+
+    /// Drops all locks because the holder has ended or its state is unknown. Returns the files that had
+    /// locks.
+    pub fn end(&mut self) -> Vec<FileId> {
+        self.holder = None;
+        core::mem::take(&mut self.locks).into_keys().map(|owner| owner.file).collect()
+    }
+
+    /// Returns the holder if the file has any locks.
+    pub fn guard(&self, file: FileId) -> Option<FileId> {
+        self.holder().filter(|_| self.locks.range(owners_of(file)).next().is_some())
+    }
+
+    /// Returns whether an owner may hold locks.
+    pub fn has(&self, owner: Owner) -> bool {
+        self.locks.contains_key(&owner)
+    }
+
+    /// Records a lock request before it is sent, because the response may be lost. Returns whether its owner
+    /// already had locks.
+    pub fn asks(&mut self, file: FileId, handle: u64, lock: &Lock) -> bool {
+        let had_any = self.has(Owner::of(file, lock));
+        if lock.kind != LockKind::Free {
+            self.locks.entry(Owner::of(file, lock)).or_default().insert(handle);
+        }
+        had_any
+    }
+
+    /// Records the master's response to a lock request.
+    pub fn answered(&mut self, file: FileId, lock: &Lock, had_any: bool, was_free: bool) {
+        let is_all = lock.kind == LockKind::Free && lock.place.from == 0 && lock.place.to >= i64::MAX as u64;
+        if is_all || !was_free && !had_any {
+            self.locks.remove(&Owner::of(file, lock));
+        }
+    }
+
+    /// Returns the owners whose handles are all closed, but whose locks are not released yet.
+    pub fn unreleased(&self) -> Vec<Owner> {
+        self.locks.iter().filter(|(_, handles)| handles.is_empty()).map(|(owner, _)| *owner).collect()
+    }
+
+    /// Removes a closed handle, and returns the owners that locked through no other one. A process releases
+    /// its locks on close, so these own open file description locks, which the kernel does not mark as such.
+    pub fn orphans(&mut self, file: FileId, handle: u64) -> Vec<Owner> {
+        let is_last = |(owner, handles): (&Owner, &mut BTreeSet<u64>)| {
+            (handles.remove(&handle) && handles.is_empty()).then_some(*owner)
+        };
+        self.locks.range_mut(owners_of(file)).filter_map(is_last).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,506 @@
+//! The inode table: the files that the kernel knows by number, and their names.
+//!
+//! The kernel looks a file up by name once and then uses its inode number. These numbers are the cluster's
+//! node ids, which survive renames and content changes. The table also records the directory in which each
+//! file was found, so that it can build full paths for masters of older releases.
+
+mod dentries;
+mod routes;
+mod saved;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use self::dentries::{Dentries, Place};
+use self::routes::FormerName;
+pub use self::routes::Route;
+pub use self::saved::SavedNodes;
+use super::Cached;
+use cairn_core_types::config::MAX_PATH_BYTES;
+use cairn_core_types::id::FileId;
+use cairn_core_types::message::{FileKind, FileStatus};
+use cairn_core_types::name;
+use cairn_core_types::time::{Span, Time, UnixNs};
+
+/// The inode number of the mounted directory.
+pub const ROOT: u64 = 1;
+/// The maximum number of components in a path.
+const MAX_DEPTH: usize = MAX_PATH_BYTES;
+
+/// A file's attributes as last seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Known {
+    /// Whether it is a directory.
+    pub directory: bool,
+    /// The file type, if it is not a directory.
+    pub kind: FileKind,
+    /// The major and minor number of a device.
+    pub device: (u32, u32),
+    /// The content id. Later contents have higher ids, and under one id bytes are only appended.
+    pub content: FileId,
+    /// The length in bytes; for a directory, the number of entries.
+    pub length: u64,
+    /// Permission bits.
+    pub mode: u16,
+    /// The local uid and gid.
+    pub owner: (u32, u32),
+    /// The modification time (`mtime`).
+    pub modified: UnixNs,
+    /// The status change time (`ctime`).
+    pub changed: UnixNs,
+    /// The link count.
+    pub names: u32,
+    /// Whether it may have holes.
+    pub is_sparse: bool,
+    /// How many of its bytes the master knows to be in holes.
+    pub holes: u64,
+    /// Whether its access ACL has entries that the mode cannot express.
+    pub has_acl: bool,
+    /// Whether it is a directory with a default ACL.
+    pub has_default_acl: bool,
+}
+
+impl Known {
+    /// Converts the master's status, given the local uid and gid.
+    pub fn of(status: &FileStatus, owner: (u32, u32)) -> Known {
+        let is_link = status.kind == FileKind::Link;
+        Known {
+            directory: status.directory,
+            kind: status.kind,
+            device: device(status).unwrap_or_default(),
+            content: status.id,
+            length: if is_link { name::unescape_target(&status.notes).len() as u64 } else { status.length },
+            mode: status.mode,
+            owner,
+            modified: status.modified_at(),
+            changed: status.changed_at(),
+            names: status.names,
+            // A file that was extended with zeros has no known checksum.
+            is_sparse: status.crc == 0 && status.extents > 1,
+            holes: status.holes,
+            has_acl: status.acl.is_some(),
+            has_default_acl: status.default_acl.is_some(),
+        }
+    }
+
+    /// Returns the content id and length. Of two observations, the greater is the later one.
+    pub fn version(&self) -> (FileId, u64) {
+        (self.content, self.length)
+    }
+
+    /// Merges two observations, keeping the newer contents: a listing may be older than the last lookup.
+    fn newest(self, before: Known) -> Known {
+        let is_older = !self.directory && self.version() < before.version();
+        let Known { content, length, modified, is_sparse, holes, .. } = before;
+        match is_older {
+            true => Known {
+                content,
+                length,
+                modified,
+                is_sparse,
+                holes,
+                changed: self.changed.max(before.changed),
+                ..self
+            },
+            false => self,
+        }
+    }
+}
+
+fn device(status: &FileStatus) -> Option<(u32, u32)> {
+    let is_device = matches!(status.kind, FileKind::CharDevice | FileKind::BlockDevice);
+    let (major, minor) = status.notes.split_once(':').filter(|_| is_device)?;
+    Some((major.parse().ok()?, minor.parse().ok()?))
+}
+
+#[derive(Clone, Debug)]
+struct Node {
+    known: Known,
+    /// The kernel's lookup count.
+    lookups: u64,
+    /// The number of open handles.
+    open: u32,
+    cached: Cached,
+    former: Option<Box<FormerName>>,
+}
+
+impl Node {
+    /// `may_be_cached` is set if the kernel may already have pages of unknown age.
+    fn new(known: Known, may_be_cached: bool) -> Node {
+        let mut cached = Cached::new(known.version());
+        if may_be_cached {
+            cached.spoil();
+        }
+        Node { known, lookups: 0, open: 0, cached, former: None }
+    }
+}
+
+/// Returns the snapshot, or snapshot list, that an inode number belongs to; 0 for the live tree.
+fn snapshot_of(number: u64) -> u64 {
+    number >> FileId::SNAPSHOT_BIT
+}
+
+/// The inodes that the kernel holds references to.
+#[derive(Clone, Debug)]
+pub struct Nodes {
+    root: Arc<str>,
+    nodes: BTreeMap<u64, Node>,
+    dentries: Dentries,
+    entry_timeout: Span,
+    now: Time,
+    /// The name of each snapshot, and the bits that its generation flips in file ids. The keys are snapshot numbers, so there are at most 4,096.
+    snapshots: BTreeMap<u64, (Arc<str>, u64)>,
+    /// An earlier process of this mount crashed, so the kernel may hold inodes that are not in the table.
+    is_incomplete: bool,
+}
+
+impl Nodes {
+    /// Creates the table for a mount of the directory `root`.
+    pub fn new(root: &str, known: Known) -> Nodes {
+        let root: Arc<str> = root.trim_end_matches('/').into();
+        let nodes = BTreeMap::from([(ROOT, Node::new(known, false))]);
+        let (dentries, now, snapshots, is_incomplete) = Default::default();
+        Nodes { root, nodes, dentries, entry_timeout: Span::from_ms(1_000), now, snapshots, is_incomplete }
+    }
+
+    /// Returns the number of inodes.
+    pub fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Always false, because the mounted directory is never removed.
+    pub fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
+    }
+
+    /// Returns the path at which a file was last found.
+    pub fn path(&self, number: u64) -> Option<String> {
+        let path = self.path_below(number)?;
+        Some(if path.is_empty() { "/".into() } else { path })
+    }
+
+    /// Like [`Nodes::path`], but returns an empty string for the cluster's root.
+    fn path_below(&self, number: u64) -> Option<String> {
+        let (mut names, mut at) = (Vec::new(), number);
+        while at != ROOT {
+            let ((above, name), _) = self.dentries.of(at).next().filter(|_| names.len() < MAX_DEPTH)?;
+            names.push(&**name);
+            at = *above;
+        }
+        let mut path = String::from(&*self.root);
+        for name in names.iter().rev() {
+            path.push('/');
+            path.push_str(name);
+        }
+        Some(path)
+    }
+
+    /// Returns the directory and name under which a file was last found.
+    pub fn place(&self, number: u64) -> Option<(u64, Arc<str>)> {
+        Some(self.dentries.of(number).next()?.0.clone())
+    }
+
+    /// Returns the `st_ino` shown to applications. Backup tools reread a file whose number has changed, and
+    /// `cp` and `diff` treat equal numbers as the same file. An unchanged file therefore has the same number
+    /// in all snapshots, a directory has the same number in all snapshots of one name, and both differ from
+    /// the live tree.
+    pub fn shown(&self, number: u64, known: &Known) -> u64 {
+        let snapshot = self.snapshots.get(&snapshot_of(number));
+        let (name, mask) = snapshot.map_or((None, 0), |(name, mask)| (Some(name), *mask));
+        let original = |id: FileId| id.of_present().0 ^ mask;
+        if snapshot_of(number) == 0 || known.directory && name.is_none() {
+            return number;
+        }
+        let mut sum = Sha256::new_with_prefix(original(FileId(number)).to_le_bytes());
+        match name.filter(|_| known.directory) {
+            Some(name) => sum.update(name.as_bytes()),
+            None => {
+                // Backup tools compare the times themselves, and the numbers of existing snapshots must not change.
+                let [modified, changed] =
+                    [known.modified, known.changed.max(known.modified)].map(|time| time.to_ms().0);
+                for figure in [original(known.content), known.length, modified, changed] {
+                    sum.update(figure.to_le_bytes());
+                }
+            }
+        }
+        let mixed = sum.finalize().iter().take(8).fold(0, |mixed, byte| mixed << 8 | u64::from(*byte));
+        mixed >> 2 | 1 << 62
+    }
+
+    /// Returns the inode last found under a name.
+    pub fn at(&self, directory: u64, name: &str) -> Option<u64> {
+        self.dentries.get(&(directory, name.into())).map(|dentry| dentry.number)
+    }
+
+    /// Returns a file's attributes as last seen.
+    pub fn known(&self, number: u64) -> Option<Known> {
+        self.nodes.get(&number).map(|node| node.known)
+    }
+
+    /// Returns the attributes to report for a file that was just seen, possibly in an outdated listing.
+    pub fn newest(&self, number: u64, seen: Known) -> Known {
+        self.known(number).map_or(seen, |before| seen.newest(before))
+    }
+
+    /// Records a lookup that resolved a name in a directory to this file.
+    pub fn found(&mut self, number: u64, directory: u64, name: &str, seen: Known) -> Known {
+        if ![0, snapshot_of(number)].contains(&snapshot_of(directory)) {
+            // A snapshot's top directory and the list of snapshots have the same original id.
+            let mask = FileId(number ^ directory).of_present().0;
+            self.snapshots.insert(snapshot_of(number), (name.into(), mask));
+        }
+        let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete));
+        node.known = seen.newest(node.known);
+        node.lookups += 1;
+        let known = node.known;
+        self.put(number, (directory, name.into()));
+        known
+    }
+
+    /// Counts a lookup from a possibly outdated listing, without changing the known names.
+    pub fn met(&mut self, number: u64, directory: u64, name: &str, seen: Known) {
+        if !self.nodes.contains_key(&number) && self.at(directory, name).is_none() {
+            self.found(number, directory, name, seen);
+            return;
+        }
+        self.found_without_name(number, seen);
+    }
+
+    /// Counts a lookup by inode number.
+    pub fn found_without_name(&mut self, number: u64, seen: Known) {
+        self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete)).lookups += 1;
+    }
+
+    /// Returns the state of a file in the kernel's page cache.
+    pub fn cached(&mut self, number: u64) -> Option<&mut Cached> {
+        self.nodes.get_mut(&number).map(|node| &mut node.cached)
+    }
+
+    /// Returns the number of open handles of a file.
+    pub fn handles(&self, number: u64) -> u32 {
+        self.nodes.get(&number).map_or(0, |node| node.open)
+    }
+
+    /// Records that a name refers to this file.
+    fn put(&mut self, number: u64, place: Place) {
+        if let Some(before) = self.dentries.remove(&place).filter(|before| before.number != number) {
+            self.displaced(place.clone(), before, false);
+        }
+        let Some(known) = self.known(number) else { return };
+        // A directory has one name, so any earlier one is outdated. For a file, it may be another hard link.
+        while (known.directory || known.names < 2)
+            && let Some((old, dentry)) = self.dentries.pop(number)
+        {
+            // The kernel moves a directory's cached name, but keeps all those of a file.
+            self.displaced(old, dentry, !known.directory);
+        }
+        self.dentries.insert(place, number, self.now);
+    }
+
+    /// Records a rename, which replaces any existing target.
+    pub fn moved(&mut self, from: (u64, &str), to: (u64, &str)) {
+        self.unlinked(to.0, to.1);
+        self.exchanged(from, to);
+    }
+
+    /// Records that two names have swapped their files.
+    pub fn exchanged(&mut self, first: (u64, &str), second: (u64, &str)) {
+        let [first, second] = [first, second].map(|(directory, name)| (directory, Arc::from(name)));
+        let swapped =
+            [(self.dentries.remove(&first), second.clone()), (self.dentries.remove(&second), first)];
+        for (dentry, place) in swapped {
+            if let Some(dentry) = dentry {
+                self.dentries.insert(place, dentry.number, self.now);
+            }
+        }
+    }
+
+    /// Records that a name was unlinked.
+    pub fn unlinked(&mut self, directory: u64, name: &str) {
+        let Some(dentry) = self.dentries.remove(&(directory, name.into())) else { return };
+        if let Some(node) = self.nodes.get_mut(&dentry.number) {
+            node.known.names = node.known.names.saturating_sub(1);
+        }
+    }
+
+    /// Records that another client removed a name. Returns whether it was known.
+    pub fn vanished(&mut self, directory: u64, name: &str) -> bool {
+        let place: Place = (directory, name.into());
+        self.dentries.remove(&place).map(|dentry| self.displaced(place, dentry, false)).is_some()
+    }
+
+    /// Updates a file's attributes and returns the merged result.
+    pub fn seen(&mut self, number: u64, seen: Known) -> Known {
+        self.adopt(number, seen);
+        let Some(node) = self.nodes.get_mut(&number) else { return seen };
+        node.known = seen.newest(node.known);
+        node.known
+    }
+
+    /// Records that changes to the file were lost, so that its next observed version counts as the latest.
+    pub fn lost(&mut self, number: u64) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            (node.known.content, node.known.length) = (FileId(0), 0);
+            node.cached.spoil();
+        }
+    }
+
+    /// Sets a file's link count to zero and returns its attributes.
+    pub fn nameless(&mut self, number: u64) -> Option<Known> {
+        let node = self.nodes.get_mut(&number)?;
+        node.known.names = 0;
+        Some(node.known)
+    }
+
+    /// Records the stored version of a file, unless a later one is known. `written` is the time of the write
+    /// if this host made it.
+    pub fn stored(&mut self, number: u64, version: (FileId, u64), written: Option<UnixNs>) {
+        let Some(Node { known, cached, .. }) = self.nodes.get_mut(&number) else { return };
+        if written.is_some() {
+            cached.sent(version.0);
+        }
+        if version > known.version() {
+            (known.content, known.length) = version;
+            known.modified = written.unwrap_or(known.modified);
+            known.changed = written.map_or(known.changed, |written| written.max(known.changed));
+        }
+    }
+
+    /// Decreases the kernel's lookup count.
+    pub fn forget(&mut self, number: u64, times: u64) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            node.lookups = node.lookups.saturating_sub(times);
+        }
+        self.tidy(number);
+    }
+
+    /// A handle was opened.
+    pub fn opened(&mut self, number: u64) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            node.open += 1;
+        }
+    }
+
+    /// A handle was closed.
+    pub fn closed(&mut self, number: u64) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            node.open = node.open.saturating_sub(1);
+        }
+        self.tidy(number);
+    }
+
+    fn tidy(&mut self, number: u64) {
+        let is_unused = |node: &&Node| number != ROOT && node.lookups == 0 && node.open == 0;
+        if self.nodes.get(&number).filter(is_unused).is_none() {
+            return;
+        }
+        self.nodes.remove(&number);
+        while self.dentries.pop(number).is_some() {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn known(length: u64) -> Known {
+        let status = FileStatus { id: FileId(9), length, mode: 0o644, names: 1, ..FileStatus::default() };
+        Known::of(&status, (0, 0))
+    }
+
+    #[test]
+    fn paths_are_relative_to_the_mounted_directory() {
+        let mut nodes = Nodes::new("/", known(0));
+        nodes.found(7, ROOT, "a", known(0));
+        assert_eq!(
+            [ROOT, 7, 8].map(|number| nodes.path(number)),
+            [Some("/".into()), Some("/a".into()), None]
+        );
+        let mut below = Nodes::new("/data/sets/", known(0));
+        below.found(7, ROOT, "a", known(0));
+        assert_eq!(below.path(7).as_deref(), Some("/data/sets/a"));
+        assert_eq!(below.path(ROOT).as_deref(), Some("/data/sets"));
+    }
+
+    #[test]
+    fn inode_is_retained_while_it_has_lookups_or_handles() {
+        let mut nodes = Nodes::new("/", known(0));
+        nodes.found(7, ROOT, "a", known(1));
+        nodes.found(7, ROOT, "moved", known(2));
+        assert_eq!((nodes.path(7).as_deref(), nodes.known(7)), (Some("/moved"), Some(known(2))));
+        assert_eq!((nodes.at(ROOT, "a"), nodes.at(ROOT, "moved")), (None, Some(7)));
+        nodes.forget(7, 1);
+        nodes.opened(7);
+        nodes.forget(7, 1);
+        assert!(nodes.path(7).is_some());
+        nodes.closed(7);
+        assert_eq!((nodes.path(7), nodes.at(ROOT, "moved")), (None, None));
+        // Late or repeated notifications change nothing, and the mounted directory always stays.
+        nodes.closed(7);
+        nodes.forget(7, 3);
+        nodes.forget(ROOT, u64::MAX);
+        assert_eq!(nodes.len(), 1);
+    }
+
+    #[test]
+    fn renaming_a_directory_updates_descendant_paths() {
+        let mut nodes = Nodes::new("/", known(0));
+        nodes.found(2, ROOT, "d", Known { directory: true, ..known(1) });
+        nodes.found(3, 2, "sub", Known { directory: true, ..known(1) });
+        nodes.found(4, 3, "file", known(0));
+        nodes.found(5, ROOT, "e", known(0));
+        nodes.moved((ROOT, "d"), (ROOT, "e"));
+        assert_eq!(nodes.path(4).as_deref(), Some("/e/sub/file"));
+        assert_eq!((nodes.at(ROOT, "e"), nodes.at(ROOT, "d")), (Some(2), None));
+        // A directory renamed by another host appears under its new name, and its old name may be reused.
+        nodes.found(7, ROOT, "x", Known { directory: true, ..known(1) });
+        nodes.found(2, 7, "there", Known { directory: true, ..known(1) });
+        nodes.found(6, ROOT, "e", known(1));
+        assert_eq!(nodes.path(4).as_deref(), Some("/x/there/sub/file"));
+        nodes.unlinked(ROOT, "e");
+        assert_eq!(nodes.known(6).map(|known| known.names), Some(0));
+    }
+
+    #[test]
+    fn outdated_listing_does_not_change_known_names() {
+        let mut nodes = Nodes::new("/", known(0));
+        nodes.found(9, ROOT, "x", known(1));
+        nodes.met(5, ROOT, "x", known(1));
+        nodes.met(9, ROOT, "gone", known(1));
+        assert_eq!((nodes.at(ROOT, "x"), nodes.at(ROOT, "gone"), nodes.path(5)), (Some(9), None, None));
+        nodes.forget(5, 1);
+        nodes.forget(9, 2);
+        assert_eq!(nodes.len(), 1);
+    }
+
+    #[test]
+    fn hard_links_are_tracked_under_all_names() {
+        let mut nodes = Nodes::new("/", known(0));
+        nodes.found(7, ROOT, "a", known(1));
+        nodes.found(7, ROOT, "b", Known { names: 2, ..known(1) });
+        assert_eq!((nodes.at(ROOT, "a"), nodes.at(ROOT, "b")), (Some(7), Some(7)));
+        nodes.unlinked(ROOT, "b");
+        assert_eq!((nodes.path(7).as_deref(), nodes.known(7).unwrap().names), (Some("/a"), 1));
+        nodes.moved((ROOT, "a"), (ROOT, "c"));
+        assert_eq!((nodes.at(ROOT, "a"), nodes.at(ROOT, "c")), (None, Some(7)));
+    }
+
+    #[test]
+    fn outdated_listing_does_not_restore_an_older_version() {
+        let mut nodes = Nodes::new("/", known(0));
+        nodes.found(7, ROOT, "log", known(100));
+        assert_eq!(nodes.newest(7, known(60)).length, 100);
+        assert_eq!(nodes.found(7, ROOT, "log", known(60)).length, 100);
+        assert_eq!(nodes.seen(7, Known { mode: 0o600, ..known(120) }), Known { mode: 0o600, ..known(120) });
+        // The file was truncated.
+        let cut = Known { content: FileId(10), ..known(3) };
+        assert_eq!((nodes.seen(7, cut), nodes.newest(7, known(120)).length), (cut, 3));
+        nodes.stored(7, (FileId(11), 8), None);
+        assert_eq!(nodes.newest(7, cut).length, 8);
+    }
+}

@@ -1,0 +1,256 @@
+//! Builds the edits of a request and records their outcome. Also sends the changes that bypass the buffer: synchronous writes, truncations and holes.
+
+use alloc::sync::Arc;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::admission::RoomEpoch;
+use super::calls::{Progress, Step, Task};
+use super::flush::{InFlight, may_be_outdated};
+use super::inode::Inode;
+use super::{Output, Reply, Requester, Resize, Stored, Write, WritePath};
+use cairn_core_client::{BatchOutcome, ClientRequest, ClientResponse, ClientResult, FileEdit};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{CallId, FileId};
+use cairn_core_types::invariant;
+use cairn_core_types::levels;
+use cairn_core_types::message::Identity;
+use cairn_core_types::time::UnixNs;
+
+/// Edits in flight, and the state in which they were sent.
+#[derive(Debug)]
+pub(super) struct SentEdits {
+    pub(super) edits: Vec<FileEdit>,
+    pub(super) before: (FileId, u64),
+    writer: Arc<Identity>,
+    modified: UnixNs,
+    epoch: RoomEpoch,
+}
+
+impl SentEdits {
+    pub(super) fn has_appends(&self) -> bool {
+        extent_of(&self.edits).1 > 0
+    }
+
+    pub(super) fn has_attributes(&self) -> bool {
+        matches!(self.edits.last(), Some(FileEdit::SetAttributes { .. }))
+    }
+}
+
+/// Returns the number of bytes that edits write or append.
+pub(super) fn data_bytes(edits: &[FileEdit]) -> usize {
+    let length = |edit: &FileEdit| match edit {
+        FileEdit::Write { data, .. } | FileEdit::Append { data } => data.len(),
+        _ => 0,
+    };
+    edits.iter().map(length).sum()
+}
+
+/// Returns the end of the furthest positioned edit, and the total length of the appends.
+fn extent_of(edits: &[FileEdit]) -> (u64, u64) {
+    edits.iter().fold((0, 0), |(end, appended), edit| match edit {
+        FileEdit::Write { offset, data } => (end.max(offset + data.len() as u64), appended),
+        FileEdit::Append { data } => (end, appended + data.len() as u64),
+        FileEdit::Grow { length, .. } => (end.max(*length), appended),
+        FileEdit::Hole { offset, length } => (end.max(offset + length), appended),
+        _ => (end, appended),
+    })
+}
+
+impl WritePath {
+    /// Returns the edits that precede `changes`. With a `session`, the master applies them only while its locks exist.
+    pub(super) fn preamble(
+        &self,
+        changes: &[FileEdit],
+        is_buffered: bool,
+        session: Option<FileId>,
+    ) -> Vec<FileEdit> {
+        let admit = (self.level >= levels::DURABILITY).then(|| extent_of(changes));
+        let mut edits = vec![FileEdit::Batch { is_buffered, admit }];
+        edits.extend(session.map(|holder| FileEdit::Guard { holder }));
+        edits
+    }
+
+    /// Returns the edit that sets the modification time, as precisely as the masters allow.
+    pub(super) fn stamp(&self, modified: UnixNs) -> Option<FileEdit> {
+        match self.level {
+            levels::SAFETY.. => Some(FileEdit::StampNs { modified }),
+            levels::JOINED => Some(FileEdit::Stamp { modified: modified.to_ms() }),
+            _ => None,
+        }
+    }
+
+    pub(super) fn send_edits(
+        &mut self,
+        inode: &Inode,
+        writer: Arc<Identity>,
+        edits: Vec<FileEdit>,
+        modified: UnixNs,
+    ) -> SentEdits {
+        invariant!(inode.request.is_none(), "{} has two changes in flight", inode.file);
+        let (file, storage, pack_key) = (inode.file, (inode.replication, 0), inode.pack_key);
+        let request = ClientRequest::Edit { file, storage, pack_key, edits: edits.clone() };
+        self.request(Requester::Inode(file), Some(&writer), request);
+        SentEdits { edits, before: inode.stored, writer, modified, epoch: self.room_epoch }
+    }
+
+    /// Updates the file's version and room from the response to its edits.
+    pub(super) fn record_outcome(
+        &mut self,
+        inode: &mut Inode,
+        sent: SentEdits,
+        response: ClientResponse,
+    ) -> BatchOutcome {
+        let outcome = match response {
+            ClientResponse::Batch(outcome) => outcome,
+            ClientResponse::Edited { offset, length, content } => {
+                let (stored_bytes, version) = (data_bytes(&sent.edits), Some((content, length)));
+                BatchOutcome { stored_bytes, offset, version, ..BatchOutcome::default() }
+            }
+            _ => {
+                let refusal = Some(MasterError::Protocol("unexpected response to edits".into()));
+                BatchOutcome { refusal, ..BatchOutcome::default() }
+            }
+        };
+        let Some(version) = outcome.version else { return outcome };
+        let growth = self.charge(inode, &sent);
+        if let Some(access) = outcome.access {
+            (inode.access, inode.access_epoch) = (access, RoomEpoch(sent.epoch.0.wrapping_add(growth)));
+        }
+        inode.observe_response(sent.before, version);
+        if outcome.refusal.is_none() {
+            self.last_progress = self.now;
+            if inode.stored == version {
+                inode.stamp = Some(sent.modified);
+            }
+            let SentEdits { edits, before, writer, .. } = sent;
+            self.outputs.push(Output::Stored(Stored {
+                writer,
+                contents: (before.0, version.0),
+                offset: outcome.offset,
+                edits,
+            }));
+        }
+        outcome
+    }
+
+    /// Counts edits that may have been applied against the room that other files have seen, and returns their growth.
+    fn charge(&mut self, inode: &Inode, sent: &SentEdits) -> u64 {
+        let (end, appended) = extent_of(&sent.edits);
+        let growth =
+            if inode.access.quota == FileId(0) { 0 } else { end.saturating_sub(sent.before.1) + appended };
+        self.room_epoch.0 = self.room_epoch.0.wrapping_add(growth);
+        growth
+    }
+
+    pub(super) fn send_write(
+        &mut self,
+        inode: &mut Inode,
+        task: &Task,
+        write: &Write,
+        data: Bytes,
+    ) -> Result<Progress, ClientError> {
+        inode.check_io(task.target.handle)?;
+        let from = inode.stored.1;
+        let changes = match write.offset {
+            None => vec![FileEdit::Append { data }],
+            Some(offset) if offset <= from => vec![FileEdit::Write { offset, data }],
+            Some(offset) => vec![FileEdit::Grow { from, length: offset }, FileEdit::Write { offset, data }],
+        };
+        Ok(self.send_direct(inode, task, changes, write.modified))
+    }
+
+    pub(super) fn send_resize(
+        &mut self,
+        inode: &mut Inode,
+        task: &Task,
+        resize: Resize,
+        modified: UnixNs,
+    ) -> Result<Progress, ClientError> {
+        inode.check_descriptor(task.target.handle)?;
+        let from = inode.stored.1;
+        let change = match resize {
+            Resize::To(length) if length <= inode.buffer.end(from) => FileEdit::Cut { length },
+            Resize::To(_) if !inode.buffer.is_empty() => {
+                let barrier = inode.request_flush(task.target.thread);
+                return Ok(Progress::Then(vec![Step::Await(barrier), Step::SendResize(resize, modified)]));
+            }
+            Resize::AtLeast(length) if length <= from => return Ok(Progress::Done),
+            Resize::To(length) | Resize::AtLeast(length) => FileEdit::Grow { from, length },
+            Resize::Hole { offset, end, may_extend } => {
+                let (offset, end) = (offset.min(from), if may_extend { end } else { end.min(from) });
+                if end <= offset {
+                    return Ok(Progress::Done);
+                }
+                FileEdit::Hole { offset, length: end - offset }
+            }
+        };
+        Ok(self.send_direct(inode, task, vec![change], modified))
+    }
+
+    fn send_direct(
+        &mut self,
+        inode: &mut Inode,
+        task: &Task,
+        changes: Vec<FileEdit>,
+        modified: UnixNs,
+    ) -> Progress {
+        let mut edits = self.preamble(&changes, false, self.locks.guard(inode.file));
+        edits.extend(changes.into_iter().chain(self.stamp(modified)));
+        let sent = self.send_edits(inode, inode.identity_of(task.target.handle), edits, modified);
+        inode.request = Some(InFlight::Direct(task.id, sent));
+        Progress::Sent
+    }
+
+    /// A refusal fails only this call: the mount has not accepted its data.
+    pub(super) fn on_direct_response(
+        &mut self,
+        inode: &mut Inode,
+        call: CallId,
+        sent: SentEdits,
+        result: ClientResult,
+    ) {
+        self.complete_step(inode, call, |path, inode, task, step| {
+            task.growth = 0;
+            inode.needs_room |= inode.access.quota != FileId(0) && path.must_request_room();
+            let response = result.inspect_err(|_| _ = path.charge(inode, &sent))?;
+            let outcome = path.record_outcome(inode, sent, response);
+            match (outcome.refusal, step) {
+                (None, Step::SendResize(Resize::To(length), modified)) => {
+                    inode.on_truncated(length, modified)
+                }
+                (None, _) => {}
+                (Some(_), _) if outcome.stored_bytes > 0 => {
+                    task.reply = task.reply.take().and(Some(Reply::ShortWrite(outcome.stored_bytes)));
+                }
+                (Some(refusal), step) if may_be_outdated(&refusal) && !task.is_retry => {
+                    task.is_retry = true;
+                    task.prepend(vec![Step::Stat, step]);
+                }
+                (Some(refusal), _) => return Err(refusal.into()),
+            }
+            inode.recount();
+            Ok(())
+        });
+    }
+}
+
+impl Inode {
+    fn on_truncated(&mut self, length: u64, modified: UnixNs) {
+        self.finish_partial();
+        self.buffer.truncate(length, self.stored.1);
+        self.modified = modified;
+        self.attributes.on_write();
+        if length == 0 {
+            self.loss = None;
+        }
+        // The removed bytes need not be the oldest ones, so earlier barriers no longer say what is stored.
+        (self.flush_barrier, self.attributes.barrier) = (self.accepted, self.accepted);
+        for step in self.tasks.iter_mut().flat_map(|task| &mut task.steps) {
+            if let Step::Await(barrier) | Step::TryAwait(barrier) = step {
+                *barrier = self.accepted;
+            }
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Sends a file's buffer in batches, and retries until it is stored.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::admission::RoomEpoch;
+use super::edits::{SentEdits, data_bytes};
+use super::inode::Inode;
+use super::losses::{is_permanent, is_permanent_refusal};
+use super::{Output, REMAINDER_TIMEOUT, Requester, WritePath};
+use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
+use cairn_core_types::error::{ClientError, MasterError, Reason};
+use cairn_core_types::id::{CallId, FileId};
+use cairn_core_types::levels;
+use cairn_core_types::message::{Identity, MasterReply, MasterRequest};
+use cairn_core_types::time::{Span, Time};
+
+const MIN_RETRY_MS: u64 = 100;
+const MAX_RETRY_MS: u64 = 2_000;
+/// Each refused batch leaves its data in a pack as garbage.
+const MAX_RESEND_MS: u64 = 60_000;
+/// Older masters do not say which quota a file is under, so all limited files count as being under this one.
+const ANY_QUOTA: FileId = FileId(u64::MAX);
+
+/// The request that an inode has in flight.
+#[derive(Debug)]
+pub(super) enum InFlight {
+    Batch(SentEdits),
+    /// Asks, without the data, whether a refused batch would be admitted now.
+    Probe,
+    Attributes,
+    /// Fetches the length after a rejected batch. It has the version that was known before.
+    Length((FileId, u64)),
+    Room(RoomEpoch),
+    /// The synchronous edit of a call.
+    Direct(CallId, SentEdits),
+    /// Its changes have left the buffer meanwhile.
+    Obsolete,
+}
+
+impl InFlight {
+    pub(super) fn is_direct(&self) -> bool {
+        matches!(self, InFlight::Direct(..))
+    }
+}
+
+/// The last attempt to flush has failed.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub(super) error: ClientError,
+    /// Calls with a later id get an attempt of their own at once.
+    attempt: CallId,
+    count: u32,
+    retry_at: Time,
+    /// The master has refused the data, as opposed to an outage.
+    is_refusal: bool,
+    needs_probe: bool,
+}
+
+/// Returns whether a refusal may mean that another client has truncated the file below the offset of a write, or has raised its replication.
+pub(super) fn may_be_outdated(error: &MasterError) -> bool {
+    matches!(error, MasterError::InvalidArgument(_)) && error.reason().is_none()
+}
+
+impl Inode {
+    /// Has all changes sent that precede a call from `thread`, and returns their barrier.
+    pub(super) fn request_flush(&mut self, thread: u32) -> u64 {
+        // A thread's own write has returned, and is complete. Another thread's append must stay in one piece.
+        if self.partial.is_some_and(|partial| !partial.is_append || thread != 0 && thread == partial.thread) {
+            self.finish_partial();
+        }
+        self.attributes.request_flush();
+        self.flush_barrier = self.accepted;
+        self.accepted
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.is_refusal)
+    }
+}
+
+impl WritePath {
+    pub(super) fn flush_if_due(&mut self, inode: &mut Inode) {
+        if inode.partial.is_some_and(|partial| self.now >= partial.since + REMAINDER_TIMEOUT) {
+            inode.finish_partial();
+        }
+        if inode.attributes.has_expired(self.now) {
+            inode.request_flush(0);
+        }
+        if self.now >= inode.flush_at {
+            inode.flush_barrier = inode.accepted;
+        }
+        if inode.request.is_some() {
+            return;
+        }
+        if inode.needs_room {
+            let request = MasterRequest::StatFileSystem { file: inode.file };
+            return self.send_to_master(
+                inode,
+                InFlight::Room(self.room_epoch),
+                inode.writer.clone(),
+                request,
+            );
+        }
+        if let Some(failure) = &inode.failure
+            && self.now < failure.retry_at
+            && !inode.tasks.iter().any(|task| task.id > failure.attempt && task.needs_flush())
+        {
+            return;
+        }
+        let is_wanted =
+            !inode.has_reached(inode.flush_barrier) || inode.buffer.weight() > 0 || inode.failure.is_some();
+        if inode.attributes.is_due() && inode.has_reached(inode.attributes.barrier) {
+            let (creator, request) = inode.attributes.request(inode.file);
+            self.send_to_master(inode, InFlight::Attributes, creator, request);
+        } else if is_wanted && inode.buffer.due() > 0 {
+            self.send_batch(inode);
+        }
+    }
+
+    fn send_to_master(
+        &mut self,
+        inode: &mut Inode,
+        kind: InFlight,
+        identity: Arc<Identity>,
+        request: MasterRequest,
+    ) {
+        inode.request = Some(kind);
+        self.request(Requester::Inode(inode.file), Some(&identity), ClientRequest::Master(request));
+    }
+
+    fn send_batch(&mut self, inode: &mut Inode) {
+        let data = inode.buffer.batch(inode.stored.1);
+        let session = inode.expired_session.or(self.locks.guard(inode.file));
+        let mut edits: Vec<_> = self.preamble(&data, true, session);
+        let writer = inode.writer.clone();
+        if inode.failure.as_ref().is_some_and(|failure| failure.needs_probe) {
+            drop(data);
+            inode.buffer.complete(0);
+            self.send_edits(inode, writer, edits, inode.modified);
+            inode.request = Some(InFlight::Probe);
+            return;
+        }
+        let is_last = data_bytes(&data) == inode.buffer.len();
+        edits.extend(data.into_iter().chain(self.stamp(inode.modified)));
+        // A delegation batches its steps anyway, and cannot serve that edit from memory.
+        if is_last && self.level >= levels::SAFETY && !self.settings.is_write_back {
+            edits.extend(inode.attributes.edit_for(&writer));
+        }
+        inode.request = Some(InFlight::Batch(self.send_edits(inode, writer, edits, inode.modified)));
+    }
+
+    pub(super) fn on_inode_response(&mut self, inode: &mut Inode, id: CallId, result: ClientResult) {
+        let Some(request) = inode.request.take() else { return };
+        match (request, result) {
+            (InFlight::Obsolete, _) => {}
+            (InFlight::Direct(call, sent), result) => self.on_direct_response(inode, call, sent, result),
+            (InFlight::Room(epoch), result) => {
+                inode.needs_room = false;
+                if let Ok(ClientResponse::Master(MasterReply::FileSystem(space))) = result {
+                    (inode.access.quota, inode.access.room) =
+                        space.bytes.map(|quota| (ANY_QUOTA, quota.free())).unwrap_or_default();
+                    inode.access_epoch = epoch;
+                }
+            }
+            (InFlight::Attributes, Ok(_)) => (inode.attributes, inode.failure) = Default::default(),
+            (InFlight::Attributes, Err(ClientError::Master(error)))
+                if is_permanent_refusal(&error) || may_be_outdated(&error) =>
+            {
+                self.lose_attributes(inode, error.into());
+            }
+            // Positioned writes can be repeated, but an append could then be stored twice.
+            (InFlight::Batch(sent), Err(error))
+                if sent.has_appends() && error.reason() == Some(Reason::OutcomeUnknown) =>
+            {
+                self.lose(inode, error);
+            }
+            (_, Err(error)) if is_permanent(&error) => self.lose(inode, error),
+            (_, Err(error)) => {
+                inode.buffer.complete(0);
+                self.record_failure(inode, id, error);
+            }
+            (InFlight::Batch(sent), Ok(response)) => self.on_batch_response(inode, id, sent, response),
+            (InFlight::Probe, Ok(ClientResponse::Batch(outcome)))
+                if let Some(refusal) = outcome.refusal.clone() =>
+            {
+                self.on_refusal(inode, id, refusal, MAX_RETRY_MS);
+            }
+            (InFlight::Probe, Ok(_)) => {
+                inode
+                    .failure
+                    .iter_mut()
+                    .for_each(|failure| (failure.needs_probe, failure.retry_at) = (false, self.now));
+            }
+            (InFlight::Length(before), Ok(ClientResponse::Master(MasterReply::Status(status))))
+                if (status.id, status.length) != before || status.replication != inode.replication =>
+            {
+                (inode.replication, inode.pack_key) = (status.replication, status.pack_key);
+                inode.observe_response(before, (status.id, status.length));
+                inode.recount();
+            }
+            (InFlight::Length(_), Ok(_)) => {
+                let refusal =
+                    MasterError::InvalidArgument("the master rejects a write to an unchanged file".into());
+                self.on_refusal(inode, id, refusal, MAX_RESEND_MS);
+            }
+        }
+    }
+
+    fn on_batch_response(
+        &mut self,
+        inode: &mut Inode,
+        id: CallId,
+        sent: SentEdits,
+        response: ClientResponse,
+    ) {
+        let (before, batch_bytes, has_attributes) =
+            (sent.before, data_bytes(&sent.edits), sent.has_attributes());
+        let outcome = self.record_outcome(inode, sent, response);
+        inode.buffer.complete(outcome.stored_bytes);
+        inode.recount();
+        if outcome.stored_bytes > 0 {
+            if inode.failure.take().is_some() {
+                inode.delayed_barrier = inode.accepted;
+            }
+            inode.tasks.iter_mut().for_each(|task| task.since = self.now);
+        }
+        match outcome.refusal {
+            None if has_attributes => inode.attributes = Default::default(),
+            None => {}
+            // Only the attributes were rejected. They get a request of their own.
+            Some(_) if outcome.stored_bytes == batch_bytes => {}
+            Some(refusal) if may_be_outdated(&refusal) => {
+                let request = MasterRequest::StatFile { file: inode.file };
+                self.send_to_master(inode, InFlight::Length(before), inode.writer.clone(), request);
+            }
+            Some(refusal) => self.on_refusal(inode, id, refusal, MAX_RESEND_MS),
+        }
+    }
+
+    /// Keeps the data for when a quota is raised or an exclusive appender leaves. Calls need not wait for that.
+    fn on_refusal(&mut self, inode: &mut Inode, attempt: CallId, refusal: MasterError, max_pause_ms: u64) {
+        if is_permanent_refusal(&refusal) {
+            return self.lose(inode, refusal.into());
+        }
+        let (error, needs_probe) = (ClientError::Master(refusal), self.level >= levels::DURABILITY);
+        let failure = self.next_failure(inode, attempt, error.clone(), max_pause_ms);
+        inode.failure = Some(Failure { is_refusal: true, needs_probe, ..failure });
+        // The batch may have stored all that some of the calls are waiting for.
+        self.run_tasks(inode);
+        for task in inode.tasks.iter_mut().filter(|task| task.id < attempt && task.needs_flush()) {
+            self.reply(task, Err(error.clone()));
+        }
+    }
+
+    pub(super) fn record_failure(&mut self, inode: &mut Inode, attempt: CallId, error: ClientError) {
+        inode.failure = Some(self.next_failure(inode, attempt, error, MAX_RETRY_MS));
+    }
+
+    fn next_failure(
+        &mut self,
+        inode: &Inode,
+        attempt: CallId,
+        error: ClientError,
+        max_pause_ms: u64,
+    ) -> Failure {
+        let count = inode.failure.as_ref().map_or(0, |failure| failure.count.saturating_add(1));
+        if count == 0 {
+            self.outputs.push(Output::Retrying(inode.file, error.clone()));
+        }
+        let retry_at = self.now + Span::from_ms((MIN_RETRY_MS << count.min(10)).min(max_pause_ms));
+        Failure { error, attempt, count, retry_at, is_refusal: false, needs_probe: false }
+    }
+}

@@ -1,0 +1,172 @@
+//! Sends lock requests, and keeps alive the session that holds the mount's locks at the master.
+
+use alloc::vec;
+
+use super::calls::{Progress, Step, Task};
+use super::inode::Inode;
+use super::{FileCall, Reply, Requester, TICK_INTERVAL, WritePath};
+use crate::{Locks, Owner, SavedLocks};
+use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{Durability, FileId};
+use cairn_core_types::message::{Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
+use cairn_core_types::time::Time;
+
+#[derive(Debug, Default)]
+pub(super) struct Session {
+    is_beginning: bool,
+    is_renewing: bool,
+    /// A keep-alive is unanswered or has failed.
+    is_in_doubt: bool,
+    /// A session that the master has reported as ended.
+    ended: Option<FileId>,
+    /// No request is repeated before this time.
+    retry_at: Time,
+}
+
+impl WritePath {
+    /// Returns the locks that programs hold.
+    pub fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    /// Takes over a predecessor's locks, whose session the master has just confirmed.
+    pub fn restore_locks(&mut self, saved: SavedLocks) {
+        self.locks = Locks::restore(saved, self.now);
+        for owner in self.locks.unreleased() {
+            let call = self.call(owner.file.into(), FileCall::Lock(owner.free()));
+            self.cancel(owner.file, call);
+        }
+    }
+
+    /// Sends a keep-alive for the session. The runtime calls this every few seconds.
+    pub fn renew_locks(&mut self) {
+        if !self.session.is_renewing
+            && let Some((holder, (request, _))) = self.locks.holder().zip(self.locks.keep_alive_request())
+        {
+            (self.session.is_renewing, self.session.is_in_doubt) = (true, true);
+            self.request(Requester::RenewSession(holder), None, ClientRequest::Master(request));
+        }
+    }
+
+    pub(super) fn on_session_renewed(&mut self, holder: FileId, sent: Time, result: ClientResult) {
+        self.session.is_renewing = false;
+        match result {
+            _ if self.locks.holder() != Some(holder) => {}
+            Ok(_) => {
+                self.session.is_in_doubt = false;
+                self.locks.heard(holder, sent);
+            }
+            Err(ClientError::Master(MasterError::UploadGone(_))) => self.session.ended = Some(holder),
+            Err(_) => {}
+        }
+    }
+
+    /// Ends the locks if the master has expired them, or may have. Their descriptors fail, but the buffers stay: a master that was down has kept
+    /// the session, and takes the data.
+    pub(super) fn check_session(&mut self) {
+        let Some((holder, (_, deadline))) = self.locks.holder().zip(self.locks.keep_alive_request()) else {
+            return;
+        };
+        let has_ended =
+            self.session.ended == Some(holder) || self.session.is_in_doubt && self.now >= deadline;
+        if !has_ended {
+            return;
+        }
+        self.session.is_in_doubt = false;
+        for file in self.locks.end() {
+            self.update(file, |_, inode| {
+                inode.invalidate_descriptors();
+                if !inode.buffer.is_empty() {
+                    inode.expired_session.get_or_insert(holder);
+                }
+            });
+        }
+    }
+
+    /// Returns the session, or begins one and lets the calls of `file` continue afterwards.
+    pub(super) fn session_for(&mut self, file: FileId) -> Option<FileId> {
+        if self.locks.holder().is_none() {
+            self.blocked.insert(file);
+            if self.now >= self.session.retry_at && !core::mem::replace(&mut self.session.is_beginning, true)
+            {
+                let options = StorageOptions { durability: Durability::Sync, ..StorageOptions::default() };
+                self.request(
+                    Requester::BeginSession,
+                    None,
+                    ClientRequest::Master(MasterRequest::BeginPack { options }),
+                );
+            }
+        }
+        self.locks.holder()
+    }
+
+    pub(super) fn on_session_begun(&mut self, sent: Time, result: ClientResult) {
+        self.session.is_beginning = false;
+        match result {
+            Ok(ClientResponse::Master(MasterReply::Pack(pack))) => self.locks.heard(pack.file, sent),
+            _ => self.session.retry_at = self.now + TICK_INTERVAL,
+        }
+    }
+
+    pub(super) fn send_lock(
+        &mut self,
+        inode: &Inode,
+        task: &Task,
+        lock: &Lock,
+        had_locks: &mut bool,
+    ) -> Progress {
+        // Requests keep their order, so that a delayed unlock cannot undo a later lock. Other owners do not wait behind a failed flush.
+        let file = inode.file;
+        let precedes =
+            |earlier: &Lock| inode.failure.is_none() || Owner::of(file, earlier) == Owner::of(file, lock);
+        let is_ahead = |other: &Task| other.id < task.id && other.lock_requests().any(precedes);
+        if inode.tasks.iter().any(is_ahead) || self.now < self.session.retry_at {
+            return Progress::Waiting;
+        }
+        if lock.kind == LockKind::Free && !self.locks.has(Owner::of(file, lock)) {
+            return Progress::Done;
+        }
+        let Some(holder) = self.session_for(file) else { return Progress::Waiting };
+        *had_locks = self.locks.asks(file, task.target.handle, lock);
+        let request = MasterRequest::SetLock { holder, file, lock: lock.clone() };
+        self.request(Requester::Task(file, task.id), None, ClientRequest::Master(request));
+        Progress::Sent
+    }
+
+    pub(super) fn on_lock_response(
+        &mut self,
+        task: &mut Task,
+        lock: Lock,
+        had_locks: bool,
+        result: ClientResult,
+    ) {
+        let file = task.target.file;
+        let reply = match result {
+            Ok(_) => return self.locks.answered(file, &lock, had_locks, true),
+            Err(ClientError::Master(MasterError::Taken { .. })) => {
+                self.locks.answered(file, &lock, had_locks, false);
+                // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two holders of a
+                // shared lock would deadlock upgrading it.
+                if lock.place.whole && lock.kind != LockKind::Free {
+                    task.prepend(vec![Step::SetLock(Owner::of(file, &lock).free(), true)]);
+                }
+                Reply::Conflict
+            }
+            // The program cannot repeat the unlock of a closed file.
+            Err(error @ ClientError::Timeout(_)) if lock.kind == LockKind::Free => {
+                self.session.retry_at = self.now + TICK_INTERVAL;
+                task.prepend(vec![Step::SetLock(lock, had_locks)]);
+                return self.reply(task, Ok(Reply::LockFailed(error)));
+            }
+            Err(error) => {
+                if let ClientError::Master(MasterError::UploadGone(session)) = &error {
+                    self.session.ended = Some(FileId(session.0));
+                    self.locks.answered(file, &lock, had_locks, false);
+                }
+                Reply::LockFailed(error)
+            }
+        };
+        task.reply = task.reply.take().and(Some(reply));
+    }
+}

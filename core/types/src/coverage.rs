@@ -1,0 +1,67 @@
+//! The counters of coverage marks. A mark finds its counter by the hash of its name, so a new mark does not
+//! rebuild this crate. `cairn_core::coverage` lists the names.
+
+use core::ops::Deref;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+const SLOTS: usize = 4_096;
+const VACANT: u64 = 0;
+
+/// A hash table with linear probing. A slot holds the hash of a name, and its counter.
+static TABLE: [(AtomicU64, AtomicU64); SLOTS] =
+    [const { (AtomicU64::new(VACANT), AtomicU64::new(0)) }; SLOTS];
+
+/// A coverage mark. It dereferences to the number of its hits in this process.
+#[derive(Clone, Copy, Debug)]
+pub struct Mark(u64);
+
+impl Mark {
+    /// Hashes `name` with FNV-1a.
+    pub const fn new(name: &str) -> Self {
+        let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+        let mut bytes = name.as_bytes();
+        while let [byte, rest @ ..] = bytes {
+            hash = (hash ^ *byte as u64).wrapping_mul(0x100_0000_01b3);
+            bytes = rest;
+        }
+        assert!(hash != VACANT, "rename this coverage mark");
+        Self(hash)
+    }
+
+    /// Returns whether the mark has this name.
+    pub const fn is(self, name: &str) -> bool {
+        self.0 == Self::new(name).0
+    }
+
+    /// Counts one hit, if the feature `marks` is enabled.
+    #[inline]
+    pub fn hit(self) {
+        if cfg!(feature = "marks") {
+            self.fetch_add(1, Relaxed);
+        }
+    }
+}
+
+impl Deref for Mark {
+    type Target = AtomicU64;
+
+    fn deref(&self) -> &AtomicU64 {
+        let (before, after) = TABLE.split_at(self.0 as usize % SLOTS);
+        for (key, hits) in after.iter().chain(before) {
+            let claim = key.fetch_update(Relaxed, Relaxed, |owner| (owner == VACANT).then_some(self.0));
+            if claim.is_ok() || claim == Err(self.0) {
+                return hits;
+            }
+        }
+        panic!("there are more than {SLOTS} coverage marks")
+    }
+}
+
+/// Records that a rare branch was reached. Names have the form `mechanism.event`. Costs nothing without the
+/// feature `marks`.
+#[macro_export]
+macro_rules! reached {
+    ($name:literal) => {
+        const { $crate::coverage::Mark::new($name) }.hit()
+    };
+}

@@ -1,0 +1,36 @@
+//! The messages, formats and interfaces that Cairn's state machines share. Start reading at [`machine`].
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[cfg(any(test, feature = "std"))]
+extern crate std;
+
+pub mod access;
+pub mod codec;
+pub mod config;
+pub mod consensus;
+pub mod coverage;
+pub mod disk;
+pub mod driver;
+pub mod erasure;
+pub mod error;
+#[cfg(any(test, feature = "std"))]
+mod foreign;
+pub mod id;
+mod invariant;
+pub mod levels;
+pub mod limits;
+pub mod log;
+pub mod machine;
+pub mod masters;
+pub mod message;
+pub mod name;
+pub mod path;
+pub mod payload;
+pub mod requests;
+pub mod rng;
+pub mod stats;
+pub mod time;
+pub mod trace;
+pub mod wire;

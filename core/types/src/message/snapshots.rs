@@ -1,0 +1,140 @@
+//! Message types for snapshot schedules, snapshot diffs, and the progress of storage class changes.
+
+use alloc::string::String;
+use serde::{Deserialize, Serialize};
+
+use crate::id::FileId;
+use crate::time::UnixMs;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// How often a schedule creates a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PeriodKind {
+    /// Once per hour.
+    Hourly,
+    /// Once per day. Days begin at midnight UTC.
+    Daily,
+    /// Once per week. Weeks begin on Monday.
+    Weekly,
+}
+
+impl PeriodKind {
+    /// Returns the lowercase name that commands and output use.
+    pub fn name(self) -> &'static str {
+        match self {
+            PeriodKind::Hourly => "hourly",
+            PeriodKind::Daily => "daily",
+            PeriodKind::Weekly => "weekly",
+        }
+    }
+
+    /// Returns the length of one period in milliseconds.
+    pub fn ms(self) -> u64 {
+        match self {
+            PeriodKind::Hourly => HOUR_MS,
+            PeriodKind::Daily => 24 * HOUR_MS,
+            PeriodKind::Weekly => 168 * HOUR_MS,
+        }
+    }
+
+    /// Returns how long before the Unix epoch period 0 began. The epoch was a Thursday, and weeks begin on
+    /// Monday.
+    fn shift(self) -> u64 {
+        if self == PeriodKind::Weekly { 72 * HOUR_MS } else { 0 }
+    }
+}
+
+/// One hour, day or week.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Period {
+    /// Whether this is an hour, a day or a week.
+    pub kind: PeriodKind,
+    /// The number of the period, counted from the Unix epoch.
+    pub number: u64,
+}
+
+impl Period {
+    /// Returns the period that contains `at`.
+    pub fn of(kind: PeriodKind, at: UnixMs) -> Period {
+        Period { kind, number: at.0.saturating_add(kind.shift()) / kind.ms() }
+    }
+
+    /// Returns the start of the period.
+    pub fn begins(self) -> UnixMs {
+        UnixMs(self.number.saturating_mul(self.kind.ms()).saturating_sub(self.kind.shift()))
+    }
+}
+
+/// How a file or directory changed between two states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum DifferenceKind {
+    /// It was renamed or moved.
+    Moved,
+    /// Its contents or attributes changed.
+    Changed,
+    /// It was deleted, including everything below it.
+    Deleted,
+    /// It was created, including everything below it.
+    Made,
+}
+
+/// One difference between two states of a directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "building"), non_exhaustive)]
+pub struct Difference {
+    /// The kind of change.
+    pub kind: DifferenceKind,
+    /// The path relative to the compared directory. For a deleted entry, its former path.
+    pub path: String,
+    /// The former path of an entry that was moved.
+    pub from: Option<String>,
+}
+
+impl Difference {
+    /// A difference at `path`. `from` is the former path of an entry that was moved.
+    pub fn new(kind: DifferenceKind, path: String, from: Option<String>) -> Difference {
+        Difference { kind, path, from }
+    }
+}
+
+/// A continuation position in a snapshot diff.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DiffPlace {
+    /// The id of the diff.
+    pub diff: u64,
+    /// The number of differences already returned.
+    pub line: u64,
+}
+
+/// Counts how far the chunks of some files match their storage class. A chunk that several files share is
+/// counted once per file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "building"), non_exhaustive)]
+pub struct ClassProgress {
+    /// Chunks whose replicas still have to be created, moved or dropped.
+    pub pending: u64,
+    /// Pending chunks that should be on disk but would currently be lost in a power failure.
+    pub in_memory: u64,
+    /// Chunks that no live chunkserver holds.
+    pub missing: u64,
+    /// Chunks that stay in a more demanding class because snapshots reference them.
+    pub held: u64,
+    /// The total bytes that the files reference.
+    pub bytes: u64,
+    /// The bytes that the files reference in erasure-coded chunks.
+    pub coded_bytes: u64,
+    /// Bytes that are not erasure-coded because their files have another class.
+    pub other_class_bytes: u64,
+    /// Bytes that are not erasure-coded because their chunks are not old enough, or are still being written.
+    pub young_bytes: u64,
+    /// Bytes that are not erasure-coded because a file of another class, a younger file or a snapshot needs the replicas of their chunks.
+    pub shared_bytes: u64,
+    /// Bytes that are not erasure-coded because their chunks are shorter than `cold_least_bytes`.
+    pub short_bytes: u64,
+    /// Bytes that are not erasure-coded because too few cold chunks of similar length are left to fill a stripe.
+    pub unmatched_bytes: u64,
+    /// Continue after this; `None` at the end.
+    pub next: Option<FileId>,
+}
