@@ -70,6 +70,10 @@ pub fn tokens(input: &[u8]) {
 
 /// Fuzzes the decoder of control-plane messages.
 pub fn control(input: &[u8]) {
+    if let Ok(reply) = control::decode_reply(input) {
+        let bytes = control::encode_control(&reply).expect("a decoded reply can be encoded");
+        assert_eq!(control::decode_reply(&bytes), Ok(reply));
+    }
     if let Ok(message) = control::decode_control(input) {
         let bytes = control::encode_control(&message).expect("a decoded message can be encoded");
         assert_eq!(control::decode_control(&bytes), Ok(message));

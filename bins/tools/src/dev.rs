@@ -440,6 +440,9 @@ fn print_banner(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> R
     if let Some((at, _)) = mount {
         text.push_str(&format!("\nThe file system is mounted at {}; try `ls -l {0}`.\n", at.display()));
     }
+    if cfg!(debug_assertions) {
+        text.push_str("\nThis build is not optimized. For large files or benchmarks, use `cargo run --release -- dev`.\n");
+    }
     let page = http(master);
     text.push_str(&format!(
         "\nStatus page: http://{page}/\nIn another terminal:\n{export}  {program} put README.md /hello\n  \

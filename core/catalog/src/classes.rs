@@ -1,7 +1,7 @@
 //! Storage classes. A class is set on a directory or on a single file. Files inherit it at lookup time, not
 //! at creation, so one log record covers a tree of any size.
 //!
-//! A background scan on the leader ([`cairn_core_master::class_scan`]) finds data that does not match its class.
+//! A background scan on the leader (its `class_scan`) finds data that does not match its class.
 //! The scan's records name only the files and shared chunks; the catalog derives their targets.
 
 mod floors;

@@ -22,7 +22,7 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ClientId, RequestId};
 use cairn_core_types::message::{MasterReply, Message};
 use cairn_core_types::time::UnixMs;
-use cairn_core_types::wire::control::{decode_control, encode_control};
+use cairn_core_types::wire::control::{decode_reply, encode_reply};
 
 const MAX_OUTCOMES_PER_CLIENT: usize = 64;
 
@@ -34,11 +34,11 @@ pub fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
         // The listing of a delegated tree is too large to store.
         changed.loan.iter_mut().for_each(|loan| loan.below.clear());
     }
-    encode_control(&Message::MasterReply { request, result }).expect("responses can be encoded").into()
+    encode_reply(request, &result).into()
 }
 
 pub(super) fn read(outcome: &[u8]) -> Outcome {
-    match decode_control(outcome) {
+    match decode_reply(outcome) {
         Ok(Message::MasterReply { result, .. }) => result,
         _ => Err(MasterError::Unavailable("the stored response to this request cannot be decoded".into())),
     }

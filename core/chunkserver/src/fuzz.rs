@@ -1,4 +1,4 @@
-//! Fuzz targets ([`cairn_core_types::fuzz`]) for the files on a volume.
+//! Fuzz targets (`cairn_core::fuzz`) for the files on a volume.
 
 use alloc::vec::Vec;
 

@@ -1,7 +1,7 @@
 //! Feature levels of the operation log: which records it may contain, and the rules by which they are
 //! applied.
 //!
-//! A log records its level ([`Change::Raise`](super::command::Change::Raise)). An older release rejects a
+//! A log records its level (`Change::Raise`). An older release rejects a
 //! level that it does not know. A newer release follows the log's level, and raises it once all masters
 //! support the new one. A record always keeps the meaning that it had when it was written.
 //!
@@ -11,7 +11,7 @@
 /// The initial level of every log. Request outcomes are remembered for 4,096 clients.
 pub const FIRST: u32 = 1;
 
-/// [`Change::Raise`](super::command::Change::Raise) sets the number of clients whose request outcomes are
+/// `Change::Raise` sets the number of clients whose request outcomes are
 /// remembered.
 pub const CLIENTS: u32 = 2;
 

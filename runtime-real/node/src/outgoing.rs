@@ -210,22 +210,29 @@ async fn ask(
     request: proto::MasterRequest,
 ) -> Result<MasterReply, MasterError> {
     let channel = channel.map_err(|status| failure(&status))?;
+    let (path, request, decode_reply) = encode_call(request)?;
+    decode_reply(unary(channel, path, request).await?)
+}
+
+/// Returns the path of a request's RPC, the encoded request and the decoder of its reply.
+pub fn encode_call(
+    request: proto::MasterRequest,
+) -> Result<(&'static str, Bytes, ReplyDecoder), MasterError> {
     macro_rules! dispatch {
         ($($rpc:ident($request:ident)),*) => {
             match request.body {
                 $(Some(Body::$rpc(request)) => {
-                    let call = (<proto::$request as Rpc>::PATH, Bytes::from(request.encode_to_vec()));
-                    (call, reply::<proto::$request> as Reply)
+                    Ok((<proto::$request as Rpc>::PATH, request.encode_to_vec().into(), reply::<proto::$request>))
                 })*
-                None => return Err(MasterError::Protocol("empty request".into())),
+                None => Err(MasterError::Protocol("empty request".into())),
             }
         };
     }
-    let ((path, request), reply) = cairn_core_types::each_rpc!(dispatch);
-    reply(unary(channel, path, request).await?)
+    cairn_core_types::each_rpc!(dispatch)
 }
 
-type Reply = fn(Bytes) -> Result<MasterReply, MasterError>;
+/// Decodes the reply of one RPC.
+pub type ReplyDecoder = fn(Bytes) -> Result<MasterReply, MasterError>;
 
 fn reply<R: Rpc>(bytes: Bytes) -> Result<MasterReply, MasterError> {
     let protocol = |text: String| MasterError::Protocol(text);

@@ -91,6 +91,9 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
             blocking(move || reads::read_tree(&dir, readers.min(PARALLEL), Limit::from_ms(limit_ms))).await?;
         return out.result(&rate.to_string(), &json!(rate));
     }
+    if cfg!(debug_assertions) {
+        out.note("warning: this build is not optimized; measure with `cargo run --release -- bench`")?;
+    }
     let temporary = match &args.dir {
         Some(dir) => {
             std::fs::create_dir_all(dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;

@@ -1,4 +1,4 @@
-//! The fuzz target for [`image`](super::image): see [`cairn_core_types::fuzz`].
+//! The fuzz target for [`image`](super::image): see `cairn_core::fuzz`.
 
 use alloc::vec::Vec;
 

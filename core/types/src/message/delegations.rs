@@ -1,6 +1,6 @@
 //! Messages for directory delegations. No other client can access a delegated directory until it is returned,
 //! so its holder serves applications from memory and sends their changes to the master afterwards: see
-//! [`cairn_core_client::delegation::Delegated`].
+//! `cairn_core_client::delegation::Delegated`.
 
 use alloc::string::String;
 use alloc::vec::Vec;

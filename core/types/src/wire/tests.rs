@@ -33,6 +33,10 @@ proptest! {
     #[test]
     fn every_control_message_round_trips(message in strategy::control()) {
         let bytes = control::encode_control(&message).unwrap();
+        if let Message::MasterReply { request, result } = &message {
+            prop_assert_eq!(&control::encode_reply(*request, result), &bytes);
+            prop_assert_eq!(control::decode_reply(&bytes), Ok(message.clone()));
+        }
         prop_assert_eq!(control::decode_control(&bytes), Ok(message));
     }
 }

@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use cairn_core::error::MasterError;
 use cairn_core::id::{ClientId, RequestId};
 use cairn_core::message::{Identity, MasterReply, MasterRequest};
-use cairn_core::wire::control::{self, Rpc};
-use cairn_core::wire::proto::{self, master_request::Body};
+use cairn_core::wire::control;
 use cairn_node::codec::Encoded;
-use prost::Message as _;
+use cairn_node::outgoing::encode_call;
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -54,20 +52,10 @@ impl Calls {
 
     /// Sends a request under the client id `caller`. Each caller must have only one request in flight.
     async fn request_as(&self, caller: u64, body: MasterRequest) -> Result<MasterReply> {
-        macro_rules! dispatch {
-            ($($rpc:ident($request:ident)),*) => {
-                match control::request_to_proto(ClientId(caller), self.next(), &self.identity, 0, None, 0, &body).body {
-                    $(Some(Body::$rpc(request)) => {
-                        let reply = self.unary(<proto::$request as Rpc>::PATH, request.encode_to_vec().into()).await?;
-                        let reply = <proto::$request as Rpc>::Reply::decode(reply)?;
-                        <proto::$request as Rpc>::reply_from_proto(reply)?
-                    })*
-                    None => Err(MasterError::Protocol("an empty request".into())),
-                }
-            };
-        }
-        let reply: Result<MasterReply, MasterError> = cairn_core::each_rpc!(dispatch);
-        reply.with_context(|| body.to_string())
+        let request =
+            control::request_to_proto(ClientId(caller), self.next(), &self.identity, 0, None, 0, &body);
+        let (path, request, decode_reply) = encode_call(request)?;
+        decode_reply(self.unary(path, request).await?).with_context(|| body.to_string())
     }
 
     fn next(&self) -> RequestId {

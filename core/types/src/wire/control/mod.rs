@@ -5,6 +5,7 @@
 //! fields having the same names as the core fields.
 
 mod acl;
+mod envelope;
 mod error;
 mod field;
 mod part;
@@ -12,13 +13,11 @@ mod quota;
 mod rpc;
 mod session;
 
-use alloc::vec::Vec;
-use prost::Message as _;
-
+pub use envelope::{decode_control, decode_reply, encode_control, encode_reply};
 pub use rpc::{Rpc, request_from_proto, request_to_proto};
 
 use super::proto;
-use crate::message::{FromServer, Message, ToServer};
+use crate::message::{FromServer, ToServer};
 
 /// The largest encoded message of the control plane in bytes.
 pub const MAX_CONTROL_BYTES: usize = 16 * 1024 * 1024;
@@ -207,50 +206,4 @@ pub fn to_server_to_proto(message: &ToServer) -> proto::ToServer {
 /// The inverse of [`to_server_to_proto`].
 pub fn to_server_from_proto(message: proto::ToServer) -> Result<ToServer, ConvertError> {
     Wire::take(message, "ToServer")
-}
-
-/// Encodes any control-plane message in a self-describing envelope, for transports other than gRPC.
-pub fn encode_control(message: &Message) -> Result<Vec<u8>, ConvertError> {
-    use proto::envelope::{Body, Reply, reply::Outcome};
-    let body = match message {
-        Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
-            Body::MasterRequest(request_to_proto(
-                *client, *request, identity, *stale_ms, *time, *age_ms, body,
-            ))
-        }
-        Message::MasterReply { request, result } => {
-            let outcome = match result {
-                Ok(reply) => Outcome::Reply(Wire::put(reply)),
-                Err(error) => Outcome::Error(Wire::put(error)),
-            };
-            Body::MasterReply(Reply { request: request.put(), outcome: Some(outcome) })
-        }
-        Message::FromServer(message) => Body::FromServer(message.put()),
-        Message::ToServer(message) => Body::ToServer(message.put()),
-        Message::Masters(peer_message) => Body::Masters(peer_message.to_vec()),
-        Message::Append(_) | Message::Read(_) => return Err(ConvertError::WrongPlane),
-    };
-    Ok(proto::Envelope { body: Some(body) }.encode_to_vec())
-}
-
-/// The inverse of [`encode_control`].
-pub fn decode_control(bytes: &[u8]) -> Result<Message, ConvertError> {
-    use proto::envelope::{Body, reply::Outcome};
-    if bytes.len() > MAX_CONTROL_BYTES {
-        return Err(ConvertError::TooLarge(bytes.len()));
-    }
-    let envelope = proto::Envelope::decode(bytes).map_err(|_| ConvertError::Malformed)?;
-    Ok(match envelope.body.ok_or(ConvertError::Missing("message"))? {
-        Body::MasterRequest(request) => request_from_proto(request)?,
-        Body::MasterReply(reply) => {
-            let result = match reply.outcome.ok_or(ConvertError::Missing("outcome"))? {
-                Outcome::Reply(reply) => Ok(Wire::take(reply, "reply")?),
-                Outcome::Error(error) => Err(Wire::take(error, "error")?),
-            };
-            Message::MasterReply { request: Wire::take(reply.request, "request")?, result }
-        }
-        Body::FromServer(message) => Message::FromServer(from_server_from_proto(message)?),
-        Body::ToServer(message) => Message::ToServer(to_server_from_proto(message)?),
-        Body::Masters(peer_message) => Message::Masters(peer_message.into()),
-    })
 }
