@@ -6,13 +6,13 @@ check:
     cargo clippy --workspace --all-targets -- -D warnings
     cargo check -p cairn-core --target x86_64-unknown-none
 
-# Run all tests.
+# Run the default tests. `.ci/run slow-tests` runs the others.
 test:
     cargo test --workspace
 
 # Start a single-process development cluster.
 dev *args:
-    cargo run --release -- dev {{args}}
+    cargo run -- dev {{args}}
 
 # Run the simulation with many seeds: `just sweep --seeds 2000`.
 sweep *args:

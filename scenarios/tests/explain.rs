@@ -64,7 +64,7 @@ fn page_is_deterministic_and_its_columns_have_equal_length() {
 
 #[test]
 #[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
-fn violation_links_back_to_the_step_that_caused_it() {
+fn with_mutant_violation_links_back_to_the_step_that_caused_it() {
     let (run, data) = explained(&Plan::tiny(1), Defect::by_name("ack-before-data-sync"));
     let broken = data.broken.first().expect("the premature acknowledgement is detected");
     assert_eq!((broken.checker.as_str(), broken.number.as_str()), ("ack-durability", "3"));

@@ -59,7 +59,7 @@ fn each_rule_names_an_existing_mutant() {
 
 #[test]
 #[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
-fn disabling_a_rule_yields_a_counterexample() {
+fn with_mutant_disabling_a_rule_yields_a_counterexample() {
     for (rule, name, scope) in RULES {
         let outcome = run(scope, Defect::by_name(name));
         let Some(counterexample) = outcome.counterexample else {

@@ -53,7 +53,7 @@ fn regression_plans_pass_and_expose_their_mutants() {
 
 #[test]
 #[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
-fn plan_that_no_longer_exposes_its_mutant_is_reported() {
+fn with_mutant_plan_that_no_longer_exposes_its_mutant_is_reported() {
     let quiet = PlanFile {
         defect: Some("rename-keeps-source".into()),
         checker: Some("namespace".into()),

@@ -278,7 +278,11 @@ impl Daemons {
 
     /// Like `start`, with an additional tuning setting for the master.
     pub(crate) fn start_with(servers: usize, setting: &str) -> Daemons {
-        let home = tempdir().expect("temporary directory");
+        Daemons::start_in(tempdir().expect("temporary directory"), servers, setting)
+    }
+
+    /// Like `start_with`, on the data directories that `home` may already have.
+    pub(crate) fn start_in(home: TempDir, servers: usize, setting: &str) -> Daemons {
         // Short intervals: steps that take seconds in production take a fraction of a second here.
         let chunk_size = if setting.contains("chunk_bytes") { "" } else { ", chunk_bytes: 1048576" };
         let master = format!(

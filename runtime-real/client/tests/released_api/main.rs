@@ -9,7 +9,10 @@
 use cairn_client::membership::{Admission, Membership};
 use cairn_client::*;
 // Types that programs reach through fields and results, but cannot name. When one is renamed, import it here under its released name.
-use cairn_core_types::access::{Proof, Right, Role, Secret, TOKEN_BYTES, Token, Tokens};
+use cairn_core_types::access::acl::{AclError, Permissions, Qualifier, text::Tag};
+use cairn_core_types::access::{
+    Proof, Right, Role, Secret, ShardSource, TOKEN_BYTES, Ticket, TicketShard, Token, Tokens,
+};
 use cairn_core_types::config::SettingError;
 use cairn_core_types::id::*;
 use cairn_core_types::message::*;

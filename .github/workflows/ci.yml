@@ -1,0 +1,34 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  every-change:
+    uses: ./.github/workflows/stages.yml
+    with:
+      minutes: 90
+
+  scheduled:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [advisories, quick-start, previous-release, mount, s3-clients, overwrites, mutants, seeds]
+    uses: ./.github/workflows/stages.yml
+    with:
+      stages: ${{ matrix.stage }}
+      minutes: 240
