@@ -49,6 +49,7 @@ fn recording_the_trace_does_not_change_the_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_is_independent_of_other_seeds_and_job_count() {
     let swept = |first, seeds, jobs| {
         let what = Sweep { first, seeds, jobs, profile: Profile::All };

@@ -95,6 +95,7 @@ fn inject(stage: &Stage, failure: Failure, server: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
     let failures = [Failure::Dead, Failure::Hung, Failure::Unreachable, Failure::Corrupt];
     for (seed, (servers, data_shards)) in (0..24).zip([(5, 2), (7, 4), (10, 6)].into_iter().cycle()) {

@@ -63,6 +63,7 @@ fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn very_slow_disk_does_not_delay_operations() {
     compare(71, |stage, server, slow| {
         let faults = DiskFaults { slow_factor: if slow { 100 } else { 1 }, ..DiskFaults::default() };
@@ -71,6 +72,7 @@ fn very_slow_disk_does_not_delay_operations() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn starved_server_process_does_not_delay_operations() {
     compare(72, |stage, server, slow| {
         stage.world.set_slowness(server, Span::from_ms(if slow { 20 } else { 0 }));

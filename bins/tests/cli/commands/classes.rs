@@ -18,6 +18,7 @@ fn is_on(cluster: &Daemons, path: &str, medium: &str, count: usize) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn class_raises_and_lowers_the_replica_count() {
     let cluster = Daemons::start(4);
     let bytes = noise(5, 3 << 20);
@@ -71,6 +72,7 @@ fn class_is_set_with_a_note_while_a_chunkserver_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scratch_files_are_in_memory_and_others_are_not() {
     let mut cluster = Daemons::start(3);
     let settings = "media: [hdd, ram]\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";

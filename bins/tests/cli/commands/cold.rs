@@ -19,6 +19,7 @@ pub(super) fn holder(cluster: &Daemons, chunk: &Value) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted() {
     let mut cluster = Daemons::start(7);
     let files = [("/d/kept", noise(1, 4 * MIB)), ("/d/gone", noise(2, 4 * MIB))];

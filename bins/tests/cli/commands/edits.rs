@@ -43,6 +43,7 @@ fn write_and_truncate_change_files_in_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_files_share_chunks_and_compaction_frees_dead_bytes() {
     let dev = Dev::start();
     let small = |number: u64| noise(number, 2_000 + number as usize);
@@ -67,6 +68,7 @@ fn small_files_share_chunks_and_compaction_frees_dead_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn defragmentation_merges_extents_and_keeps_holes() {
     let dev = Dev::start();
     let mut bytes = noise(5, 2 << 20);

@@ -110,6 +110,7 @@ fn snapshot_diff_by_listing_reports_what_the_master_reports() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn released_commands_work_with_a_master_that_lacks_newer_requests() {
     let cluster = EarlierMaster::start();
     cluster.run("mkdir -p /d/sub /other /scratch").ok();

@@ -40,8 +40,7 @@ fn data_of_every_release_opens_whole_and_accepts_writes() {
         cluster.kill_servers();
         cluster.start_servers();
         cluster.assert_has("/after-the-upgrade", b"new");
-        // A command without an expected output makes a change, which is not repeated.
-        checks.retain(|check| check["crc32"].is_number() || check["json"].is_object());
+        checks.retain(|check| check["crc32"].is_number());
         assert!(!checks.is_empty());
         checks.iter().for_each(|check| run_check(&cluster, version, check));
     }

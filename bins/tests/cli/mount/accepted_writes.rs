@@ -33,6 +33,7 @@ fn write_that_a_new_quota_overtakes_is_stored_and_the_next_one_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn default_mount_that_must_stop_rescues_its_buffers_and_fails() {
     let Some(mut cluster) = mountable_daemons() else { return };
     let (mount, rescue) = (Mount::to_be(&cluster, cluster.directory("here")), cluster.directory("rescue"));

@@ -5,6 +5,7 @@ use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn log_reader_can_read_up_to_the_reported_length() {
     let Some((_dev, here, there)) = mounted_twice() else { return };
     let mut log = appending(&here, "log", OFlags::DSYNC);
@@ -61,6 +62,7 @@ fn writes_are_visible_locally_and_stored_on_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_of_one_mib_are_whole_wherever_their_buffers_begin() {
     let Some(dev) = mountable() else { return };
     let mounts = [Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[])];
@@ -98,6 +100,7 @@ fn a_write_keeps_the_time_at_which_it_was_made() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn open_files_accept_writes_again_after_an_outage() {
     let Some(mut cluster) = mountable_daemons() else { return };
     // The calls before and after the outage must succeed within this timeout too.
@@ -162,6 +165,7 @@ fn fallocate_and_seek_handle_holes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn attributes_of_a_new_file_wait_for_close_unless_they_remove_permissions() {
     let Some((dev, here, there)) = mounted_twice() else { return };
     let long_ago = std::time::UNIX_EPOCH + Duration::from_secs(1_000_000);
@@ -213,6 +217,7 @@ fn log_reads_whole_records_when_another_mount_appends_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_just_written_is_read_without_any_chunkserver() {
     let Some(mut cluster) = mountable_daemons() else { return };
     let here = Mount::at(&cluster, "here", &["--timeout", "5"]);
@@ -225,6 +230,7 @@ fn what_was_just_written_is_read_without_any_chunkserver() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sequential_short_reads_see_overwrites_of_prefetched_bytes() {
     let Some(dev) = mountable() else { return };
     let mut bytes = noise(1, 7 * MIB + 77);

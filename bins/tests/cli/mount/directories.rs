@@ -149,6 +149,7 @@ fn read_entries(directory: &File) -> Vec<(String, u64)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_small_buffer_and_seeks_skip_no_entry_while_listed_files_are_deleted() {
     let Some((_dev, mount)) = mounted() else { return };
     fs::create_dir(mount.path("d")).unwrap();

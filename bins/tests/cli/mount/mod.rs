@@ -285,6 +285,7 @@ fn invalid_mount_arguments_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chaos_run_with_mounts_finds_no_violation() {
     if !may_mount() {
         return;

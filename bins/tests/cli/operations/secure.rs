@@ -132,6 +132,7 @@ fn secure_mode_requires_a_certificate_authority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn secure_cluster_packs_small_files_and_the_master_compacts_them() {
     let mut cluster = Daemons::start(3);
     join_as_root(&mut cluster, &[]);

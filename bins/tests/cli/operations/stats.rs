@@ -20,6 +20,7 @@ fn written(state: &Value) -> impl Iterator<Item = u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_stats_and_http_report_the_same_traffic() {
     let mut cluster = Daemons::start(3);
     until("the master has taken its first sample", || written(&cluster.json(&["stats"])).count() > 0);

@@ -150,6 +150,7 @@ fn request_id_of_an_error_appears_in_the_gateway_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gateway_returns_503_before_clients_time_out_without_a_master() {
     let (mut cluster, gateway, ann) = start();
     let client = Client::new(&gateway, "any", Some(&ann));

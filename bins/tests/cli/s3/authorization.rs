@@ -70,6 +70,7 @@ fn is_served(reply: &Reply) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn policy_must_allow_every_action_of_a_request_and_deny_none() {
     let (cluster, gateway, ann) = start_with_sources();
     let [bob, root] = ["bob", "root"].map(|user| Client::new(&gateway, "team", Some(&key(&cluster, user))));

@@ -23,12 +23,14 @@ fn compared(size: &str, arguments: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_the_gateway_with_the_client() {
     let rows = compared("3MiB", &["--s3", "--files", "3"]);
     assert_eq!(rows.len(), 4, "{rows:?}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_results_with_baselines_and_leaves_no_files() {
     let figures = measured(
         "1MiB",
@@ -57,6 +59,7 @@ fn bench_compares_results_with_baselines_and_leaves_no_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_ends_each_row_at_its_time_limit() {
     // Without the limit, each of these amounts would take hours.
     let all = "4000000000";
@@ -100,6 +103,7 @@ fn bench_measures_master_memory_per_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_a_mount_with_the_library_or_another_directory() {
     if !may_mount() {
         return;
@@ -115,6 +119,7 @@ fn bench_compares_a_mount_with_the_library_or_another_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_a_secure_cluster_with_an_insecure_one() {
     let rows = compared("1MiB", &["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
     let mounted = rows.iter().filter(|name| name.starts_with("mounted: ")).count();

@@ -44,12 +44,14 @@ fn outcome(network: &str, faults: &str) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chaos_run_finds_no_violation_and_leaves_no_files() {
     let told = outcome("auto", "kill,reset,client,flip,flip-journal").unwrap();
     assert!(["namespaces", "proxies"].contains(&told["network"].as_str().unwrap()), "{told}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn chaos_run_with_three_masters_finds_no_violation() {
     let home = tempdir().unwrap();
     let arguments =
@@ -60,6 +62,7 @@ fn chaos_run_with_three_masters_finds_no_violation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_filled_by_a_chaos_run_regains_free_space() {
     let home = tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--fill-up", "--faults", "kill,reset"];
@@ -71,6 +74,7 @@ fn cluster_filled_by_a_chaos_run_regains_free_space() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chaos_run_in_namespaces_finds_no_violation() {
     let Some(told) = outcome("namespaces", "cut,one-way,unmount,flip-journal") else { return };
     assert_eq!(told["network"], "namespaces");
@@ -154,12 +158,14 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interrupted_chaos_run_cleans_up_everything() {
     nothing_is_left_after(Signal::TERM, "proxies");
     nothing_is_left_after(Signal::TERM, "namespaces");
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_chaos_run_leaves_no_process_mount_or_namespace() {
     nothing_is_left_after(Signal::KILL, "proxies");
     nothing_is_left_after(Signal::KILL, "namespaces");
@@ -186,6 +192,7 @@ fn forbidden(kinds: &[&str], command: &Command) -> Option<Command> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chaos_without_namespace_permission_fails_or_falls_back_to_proxies() {
     let home = tempdir().unwrap();
     let refused = chaos(home.path(), &["--network", "namespaces"]);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use cairn_core::log::{HEADER_BYTES, Scan};
@@ -16,6 +16,7 @@ use cairn_core::master::{check_segment, identity, read_record, segment_index};
 use workload::violation::Violations;
 
 use super::cluster::Processes;
+use super::deadline::Deadline;
 use super::participant::Participant;
 
 /// The checker name for violations.
@@ -34,7 +35,7 @@ struct History {
 
 /// Waits until all masters agree, and returns the index of the last record compared.
 pub(super) async fn check(cluster: &Processes, violations: &Violations) -> Result<u64> {
-    let start = Instant::now();
+    let deadline = Deadline::after(AGREEMENT_TIMEOUT);
     loop {
         let mut histories = Vec::new();
         for master in 0..cluster.masters() {
@@ -44,7 +45,7 @@ pub(super) async fn check(cluster: &Processes, violations: &Violations) -> Resul
         }
         match histories.into_iter().collect::<Result<Vec<_>, String>>().and_then(|all| compare(&all)) {
             Ok(last) => return Ok(last),
-            Err(text) if start.elapsed() > AGREEMENT_TIMEOUT => {
+            Err(text) if deadline.has_passed() => {
                 violations.add(NAME, text);
                 return Ok(0);
             }

@@ -10,6 +10,7 @@ mod check;
 mod cluster;
 mod copies;
 mod damage;
+mod deadline;
 mod histories;
 mod injection;
 mod log;

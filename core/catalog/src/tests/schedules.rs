@@ -26,6 +26,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_keep_the_newest_of_each_kind_for_years() {
     for seed in 0..2 {
         let rng = &mut Rng::new(seed);

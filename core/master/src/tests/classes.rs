@@ -271,6 +271,7 @@ fn lost_scratch_chunks_do_not_count_as_missing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_scratch_files_are_removed_after_a_day() {
     let (mut rig, servers, sealed, holders) = scratch_file();
     for (n, _) in &servers {

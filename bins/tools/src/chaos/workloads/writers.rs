@@ -19,6 +19,7 @@ use workload::violation::Violations;
 use super::team::{Round, Team, Worker};
 use crate::chaos::check::{self, Checked};
 use crate::chaos::cluster::{Processes, client};
+use crate::chaos::deadline::Deadline;
 
 /// Number of appending users.
 pub(in crate::chaos) const WRITERS: usize = 3;
@@ -105,9 +106,9 @@ impl Writers {
         for told in self.team.stop(violations).await {
             records.add(told);
         }
-        let start = Instant::now();
+        let deadline = Deadline::after(FOLLOW_TIMEOUT);
         while let Some((path, read, end)) = self.logs.ledger.lagging() {
-            if start.elapsed() > FOLLOW_TIMEOUT {
+            if deadline.has_passed() {
                 violations.add(NAME, format!("{path}: a follower has {read} of {end} acknowledged bytes"));
                 break;
             }

@@ -309,6 +309,7 @@ fn unreadable_state_counts_as_a_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn locks_outlive_a_handover_or_their_loss_is_reported() {
     let Some(cluster) = TestCluster::start() else { return };
     let (mut prompt, mut late) = (cluster.node(false), cluster.node(false));

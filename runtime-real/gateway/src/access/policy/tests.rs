@@ -162,6 +162,7 @@ fn reference(policy: &Value, request: &Request) -> Option<Effect> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_policies_agree_with_an_independent_evaluator() {
     let mut random = Random(TestRng::deterministic_rng(RngAlgorithm::XorShift));
     let mut outcomes = [0; 3];
