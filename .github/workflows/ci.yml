@@ -3,7 +3,6 @@ name: CI
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
   schedule:
     - cron: "17 3 * * 0"
@@ -23,11 +22,11 @@ jobs:
       minutes: 90
 
   scheduled:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:
       fail-fast: false
       matrix:
-        stage: [advisories, quick-start, previous-release, mount, s3-clients, overwrites, mutants, seeds]
+        stage: [advisories, quick-start, previous-release, mount, s3-clients, overwrites, mutant-tests, seeds]
     uses: ./.github/workflows/stages.yml
     with:
       stages: ${{ matrix.stage }}

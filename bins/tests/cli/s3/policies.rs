@@ -305,8 +305,8 @@ fn public_read_is_accepted_for_keys_that_the_policy_publishes() {
     };
     assert_eq!(["/team/www/a", "/team/www/a?acl", "/team/www/b", "/team/a"].map(put), [200, 200, 501, 501]);
     assert_contains(&ann.call("GET", "/team/www/a?acl", &[], b"").text(), "AllUsers");
-    for (client, count) in [(&ann, Some("1")), (&Client::new(&gateway, "team", None), None)] {
+    for client in [&ann, &Client::new(&gateway, "team", None)] {
         let reply = client.call("GET", "/team/www/a", &[], b"");
-        assert_eq!((reply.status, reply.header("x-amz-tagging-count")), (200, count));
+        assert_eq!((reply.status, reply.header("x-amz-tagging-count")), (200, Some("1")));
     }
 }

@@ -21,7 +21,6 @@ fn day(home: TempDir, options: &[&str], masters: usize, is_first: bool) -> TempD
 }
 
 #[test]
-#[ignore = "slow"]
 fn dev_keeps_its_files_across_restarts_with_other_options() {
     let mut home = tempdir().unwrap();
     let days: [(&[&str], usize); 4] = [

@@ -7,7 +7,7 @@ use axum::http::Extensions;
 use cairn_client::{ClientError, Cluster, FileStatus, Identity, MasterError};
 use s3s::{S3Result, s3_error};
 
-use super::actions::{Action, Effect, GET_OBJECT, GET_OBJECT_TAGS, LIST_OBJECTS, PUT_OBJECT_ACL};
+use super::actions::{Action, Effect, GET_OBJECT, LIST_OBJECTS, PUT_OBJECT_ACL};
 use super::decision::{Refusal, Requester, Target, Verdict, decide};
 use super::network::Source;
 use crate::buckets::Bucket;
@@ -136,17 +136,6 @@ impl User {
     pub(crate) fn may_set_shared_mode(&self, key: &str) -> bool {
         !self.is_lent()
             && self.grant.as_ref().is_none_or(|grant| grant.extends_to(&PUT_OBJECT_ACL, Target::Object(key)))
-    }
-
-    /// Whether the response to a read may say how many tags the object has.
-    pub(crate) fn may_count_tags(&self, key: &str) -> bool {
-        self.grant.as_ref().is_none_or(|grant| {
-            match grant.verdict(&grant.on_same_version(GET_OBJECT_TAGS), Target::Object(key)) {
-                Verdict::Refuse(_) => false,
-                Verdict::AsCaller => !grant.is_as_owner,
-                Verdict::AsOwner | Verdict::AsCallerOrOwner => true,
-            }
-        })
     }
 
     /// Whether the policy lets an anonymous client at the sender's address read `key` over TLS.

@@ -183,8 +183,7 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer
     let mut output = GetObjectOutput::default();
     describe!(output, input, &status, &notes, span);
     output.expiration = user.expiration(&input.key, &status);
-    output.tag_count =
-        (!notes.tags.is_empty() && user.may_count_tags(&input.key)).then_some(notes.tags.len() as i32);
+    output.tag_count = (!notes.tags.is_empty()).then_some(notes.tags.len() as i32);
     // Limit the length: the file may have grown beyond what its ETag describes.
     output.body =
         reader.map(|reader| StreamingBlob::wrap(Body::new(reader, span.bytes.start, span.length())));
@@ -202,7 +201,7 @@ pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answ
     describe!(output, input, &status, &notes, span);
     output.expiration = user.expiration(&input.key, &status);
     let mut answer = with_expires(output, &req.extensions, &notes);
-    if !notes.tags.is_empty() && user.may_count_tags(&input.key) {
+    if !notes.tags.is_empty() {
         answer.headers.insert("x-amz-tagging-count", notes.tags.len().into());
     }
     Ok(answer)
