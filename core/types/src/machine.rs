@@ -179,6 +179,7 @@ impl<R> Effects<R> {
     }
 
     /// Moves all effects from `more` to the end of the queue.
+    #[doc(hidden)]
     pub fn append(&mut self, more: &mut Vec<Effect<R>>) {
         if self.queue.is_empty() {
             core::mem::swap(&mut self.queue, more);

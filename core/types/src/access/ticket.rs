@@ -87,11 +87,13 @@ impl Ticket {
     }
 
     /// Whether it is small enough to be sent to a decoder.
+    #[doc(hidden)]
     pub fn fits_in_frame(&self) -> bool {
         codec::encode(self).len() <= MAX_TICKET_BYTES
     }
 
     /// Encrypts the read tokens, and returns the ticket key. Only masters may know `master_secret`.
+    #[doc(hidden)]
     pub fn encrypt(&mut self, master_secret: &Secret) -> Secret {
         let key = Secret(hmac(master_secret, &[b"cairn ticket key", &codec::encode(self)]));
         self.apply_pads(&key);
@@ -99,6 +101,7 @@ impl Ticket {
     }
 
     /// Decrypts the read tokens.
+    #[doc(hidden)]
     pub fn decrypt(&mut self, key: &Secret) {
         self.apply_pads(key);
     }
@@ -111,6 +114,7 @@ impl Ticket {
     }
 
     /// The digest that the decoders' tokens and keys are bound to.
+    #[doc(hidden)]
     pub fn digest(&self) -> TicketDigest {
         TicketDigest(Sha256::digest(codec::encode(self)).into())
     }
@@ -118,11 +122,13 @@ impl Ticket {
 
 impl TicketDigest {
     /// The right to have these bytes of the wanted shard decoded, by the decoder that `wrapped_key` is for.
+    #[doc(hidden)]
     pub fn right(&self, wrapped_key: &Secret, bytes: Range<u32>) -> Right {
         Right::decode(&self.0, wrapped_key, bytes)
     }
 
     /// Encrypts the ticket key for the chunkserver that holds the token key `secret`. Applied again, it decrypts.
+    #[doc(hidden)]
     pub fn wrap_key(&self, key: &Secret, secret: &Secret) -> Secret {
         let pad = hmac(secret, &[b"cairn ticket wrap", &self.0]);
         Secret(array::from_fn(|i| key.0[i] ^ pad[i]))

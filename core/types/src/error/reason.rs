@@ -93,16 +93,19 @@ const NOT_ENOUGH_SERVERS: &str = "not enough chunkservers: ";
 
 impl MasterError {
     /// Returns an invalid-argument error whose message begins with `detail` and ends with the reason's explanation.
+    #[doc(hidden)]
     pub fn invalid(reason: Reason, detail: impl Display) -> MasterError {
         MasterError::InvalidArgument(format!("{detail}{}", ending(reason)))
     }
 
     /// Returns the error for a path that has no entry in the trash.
+    #[doc(hidden)]
     pub fn not_in_trash(path: impl Display) -> MasterError {
         MasterError::NotFound(format!("{path}{IN_TRASH}"))
     }
 
     /// Returns the error for a retry whose outcome the master has forgotten.
+    #[doc(hidden)]
     pub fn outcome_unknown() -> MasterError {
         MasterError::Unavailable(OUTCOME_UNKNOWN.into())
     }
@@ -162,6 +165,7 @@ impl MasterError {
 impl ClientError {
     /// Converts a master's final error. An unknown outcome becomes a timeout, because callers take any other
     /// error to mean that nothing has changed.
+    #[doc(hidden)]
     pub fn from_response(error: MasterError) -> ClientError {
         match error.reason() {
             Some(Reason::OutcomeUnknown) => {

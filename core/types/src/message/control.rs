@@ -73,6 +73,7 @@ impl PartialOrd for StorageClass {
 
 impl StorageClass {
     /// Returns the class that applies to chunks that are not yet old enough for erasure coding.
+    #[doc(hidden)]
     pub fn before_encoding(self) -> StorageClass {
         if self == StorageClass::Cold { StorageClass::Standard } else { self }
     }
@@ -474,6 +475,7 @@ impl FileStatus {
     }
 
     /// Marks the file as growing if `is_open`.
+    #[doc(hidden)]
     pub fn mark_growing_if(&mut self, is_open: bool) {
         self.growing |= is_open;
         self.unsummed &= !is_open;
@@ -666,6 +668,7 @@ pub struct FilePlan {
 
 impl FilePlan {
     /// Returns whether `length` is only an upper bound, because the master could not measure the open tail.
+    #[doc(hidden)]
     pub fn is_length_unknown(&self) -> bool {
         self.tail.as_ref().is_some_and(|tail| tail.file_offset.saturating_add(tail.length) < self.length)
     }

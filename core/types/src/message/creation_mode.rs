@@ -130,6 +130,7 @@ impl MasterRequest {
     }
 
     /// Applies the umask to every creation mode.
+    #[doc(hidden)]
     pub fn apply_umasks(&mut self) {
         self.creation_modes_mut().into_iter().for_each(|mode| *mode = CreationMode::masked(*mode));
     }

@@ -128,6 +128,7 @@ impl Step {
     pub const KNOWS_QUOTAS_AND_ACLS: FileId = FileId(1);
 
     /// Returns an upper bound on the step's size in a request or log record, in bytes.
+    #[doc(hidden)]
     pub fn weight(&self) -> usize {
         let texts = match &self.change {
             DelegatedChange::Borrow { path, host: other, .. }
@@ -147,6 +148,7 @@ impl Step {
 
 impl DelegatedChange {
     /// Returns the maximum number of ids that the change consumes.
+    #[doc(hidden)]
     pub fn numbers(&self) -> u64 {
         match self {
             DelegatedChange::Make { .. } => 1,

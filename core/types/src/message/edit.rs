@@ -211,6 +211,7 @@ impl Edit {
     }
 
     /// The path of the file that this edit creates, if it creates one.
+    #[doc(hidden)]
     pub fn created_path(&self) -> Option<&String> {
         match self {
             Edit::Make { path, .. } | Edit::Publish { path, .. } => Some(path),
@@ -219,11 +220,13 @@ impl Edit {
     }
 
     /// The size of the object metadata that this edit stores.
+    #[doc(hidden)]
     pub fn metadata_bytes(&self) -> usize {
         if let Edit::Publish { notes, .. } = self { notes.len() } else { 0 }
     }
 
     /// The names of the owner and the group that this edit assigns.
+    #[doc(hidden)]
     pub fn principals(&self) -> [Option<&String>; 2] {
         match self {
             Edit::SetAttributes { owner, group, .. } => [owner.as_ref(), group.as_ref()],
@@ -385,11 +388,13 @@ pub struct LockPlace {
 
 impl LockPlace {
     /// Whether two locks of the same family (`flock` or byte range) have a byte in common.
+    #[doc(hidden)]
     pub fn overlaps(&self, other: &LockPlace) -> bool {
         self.whole == other.whole && self.from <= other.to && other.from <= self.to
     }
 
     /// Returns the ranges that remain when `other` is removed.
+    #[doc(hidden)]
     pub fn without(&self, other: &LockPlace) -> Vec<LockPlace> {
         let before = other.from.checked_sub(1).map(|to| LockPlace { to, ..*self });
         let after = other.to.checked_add(1).map(|from| LockPlace { from, ..*self });
@@ -426,15 +431,18 @@ impl core::hash::Hash for PackKey {
 
 impl PackKey {
     /// The key of moved data that is due for erasure coding, and is not laid out as a stripe.
+    #[doc(hidden)]
     pub const DUE_FOR_ENCODING: PackKey = PackKey(0xe);
 
     /// The key of a storage class. `cold_after_ms` counts, because a chunk is encoded only when all of its files are old enough.
+    #[doc(hidden)]
     pub fn of_class(keeping: super::Keeping, cold_after_ms: u64) -> PackKey {
         let class = keeping.class as u64 + 1;
         PackKey(class | u64::from(keeping.replicas) << 4 | cold_after_ms << 12)
     }
 
     /// The key of a pack that compaction fills with one data shard of a new stripe. It differs from the key of every class.
+    #[doc(hidden)]
     pub fn of_shard(stripe: u64, shard: u8) -> PackKey {
         PackKey(0xf | u64::from(shard) << 4 | stripe << 12)
     }

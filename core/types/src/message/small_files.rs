@@ -33,6 +33,7 @@ impl SmallFiles {
     pub const MAX_BYTES: u64 = 4 << 20;
 
     /// Combines files, each of which is one extent.
+    #[doc(hidden)]
     pub fn from_extents(located: impl IntoIterator<Item = (FileId, ExtentPlan)>) -> SmallFiles {
         let mut plan = FilePlan { file: FileId(0), length: 0, extents: Vec::new(), tail: None };
         let mut files = Vec::new();
@@ -65,6 +66,7 @@ impl SmallFiles {
     }
 
     /// Keeps the wanted files that have a replica to read. Drops whatever the plan does not cover or exceeds the limits.
+    #[doc(hidden)]
     pub fn retain(self, mut is_wanted: impl FnMut(FileId) -> bool) -> SmallFiles {
         let (mut at, mut kept) = (0, Vec::new());
         for FileVersion { content, length } in self.files.into_iter().take(Self::MAX_ENTRIES as usize) {

@@ -31,6 +31,7 @@ impl PeriodKind {
     }
 
     /// Returns the length of one period in milliseconds.
+    #[doc(hidden)]
     pub fn ms(self) -> u64 {
         match self {
             PeriodKind::Hourly => HOUR_MS,
