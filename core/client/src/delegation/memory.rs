@@ -285,7 +285,7 @@ impl Memory {
     pub(super) fn read(&self, request: &ClientRequest, must_list: bool) -> Option<Answer> {
         let is_lenient = must_list && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
         let status = |node: &Node, path: String| {
-            (node.is_known || is_lenient).then(|| FileStatus { path, ..node.status.clone() })
+            (node.is_known || is_lenient).then(|| node.status.clone().with_path(path))
         };
         let ClientRequest::Master(request) = request else { return None };
         let reply = match request {

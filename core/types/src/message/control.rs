@@ -433,6 +433,11 @@ pub struct NodeAcls {
 }
 
 impl FileStatus {
+    #[doc(hidden)]
+    pub fn with_path(self, path: String) -> FileStatus {
+        FileStatus { path, ..self }
+    }
+
     /// Returns the attributes that decide access.
     pub fn permissions(&self) -> Permissions<'_> {
         let FileStatus { owner, group, mode, directory, acl, .. } = self;

@@ -143,19 +143,17 @@ impl Memory {
         // The master decides which set-ID bits a change of owner clears.
         let is_chown = mode.is_none() && (owner.is_some() || group.is_some());
         (!is_chown || old.directory || old.mode & SET_ID == 0).then_some(())?;
-        let mut new = FileStatus {
-            mode: mode.unwrap_or(old.mode),
-            owner: owner.as_ref().unwrap_or(&old.owner).clone(),
-            group: group.as_ref().unwrap_or(&old.group).clone(),
-            ..old.clone()
-        };
+        let mut new = old.clone();
+        new.mode = mode.unwrap_or(old.mode);
+        new.owner = owner.as_ref().unwrap_or(&old.owner).clone();
+        new.group = group.as_ref().unwrap_or(&old.group).clone();
         let given = modified.map(|modified| if modified == NOW.into() { at.time } else { modified });
         new.set_times(given.unwrap_or(old.modified_at()), Some(at.time));
         let group_bits_equal_other_bits = (old.mode >> 3 ^ old.mode) & 7 == 0 && old.acl.is_none();
         let takes = old.mode & !new.mode != 0
             || old.owner != new.owner && old.owner != "root"
             || old.group != new.group && !group_bits_equal_other_bits;
-        let response = told(MasterReply::Status(FileStatus { path: file.to_string(), ..new.clone() }));
+        let response = told(MasterReply::Status(new.clone().with_path(file.to_string())));
         self.nodes.get_mut(&file)?.status = new;
         let (owner, group) = (owner.clone(), group.clone());
         let change =

@@ -56,27 +56,24 @@ impl Memory {
             NewNode { kind: node_kind, mode: requested.unmasked, umask: requested.umask() },
         );
         let stored = if node_kind == NodeKind::File { self.options.1 } else { StorageOptions::default() };
-        let mut status = FileStatus {
-            path: name.into(),
-            id: number,
-            node: number,
-            directory,
-            kind,
-            notes: target.into(),
-            mode: inherited.mode,
-            owner: self.creator.user.clone(),
-            group: inherited.group.into(),
-            acl: inherited.access.cloned().map(Box::new),
-            default_acl: inherited.default.cloned().map(Box::new),
-            names: 1,
-            replication: stored.replication,
-            chunk_bytes: stored.chunk_bytes,
-            pack_key: *pack_key,
-            ..FileStatus::default()
-        };
+        let mut status = FileStatus::default().with_path(name.into());
+        status.id = number;
+        status.node = number;
+        status.directory = directory;
+        status.kind = kind;
+        status.notes = target.into();
+        status.mode = inherited.mode;
+        status.owner = self.creator.user.clone();
+        status.group = inherited.group.into();
+        status.acl = inherited.access.cloned().map(Box::new);
+        status.default_acl = inherited.default.cloned().map(Box::new);
+        status.names = 1;
+        status.replication = stored.replication;
+        status.chunk_bytes = stored.chunk_bytes;
+        status.pack_key = *pack_key;
         status.set_times(at.time, None);
         let room = if directory { above.room - name.len() - 1 } else { contents::MAX_EDITS };
-        let response = told(MasterReply::Status(FileStatus { path: path.into(), ..status.clone() }));
+        let response = told(MasterReply::Status(status.clone().with_path(path.into())));
         self.nodes.insert(number, Node { status, is_known: true, parent, names: BTreeMap::new(), room });
         self.put(parent, name, Some(number), at);
         let change = DelegatedChange::Make { path: path.into(), mode, kind, target: target.into() };

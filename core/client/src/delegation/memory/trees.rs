@@ -5,7 +5,7 @@ use alloc::format;
 
 use super::{Memory, Node};
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{Delegation, FileStatus, StorageOptions};
+use cairn_core_types::message::{Delegation, StorageOptions};
 use cairn_core_types::path::numbered;
 
 impl Memory {
@@ -25,7 +25,7 @@ impl Memory {
         // The only route that needs no confirmation. It is the whole path if the parent is the mounted directory.
         self.routes.insert(top, format!("{}/{name}", numbered(parent)));
         self.delegations.entry(parent).or_default().insert(name.clone(), top);
-        let mut due = VecDeque::from([(FileStatus { path: name, ..status }, parent, room as usize)]);
+        let mut due = VecDeque::from([(status.with_path(name), parent, room as usize)]);
         while let Some((status, parent, room)) = due.pop_front() {
             let (id, mut names) = (status.node, BTreeMap::new());
             if status.directory {
