@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use cairn_core_types::hash::fnv1a;
 use cairn_core_types::message::FileStatus;
 
 /// The memory for the earlier pages of one open directory: about a million positions. Beyond it the oldest positions expire.
@@ -92,10 +93,9 @@ pub enum Step<'a> {
     Expired,
 }
 
-/// FNV-1a. Fingerprints are compared only within one page.
+/// Fingerprints are compared only within one page.
 fn fingerprint(name: &str) -> u64 {
-    name.bytes()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    fnv1a(name.as_bytes())
 }
 
 impl Listing {

@@ -4,6 +4,8 @@
 use core::ops::Deref;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::hash::fnv1a;
+
 const SLOTS: usize = 4_096;
 const VACANT: u64 = 0;
 
@@ -16,14 +18,9 @@ static TABLE: [(AtomicU64, AtomicU64); SLOTS] =
 pub struct Mark(u64);
 
 impl Mark {
-    /// Hashes `name` with FNV-1a.
+    /// Returns the mark with this name.
     pub const fn new(name: &str) -> Self {
-        let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-        let mut bytes = name.as_bytes();
-        while let [byte, rest @ ..] = bytes {
-            hash = (hash ^ *byte as u64).wrapping_mul(0x100_0000_01b3);
-            bytes = rest;
-        }
+        let hash = fnv1a(name.as_bytes());
         assert!(hash != VACANT, "rename this coverage mark");
         Self(hash)
     }

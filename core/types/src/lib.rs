@@ -20,6 +20,7 @@ pub mod erasure;
 pub mod error;
 #[cfg(any(test, feature = "std"))]
 mod foreign;
+pub mod hash;
 pub mod id;
 mod invariant;
 pub mod levels;

@@ -3,6 +3,8 @@
 use rand_core::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
+use crate::hash::fnv1a;
+
 /// Xoshiro256++ seeded through SplitMix64 (Blackman and Vigna, <https://prng.di.unimi.it>).
 #[derive(Clone, Debug)]
 pub struct Rng(Xoshiro256PlusPlus);
@@ -16,10 +18,7 @@ impl Rng {
     /// Returns an independent stream for the component `name`. Adding draws to one stream does not affect the
     /// others.
     pub fn stream(seed: u64, name: &str) -> Rng {
-        let salt = name
-            .bytes()
-            .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0000_0100_0000_01b3));
-        Rng::new(seed ^ salt)
+        Rng::new(seed ^ fnv1a(name.as_bytes()))
     }
 
     /// 64 random bits.

@@ -1,5 +1,6 @@
 //! Random seeds and ids, which the deterministic state machines cannot generate themselves.
 
+use cairn_core_types::hash::fnv1a;
 use cairn_core_types::id::ProcessId;
 
 /// Returns 64 cryptographically random bits.
@@ -17,12 +18,6 @@ pub fn process_id() -> ProcessId {
 pub fn kernel_boot() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(fnv1a(text.trim().as_bytes()))
-}
-
-fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
 }
 
 #[cfg(test)]
