@@ -32,9 +32,12 @@ fn assert_intact(cluster: &Daemons, paths: &[String]) {
     });
 }
 
-fn encoded_percent(cluster: &Daemons, path: &str) -> u64 {
+/// Returns whether all that can be encoded is. That share varies: the master seals a pack's chunk early if a
+/// chunkserver seems slow, and a short or odd chunk stays replicated.
+fn is_encoded(cluster: &Daemons, path: &str) -> bool {
     let shown = cluster.json(&["class", "show", path]);
-    shown["coded_bytes"].as_u64().unwrap() * 100 / shown["bytes"].as_u64().unwrap()
+    let (encoded, rest) = (shown["coded_bytes"].as_u64().unwrap(), &shown["not_encoded_bytes"]);
+    encoded > 0 && shown["bytes"] == encoded + rest["short"].as_u64().unwrap() + rest["unmatched"].as_u64().unwrap()
 }
 
 /// Starts a cluster that uses the 2+2 erasure code.
@@ -76,7 +79,7 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
 
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]).ok();
     assert!(cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
-    until("the separated files are encoded", || encoded_percent(&cluster, "/cold") >= 80);
+    until("the separated files are encoded", || is_encoded(&cluster, "/cold"));
     assert_intact(&cluster, &[cold, plain].concat());
 
     // The files were modified less than `cold_after_ms` ago, so only compaction can tell that their new chunks are due.
@@ -88,7 +91,7 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
     // A compaction skips chunks whose pack has not ended, and may return before the new chunks are encoded.
     until("the cold files have moved and are encoded again", || {
         cluster.cairn(&["clean"]).ok();
-        cluster.chunks_of(&cold[10..]).is_disjoint(&before) && encoded_percent(&cluster, "/cold") >= 80
+        cluster.chunks_of(&cold[10..]).is_disjoint(&before) && is_encoded(&cluster, "/cold")
     });
     assert!(cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
     assert_intact(&cluster, &[cold, plain].concat());

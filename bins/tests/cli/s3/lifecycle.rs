@@ -77,11 +77,11 @@ fn pass_spares_open_files_and_removes_incomplete_uploads() {
     );
     assert_contains(&put_rules(&ann, "Enabled", &[("", COLD)]).text(), "5 chunkservers");
     assert_eq!(ann.code("GET", "/logs?lifecycle"), "404 NoSuchLifecycleConfiguration");
-    ask(&cluster, "ann", async |client| {
-        let appender = client.append("/logs/open").await.unwrap();
-        appender.append(b"record".to_vec()).await.unwrap();
-        assert_eq!(put_rules(&ann, "Enabled", &[("open", LONG_AGO), ("tmp/", abort)]).status, 200);
-        until("a pass has skipped the file", || report(&cluster, &[])["last"]["skipped"] == 1);
+    assert_eq!(put_rules(&ann, "Enabled", &[("open", LONG_AGO), ("tmp/", abort)]).status, 200);
+    // The master seals the last chunk if a chunkserver seems slow, and the file then expires.
+    until("a pass has skipped the file", || {
+        let append = async |client: Cluster| client.append("/logs/open").await?.append(b"record".to_vec()).await;
+        ask(&cluster, "ann", append).is_ok() && report(&cluster, &[])["last"]["skipped"] == 1
     });
     until("the upload is removed", || {
         ann.code("GET", &format!("/logs/tmp/a?uploadId={stale}")) == "404 NoSuchUpload"
