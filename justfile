@@ -18,7 +18,7 @@ dev *args:
 sweep *args:
     cargo run --release -p scenarios --bin cairn-sim -- sweep {{args}}
 
-# Replay one seed with its full trace: `just replay --seed 17`.
+# Replay one seed: `just replay --seed 17`. Add `--full` for its whole trace.
 replay *args:
     cargo run --release -p scenarios --bin cairn-sim -- replay {{args}}
 

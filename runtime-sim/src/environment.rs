@@ -221,6 +221,7 @@ impl State {
             Effect::Disk { op, request } => {
                 self.trace.absorb(&(now.0, ix, op, &request));
                 let node = &mut self.nodes[usize::from(ix)];
+                self.trace.disk_request(&node.name, op, &request);
                 let volume = usize::from(volume_of(&request));
                 let Some(disk) = node.volumes.get(volume) else {
                     panic!("{} has no volume {volume}", node.name);

@@ -35,9 +35,10 @@ mod world;
 
 pub use client::ClientHandle;
 pub use clock::Clock;
-pub use disk::{Damage, DamageKind};
+pub use disk::{Damage, DamageKind, IoError};
 pub use node::{NodeState, ProcessParams};
 pub use options::{DiskFaults, Link, Members, Options, REMEMBERED_CLIENTS, TraceMode};
 pub use outcome::{Failure, FaultCounts, Outcome};
 pub use run::run;
+pub use trace::disk_result;
 pub use world::{Again, Crash, RecoveryCheck, World};

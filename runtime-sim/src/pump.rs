@@ -11,7 +11,7 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::time::Time;
 use madsim::time::{Instant, Sleep};
 
-use crate::disk::ExecContext;
+use crate::disk::{ExecContext, IoError};
 use crate::event::Event;
 use crate::node::{Item, NodeIx, NodeState};
 use crate::world::{State, World};
@@ -160,8 +160,8 @@ impl State {
         let mut hands = ExecContext { rng, counts, sync_lost: false, failed: None };
         let result = disk.execute(in_flight.request, in_flight.mark, &mut hands);
         let sync_lost = hands.sync_lost;
-        if let Some(path) = hands.failed {
-            self.failed_paths.insert((ix, volume, path));
+        if let Some(request) = hands.failed {
+            self.io_errors.push((ix, IoError { at: now, process: node.process, volume, request }));
         }
         if let Some(crash_point) =
             node.crash_point.as_mut().filter(|crash_point| names || !crash_point.naming)

@@ -2,13 +2,14 @@
 //! hash covers what happened, not the wording of the lines, so renaming a type does not change it.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
 
 use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
-use cairn_core::disk::DiskOk;
-use cairn_core::id::CallId;
+use cairn_core::disk::{DiskOk, DiskRequest, DiskResult};
+use cairn_core::id::{CallId, OpId};
 use cairn_core::machine::Input;
 use cairn_core::time::Time;
 
@@ -21,6 +22,8 @@ use crate::record::{NodeNumber, Record, Recorder, TraceEventId, What};
 pub(crate) struct Trace {
     mode: TraceMode,
     sink: Sink,
+    /// The disk operations in flight, by node, if lines are recorded.
+    disk_requests: BTreeMap<(String, OpId), String>,
     /// The event recorder, if events are recorded.
     pub(crate) recorder: Option<Box<Recorder>>,
 }
@@ -80,7 +83,7 @@ impl Trace {
     pub(crate) fn new(mode: TraceMode) -> Trace {
         let text = matches!(mode, TraceMode::Full | TraceMode::Events).then(String::new);
         let recorder = (mode == TraceMode::Events).then(Box::default);
-        Trace { mode, sink: Sink { hash: 0, text }, recorder }
+        Trace { mode, sink: Sink { hash: 0, text }, disk_requests: BTreeMap::new(), recorder }
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -95,6 +98,13 @@ impl Trace {
     pub(crate) fn absorb(&mut self, what: &impl Hash) {
         if self.is_on() {
             what.hash(&mut self.sink);
+        }
+    }
+
+    /// Remembers a disk operation for the line of its completion.
+    pub(crate) fn disk_request(&mut self, node: &str, op: OpId, request: &DiskRequest) {
+        if self.sink.text.is_some() {
+            self.disk_requests.insert((node.to_owned(), op), request.to_string());
         }
     }
 
@@ -159,16 +169,10 @@ pub(crate) fn input<Q: Hash + 'static>(
     match input {
         Input::Wake => write(format_args!("<- wake")),
         Input::Message { from, message } => write(format_args!("<- {other:<8} {from} {}", shown(message))),
-        Input::DiskDone { op, result } => match result {
-            Ok(DiskOk::Data(data)) => {
-                write(format_args!("<- disk     {op} at={} len={}", data.offset, data.len()))
-            }
-            Ok(DiskOk::Entries(entries)) => write(format_args!("<- disk     {op} entries={}", entries.len())),
-            Ok(DiskOk::Stamp(stamp)) => write(format_args!("<- disk     {op} stamp={stamp:?}")),
-            Ok(DiskOk::Space { free, .. }) => write(format_args!("<- disk     {op} free={free}")),
-            Ok(DiskOk::Done) => write(format_args!("<- disk     {op} done")),
-            Err(error) => write(format_args!("<- disk     {op} error: {error}")),
-        },
+        Input::DiskDone { op, result } => {
+            let request = trace.disk_requests.remove(&(own.to_owned(), *op)).unwrap_or_default();
+            trace.write(now, own, format_args!("<- disk     {op} {request}: {}", disk_result(result)))
+        }
         Input::Call { call, request } => match (request as &dyn Any).downcast_ref::<ClientRequest>() {
             Some(ClientRequest::Write { handle, data }) => {
                 write(format_args!("<- user     {call} Write {handle} len={}", data.len()))
@@ -178,6 +182,18 @@ pub(crate) fn input<Q: Hash + 'static>(
         },
         Input::Proven { peer, by } => write(format_args!("<- {other:<8} {peer} is {by}")),
         Input::PeerLost { peer } => write(format_args!("<- {other:<8} {peer} lost")),
+    }
+}
+
+/// Formats the result of a disk operation.
+pub fn disk_result(result: &DiskResult) -> String {
+    match result {
+        Ok(DiskOk::Done) => "done".into(),
+        Ok(DiskOk::Data(data)) => format!("at={} len={}", data.offset, data.len()),
+        Ok(DiskOk::Entries(entries)) => format!("entries={}", entries.len()),
+        Ok(DiskOk::Stamp(stamp)) => format!("stamp={stamp:?}"),
+        Ok(DiskOk::Space { free, .. }) => format!("free={free}"),
+        Err(error) => format!("error: {error}"),
     }
 }
 

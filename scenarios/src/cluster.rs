@@ -1,6 +1,7 @@
 //! A cluster in a simulated world: starts the nodes that a shape describes, resolves fault targets by role,
 //! and offers queries for checkers and tests.
 
+mod exemptions;
 mod lasting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +15,9 @@ use cairn_core::log::{FileHeader, HEADER_BYTES, Scan};
 use cairn_core::master::{Master, segment_index};
 use cairn_core::message::{Grant, Identity, Medium};
 use cairn_core::time::{Span, Time};
-use runtime_sim::{ClientHandle, Damage, DiskFaults, Link, Members, Options, ProcessParams, World};
+use runtime_sim::{ClientHandle, DiskFaults, Link, Members, Options, ProcessParams, World};
 
+pub(crate) use self::exemptions::Exemptions;
 use crate::checker::changes::Changes;
 use crate::checker::classes::RequestedClasses;
 use crate::checker::committed::Decided;
@@ -59,6 +61,7 @@ pub struct Cluster {
     /// The storage classes that operators have requested.
     pub(crate) said: RequestedClasses,
     pub(crate) injected: Injected,
+    pub(crate) exemptions: Exemptions,
     memory: Arc<Mutex<Memory>>,
 }
 
@@ -178,6 +181,7 @@ impl Cluster {
             decided: Decided::default(),
             said: RequestedClasses::default(),
             injected: Injected::default(),
+            exemptions: Exemptions::default(),
             memory,
         }
     }
@@ -433,11 +437,6 @@ impl Cluster {
         places
     }
 
-    /// Returns whether damage that matches `how` was ever injected into a node's disks.
-    pub(crate) fn was_damaged(&self, node: &str, how: impl Fn(&Damage) -> bool) -> bool {
-        self.world.damage_injected().iter().any(|damage| damage.node == node && how(damage))
-    }
-
     pub(crate) fn record_power_cut(&self, node: &str) {
         lock(&self.memory).power_cuts.insert(node.to_owned(), self.world.now());
     }
@@ -467,11 +466,6 @@ impl Cluster {
         lock(&self.memory).jumps.insert(node.to_owned(), self.world.now());
     }
 
-    /// Returns whether a fault ever set a node's clock ahead.
-    pub(crate) fn clock_jumped(&self, node: &str) -> bool {
-        lock(&self.memory).jumps.contains_key(node)
-    }
-
     /// Returns when a fault last set any master's clock ahead.
     pub(crate) fn masters_jumped_at(&self) -> Option<Time> {
         lock(&self.memory).jumps.iter().filter(|(node, _)| is_master(node)).map(|(_, at)| *at).max()
@@ -499,13 +493,6 @@ impl Cluster {
         let torn = &mut lock(&self.memory).torn_journals;
         let boot = if torn.get(node).is_some_and(|(_, boot)| boot.is_none()) { None } else { boot };
         torn.insert(node.to_owned(), (now, boot));
-    }
-
-    /// Returns whether a bit of a node's journal was flipped after `since`, so close to the end that it is
-    /// indistinguishable from a torn write.
-    pub(crate) fn is_journal_torn(&self, node: &str, since: Time) -> bool {
-        let torn = lock(&self.memory).torn_journals.get(node).copied();
-        torn.is_some_and(|(at, told_in)| at >= since && told_in != Some(self.world.boot(node)))
     }
 
     pub(crate) fn record_injection(&self) {
@@ -598,6 +585,11 @@ pub(crate) fn chunk_of_data_or_sidecar(path: &str) -> Option<ChunkId> {
 pub(crate) fn chunk_of_any(path: &str) -> Option<ChunkId> {
     let (_, name) = path.rsplit_once('/')?;
     chunk_named(name.split_once('.').map_or(name, |(name, _)| name))
+}
+
+/// Returns whether a fault at `path` can harm a replica of `chunk`, as all but another chunk's files can.
+pub(crate) fn may_affect(path: &str, chunk: ChunkId) -> bool {
+    chunk_of_any(path).is_none_or(|other| other == chunk)
 }
 
 /// Returns whether `path` is in the quarantine directory.

@@ -1,12 +1,13 @@
-//! What the manual tells an operator to do when the cluster cannot recover automatically.
+//! What the manual tells an operator to do when the cluster cannot recover automatically, or needs space.
 
+use cairn_core::client::compaction::clean;
 use cairn_core::id::ChunkId;
 use cairn_core::master::Master;
 use cairn_core::message::{MasterReply, MasterRequest};
-use cairn_core::time::Span;
+use cairn_core::time::{Span, Time};
 
-use crate::cluster::{Cluster, REQUEST_TIMEOUT};
-use crate::workload::perform::master;
+use crate::cluster::{Cluster, REQUEST_TIMEOUT, root};
+use crate::workload::perform::{master, trash};
 
 /// The interval between two looks at the status. A log is recovered if both list it.
 const STATUS_INTERVAL: Span = Span::from_ms(3_000);
@@ -56,4 +57,27 @@ pub(crate) async fn restore_write_quorum(cluster: &Cluster) {
         // If the request fails, the checkers report what the drain blocks.
         let _ = master(client, MasterRequest::Drain { server, draining: false }).await;
     }
+}
+
+/// Frees garbage as soon as it arises, so that reclaiming races with the users instead of following them. Any request may fail.
+pub(crate) async fn reclaim_space(cluster: Cluster, until: Time) {
+    let (world, client) = (&cluster.world, &cluster.start_host("reclaimer", root()));
+    let mut rng = world.rng(client.name());
+    while world.now() < until {
+        // A pack refers to all of its chunks until it ends.
+        let packs = cluster
+            .catalog(|catalog| catalog.packs().filter(|pack| !catalog.is_session(*pack)).collect::<Vec<_>>());
+        if let Some(&pack) = packs.as_deref().and_then(|packs| rng.pick(packs)).filter(|_| rng.chance(1, 2)) {
+            let _ = master(client, MasterRequest::EndPack { pack }).await;
+        }
+        let entries: Vec<_> = trash(client).await.unwrap_or_default().iter().map(|entry| entry.id).collect();
+        if !entries.is_empty() && rng.chance(2, 3) {
+            let _ = master(client, MasterRequest::PurgeTrash { entries }).await;
+        }
+        if rng.chance(1, 2) {
+            let _ = clean(client, 1, u64::MAX, false).await;
+        }
+        world.sleep(Span::from_ms(rng.below(150))).await;
+    }
+    world.kill_and_restart(client.name());
 }

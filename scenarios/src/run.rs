@@ -1,48 +1,42 @@
 //! Executes one plan: runs the workload with faults, heals the cluster, waits for convergence, and runs the
 //! final checks.
 
-use std::collections::BTreeSet;
+mod users;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_core::client::ClientRequest;
 use cairn_core::master::levels;
 use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::record::Record;
-use runtime_sim::{ClientHandle, FaultCounts, TraceMode, World};
+use runtime_sim::{FaultCounts, TraceMode, World};
 use serde::Serialize;
 
-use crate::checker::liveness;
+use self::users::{Files, Watched, user};
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
-    ack_durability, alarms, batch_headers, bounds, claims, classes, commits, committed, compaction,
-    convergence, counted_replicas, drain, drops, durable_votes, early_deletion, end_marker, full, half_freed,
-    halts, held, identical, journals, known_damage, leader_disk, linearizability, locks, log_agreement, logs,
-    namespace, older_log, once, one_leader, one_log, one_primary, open_files, permissions, placement,
-    primaries, purges, quarantine, quotas, recovery_check, removed, seal_basis, serves_all, sessions,
-    slow_server, slow_writer, snapshots, stale_leader, stripes, tokens, trash, unwitnessed, usage, versions,
-    votes,
+    self, bounds, classes, committed, compaction, convergence, drain, early_deletion, end_marker,
+    excess_damage, forbidden, full, half_freed, halts, held, identical, known_damage, linearizability, locks,
+    log_agreement, logs, namespace, older_log, once, one_log, permissions, quotas, recovery_check,
+    shared_file, slow_server, slow_writer, snapshots, stale_reads, stripes, survivors, trash, unwitnessed,
+    usage,
 };
-use crate::cluster::{self, Cluster};
+use crate::cluster::{self, Cluster, Exemptions};
 use crate::defects::{Defect, switch};
-use crate::nemesis::Injected;
-use crate::operator;
-use crate::plan::{Feature, Phase, Plan};
+use crate::nemesis::{Fault, Injected};
+use crate::plan::{Feature, Injection, Phase, Plan};
 use crate::profile::Profile;
 use crate::user::Account;
 use crate::violation::{Violation, Violations};
-use crate::workload::access::{self, execute::Team};
-use crate::workload::appending::is_log;
 use crate::workload::checker::logs::Ledger;
-use crate::workload::generate::Step;
 use crate::workload::linearizability::history::Recorder;
-use crate::workload::model::Model;
-use crate::workload::operation::{Operation, Outcome, Storage};
+use crate::workload::linearizability::objects::HistoryVerdict;
+use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{PARTS, master, perform};
-use crate::workload::posix::{self, PosixOp, execute::Editor};
-use crate::workload::shared;
-use crate::{census, hosts, masters, memory, nemesis, space, writers};
+use crate::workload::{access, posix, shared};
+use crate::{census, hosts, masters, memory, nemesis, operator, space, writers};
 
 /// A new cluster must be serving within this time.
 const STARTUP_TIMEOUT: Span = Span::from_ms(30_000);
@@ -68,6 +62,10 @@ pub struct Report {
     pub features: BTreeSet<Feature>,
     /// The kinds of faults that took effect.
     pub injected: BTreeSet<String>,
+    /// The planned faults and the phases, each with its start.
+    pub timeline: Vec<(Time, String)>,
+    /// The number of checks that each exemption skipped.
+    pub exemptions: BTreeMap<String, u64>,
     /// CPU time used.
     pub cpu: Duration,
 }
@@ -95,6 +93,12 @@ pub struct Figures {
     pub records: u64,
 }
 
+impl Figures {
+    fn count(&mut self, verdict: HistoryVerdict) {
+        (self.ordered, self.undecided) = (verdict.calls as u64, verdict.undecided as u64);
+    }
+}
+
 pub fn run(plan: &Plan, defect: Option<Defect>, trace: TraceMode) -> Report {
     run_watched(plan, defect, trace, |_| {})
 }
@@ -111,8 +115,8 @@ pub fn run_watched(
     let told = plan.clone();
     let violations = Violations::default();
     let found = violations.clone();
-    let injected = Injected::default();
-    let recorded = injected.clone();
+    let (injected, exemptions) = (Injected::default(), Exemptions::default());
+    let recorded = (injected.clone(), exemptions.clone());
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
         // Each run has its own thread, so the mutant need not be disabled afterwards.
         switch(defect);
@@ -139,6 +143,8 @@ pub fn run_watched(
         faults: outcome.faults,
         features: plan.features(),
         injected: injected.confirmed_by(&outcome.faults),
+        timeline: injected.timeline(),
+        exemptions: exemptions.counts(),
         cpu: outcome.cpu,
     }
 }
@@ -147,7 +153,7 @@ async fn execute_plan(
     world: World,
     plan: Plan,
     violations: Violations,
-    injected: Injected,
+    recorded: (Injected, Exemptions),
     watch: impl FnOnce(&Cluster),
 ) -> Figures {
     if plan.upgrade_ms.is_some() {
@@ -155,48 +161,17 @@ async fn execute_plan(
         world.set_max_level(levels::JOINED);
     }
     let mut cluster = Cluster::start(&world, &plan.shape).await;
-    cluster.injected = injected;
+    (cluster.injected, cluster.exemptions) = recorded;
     watch(&cluster);
     let told = world.clone();
     violations.listen(move |violation| told.broken(&violation.checker, &violation.text));
     census::watch(&cluster);
-    ack_durability::watch(&cluster, &violations);
-    alarms::watch(&cluster, &violations);
-    counted_replicas::watch(&cluster, &violations);
-    claims::watch(&cluster, &violations);
-    commits::watch(&cluster, &violations);
-    committed::watch(&cluster, &violations);
-    drops::watch(&cluster, &violations);
+    checker::watch(&cluster, &violations);
     let purged = early_deletion::watch(&cluster, &violations);
-    batch_headers::watch(&cluster, &violations);
-    stripes::watch(&cluster, &violations);
-    halts::watch(&cluster, &violations);
-    journals::watch(&cluster, &violations);
     let known_damage = known_damage::watch(&cluster, &violations);
-    // These scenarios are long, although their plans have no steps.
-    let steps = if plan.profile == Profile::Space { usize::MAX } else { plan.steps() };
-    recovery_check::watch(&cluster, steps, known_damage, &violations);
-    liveness::watch(&cluster, &violations);
-    log_agreement::watch(&cluster, &violations);
-    stale_leader::watch(&cluster, &violations);
-    one_leader::watch(&cluster, &violations);
-    one_log::watch(&cluster, &violations);
-    one_primary::watch(&cluster, &violations);
-    placement::watch(&cluster, &violations);
-    primaries::watch(&cluster, &violations);
-    durable_votes::watch(&cluster, &violations);
-    purges::watch(&cluster, &violations);
-    quarantine::watch(&cluster, &violations);
-    removed::watch(&cluster, &violations);
-    leader_disk::watch(&cluster, &violations);
-    seal_basis::watch(&cluster, &violations);
-    serves_all::watch(&cluster, &violations);
-    sessions::watch(&cluster, &violations);
-    tokens::watch(&cluster, &violations);
+    let frequency = recovery_check::frequency_factor(&plan);
+    recovery_check::watch(&cluster, frequency, known_damage, &violations);
     let unwitnessed = unwitnessed::watch(&cluster, &plan, &violations);
-    usage::watch(&cluster, &violations);
-    versions::watch(&cluster, &violations);
-    votes::watch(&cluster, &violations);
     if !cluster.until_ready(STARTUP_TIMEOUT).await {
         violations.add(progress::NAME, format!("not ready after {} s", STARTUP_TIMEOUT.as_ms() / 1000));
         return Figures::default();
@@ -243,6 +218,8 @@ async fn execute_plan(
     let hosts = hosts::follow(&cluster, &plan, &violations);
     let writer = writers::follow(&cluster, &plan, &violations);
     let compactions = nemesis::compactor::follow(&cluster, &plan);
+    let tasks: Vec<_> =
+        plan.injections.iter().filter_map(|it| start_task(&cluster, it, &violations)).collect();
     if let Some(upgrade_ms) = plan.upgrade_ms {
         let upgraded = world.clone();
         world.spawn(async move {
@@ -252,15 +229,27 @@ async fn execute_plan(
     }
     nemesis::chaos(&cluster, &plan.injections, plan.chaos_ms).await;
     halts::check(&cluster, &violations);
+    let begins = |phase| {
+        let has_it = plan.has_phase(phase);
+        if has_it && !violations.any() {
+            cluster.announce(format!("phase {phase:?}"));
+        }
+        has_it
+    };
+    let absent = begins(Phase::Survivors).then(|| survivors::stop_minority(&cluster, &plan));
     nemesis::heal(&cluster);
-    world.note("healed");
+    cluster.announce("healed".into());
     if unwitnessed.has_forked() {
         committed::settles(&cluster, &violations).await;
         return Figures::default();
     }
     masters::readd_abandoned_masters(&cluster).await;
-    world.spawn(operator::recover_stuck_logs(cluster.clone()));
-    let watchdog = world.spawn(progress.clone().watchdog(world.clone(), violations.clone()));
+    let log_recovery = world.spawn(operator::recover_stuck_logs(cluster.clone()));
+    let watchdog = world.spawn(progress.clone().watchdog(
+        world.clone(),
+        plan.shape.client.operation_deadline_ms,
+        violations.clone(),
+    ));
     let mut figures = Figures::default();
     let mut all_files = Vec::new();
     for user in users {
@@ -283,6 +272,17 @@ async fn execute_plan(
     // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
     operator::restore_write_quorum(&cluster).await;
+    if let Some(absent) = absent {
+        let files = all_files.iter().flat_map(|(model, ..)| model.certain_files());
+        let logs = ledger.paths().into_iter().filter(|path| !ledger.is_blank(path));
+        let reads = files
+            .map(|(path, _)| Operation::Get { path })
+            .chain(logs.map(|path| Operation::ReadLog { path }));
+        survivors::check(&cluster, &absent, reads.collect(), &violations).await;
+    }
+    for task in tasks {
+        task.await;
+    }
     compactions.await;
     let made = made.await;
     locks::check(&cluster, programs, &violations).await;
@@ -299,6 +299,14 @@ async fn execute_plan(
     }
     convergence::check(&cluster, &violations).await;
     settle(&cluster, &mut all_files, &violations).await;
+    if plan.small && plan.shape.members.is_some() {
+        // The few operations of a small plan give an intruder little to work with before these reads.
+        cluster
+            .server_names()
+            .iter()
+            .filter(|server| world.is_up(server))
+            .for_each(|server| _ = world.intrude(server));
+    }
     // In half of the runs the users' snapshots are retained, and are read again after the full outage.
     let are_dropped = plan.seed.is_multiple_of(2);
     if are_dropped {
@@ -310,7 +318,9 @@ async fn execute_plan(
         // Data that was in those snapshots follows its storage class only now.
         convergence::check(&cluster, &violations).await;
     }
-    compaction::check(&cluster, &violations).await;
+    if begins(Phase::Compaction) {
+        compaction::check(&cluster, &violations).await;
+    }
     if stripes::losses::check(&cluster, &plan, &violations).await {
         settle(&cluster, &mut all_files, &violations).await;
     }
@@ -320,34 +330,47 @@ async fn execute_plan(
     // have the rest. Stopping or restarting one also changes the leader, and with it what the others have
     // received.
     let alone = plan.shape.masters == 1;
-    if alone {
-        log_agreement::check(&cluster, &violations);
-        end_marker::check(&cluster, &violations).await;
-    } else {
+    if !alone {
         one_log::check(&cluster, &violations).await;
-        log_agreement::check(&cluster, &violations);
+    }
+    log_agreement::check(&cluster, &violations);
+    if alone && begins(Phase::EndMarker) {
+        end_marker::check(&cluster, &violations).await;
     }
     once::check(&cluster, &violations);
     usage::check(&cluster, &violations);
     if plan.features().contains(&Feature::Quotas) {
         quotas::check(&cluster, &violations);
     }
-    let released = all_files.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
-    held::check(&cluster, plan.seed, released, &violations).await;
+    if begins(Phase::Held) {
+        let released = all_files.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
+        held::check(&cluster, plan.seed, released, &violations).await;
+    }
     linearizability::read_all(&cluster, &shared_names, &recorder).await;
-    if !violations.any() {
+    if plan.has_full_restart() && !violations.any() {
         // Everything acknowledged must also survive a simultaneous outage of all nodes.
         let unprivileged = cluster.start_unprivileged_client(permissions::unprivileged());
         let drawn = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
         let has_acls = plan.features().contains(&Feature::Acls);
-        let guarded =
-            permissions::prepare(&cluster.clients[0], &unprivileged, drawn, has_acls, &violations).await;
-        slow_writer::check(&cluster, plan.seed, &violations).await;
+        let (mut guarded, mut trashed) = (None, None);
+        if begins(Phase::Permissions) {
+            guarded =
+                permissions::prepare(&cluster.clients[0], &unprivileged, drawn, has_acls, &violations).await;
+        }
+        if begins(Phase::SlowWriter) {
+            slow_writer::check(&cluster, plan.seed, &violations).await;
+        }
         slow_server::check(&cluster, &plan, &violations).await;
-        full::check(&cluster, plan.seed, &violations).await;
-        half_freed::watch(&cluster, &violations).await;
-        let trashed = trash::prepare(&cluster, &violations).await;
-        let older = if alone { older_log::prepare(&cluster, plan.seed) } else { None };
+        if begins(Phase::Full) {
+            full::check(&cluster, plan.seed, &violations).await;
+        }
+        if begins(Phase::Trash) {
+            half_freed::watch(&cluster, &violations).await;
+            trashed = trash::prepare(&cluster, &violations).await;
+        }
+        let older =
+            if alone && begins(Phase::OlderLog) { older_log::prepare(&cluster, plan.seed) } else { None };
+        cluster.announce("full restart".into());
         if !restart_whole_cluster(&cluster, plan.shape.is_relaxed()).await {
             violations.add(progress::NAME, "the cluster is not ready again after a full outage");
         }
@@ -366,19 +389,23 @@ async fn execute_plan(
             one_log::check(&cluster, &violations).await;
         }
         log_agreement::check(&cluster, &violations);
-        let judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
-        (figures.ordered, figures.undecided) = (judgement.calls as u64, judgement.undecided as u64);
-        if alone && drain::check(&cluster, plan.seed, &violations).await {
+        figures.count(linearizability::check(&cluster, &shared_names, &recorder, &violations).await);
+        if alone && begins(Phase::Drain) && drain::check(&cluster, plan.seed, &violations).await {
             settle(&cluster, &mut all_files, &violations).await;
         } else if let Some(older) = older {
             older_log::check(&cluster, &older, STARTUP_TIMEOUT, &violations).await;
             settle(&cluster, &mut all_files, &violations).await;
         }
+    } else if !violations.any() {
+        figures.count(linearizability::check(&cluster, &shared_names, &recorder, &violations).await);
     }
     once::check(&cluster, &violations);
+    if begins(Phase::Forbidden) {
+        forbidden::check(&cluster, &violations).await;
+    }
     // These come last, because the cluster does not return to its earlier state.
     stripes::shrinking::check(&cluster, &plan, &violations).await;
-    if plan.has_phase(Phase::SplitBrain) && !violations.any() {
+    if begins(Phase::SplitBrain) && !violations.any() {
         nemesis::split_brain::run(&cluster, plan.seed, &violations).await;
         settle(&cluster, &mut all_files, &violations).await;
         hosts::check(&mut hosts, &violations).await;
@@ -386,7 +413,30 @@ async fn execute_plan(
         identical::check(&cluster, &violations);
         halts::check(&cluster, &violations);
     }
+    if begins(Phase::ExcessDamage) {
+        // That phase has its own operator, who accepts a loss only after the checker has seen it reported.
+        log_recovery.abort();
+        excess_damage::check(&cluster, &violations).await;
+    }
     figures
+}
+
+/// Starts the workload that a scheduled action stands for, if that workload checks its own results.
+fn start_task(
+    cluster: &Cluster,
+    action: &Injection,
+    violations: &Violations,
+) -> Option<impl Future<Output = ()> + use<>> {
+    let (world, cluster, violations) = (&cluster.world, cluster.clone(), violations.clone());
+    let until = world.now() + Span::from_ms(action.at_ms + action.for_ms);
+    let task = match action.fault {
+        Fault::StaleReads => world.spawn(stale_reads::run(cluster, until, violations)),
+        Fault::Reclaim => world.spawn(operator::reclaim_space(cluster, until)),
+        Fault::SharedFile => world.spawn(shared_file::run(cluster, until, violations)),
+        _ => return None,
+    };
+    // A panic has already ended the run.
+    Some(async { drop(task.await) })
 }
 
 /// Creates the directories in which several ordinary users create files.
@@ -406,112 +456,6 @@ async fn make_shared_directory(cluster: &Cluster, violations: &Violations) {
     if outcome != Outcome::Done {
         violations.add(progress::NAME, format!("cannot create {}: {}", shared::ROOT, outcome.brief()));
     }
-}
-
-/// The observers and settings of one user.
-struct Watched {
-    user: usize,
-    recorder: Recorder,
-    progress: Progress,
-    ledger: Ledger,
-    violations: Violations,
-    /// Whether deleted files stay in the trash until the end of the run.
-    keeps_trash: bool,
-    purged: early_deletion::PurgedPaths,
-    /// Storage options for the files of the POSIX workload.
-    storage: Storage,
-    /// The POSIX workload stops at this time, to leave time for the rest of the run.
-    quiescent_from: Time,
-}
-
-/// The models of a user's possible files: in the home directory, and in the POSIX and access workloads.
-type Files = (Model, Editor, Team);
-
-/// Runs one user's steps, and returns the models of the resulting files.
-async fn user(world: World, account: Account, steps: Vec<Step>, watched: Watched) -> (Files, Figures) {
-    let Watched {
-        user,
-        recorder,
-        progress,
-        ledger,
-        violations,
-        keeps_trash,
-        purged,
-        storage,
-        quiescent_from,
-    } = watched;
-    let client = &account.client;
-    let caller = format!("user{user}@{}", client.name());
-    let (mut model, mut editor) =
-        (Model::default(), Editor::new(format!("/desk{user}"), storage, keeps_trash));
-    let mut team = Team::new(format!("/team{user}"));
-    let mut figures = Figures::default();
-    let sets_times = |step: &Step| matches!(step.operation, Operation::PosixOp(PosixOp::Touch { .. }));
-    let has_precise_clock = steps.iter().any(sets_times);
-    for step in steps {
-        world.sleep(Span::from_ms(step.pause_ms)).await;
-        while !world.is_up(client.name()) {
-            world.sleep(Span::from_ms(20)).await;
-        }
-        // The checker of a workload that has its own model.
-        let checker = match step.operation {
-            Operation::PosixOp(_) => Some(posix::NAME),
-            Operation::Access(_) => Some(access::NAME),
-            _ => None,
-        };
-        if violations.any() || checker.is_some() && world.now() > quiescent_from {
-            break;
-        }
-        if step.operation.is_change() && model.is_at_pending_limit() {
-            continue;
-        }
-        if has_precise_clock {
-            set_clock(&world, client).await;
-        }
-        let shared = shared::is_shared(&step.operation);
-        progress.begins(user, step.operation.brief(), world.now());
-        let asked = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
-        let min = ledger.begin(&step.operation);
-        let purged_before = purged.count();
-        let outcome = match &step.operation {
-            Operation::PosixOp(posix_op) => editor.act(&account, posix_op).await,
-            Operation::Access(access_op) => team.act(&account, access_op).await,
-            operation => perform(&account, operation).await,
-        };
-        progress.ended(user);
-        violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, min));
-        match &outcome {
-            Outcome::Refused(_) => figures.refused += 1,
-            Outcome::Failed(_) => figures.failed += 1,
-            Outcome::Unknown(_) => figures.unknown += 1,
-            _ => figures.done += 1,
-        }
-        if keeps_trash && purged.count() == purged_before {
-            open_files::check(&step.operation, &outcome, &violations);
-        }
-        if let Some(asked) = asked {
-            recorder.answer(asked, &outcome);
-        }
-        match outcome {
-            Outcome::Broken(text) => violations.add(checker.unwrap_or("no-wrong-bytes"), text),
-            _ if checker.is_some() => {}
-            Outcome::Refused(_) if purged.prevents(&step.operation) => {}
-            // A single user's model cannot know about concurrent changes by others.
-            _ if shared || is_log(&step.operation) => {}
-            outcome => {
-                violations.add_err("namespace", model.learn(&step.operation, &outcome));
-            }
-        }
-    }
-    editor.forget_lease();
-    ((model, editor, team), figures)
-}
-
-/// Makes a client stamp its requests with nanoseconds, as a mount does. A restarted client has forgotten that.
-async fn set_clock(world: &World, client: &ClientHandle) {
-    let at_zero = world.wall_clock(client.name()).at_zero.into();
-    // This fails only if the client is down.
-    let _ = client.call(ClientRequest::SetClock { at_zero, is_precise: true }).await;
 }
 
 /// Reads all files and compares them with the models.

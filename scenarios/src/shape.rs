@@ -148,6 +148,18 @@ impl Shape {
         shape
     }
 
+    /// Restores the default timeouts, except the retention times and the expiry of uploads.
+    pub(crate) fn use_shipped_timeouts(&mut self) {
+        macro_rules! restore {
+            ($part:ident: $($field:ident),*) => { $(self.$part.$field = Shape::default().$part.$field;)* };
+        }
+        restore!(master: heartbeat_ms, dead_after_ms, block_report_ms, lease_ms, seal_grace_ms, seal_timeout_ms);
+        restore!(master: startup_grace_ms, repair_delay_ms, repair_timeout_ms);
+        restore!(chunkserver: reconnect_ms, copy_timeout_ms, lazy_sync_ms, tail_idle_ms);
+        restore!(client: request_timeout_ms, operation_deadline_ms, retry_ms, read_timeout_ms, append_timeout_ms);
+        (self.master.upload_expiry_ms, self.client.keep_upload_ms) = (30_000, 5_000);
+    }
+
     /// Returns how many servers may lose their data without losing acknowledged bytes. That is none if a
     /// write quorum is 1, and otherwise one, because a seal guarantees only two replicas (chunk protocol,
     /// rule 7).

@@ -85,6 +85,8 @@ pub struct Summary {
     pub memory_mib: Vec<u64>,
     /// Counts of the injected faults, by kind.
     pub faults: BTreeMap<String, u64>,
+    /// The number of checks that each exemption skipped.
+    pub exemptions: BTreeMap<String, u64>,
     /// Requests, records and rare branches, and how often each was reached in this process.
     pub marks: BTreeMap<String, u64>,
     /// The pairs of feature and fault that no run combined.
@@ -130,14 +132,16 @@ fn run_seeds(
     sum.into_inner().unwrap_or_else(PoisonError::into_inner).finish(started.elapsed())
 }
 
-/// The command that runs one seed again with its whole trace.
+/// The command that runs one seed again.
 pub fn replay_command(seed: u64, profile: Profile) -> String {
     format!("cargo run --release -p scenarios --bin cairn-sim -- replay --seed {seed} --profile {profile}")
 }
 
-/// Returns the current git commit, or "unknown" outside a repository.
+/// Returns the commit of the sources that this program was built from, as they are now, or "unknown" outside a repository.
 pub fn commit() -> String {
-    let asked = std::process::Command::new("git").args(["rev-parse", "--short=12", "HEAD"]).output();
+    let asked = std::process::Command::new("git")
+        .args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "--short=12", "HEAD"])
+        .output();
     match asked {
         Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         _ => "unknown".to_owned(),
@@ -191,6 +195,9 @@ impl Totals {
         summary.ordered += figures.ordered;
         summary.records += figures.records;
         summary.undecided += figures.undecided;
+        for (name, count) in report.exemptions {
+            *summary.exemptions.entry(name).or_default() += count;
+        }
         self.faults += report.faults;
         self.combinations.add(&report.features, &report.injected);
         self.simulated_ms += figures.simulated_ms;

@@ -66,7 +66,7 @@ fn overflowing_range_of_seeds_is_rejected() {
 #[test]
 fn control_characters_in_a_trace_are_escaped() {
     // The paths of a mount contain a NUL.
-    let mut traces = (1..=10).map(|seed| run(&format!("replay --profile hosts --seed {seed}")).1);
+    let mut traces = (1..=10).map(|seed| run(&format!("replay --full --profile hosts --seed {seed}")).1);
     let trace = traces.find(|trace| trace.contains(r"\u{0}file-")).expect("an escaped NUL");
     assert!(!trace.contains(|c: char| c.is_control() && c != '\n'));
 }

@@ -1,6 +1,11 @@
 //! Sweeps over many seeds, in which no invariant may be violated. `SEEDS` is the total number: half use the
 //! profile `all`, and the rest are spread over the other profiles.
 
+use std::io::Write as _;
+
+use scenarios::explain::Run;
+use scenarios::sweep::replay_command;
+
 use super::*;
 
 fn number(variable: &str) -> Option<u64> {
@@ -15,20 +20,33 @@ fn share(profile: Profile, all: u64) -> u64 {
 
 fn run_profile(profile: Profile, seeds: u64) {
     if let Some(seed) = number("SEED") {
-        let report = run(&Plan::draw(seed, profile), None, TraceMode::Full);
-        let broken: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
+        let run = Run::of(&Plan::draw(seed, profile), None);
+        let broken: Vec<String> = run.report.violations.iter().map(ToString::to_string).collect();
+        let (digest, replay) = (run.digest(), replay_command(seed, profile));
         assert!(
             broken.is_empty(),
-            "{}\nseed {seed}, commit {}:\n{}",
-            report.trace,
+            "{digest}seed {seed}, commit {}:\n{}\n{replay} --full",
             commit(),
             broken.join("\n")
         );
         return;
     }
+    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let what =
-        Sweep { first: 1, seeds: number("SEEDS").map_or(seeds, |all| share(profile, all)), jobs: 1, profile };
+        Sweep { first: 1, seeds: number("SEEDS").map_or(seeds, |all| share(profile, all)), jobs, profile };
     let summary = sweep(what, |_| {});
+    let count = |fault: &str| summary.faults[fault];
+    // The test harness would capture `eprintln!`.
+    let line = format!(
+        "profile {profile}: {} seeds, {} partitions, {} crashes, {} power cuts, {} bit flips, {} checks skipped\n",
+        summary.runs,
+        count("partitions"),
+        count("kills"),
+        count("power cuts"),
+        count("bit flips"),
+        summary.exemptions.values().sum::<u64>()
+    );
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
     let failing: Vec<String> = summary
         .failing
         .iter()
@@ -93,7 +111,7 @@ fn old_disks() {
 
 #[test]
 fn short() {
-    run_profile(Profile::Short, 10);
+    run_profile(Profile::Short, 3_000);
 }
 
 #[test]
@@ -113,7 +131,7 @@ fn kept() {
 
 #[test]
 fn everything() {
-    run_profile(Profile::All, 4);
+    run_profile(Profile::All, 10);
 }
 
 #[test]

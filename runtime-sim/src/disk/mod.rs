@@ -39,6 +39,7 @@ mod pieces;
 mod volume;
 
 use cairn_core::disk::DiskRequest;
+use cairn_core::id::ProcessId;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 
@@ -76,6 +77,28 @@ pub enum DamageKind {
     Wipe,
     /// A sync failed, and unsynced writes were marked clean.
     SyncFailed,
+}
+
+/// A disk operation that failed by injection.
+#[derive(Clone, Debug)]
+pub struct IoError {
+    pub at: Time,
+    /// The process that issued it.
+    pub process: ProcessId,
+    pub volume: u16,
+    pub request: DiskRequest,
+}
+
+impl IoError {
+    /// Returns the affected file or directory, which is the empty string for a whole volume.
+    pub fn path(&self) -> &str {
+        self.request.path().map_or("", |path| &path.name)
+    }
+
+    /// Returns whether the failure left the disk as it was.
+    pub fn is_read(&self) -> bool {
+        matches!(self.request, DiskRequest::Read { .. } | DiskRequest::List(_) | DiskRequest::Stamp(_))
+    }
 }
 
 /// Returns a random latency for an operation.

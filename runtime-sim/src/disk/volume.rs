@@ -55,8 +55,8 @@ pub(crate) struct ExecContext<'a> {
     pub(crate) counts: &'a mut FaultCounts,
     /// Set if a failed sync may have lost writes permanently.
     pub(crate) sync_lost: bool,
-    /// The path of an operation that failed by injection, unless it was a listing.
-    pub(crate) failed: Option<Arc<str>>,
+    /// The operation, if it failed by injection.
+    pub(crate) failed: Option<DiskRequest>,
 }
 
 impl Volume {
@@ -79,8 +79,7 @@ impl Volume {
     ) -> DiskResult {
         if let Some(error) = self.draw_error(&request, mark, context) {
             context.counts.io_errors += 1;
-            let is_list = matches!(request, DiskRequest::List(_));
-            context.failed = request.path().filter(|_| !is_list).map(|path| path.name.clone());
+            context.failed = Some(request);
             return Err(error);
         }
         match request {

@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Time;
 
 use super::{State, World};
-use crate::disk::{Damage, DamageKind, Volume};
+use crate::disk::{Damage, DamageKind, IoError, Volume};
 use crate::event::Event;
 use crate::node::NodeIx;
 use crate::options::DiskFaults;
@@ -302,12 +302,11 @@ impl World {
         self.lock().damage.clone()
     }
 
-    /// Returns whether an injected error ever failed one of a node's operations, other than a listing, on a
-    /// volume and path for which `is` holds.
-    pub fn any_failed(&self, name: &str, is: impl Fn(u16, &str) -> bool) -> bool {
+    /// Returns whether `is` holds for any injected error of a node. `is` must not use the world.
+    pub fn any_failed(&self, name: &str, is: impl Fn(&IoError) -> bool) -> bool {
         let state = self.lock();
         let ix = state.ix(name);
-        state.failed_paths.iter().any(|(node, volume, path)| *node == ix && is(*volume, path))
+        state.io_errors.iter().any(|(node, error)| *node == ix && is(error))
     }
 
     /// Returns the corruption and bad sectors that have not been overwritten or removed.

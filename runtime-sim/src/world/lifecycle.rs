@@ -50,8 +50,18 @@ impl World {
     }
 
     fn start_master_with(&self, name: &str, config: MasterConfig, joins: bool, masters: Vec<Address>) {
+        self.start_machine(name, 1, self.master_factory(config, joins, masters));
+    }
+
+    /// Returns a function that creates the state machine of each new process of a master.
+    pub fn master_factory(
+        &self,
+        config: MasterConfig,
+        joins: bool,
+        masters: Vec<Address>,
+    ) -> impl Fn(&ProcessParams) -> Master + Send + use<> {
         let (members, max_level) = (self.lock().options.members, self.inner.max_level.clone());
-        self.start_machine(name, 1, move |birth| {
+        move |birth| {
             let max_level = config.max_level.min(max_level.load(Ordering::Relaxed));
             let mut secret = Secret([0; 32]);
             let mut rng = Rng::stream(birth.seed, "secret of chunk tokens");
@@ -68,7 +78,7 @@ impl World {
                 // Simulated clients do not authenticate to the master.
                 access: members.map(|members| Access { closed: false, private: members.private, secret }),
             })
-        });
+        }
     }
 
     /// Starts a chunkserver with blank volumes.
@@ -216,6 +226,11 @@ impl World {
     /// Returns whether a node is running and not paused.
     pub fn is_up(&self, name: &str) -> bool {
         self.state(name) == NodeState::Up
+    }
+
+    /// Returns the id of a node's latest process.
+    pub fn process(&self, name: &str) -> ProcessId {
+        self.lock().node(name).process
     }
 
     /// Returns a node's current boot id.
@@ -391,7 +406,7 @@ impl World {
     }
 
     /// Returns the node and the reason of each failure halt so far.
-    pub fn failures(&self) -> Vec<(String, String)> {
+    pub fn failures(&self) -> Vec<(String, ProcessId, String)> {
         self.lock().failures.clone()
     }
 
@@ -408,7 +423,7 @@ impl World {
         let how = if failed { "fails" } else { "ends" };
         state.trace.line(now, &name, format_args!("! {how}: {reason}"));
         if failed {
-            state.failures.push((name.to_string(), reason.clone()));
+            state.failures.push((name.to_string(), state.nodes[usize::from(ix)].process, reason.clone()));
         }
         state.end_process(now, ix, NodeState::Halted { reason, failed }, false);
     }

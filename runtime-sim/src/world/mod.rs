@@ -7,7 +7,7 @@ mod recovery_check;
 mod watch;
 
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -79,9 +79,8 @@ pub(crate) struct State {
     pub(crate) faults: FaultCounts,
     pub(crate) damage: Arc<Vec<Damage>>,
     /// The node and the reason of each failure halt.
-    failures: Vec<(String, String)>,
-    /// The paths on which an injected error failed an operation other than a listing.
-    pub(crate) failed_paths: BTreeSet<(NodeIx, u16, Arc<str>)>,
+    failures: Vec<(String, cairn_core::id::ProcessId, String)>,
+    pub(crate) io_errors: Vec<(NodeIx, crate::IoError)>,
     pub(crate) watches_messages: bool,
     pub(crate) watches_effects: bool,
     pub(crate) stopping: bool,
@@ -164,7 +163,7 @@ impl World {
             faults: FaultCounts::default(),
             damage: Arc::default(),
             failures: Vec::new(),
-            failed_paths: BTreeSet::new(),
+            io_errors: Vec::new(),
             watches_messages: false,
             watches_effects: false,
             stopping: false,

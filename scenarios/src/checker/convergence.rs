@@ -25,6 +25,7 @@ const POLL_INTERVAL: Span = Span::from_ms(500);
 /// Waits until the cluster has converged, and reports what is wrong if it does not.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
+    skip_idle_time(cluster);
     let start = world.now();
     let (mut until, mut left) = (start + WITHIN + rounds(cluster), u64::MAX);
     let mut last;
@@ -55,6 +56,15 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         }
         let seconds = world.now().since(start).as_ms() / 1000;
         violations.add(checker, format!("{seconds} s after healing: {text}"));
+    }
+}
+
+/// Lets the chunkservers' clocks jump to when they seal idle tails, if a run cannot wait that long.
+fn skip_idle_time(cluster: &Cluster) {
+    let idle = Span::from_ms(cluster.shape.chunkserver.tail_idle_ms);
+    for server in cluster.server_names().iter().filter(|_| idle > WITHIN) {
+        cluster.record_clock_jump(server);
+        cluster.world.jump_clock(server, idle);
     }
 }
 

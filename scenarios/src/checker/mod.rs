@@ -16,4 +16,44 @@ pub use self::chunks::*;
 pub use self::files::*;
 pub use self::masters::*;
 pub use self::servers::*;
+use crate::cluster::Cluster;
+use crate::violation::Violations;
 pub use crate::workload::checker::{durability, health, namespace, permissions};
+
+/// Starts the checkers that observe a whole run and need nothing but the cluster.
+pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
+    ack_durability::watch(cluster, violations);
+    alarms::watch(cluster, violations);
+    counted_replicas::watch(cluster, violations);
+    claims::watch(cluster, violations);
+    commits::watch(cluster, violations);
+    committed::watch(cluster, violations);
+    drops::watch(cluster, violations);
+    batch_headers::watch(cluster, violations);
+    stripes::watch(cluster, violations);
+    halts::watch(cluster, violations);
+    journals::watch(cluster, violations);
+    liveness::watch(cluster, violations);
+    log_agreement::watch(cluster, violations);
+    stale_leader::watch(cluster, violations);
+    one_leader::watch(cluster, violations);
+    one_log::watch(cluster, violations);
+    one_primary::watch(cluster, violations);
+    placement::watch(cluster, violations);
+    primaries::watch(cluster, violations);
+    durable_votes::watch(cluster, violations);
+    purges::watch(cluster, violations);
+    quarantine::watch(cluster, violations);
+    removed::watch(cluster, violations);
+    leader_disk::watch(cluster, violations);
+    seal_basis::watch(cluster, violations);
+    serves_all::watch(cluster, violations);
+    sessions::watch(cluster, violations);
+    tokens::watch(cluster, violations);
+    usage::watch(cluster, violations);
+    versions::watch(cluster, violations);
+    votes::watch(cluster, violations);
+    master_recovery::watch(cluster, violations);
+    quorums::watch(cluster, violations);
+    references::watch(cluster, violations);
+}

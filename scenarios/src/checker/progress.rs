@@ -11,9 +11,11 @@ use crate::violation::Violations;
 
 pub const NAME: &str = "progress";
 
-/// The time limit for an operation in the absence of faults. It is several times the operation's own
-/// deadline, which is 4 to 8 s per step.
+/// The time limit for an operation in the absence of faults. An operation has several steps, each with the client's
+/// deadline, so a long deadline extends the limit.
 const WITHIN: Span = Span::from_ms(60_000);
+
+const MIN_DEADLINES: u64 = 3;
 
 const POLL_INTERVAL: Span = Span::from_ms(1_000);
 
@@ -50,18 +52,18 @@ impl Progress {
     }
 
     /// Polls until the workload is over. Must be started after the faults have ended.
-    pub async fn watchdog(self, world: World, violations: Violations) {
-        let healed = world.now();
+    pub async fn watchdog(self, world: World, deadline_ms: u64, violations: Violations) {
+        let (healed, limit) = (world.now(), WITHIN.max(Span::from_ms(MIN_DEADLINES * deadline_ms)));
         while !self.lock().over {
-            self.check(healed, world.now(), &violations);
+            self.check(healed, world.now(), limit, &violations);
             world.sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn check(&self, healed: Time, now: Time, violations: &Violations) {
+    fn check(&self, healed: Time, now: Time, limit: Span, violations: &Violations) {
         for (user, doing) in &self.lock().doing {
-            if now.since(doing.since.max(healed)) > WITHIN {
-                let seconds = WITHIN.as_ms() / 1000;
+            if now.since(doing.since.max(healed)) > limit {
+                let seconds = limit.as_ms() / 1000;
                 violations.add(
                     NAME,
                     format!("user {user} has waited for more than {seconds} s for {}", doing.what),

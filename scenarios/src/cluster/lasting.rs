@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cluster, lock};
+use crate::masters::is_master;
 
 #[derive(Default)]
 pub(super) struct Lasting {
@@ -21,12 +22,17 @@ impl Cluster {
         lock(&self.memory).lasting.lost.insert(server.to_owned());
     }
 
+    /// Allows a node to start again.
+    pub(crate) fn forget_loss(&self, node: &str) {
+        lock(&self.memory).lasting.lost.remove(node);
+    }
+
     pub(crate) fn is_lost(&self, node: &str) -> bool {
         lock(&self.memory).lasting.lost.contains(node)
     }
 
     pub(super) fn lost_servers(&self) -> usize {
-        lock(&self.memory).lasting.lost.len()
+        lock(&self.memory).lasting.lost.iter().filter(|node| !is_master(node)).count()
     }
 
     /// Starts a node that is down, unless it is lost.

@@ -1,7 +1,6 @@
 //! Formats an event as one line, with node names and chunk numbers in place of long identifiers.
 
 use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
-use cairn_core::disk::DiskOk;
 use cairn_core::id::{ChunkUuid, ServerId};
 use cairn_core::mount::QueueReport;
 use runtime_sim::peer_messages::shown;
@@ -20,14 +19,7 @@ pub fn words(record: &Record, subjects: &Subjects, happening: &TraceEvent) -> St
                 _ => String::new(),
             }
         }
-        What::DiskEnded { result, .. } => match result {
-            Ok(DiskOk::Done) => "done".into(),
-            Ok(DiskOk::Data(data)) => format!("at={} len={}", data.offset, data.len()),
-            Ok(DiskOk::Entries(entries)) => format!("entries={}", entries.len()),
-            Ok(DiskOk::Stamp(_)) => "stamped".into(),
-            Ok(DiskOk::Space { free, .. }) => format!("free={free}"),
-            Err(error) => format!("error: {error}"),
-        },
+        What::DiskEnded { result, .. } => runtime_sim::disk_result(result),
         What::Called { request: Some(request), .. } => call(request),
         What::Called { request: None, call } => format!("{call}"),
         What::PeerLost { .. } => "connection lost".into(),

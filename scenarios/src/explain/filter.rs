@@ -35,10 +35,10 @@ pub enum Unknown {
         known: Vec<String>,
     },
     /// The run never names the path.
-    #[error("the run never uses {0}; replay it without --file to see its paths")]
+    #[error("the run never uses {0}; replay it with --full to see its paths")]
     File(String),
     /// The run never grants the chunk.
-    #[error("the run has no {0}; replay it without --chunk to see which chunks it has")]
+    #[error("the run has no {0}; replay it with --full to see which chunks it has")]
     Chunk(ChunkId),
 }
 

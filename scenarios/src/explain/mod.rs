@@ -6,6 +6,7 @@
 
 pub mod calls;
 pub mod data;
+mod digest;
 pub mod event_text;
 pub mod filter;
 pub mod focus;

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::client::Client;
 use cairn_core::error::{ClientError, MasterError};
+use cairn_core::master::Master;
 use cairn_core::mount::DelegationCall;
 use cairn_core::mount::write_path::{FileCall, Target};
 
 use super::Hosts;
 use super::model::Tag;
+use crate::cluster::root;
 
 /// The changes that a host's programs have made to files, by their call numbers.
 #[derive(Default)]
@@ -129,6 +131,9 @@ impl Hosts {
         if self.hosts[host].changes.is_fenced && synced.is_ok() {
             return Err(format!("a sync of {file:?} succeeded after an unacknowledged loss"));
         }
+        if synced.is_ok() && self.shares_files {
+            self.check_committed(host, target, file).await?;
+        }
         let unsynced = &mut self.hosts[host].changes.unsynced;
         match synced {
             Ok(_) => self.judge.synced(&unsynced.remove(&file).unwrap_or_default())?,
@@ -136,5 +141,35 @@ impl Hosts {
             Err(_) => {}
         }
         Ok(())
+    }
+
+    /// Checks that a master already has the file as the host sees it. A crash would reveal that only within milliseconds.
+    async fn check_committed(&mut self, host: usize, target: Target, file: Tag) -> Result<(), String> {
+        for other in (0..self.hosts.len()).filter(|other| *other != host) {
+            if self.update_delegation_state(other)? {
+                // Its queue may change the file at any moment.
+                return Ok(());
+            }
+        }
+        let stored = |master: &Master| {
+            let status = master
+                .catalog()
+                .stat_file(&root(), target.file)
+                .ok()
+                .filter(|_| master.is_ready() || master.standing().leader != 0)?;
+            Some((status.length, status.modified_at()))
+        };
+        let copies: Option<Vec<_>> =
+            self.cluster.masters().iter().map(|name| self.cluster.inspect_master(name, stored)).collect();
+        let copies = copies.unwrap_or_default().into_iter().flatten().collect::<Vec<_>>();
+        if copies.is_empty() || self.unsettled.contains(&file) || self.torn.contains(&file) {
+            return Ok(());
+        }
+        match self.hosts[host].mount.look(target.file.0, false).await {
+            Ok(seen) if !copies.contains(&(seen.length, seen.modified)) => {
+                Err(format!("a sync of {file:?} succeeded with {seen:?}, but the masters had {copies:?}"))
+            }
+            _ => Ok(()),
+        }
     }
 }

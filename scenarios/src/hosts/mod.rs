@@ -43,8 +43,9 @@ use crate::workload::perform::{Answer, master};
 const NAME: &str = "hosts";
 const MOUNTED: &str = "/mounted";
 
-/// Maximum number of calls in one run.
+/// Maximum number of calls in a full-size run, and in a small one.
 const CALLS: u64 = 250;
+const SMALL_CALLS: u64 = 80;
 
 /// After healing, everything must be readable within this time.
 const WITHIN: Span = Span::from_ms(35_000);
@@ -73,6 +74,8 @@ pub struct Hosts {
     keeps: bool,
     /// For each host, whether its mount uses directory delegations.
     write_back: Vec<bool>,
+    /// Whether the programs concentrate on two files, and take shorter turns.
+    shares_files: bool,
     /// Whether operators stop mounts cleanly.
     stops_mounts: bool,
     /// The end of the latest fault of a host, or stall of the masters.
@@ -101,6 +104,7 @@ pub fn follow(
     let task = injection.map(|injection| {
         let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
         let (at, lasts) = (Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
+        let max_calls = if plan.small { SMALL_CALLS } else { CALLS };
         let allows_write_back = plan.allows_write_back();
         let others = || plan.injections.iter().filter(|injection| !is_mounts(injection));
         let is_calm = others().all(|injection| is_harmless(&injection.fault));
@@ -115,6 +119,7 @@ pub fn follow(
             Fault::Mounts { write_back } => Some(write_back.clone()),
             _ => None,
         };
+        let shares_files = plan.small && rng.chance(1, 2);
         let count = modes.as_ref().map_or_else(|| 2 + rng.below(2) as usize, Vec::len);
         let start = |host| cluster.start_host(&format!("host{host}"), identity.clone());
         let clients: Vec<ClientHandle> = (0..count).map(start).collect();
@@ -123,7 +128,7 @@ pub fn follow(
             cluster.world.sleep(at).await;
             let until = cluster.world.now() + lasts;
             let mut hosts = Hosts::begin(cluster, clients, identity, rng, keeps, until).await?;
-            hosts.stops_mounts = modes.is_some();
+            (hosts.stops_mounts, hosts.shares_files) = (modes.is_some(), shares_files);
             let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
             hosts.write_back = modes.into_iter().map(|mode| mode && allows_write_back).collect();
             (hosts.revocations, hosts.is_calm) = (revocations, is_calm);
@@ -132,7 +137,7 @@ pub fn follow(
                 let clients = hosts.clients.iter().map(|client| client.name().to_owned()).collect();
                 hosts.cluster.world.spawn(operator.work(hosts.cluster.clone(), clients, hosts.names, until))
             });
-            violations.add_err(NAME, hosts.work(until).await);
+            violations.add_err(NAME, hosts.work(until, max_calls).await);
             if let Some(operating) = operating {
                 let _ = operating.await;
             }
@@ -241,6 +246,7 @@ impl Hosts {
             is_alone: false,
             is_stall_due: false,
             write_back: Vec::new(),
+            shares_files: false,
             stops_mounts: false,
             disturbed_until: None,
             unpacked: None,
@@ -254,12 +260,13 @@ impl Hosts {
     }
 
     /// Lets one host at a time make a few consecutive calls.
-    async fn work(&mut self, until: Time) -> Result<(), String> {
+    async fn work(&mut self, until: Time, max_calls: u64) -> Result<(), String> {
         let world = self.cluster.world.clone();
-        let (pause_ms, mut calls) = (until.since(world.now()).as_ms() * 10 / CALLS, 0);
-        while world.now() < until && calls < CALLS && !self.judge.has_too_many_unknowns() {
+        let (max_burst, pauses) = if self.shares_files { (4, 3) } else { (12, 10) };
+        let (pause_ms, mut calls) = (until.since(world.now()).as_ms() * pauses / max_calls, 0);
+        while world.now() < until && calls < max_calls && !self.judge.has_too_many_unknowns() {
             let host = self.rng.below(self.hosts.len() as u64) as usize;
-            for _ in 0..1 + self.rng.below(12) {
+            for _ in 0..1 + self.rng.below(max_burst) {
                 if !self.judge.has_too_many_unknowns() && world.now() < until && self.is_available(host)? {
                     calls += 1;
                     self.turn(host).await.map_err(|text| format!("on host{host}, {text}"))?;
@@ -271,7 +278,7 @@ impl Hosts {
             self.stall_during_recall(host).await?;
             if self.is_stop_due(host)? {
                 self.stop(host).await.map_err(|text| format!("on host{host}, {text}"))?;
-            } else {
+            } else if !self.shares_files || self.rng.chance(1, 4) {
                 self.trouble(host, until)?;
             }
             self.follow_up(until).await?;

@@ -1,6 +1,7 @@
 //! Generates the programs' calls and checks their results.
 
 mod paths;
+mod sharing;
 mod stop;
 mod trees;
 
@@ -105,6 +106,9 @@ impl Hosts {
         if self.rng.chance(1, 8) {
             self.hosts[host].mount.renew_locks();
             return Ok(());
+        }
+        if self.shares_files {
+            return self.use_shared_file(host).await;
         }
         if self.rng.chance(1, 12) {
             return self.unpack(host).await;
@@ -323,18 +327,24 @@ impl Hosts {
                 let done = self.hosts[host].mount.resize(handle.target(), length, now).await;
                 self.changed(host, (number, tag), Call::Resize(tag, length, now), done).await.map(drop)
             }
-            14 if self.send(host, (number, tag)).await? => {
-                // Shortly before now, or around 1970.
-                let base = if self.rng.chance(1, 2) { now.as_nanos() } else { 20_000_000_000 };
-                let at = self.hosts[host].mount.storable(base - i128::from(self.rng.below(100_000_000_000)));
-                let done = self.hosts[host].mount.touch(number, at).await;
-                self.learn(host, Call::Touch(tag, at), heard(&done, |()| CallResult::Done))
-            }
-            12..=14 => Ok(()),
+            14 => self.touch(host, handle).await,
+            12 | 13 => Ok(()),
             15 if self.rng.chance(1, 4) => self.contend(host, handle).await,
             15 | 16 => self.lock(host, handle).await,
             _ => self.close(host, handle).await,
         }
+    }
+
+    async fn touch(&mut self, host: usize, Handle { number, tag, .. }: Handle) -> Result<(), String> {
+        let now = self.hosts[host].mount.wall();
+        if !self.send(host, (number, tag)).await? {
+            return Ok(());
+        }
+        // Shortly before now, or around 1970.
+        let base = if self.rng.chance(1, 2) { now.as_nanos() } else { 20_000_000_000 };
+        let at = self.hosts[host].mount.storable(base - i128::from(self.rng.below(100_000_000_000)));
+        let done = self.hosts[host].mount.touch(number, at).await;
+        self.learn(host, Call::Touch(tag, at), heard(&done, |()| CallResult::Done))
     }
 
     /// Returns whether the file is still usable.

@@ -193,6 +193,8 @@ pub enum Fault {
     /// All masters go down, and an operator forces the cluster to continue with one that has the complete
     /// log. The others restart at the end.
     GivenUp,
+    /// An operator removes the last master from the Raft group. After healing, it joins again with a blank disk.
+    RemoveMaster,
     /// All masters go down. The first restarts on a blank disk, with the settings with which it created the
     /// cluster. The others restart at the end.
     BlankFounder,
@@ -251,6 +253,12 @@ pub enum Fault {
     Locks,
     /// Not a fault: programs on one host write to the same files through a mount, whose flushes often fail.
     Writers,
+    /// Not a fault: users on several hosts write to one file, see [`crate::checker::shared_file`].
+    SharedFile,
+    /// Not a fault: an operator keeps freeing whatever the users no longer need.
+    Reclaim,
+    /// A client reads from a follower, which is sometimes cut off: see [`crate::checker::stale_reads`].
+    StaleReads,
     /// Applications use mounts on several hosts: see [`crate::hosts`]. The seed selects one mode for all.
     Hosts,
     /// As `Hosts`, and operators also stop mounts cleanly.
@@ -312,12 +320,16 @@ macro_rules! named {
             | Fault::CheckpointRot
             | Fault::OldDisks { .. }
             | Fault::GivenUp
+            | Fault::RemoveMaster
             | Fault::BlankFounder
             | Fault::Busy { .. }
             | Fault::SetClass { .. }
             | Fault::Snapshot
             | Fault::Locks
             | Fault::Writers
+            | Fault::SharedFile
+            | Fault::Reclaim
+            | Fault::StaleReads
             | Fault::Hosts
             | Fault::Mounts { .. }
             | Fault::PauseAllMasters

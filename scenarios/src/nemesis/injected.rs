@@ -4,23 +4,39 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use cairn_core::time::Time;
 use runtime_sim::FaultCounts;
 
 use super::{Fault, Target};
-use crate::cluster::lock;
+use crate::cluster::{Cluster, lock};
 
 /// The kinds of faults that have been injected so far.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Injected(Arc<Mutex<BTreeSet<String>>>);
+pub(crate) struct Injected {
+    kinds: Arc<Mutex<BTreeSet<String>>>,
+    timeline: Arc<Mutex<Vec<(Time, String)>>>,
+}
+
+impl Cluster {
+    /// Adds the start of a fault or a phase to the trace and to the report.
+    pub(crate) fn announce(&self, text: String) {
+        self.world.note(&text);
+        lock(&self.injected.timeline).push((self.world.now(), text));
+    }
+}
 
 impl Injected {
+    pub(crate) fn timeline(&self) -> Vec<(Time, String)> {
+        lock(&self.timeline).clone()
+    }
+
     pub(crate) fn record(&self, kind: &str) {
-        lock(&self.0).insert(kind.to_owned());
+        lock(&self.kinds).insert(kind.to_owned());
     }
 
     /// Returns the recorded kinds, without those that only set a trigger that never fired.
     pub(crate) fn confirmed_by(&self, counts: &FaultCounts) -> BTreeSet<String> {
-        let mut kinds = lock(&self.0).clone();
+        let mut kinds = lock(&self.kinds).clone();
         kinds.retain(|kind| match kind.as_str() {
             "crash-point" => counts.crash_points > 0,
             "garble" => counts.corrupted_frames > 0,
@@ -39,6 +55,9 @@ impl Fault {
             Fault::Snapshot
             | Fault::Locks
             | Fault::Writers
+            | Fault::SharedFile
+            | Fault::Reclaim
+            | Fault::StaleReads
             | Fault::Hosts
             | Fault::Mounts { .. }
             | Fault::Compact { .. }

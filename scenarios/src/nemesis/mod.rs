@@ -19,6 +19,7 @@ pub use cue::{Cue, CueWatcher};
 pub(crate) use disk::{hang_lists, hide_volume, is_hidden, restore as restore_disks};
 pub use fault::Fault;
 pub(crate) use injected::Injected;
+pub(crate) use process::bring_down;
 pub(crate) use schedule::chaos;
 pub use target::Target;
 
@@ -76,6 +77,9 @@ impl Fault {
             Fault::Snapshot
             | Fault::Locks
             | Fault::Writers
+            | Fault::SharedFile
+            | Fault::Reclaim
+            | Fault::StaleReads
             | Fault::Hosts
             | Fault::Mounts { .. }
             | Fault::Compact { .. } => None,
@@ -84,6 +88,7 @@ impl Fault {
             | Fault::SetClass { .. }
             | Fault::KeepSnapshots { .. }
             | Fault::WrongTime { .. }
+            | Fault::RemoveMaster
             | Fault::Drain { .. } => operator::injection(self, cluster),
             Fault::Stall { .. }
             | Fault::Zombie { .. }

@@ -130,7 +130,8 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
     cluster.decide_restore(async move {
         let has_ended = || !matches!(world.state(&survivor), NodeState::Up | NodeState::Paused);
         world.eventually(ACCEPT_BACKUP_TIMEOUT, has_ended).await;
-        let is_refusal = |(node, why): &(String, String)| *node == survivor && why.contains(ADOPTION_REFUSED);
+        let is_refusal =
+            |(node, _, why): &(String, _, String)| *node == survivor && why.contains(ADOPTION_REFUSED);
         if world.failures().last().is_some_and(is_refusal) {
             // The others restarted in time, so no master was abandoned.
             seen.take_abandoned_masters();

@@ -1,12 +1,15 @@
-//! Injects operator actions: adding, moving and draining servers, and changing storage classes, snapshot schedules
+//! Injects operator actions: adding, moving and draining servers, removing a master, and changing storage classes, snapshot schedules
 //! and wall clocks.
 
 use cairn_core::chunkserver::Chunkserver;
+use cairn_core::id::Address;
 use cairn_core::message::{Keeping, MasterRequest, Schedule, StorageClass};
 
 use super::{Fault, Undo, on_end, restart_on_end, send_master_request};
 use crate::checker::{classes, schedules};
 use crate::cluster::Cluster;
+use crate::masters::master_name;
+use crate::workload::perform::master;
 
 pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
@@ -36,6 +39,13 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::WrongTime { ahead_hours } => {
             schedules::set_clocks(cluster, *ahead_hours);
             return on_end(|cluster| schedules::set_clocks(cluster, 0));
+        }
+        Fault::RemoveMaster => {
+            let (name, client) = (master_name(cluster.shape.masters - 1), cluster.clients[0].clone());
+            let request = MasterRequest::RemoveMaster { address: Address::new(&name) };
+            cluster.record_abandoned_masters(&[name]);
+            // Whatever the outcome, the master's disk is replaced afterwards.
+            cluster.decide_restore(async move { drop(master(&client, request).await) });
         }
         fault => {
             let node = cluster.resolve(fault.target());

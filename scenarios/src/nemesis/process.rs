@@ -56,7 +56,7 @@ fn long_pause(cluster: &Cluster, nodes: Vec<String>) -> Undo {
 }
 
 /// Kills the process or, with `power`, cuts the machine's power.
-pub(super) fn bring_down(cluster: &Cluster, node: &str, power: bool) {
+pub(crate) fn bring_down(cluster: &Cluster, node: &str, power: bool) {
     if power {
         cluster.record_power_cut(node);
         cluster.world.power_cut(node);

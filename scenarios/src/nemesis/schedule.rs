@@ -43,7 +43,7 @@ async fn carry_out(cluster: &Cluster, cue_watcher: &CueWatcher, injection: &Inje
     if let Some((node, chunk)) = cued {
         cluster.record_cue(node, chunk);
     }
-    world.note(format_args!("{:?} for {} ms", injection.fault, injection.for_ms));
+    cluster.announce(format!("{:?} for {} ms", injection.fault, injection.for_ms));
     let undo = injection.fault.injection(cluster);
     world.sleep(Span::from_ms(injection.for_ms)).await;
     if let Some(undo) = undo.filter(|_| !over.load(Ordering::Relaxed)) {

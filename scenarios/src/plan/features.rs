@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_core::config::MasterConfig;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -40,11 +41,16 @@ pub enum Feature {
     Acls,
     /// The log begins at the previous feature level, and the masters recount all files when it rises.
     Upgrade,
+    StaleReads,
+    /// Users on several hosts write to one file.
+    SharedFile,
+    /// The servers and clients have the default timeouts, which are far longer than those of other runs.
+    ShippedTimeouts,
 }
 
 impl Feature {
     /// All features, with their names in reports.
-    pub const EACH: [(Feature, &str); 19] = [
+    pub const EACH: [(Feature, &str); 22] = [
         (Feature::OneMaster, "one-master"),
         (Feature::ThreeMasters, "three-masters"),
         (Feature::FiveMasters, "five-masters"),
@@ -64,10 +70,13 @@ impl Feature {
         (Feature::Quotas, "quotas"),
         (Feature::Acls, "acls"),
         (Feature::Upgrade, "upgrade"),
+        (Feature::StaleReads, "stale-reads"),
+        (Feature::SharedFile, "shared-file"),
+        (Feature::ShippedTimeouts, "shipped-timeouts"),
     ];
 }
 
-/// A scenario that runs after the cluster has healed and converged.
+/// A scenario that runs after the faults. Those without a description are named after their checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
@@ -79,9 +88,30 @@ pub enum Phase {
     SlowServer,
     /// An operator runs `--accept-backup` on the minority side of a partition.
     SplitBrain,
+    Survivors,
+    ExcessDamage,
+    Forbidden,
+    Compaction,
+    EndMarker,
+    Held,
+    Permissions,
+    SlowWriter,
+    Full,
+    Trash,
+    Drain,
+    OlderLog,
 }
 
 impl Phase {
+    /// Returns whether a full-size plan has the phase without listing it.
+    fn is_routine(self) -> bool {
+        use Phase::*;
+        matches!(
+            self,
+            Compaction | EndMarker | Held | Permissions | SlowWriter | Full | Trash | Drain | OlderLog
+        )
+    }
+
     pub(super) fn loses_two_servers(self) -> bool {
         matches!(self, Phase::StripeLosses | Phase::Shrinking)
     }
@@ -91,11 +121,19 @@ impl Plan {
     /// Returns whether the run ends with this phase.
     pub fn has_phase(&self, phase: Phase) -> bool {
         match (&self.phases, phase) {
+            _ if phase.is_routine() && !self.small => true,
             (Some(phases), _) => phases.contains(&phase),
             (None, Phase::StripeLosses | Phase::Shrinking) => self.profile == Profile::Cold,
             (None, Phase::SlowServer) => self.profile == Profile::Slow,
-            (None, Phase::SplitBrain) => false,
+            (None, _) => false,
         }
+    }
+
+    /// Returns whether all nodes go down at once after healing. Most phases belong to that part of a run. Two thirds of the
+    /// other small plans rely on the crash-recovery checks instead.
+    pub(crate) fn has_full_restart(&self) -> bool {
+        let needs_it = |phase: &Phase| phase.is_routine() || *phase == Phase::SlowServer;
+        !self.small || self.seed.is_multiple_of(3) || self.phases.iter().flatten().any(needs_it)
     }
 
     /// Returns whether mounts may use write-back mode. A master whose clock jumps expires holders that
@@ -153,6 +191,11 @@ impl Plan {
             Feature::Quotas => self.has_operation(|operation| {
                 matches!(operation, Operation::SetQuota { .. } | Operation::PosixOp(PosixOp::Quota { .. }))
             }),
+            Feature::StaleReads => self.has_fault(|fault| *fault == Fault::StaleReads),
+            Feature::SharedFile => self.has_fault(|fault| *fault == Fault::SharedFile),
+            Feature::ShippedTimeouts => {
+                self.shape.master.heartbeat_ms == MasterConfig::default().heartbeat_ms
+            }
             Feature::Upgrade => self.upgrade_ms.is_some(),
             Feature::Acls => self.has_operation(|operation| matches!(operation, Operation::Access(_))),
         }
@@ -173,8 +216,8 @@ mod tests {
     }
 
     #[test]
-    fn general_plans_use_every_feature_and_no_feature_always() {
-        let all: Vec<_> = (0..100).map(|seed| Plan::draw(seed, Profile::All).features()).collect();
+    fn small_plans_use_every_feature_and_no_feature_always() {
+        let all: Vec<_> = (0..500).map(|seed| Plan::draw(seed, Profile::Short).features()).collect();
         for (feature, name) in Feature::EACH {
             let count = all.iter().filter(|features| features.contains(&feature)).count();
             assert!((1..all.len()).contains(&count), "{name} is in {count} plans");

@@ -12,7 +12,7 @@ mod posix;
 mod regressions;
 mod security;
 mod sharing;
-pub(crate) mod short;
+mod small;
 mod snapshots;
 mod space;
 mod summary;
@@ -38,6 +38,7 @@ use crate::workload::appending;
 use crate::workload::content::Content;
 use crate::workload::generate::{Habits, Lengths, Step, home, steps_with};
 use crate::workload::operation::{Operation, Storage};
+use crate::workload::posix::generate::Focus;
 use crate::workload::shared::{self, Sharing};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -65,6 +66,9 @@ pub struct Plan {
     /// milliseconds into the workload raise it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade_ms: Option<u64>,
+    /// Whether the mounts make few calls, and the run has only the listed phases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub small: bool,
 }
 
 /// A scheduled fault.
@@ -144,6 +148,14 @@ fn insert(injections: &mut Vec<Injection>, injection: Injection) {
     injections.insert(place, injection);
 }
 
+/// Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find missing replicas.
+fn idle_scrubber_sometimes(seed: u64, shape: &mut Shape, injections: &[Injection]) {
+    let rots = shape.is_relaxed() || injections.iter().any(|injection| injection.fault.rots());
+    if !rots && Rng::stream(seed, "scrubber").chance(1, 2) {
+        shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
+    }
+}
+
 fn file_bytes(shape: &Shape, drawn: u32) -> u32 {
     let chunk = shape.storages.iter().map(|storage| storage.chunk_bytes).min().unwrap_or(u64::MAX);
     drawn.min((chunk * MAX_CHUNKS_PER_FILE).min(u64::from(u32::MAX)) as u32)
@@ -210,11 +222,11 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, H
 impl Plan {
     /// The plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
-        if profile == Profile::Kept {
-            return regressions::draw(seed);
-        }
-        if profile == Profile::Space {
-            return space::draw_scenario(seed);
+        match profile {
+            Profile::Short => return small::draw(seed),
+            Profile::Kept => return regressions::draw(seed),
+            Profile::Space => return space::draw_scenario(seed),
+            _ => {}
         }
         let stream = |name: &str| Rng::stream(seed, name);
         if profile == Profile::All && stream("outdated disks").chance(1, 32) {
@@ -225,7 +237,6 @@ impl Plan {
         let mut shape = draw_shape(seed, &choices);
         let (mut users, habits) = draw_users(seed, &choices, &shape);
         let mut chaos_ms = match profile {
-            Profile::Short => short::keep_few(&mut users, &mut stream("short")).min(CHAOS_MS),
             // These cost little, and need time for delegations to expire or for disk copies to age.
             Profile::Hosts | Profile::OldDisks => CHAOS_MS,
             _ => CHAOS_MS * choices.length_percent() / 100,
@@ -241,12 +252,7 @@ impl Plan {
             incidents::draw(&mut stream("incidents"), &choices.incidents, &shape, &mut injections, chaos_ms);
         }
         suit_old_disks(&injections, &mut shape, &mut users);
-        // Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find
-        // missing replicas.
-        let rots = shape.is_relaxed() || injections.iter().any(|injection| injection.fault.rots());
-        if !rots && stream("scrubber").chance(1, 2) {
-            shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
-        }
+        idle_scrubber_sometimes(seed, &mut shape, &injections);
         if profile == Profile::All && stream("step budget").chance(1, 8) {
             shape.master.step_budget = 1 + stream("tiny step budget").below(8) as u32;
         }
@@ -258,7 +264,10 @@ impl Plan {
             shape.master.remembered_clients *= 4;
         }
         if choices.has(Feature::PosixWorkload) {
-            posix::draw(seed, profile, &choices, &habits, &mut users);
+            let mut rng = stream("desks");
+            let operations = ((80 + rng.below(40)) * choices.length_percent() / 100) as u32;
+            let habits = Habits { operations, pause_ms: 50 + rng.below(250), ..habits.clone() };
+            posix::draw(seed, &[Focus::Everything; 2], &choices, &habits, &mut users);
         }
         if choices.has(Feature::Quotas) {
             sharing::draw_quotas(&mut stream("quotas"), &mut users, chaos_ms);
@@ -283,6 +292,7 @@ impl Plan {
             ordinary_users,
             phases,
             upgrade_ms: None,
+            small: false,
         };
         plan.add_features(&choices, is_calm);
         if profile == Profile::OldDisks {
@@ -325,7 +335,8 @@ impl Plan {
             }
         }
         // Last, because the hosts work until the last fault has ended.
-        hosts::draw(&mut Rng::stream(seed, "hosts"), choices, injections, chaos_ms);
+        let ends_ms = if self.small { chaos_ms } else { self.faults_end_ms().clamp(chaos_ms, CHAOS_MS) };
+        hosts::draw(&mut Rng::stream(seed, "hosts"), choices, &mut self.injections, ends_ms);
     }
 
     /// Returns the latest time at which any fault can end.
@@ -346,9 +357,7 @@ impl Plan {
     /// Returns a short, fault-free plan with one user and three servers, whose trace is easy to read.
     pub fn tiny(seed: u64) -> Plan {
         let mut shape = Shape::draw(&mut Rng::stream(seed, "shape"));
-        if !shape.is_relaxed() && Rng::stream(seed, "scrubber").chance(1, 2) {
-            shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
-        }
+        idle_scrubber_sometimes(seed, &mut shape, &[]);
         let (users, injections, ordinary_users, phases) = Default::default();
         let mut plan = Plan {
             seed,
@@ -360,6 +369,7 @@ impl Plan {
             ordinary_users,
             phases,
             upgrade_ms: None,
+            small: false,
         };
         plan.shape.servers = vec![ServerShape::new(0, 1); 3];
         (plan.shape.users, plan.shape.clients) = (1, 1);

@@ -4,29 +4,22 @@ use cairn_core::rng::Rng;
 
 use super::Feature;
 use super::weights::Choices;
-use crate::profile::Profile;
 use crate::workload::generate::{Habits, Step};
 use crate::workload::operation::Operation;
 use crate::workload::posix::PosixOp;
-use crate::workload::posix::generate::steps;
+use crate::workload::posix::generate::{Focus, focused_steps};
 
-/// Adds two such users, or one to a `short` run.
+/// Adds one such user for each focus.
 pub(super) fn draw(
     seed: u64,
-    profile: Profile,
+    focuses: &[Focus],
     choices: &Choices,
     habits: &Habits,
     users: &mut Vec<Vec<Step>>,
 ) {
-    let mut rng = Rng::stream(seed, "desks");
-    let (editors, operations, pause_ms) = match profile {
-        Profile::Short => (1, 5 + rng.below(20), 20),
-        _ => (2, (80 + rng.below(40)) * choices.length_percent() / 100, 50 + rng.below(250)),
-    };
-    let habits = Habits { operations: operations as u32, pause_ms, ..habits.clone() };
-    for editor in 0..editors {
+    for (editor, focus) in focuses.iter().enumerate() {
         let rng = &mut Rng::stream(seed, &format!("editor{editor}"));
-        let mut steps = steps(rng, &habits, users.len(), choices.has(Feature::Quotas));
+        let mut steps = focused_steps(rng, habits, users.len(), choices.has(Feature::Quotas), *focus);
         if choices.has(Feature::OrdinaryUsers) {
             for step in &mut steps {
                 if let Operation::PosixOp(posix_op) = &mut step.operation {

@@ -56,7 +56,9 @@ impl Plan {
             if matches!(&injection.fault, Fault::Mounts { write_back } if write_back.len() < 2) {
                 return no(&format!("strikes[{i}].fault"), "it needs at least 2 hosts".into());
             }
-            if injection.fault.replaces_disks() && self.shape.masters < 3 {
+            if (injection.fault.replaces_disks() || injection.fault == Fault::RemoveMaster)
+                && self.shape.masters < 3
+            {
                 return no(&format!("strikes[{i}].fault"), "it needs at least 3 masters".into());
             }
             for target in injection.fault.targets() {

@@ -11,70 +11,70 @@ use super::{Feature, Phase};
 use crate::profile::Profile;
 
 /// Percentages, in the order of [`column`].
-type Weights = [u8; 9];
+type Weights = [u8; 8];
 
 /// The number of masters. Each column adds up to 100.
 #[rustfmt::skip]
 const MASTERS: [(usize, Weights); 3] = [
-    //                           all family calm masters old-disks slow cold short hosts
-    (1,                         [ 50,    70,  70,      0,        0,  80,  75,   67,   67]),
-    (3,                         [ 35,    22,  22,     67,       67,  15,  20,   22,   22]),
-    (5,                         [ 15,     8,   8,     33,       33,   5,   5,   11,   11]),
+    //                           all family calm masters old-disks slow cold hosts
+    (1,                         [ 50,    70,  70,      0,        0,  80,  75,   67]),
+    (3,                         [ 35,    22,  22,     67,       67,  15,  20,   22]),
+    (5,                         [ 15,     8,   8,     33,       33,   5,   5,   11]),
 ];
 
 /// An outdated-disk scenario needs every master fault to be its own, so it gets only features without faults.
 #[rustfmt::skip]
 const FEATURES: [(Feature, Weights); 16] = [
-    //                           all family calm masters old-disks slow cold short hosts
-    (Feature::Secure,           [ 50,    50,  50,     50,       50,  50,  90,   50,   50]),
-    (Feature::OrdinaryUsers,    [ 40,    40,  40,     40,       40,  40,  50,   40,    0]),
-    (Feature::ErasureCoding,    [ 30,    10,  10,     15,        0,  10, 100,    0,    5]),
-    (Feature::DefaultMounts,    [ 25,    10,   0,     25,        0,  10,  10,   15,   45]),
-    (Feature::WriteBackMounts,  [ 35,    10,   0,     35,        0,  10,  10,   25,   70]),
-    (Feature::Snapshots,        [ 33,    10,  10,     20,        0,  10,  20,   10,    5]),
-    (Feature::SnapshotSchedules,[ 12,     5,   0,      5,        0,   5,   5,    0,    0]),
-    (Feature::Compaction,       [ 30,    10,  10,     20,        0,  10,  20,   10,   10]),
-    (Feature::NearlyFullDisks,  [ 15,     5,   0,     10,        0,   5,  10,    5,   10]),
-    (Feature::StorageClasses,   [ 25,    10,  10,     10,        0,  10,  10,    0,    0]),
-    (Feature::Locks,            [ 25,    10,  10,     20,        0,  10,   5,    0,    0]),
-    (Feature::AppendLogs,       [ 67,    67,  67,     67,       67,  67,  67,   67,    0]),
-    (Feature::PosixWorkload,    [ 80,    20,  20,     80,        0,  20,  50,   25,    0]),
-    (Feature::Quotas,           [ 35,    15,  35,     30,        0,  10,  10,   25,    0]),
-    (Feature::Acls,             [ 35,    15,  35,     30,        0,  10,  10,   25,    0]),
-    (Feature::Upgrade,          [ 20,     5,   0,     20,        0,   0,   0,   10,    0]),
+    //                           all family calm masters old-disks slow cold hosts
+    (Feature::Secure,           [ 50,    50,  50,     50,       50,  50,  90,   50]),
+    (Feature::OrdinaryUsers,    [ 40,    40,  40,     40,       40,  40,  50,    0]),
+    (Feature::ErasureCoding,    [ 30,    10,  10,     15,        0,  10, 100,    5]),
+    (Feature::DefaultMounts,    [ 25,    10,   0,     25,        0,  10,  10,   45]),
+    (Feature::WriteBackMounts,  [ 35,    10,   0,     35,        0,  10,  10,   70]),
+    (Feature::Snapshots,        [ 33,    10,  10,     20,        0,  10,  20,    5]),
+    (Feature::SnapshotSchedules,[ 12,     5,   0,      5,        0,   5,   5,    0]),
+    (Feature::Compaction,       [ 30,    10,  10,     20,        0,  10,  20,   10]),
+    (Feature::NearlyFullDisks,  [ 15,     5,   0,     10,        0,   5,  10,   10]),
+    (Feature::StorageClasses,   [ 25,    10,  10,     10,        0,  10,  10,    0]),
+    (Feature::Locks,            [ 25,    10,  10,     20,        0,  10,   5,    0]),
+    (Feature::AppendLogs,       [ 67,    67,  67,     67,       67,  67,  67,    0]),
+    (Feature::PosixWorkload,    [ 80,    20,  20,     80,        0,  20,  50,    0]),
+    (Feature::Quotas,           [ 35,    15,  35,     30,        0,  10,  10,    0]),
+    (Feature::Acls,             [ 35,    15,  35,     30,        0,  10,  10,    0]),
+    (Feature::Upgrade,          [ 20,     5,   0,     20,        0,   0,   0,    0]),
 ];
 
 #[rustfmt::skip]
 const INCIDENTS: [(Incident, Weights); 6] = [
-    //                           all family calm masters old-disks slow cold short hosts
-    (Incident::LeaderPause,     [ 12,     0,   0,     25,        0,   0,   5,    3,   10]),
-    (Incident::AllMastersPause, [  8,     0,   0,     15,        0,   0,   5,    3,   10]),
-    (Incident::ServerPause,     [ 15,     0,   0,      5,        0,  25,  10,    3,    5]),
-    (Incident::ClientPause,     [ 15,     0,   0,      5,        0,   0,   5,    3,    0]),
-    (Incident::ServerLoss,      [ 20,     0,   0,     10,        0,   0,  15,    5,    5]),
-    (Incident::RackChanges,     [ 20,     0,   0,     10,        0,   0,  20,    5,    5]),
+    //                           all family calm masters old-disks slow cold hosts
+    (Incident::LeaderPause,     [ 12,     0,   0,     25,        0,   0,   5,   10]),
+    (Incident::AllMastersPause, [  8,     0,   0,     15,        0,   0,   5,   10]),
+    (Incident::ServerPause,     [ 15,     0,   0,      5,        0,  25,  10,    5]),
+    (Incident::ClientPause,     [ 15,     0,   0,      5,        0,   0,   5,    0]),
+    (Incident::ServerLoss,      [ 20,     0,   0,     10,        0,   0,  15,    5]),
+    (Incident::RackChanges,     [ 20,     0,   0,     10,        0,   0,  20,    5]),
 ];
 
 /// A phase is drawn only for plans with the feature that it needs.
 #[rustfmt::skip]
 const PHASES: [(Phase, Weights); 4] = [
-    //                           all family calm masters old-disks slow cold short hosts
-    (Phase::StripeLosses,       [ 25,    25,   0,     25,        0,  25, 100,    0,   25]),
-    (Phase::Shrinking,          [ 25,    25,   0,     25,        0,  25, 100,    0,   25]),
-    (Phase::SlowServer,         [ 10,     5,   0,      5,        0, 100,   5,    0,    0]),
-    (Phase::SplitBrain,         [ 25,    10,   0,     30,        0,  10,  10,    5,   10]),
+    //                           all family calm masters old-disks slow cold hosts
+    (Phase::StripeLosses,       [ 25,    25,   0,     25,        0,  25, 100,   25]),
+    (Phase::Shrinking,          [ 25,    25,   0,     25,        0,  25, 100,   25]),
+    (Phase::SlowServer,         [ 10,     5,   0,      5,        0, 100,   5,    0]),
+    (Phase::SplitBrain,         [ 25,    10,   0,     30,        0,  10,  10,   10]),
 ];
 
 /// Many large files and frequent block reports. They take most of a run's CPU time.
 #[rustfmt::skip]
 const BULKY: Weights =
-    //                           all family calm masters old-disks slow cold short hosts
-                                [  6,    25,  25,      6,       25, 100,   6,  100,  100];
+    //                           all family calm masters old-disks slow cold hosts
+                                [  6,    25,  25,      6,       25, 100,   6,  100];
 
 fn column(profile: Profile) -> usize {
     match profile {
-        // Regression plans bring their own features.
-        Profile::All | Profile::Kept => 0,
+        // Small plans and regression plans bring their own features.
+        Profile::All | Profile::Short | Profile::Kept => 0,
         Profile::Crashes
         | Profile::Power
         | Profile::Partitions
@@ -87,8 +87,7 @@ fn column(profile: Profile) -> usize {
         Profile::OldDisks => 4,
         Profile::Slow => 5,
         Profile::Cold => 6,
-        Profile::Short => 7,
-        Profile::Hosts => 8,
+        Profile::Hosts => 7,
     }
 }
 
@@ -97,7 +96,7 @@ fn column(profile: Profile) -> usize {
 pub(super) struct Choices {
     pub(super) masters: usize,
     pub(super) is_bulky: bool,
-    features: BTreeSet<Feature>,
+    pub(super) features: BTreeSet<Feature>,
     pub(super) incidents: BTreeSet<Incident>,
     pub(super) phases: BTreeSet<Phase>,
 }
@@ -119,7 +118,7 @@ impl Choices {
         phases.retain(|phase| match phase {
             Phase::StripeLosses | Phase::Shrinking => features.contains(&Feature::ErasureCoding),
             Phase::SplitBrain => masters > 1,
-            Phase::SlowServer => true,
+            _ => true,
         });
         if phases.contains(&Phase::Shrinking) {
             // Either of the two must be the last phase of its run.

@@ -50,7 +50,7 @@ pub enum Profile {
     /// Erasure coding on 5 to 11 servers. At the end, as many servers as the code tolerates are lost
     /// permanently.
     Cold,
-    /// Two or three faults of any kind during a few operations.
+    /// Small plans: one or two features, and a few faults of any kind.
     Short,
     /// Applications on mounts are the only users, with occasional faults.
     Hosts,
@@ -130,7 +130,7 @@ impl Profile {
             if shape.masters > 1 {
                 kinds = masters::kinds(rng);
                 rng.shuffle(&mut kinds);
-                kinds.truncate(2 + rng.below(2) as usize);
+                kinds.truncate(rng.between(2, 4) as usize);
             }
             return few(&kinds, rng, shape, victim.as_ref(), chaos_ms);
         }
@@ -263,7 +263,7 @@ impl Profile {
                 Kind::Drain,
             ],
             Profile::Masters => masters::kinds(rng),
-            Profile::Short => (0..2 + rng.below(2)).filter_map(|_| rng.pick(&Kind::EACH).copied()).collect(),
+            Profile::Short => (0..rng.between(2, 5)).filter_map(|_| rng.pick(&Kind::EACH).copied()).collect(),
             Profile::Cold => {
                 let mut kinds = vec![Kind::Wipe, Kind::Flip, Kind::Drain];
                 kinds.extend((0..4).filter_map(|_| rng.pick(&Kind::EACH).copied()));
@@ -326,7 +326,11 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
-        let text = if text == "slow" { Profile::Slow.name() } else { text };
+        let text = match text {
+            "slow" => Profile::Slow.name(),
+            "small" => Profile::Short.name(),
+            other => other,
+        };
         Profile::EACH.into_iter().find(|p| p.name() == text).ok_or_else(|| {
             let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).collect();
             format!("unknown profile; choose one of {}", names.join(", "))

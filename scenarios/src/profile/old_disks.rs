@@ -14,6 +14,8 @@ use crate::workload::operation::Operation;
 enum Scenario {
     /// A minority of the disks is outdated, while the leader hangs.
     Minority,
+    /// An outdated disk is that of a former leader, with records that were never committed.
+    DeposedLeader,
     /// A majority of the disks is outdated, and one master starts late.
     Majority,
     /// As `Majority`, and the disks of half of the chunkservers are outdated too.
@@ -32,7 +34,10 @@ enum Scenario {
     FullLeader,
 }
 
-const EACH: [Scenario; 20] = [
+const EACH: [Scenario; 23] = [
+    Scenario::DeposedLeader,
+    Scenario::DeposedLeader,
+    Scenario::DeposedLeader,
     Scenario::Minority,
     Scenario::Minority,
     Scenario::Minority,
@@ -60,6 +65,7 @@ pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
     draw.at_ms = 1_000 + draw.rng.below(4_000);
     match *draw.rng.pick(&EACH).unwrap_or(&Scenario::Minority) {
         Scenario::Minority => draw.few(),
+        Scenario::DeposedLeader => draw.deposed_leader(),
         Scenario::Majority => draw.majority(false),
         Scenario::Host => draw.majority(true),
         Scenario::ShortRun => {
@@ -158,6 +164,18 @@ impl Draw<'_> {
             let (before, lasts) = (20 + self.rng.below(60), 2_000 + self.rng.below(5_000));
             injections.push(self.injection(age - before, lasts, Fault::Pause { target: Target::Master }));
         }
+        injections
+    }
+
+    /// The disks are copied while the leader is cut off and logs changes, which the next leader replaces.
+    fn deposed_leader(&mut self) -> Vec<Injection> {
+        let cut =
+            |other| Fault::Cut { target: Target::Master, other: Target::MasterAt(other), one_way: false };
+        let mut injections: Vec<Injection> =
+            (0..self.shape.masters).map(|other| self.injection(0, 3_000, cut(other))).collect();
+        let (age, late_ms) = (self.rng.between(3_500, 6_000), self.rng.below(1_000));
+        injections.push(self.injection(1, 1, Fault::Busy { changes: 2 }));
+        injections.push(self.injection(200, age, Fault::OldDisks { masters: 1, servers: false, late_ms }));
         injections
     }
 

@@ -2,16 +2,23 @@
 //! can be lost at every step. A few steps alone often need less luck than the whole plan, and a hundred short
 //! runs take as long as one long run.
 
+use std::collections::BTreeSet;
+
 use cairn_core::rng::Rng;
 
 use super::edit;
-use crate::plan::{Injection, Plan, short};
+use crate::plan::{Injection, Plan};
+use crate::workload::generate::Step;
+use crate::workload::operation::Operation;
+
+/// The approximate duration of an operation, in milliseconds.
+const OPERATION_MS: u64 = 100;
 
 /// Returns a plan with a few of `plan`'s steps and a new seed.
 pub(super) fn sample(plan: &Plan, rng: &mut Rng) -> Plan {
     let mut small = plan.clone();
     small.seed = rng.u64() >> 16;
-    let longest_ms = short::keep_few(&mut small.users, rng);
+    let longest_ms = keep_few(&mut small.users, rng);
     // Schedule the remaining faults during the remaining operations.
     if rng.chance(1, 2) {
         keep_adjacent_faults(&mut small.injections, longest_ms, rng);
@@ -26,6 +33,42 @@ pub(super) fn sample(plan: &Plan, rng: &mut Rng) -> Plan {
         .unwrap_or(0);
     small.chaos_ms = end.min(plan.chaos_ms);
     small
+}
+
+/// Reduces the workload to a few steps of one or two users, and returns its approximate duration in
+/// milliseconds.
+fn keep_few(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
+    let busy: Vec<usize> = (0..users.len()).filter(|user| !users[*user].is_empty()).collect();
+    let mut chosen = BTreeSet::new();
+    for _ in 0..if rng.chance(1, 3) { 2 } else { 1 } {
+        chosen.extend(rng.pick(&busy).copied());
+    }
+    let mut longest_ms = 0;
+    for (user, steps) in users.iter_mut().enumerate() {
+        *steps = if chosen.contains(&user) { few(steps, rng) } else { Vec::new() };
+        let pauses: u64 = steps.iter().map(|step| step.pause_ms).sum();
+        longest_ms = longest_ms.max(pauses + OPERATION_MS * steps.len() as u64);
+    }
+    longest_ms
+}
+
+/// Returns a user's initial steps, which create directories, and a few more that are consecutive or concern
+/// one path.
+fn few(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
+    let making = steps.iter().take_while(|step| matches!(step.operation, Operation::Mkdir { .. })).count();
+    let (start, rest) = steps.split_at(making);
+    let mut rest = rest.to_vec();
+    if rng.chance(1, 2)
+        && let Some(mut step) = rng.pick(&rest).cloned()
+    {
+        let named: Vec<String> = step.operation.paths_mut().into_iter().map(|path| path.clone()).collect();
+        rest.retain_mut(|other| other.operation.paths_mut().into_iter().any(|path| named.contains(path)));
+    }
+    let count = (1 + rng.below(8) as usize).min(rest.len());
+    let from = rng.below((rest.len() - count) as u64 + 1) as usize;
+    let mut few = start.to_vec();
+    few.extend_from_slice(&rest[from..from + count]);
+    few
 }
 
 /// Keeps a few random faults, each at a new random time.

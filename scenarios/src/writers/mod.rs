@@ -27,7 +27,7 @@ use crate::cluster::{Cluster, lock, root};
 use crate::nemesis::Fault;
 use crate::plan::Plan;
 use crate::violation::Violations;
-use crate::workload::perform::{Answer, master};
+use crate::workload::perform::{Answer, master, status};
 use crate::write_path::SimWrites;
 
 const NAME: &str = "writers";
@@ -95,6 +95,7 @@ pub(crate) fn follow(
     plan: &Plan,
     violations: &Violations,
 ) -> impl Future<Output = Option<Arc<Host>>> + use<> {
+    let max_calls = if plan.small { 20 } else { 80 };
     let task = plan.injections.iter().find(|injection| injection.fault == Fault::Writers).map(|injection| {
         let (cluster, violations, mut rng) =
             (cluster.clone(), violations.clone(), Rng::stream(plan.seed, NAME));
@@ -129,7 +130,7 @@ pub(crate) fn follow(
             });
             let renewing = Arc::downgrade(&host);
             for _ in 0..PROGRAMS {
-                world.spawn(Program::new(host.clone(), Rng::new(rng.u64())).run());
+                world.spawn(Program::new(host.clone(), Rng::new(rng.u64())).run(max_calls));
             }
             world.clone().spawn(async move {
                 while renewing.upgrade().map(|host| host.writes.step(WritePath::renew_locks)).is_some() {
@@ -156,8 +157,11 @@ pub(crate) async fn check(host: Option<Arc<Host>>) {
     while !world.eventually(Span::from_ms(2_000), is_drained).await && world.now() < deadline {
         // The operator's own requests may have failed.
         let _ = set_quota(&host.operator, None).await;
-        for index in 0..FILES {
-            host.append_exclusively(index, Span(0)).await;
+        for (index, file) in host.files.iter().copied().enumerate() {
+            let seen = status(&host.operator, "StatFile", MasterRequest::StatFile { file }).await;
+            if seen.is_ok_and(|seen| seen.write_access.is_blocked) {
+                host.append_exclusively(index, Span(0)).await;
+            }
         }
     }
     for file in host.files.iter().copied() {

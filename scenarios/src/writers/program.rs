@@ -13,7 +13,6 @@ use super::ledger::{Action, Moment, Outcome, RECORD_BYTES, record};
 use super::{Host, worker};
 use crate::workload::perform::master;
 
-const MAX_CALLS: u32 = 80;
 const MAX_DESCRIPTORS: usize = 2;
 /// The length of a file with positioned writes, in records.
 const MAX_RECORDS: u64 = 16;
@@ -39,10 +38,10 @@ impl Program {
         Program { process: host.next_id(), host, rng, descriptors: Vec::new() }
     }
 
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, max_calls: u64) {
         let world = self.host.cluster.world.clone();
-        let pause_ms = self.host.until.since(world.now()).as_ms() * 6 / u64::from(MAX_CALLS);
-        for _ in 0..MAX_CALLS {
+        let pause_ms = self.host.until.since(world.now()).as_ms() * 6 / max_calls;
+        for _ in 0..max_calls {
             if world.now() >= self.host.until || self.host.writes.has_crashed() {
                 break;
             }

@@ -49,9 +49,9 @@ pub(crate) struct NewFile<'a> {
 }
 
 /// A client whose calls are made as another user.
-pub(crate) struct Acting<'a, C> {
-    pub(crate) client: &'a C,
-    pub(crate) identity: Identity,
+pub struct Acting<'a, C> {
+    pub client: &'a C,
+    pub identity: Identity,
 }
 
 impl<'a, C> Acting<'a, C> {
@@ -199,7 +199,7 @@ pub async fn status(client: &impl Caller, what: &str, request: MasterRequest) ->
 }
 
 /// Returns whether the masters accept everything that this release can ask.
-pub(crate) async fn has_latest_level(client: &impl Caller) -> Answer<bool> {
+pub async fn has_latest_level(client: &impl Caller) -> Answer<bool> {
     match master(client, MasterRequest::FeatureLevel).await? {
         MasterReply::FeatureLevel { level } => Ok(level >= levels::LATEST),
         other => Err(unexpected("FeatureLevel", &other)),
@@ -519,7 +519,7 @@ pub async fn read_bytes(client: &impl Caller, path: &str) -> Answer<Vec<u8>> {
 }
 
 /// Like `read_bytes`, for the file with this content id.
-pub(crate) async fn read_bytes_by_id(client: &impl Caller, file: FileId) -> Answer<Vec<u8>> {
+pub async fn read_bytes_by_id(client: &impl Caller, file: FileId) -> Answer<Vec<u8>> {
     match client.call(ClientRequest::OpenFile { file }).await? {
         ClientResponse::Opened { handle, length, .. } => read_to_end(client, (handle, length)).await,
         other => Err(unexpected("OpenFile", &other)),

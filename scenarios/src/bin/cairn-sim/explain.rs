@@ -26,7 +26,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let arguments = a.which.to_arguments();
     let command =
         |verb: &str| format!("cargo run --release -p scenarios --bin cairn-sim -- {verb} {arguments}");
-    let mut commands = vec![("Print this run's trace".to_owned(), command("replay"))];
+    let mut commands = vec![("Print this run's trace".to_owned(), command("replay") + " --full")];
     if let Some(chunk) = run.focus.chunk {
         commands.push((
             "Print only the lines about this chunk".to_owned(),

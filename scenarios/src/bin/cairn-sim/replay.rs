@@ -1,12 +1,12 @@
-//! `cairn-sim replay`: runs one seed or plan and prints its trace.
+//! `cairn-sim replay`: runs one seed or plan and prints a summary or its trace.
 
 use std::io::Write as _;
 
 use anyhow::Context as _;
 use cairn_core::id::ChunkId;
 use runtime_sim::TraceMode;
+use scenarios::explain::Run;
 use scenarios::explain::filter::Filter;
-use scenarios::explain::subject::Subjects;
 use scenarios::run::run;
 use scenarios::shrink::WORLDS;
 use scenarios::sweep::commit;
@@ -18,6 +18,9 @@ use crate::shared::{self, RunSelection};
 pub(crate) struct Arguments {
     #[command(flatten)]
     which: RunSelection,
+    /// Print the whole trace, instead of the faults and the last events that concern a violation.
+    #[arg(long)]
+    full: bool,
     #[command(flatten)]
     filter: TraceFilters,
 }
@@ -51,17 +54,21 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let TraceFilters { node, chunk, file: path, client, from, to } = a.filter;
     anyhow::ensure!(from.zip(to).is_none_or(|(from, to)| from <= to), "--from is later than --to: swap them");
     let filter = Filter { node, chunk: chunk.map(ChunkId), file: path, client, from, until: to };
-    let mode = if filter.is_empty() { TraceMode::Full } else { TraceMode::Events };
-    let report = run(&file.plan, shared::planted(file.defect())?, mode);
+    let defect = shared::planted(file.defect())?;
+    let (report, text) = if a.full && filter.is_empty() {
+        let mut report = run(&file.plan, defect, TraceMode::Full);
+        let trace = std::mem::take(&mut report.trace);
+        (report, trace)
+    } else {
+        let run = Run::of(&file.plan, defect);
+        let text = match filter.is_empty() {
+            true => run.digest(),
+            false => filter.lines(&run.report.trace, &run.record, &run.subjects)?.collect(),
+        };
+        (run.report, text)
+    };
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    match &report.record {
-        Some(record) => {
-            for line in filter.lines(&report.trace, record, &Subjects::of(record))? {
-                out.write_all(printable(line).as_bytes()).context("writing the trace")?;
-            }
-        }
-        None => out.write_all(printable(&report.trace).as_bytes()).context("writing the trace")?,
-    }
+    out.write_all(printable(&text).as_bytes()).context("writing the trace")?;
     let which = a.which.to_arguments();
     writeln!(
         out,
@@ -83,7 +90,10 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
             )?;
         }
     } else {
-        writeln!(out, "shrink: cairn-sim shrink {which}\nexplain: cairn-sim explain {which}")?;
+        writeln!(
+            out,
+            "whole trace: cairn-sim replay {which} --full\nshrink: cairn-sim shrink {which}\nexplain: cairn-sim explain {which}"
+        )?;
     }
     out.flush().context("writing the trace")?;
     Ok(report.violations.is_empty())

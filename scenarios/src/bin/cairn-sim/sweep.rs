@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     jobs: Option<usize>,
     /// The fault profile: calm, crashes, power, partitions, late, flips, disk, operators, masters, old-disks,
-    /// slow, cold, short, hosts, kept or all.
+    /// slow, cold, small (or short), hosts, space, kept or all.
     #[arg(long, default_value_t)]
     profile: Profile,
     /// Print the summary as JSON.
@@ -190,6 +190,12 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
     writeln!(out, "  logs             {} records, each at its acknowledged offset", s.records)?;
     let faults: Vec<_> = s.faults.iter().map(|(name, n)| format!("{n} {name}")).collect();
     writeln!(out, "  faults           {}", faults.join(", "))?;
+    let skipped: Vec<_> = s.exemptions.iter().map(|(name, n)| format!("{n} ({name})")).collect();
+    writeln!(
+        out,
+        "  checks skipped   {}",
+        if skipped.is_empty() { "none".into() } else { skipped.join(", ") }
+    )?;
     write!(out, "{}", s.combinations)?;
     let missed = census::missed(&s.marks);
     let wanted = s.marks.len() - DIRECTED.len();

@@ -55,7 +55,7 @@ impl Memory {
 /// Returns whether a server lost replicas after `since` in a way that its next process will detect: by a
 /// power loss that discarded unsynced data, or by a volume wipe.
 fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
-    let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(server).is_some_and(|at| at > since);
+    let cut = cluster.lost_page_cache(server, since);
     cut || cluster.was_damaged(server, |d| d.kind == DamageKind::Wipe && d.at > since)
 }
 

@@ -158,10 +158,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 }
                 for (token, right, address) in issued_tokens(message, memory.windows) {
                     // After a clock jump, whole key periods have elapsed at once.
-                    if !clocks.clock_jumped(from)
+                    if !clocks.clock_jumped(from, Time::ZERO)
                         && let Err(why) = memory.keys.check(now, period, &token, &address)
                     {
                         found.add(NAME, format!("{from} signs for {address} with a key that {why}"));
+                    }
+                    if let Right::Read(chunk, Some(_), bytes) = &right
+                        && token.window().is_none_or(|window| {
+                            u64::from(window.start) < bytes.start || bytes.end < u64::from(window.end)
+                        })
+                    {
+                        found.add(NAME, format!("{from} issues a token for more of {chunk} than {bytes:?}"));
                     }
                     memory.given.insert(token, (right, address, now));
                 }
@@ -202,7 +209,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && token.key().is_some_and(|key| memory.keys.had.contains(&(to.to_owned(), process, key)))
             && memory.keys.servers.get(to) == Some(&token.server())
             && memory.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
-            && !shown.clock_jumped(to)
+            && !shown.clock_jumped(to, Time::ZERO)
             // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
             && shown.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
             && !token.is_private()

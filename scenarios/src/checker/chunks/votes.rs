@@ -15,7 +15,7 @@ use cairn_core::time::{Span, Time};
 use runtime_sim::{Damage, DamageKind};
 
 use super::grants::{granted, remember};
-use crate::cluster::{Cluster, chunk_path, is_journal, lock};
+use crate::cluster::{Cluster, chunk_path, is_journal, lock, may_affect};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;
 
@@ -215,7 +215,10 @@ fn retracted_votes(
     if now.iter().any(|now| now.process != process) {
         return Vec::new();
     }
-    let unharmed = !cluster.disk_errors().contains(server) && !cluster.was_damaged(server, |_| true);
+    let is_harmed = |chunk: ChunkId| {
+        cluster.had_io_error(server, |error| may_affect(error.path(), chunk))
+            || cluster.was_damaged(server, |damage| may_affect(&damage.path, chunk))
+    };
     let own = memory.members.iter().filter(|((_, of), _)| of == server);
     let fallen = own.filter_map(|((chunk, _), member)| {
         let vote = member.vote?;
@@ -227,7 +230,7 @@ fn retracted_votes(
             }
             None => {
                 let stands = now.iter().any(|now| vote.incarnation.stands(vote.durability, *now));
-                unharmed && stands && vote.length > 0
+                stands && vote.length > 0 && !memory.settled.contains(chunk) && !is_harmed(*chunk)
             }
         };
         // A sealed chunk is not voted on again, and bytes beyond the seal may be truncated.

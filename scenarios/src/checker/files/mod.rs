@@ -2,6 +2,7 @@
 
 pub mod compaction;
 pub mod early_deletion;
+pub mod forbidden;
 pub mod half_freed;
 pub mod held;
 pub mod linearizability;
@@ -9,7 +10,9 @@ pub mod locks;
 pub mod logs;
 pub mod open_files;
 pub mod quotas;
+pub mod references;
 pub(crate) mod schedules;
+pub mod shared_file;
 pub mod slow_writer;
 pub mod snapshots;
 pub mod trash;

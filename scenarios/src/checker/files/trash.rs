@@ -105,7 +105,7 @@ pub async fn check(
     let Some(listed) = listed(client, violations).await else { return };
     // If the file was deleted while a clock was ahead, a restart has corrected the clock since, and the entry
     // expires later.
-    if cluster.masters().iter().any(|master| cluster.clock_jumped(master)) {
+    if cluster.masters().iter().any(|master| cluster.clock_jumped(master, Time::ZERO)) {
         return;
     }
     let expected: &[&str] = if soon { &[] } else { &[DELETED] };

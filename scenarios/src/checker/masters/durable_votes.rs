@@ -54,12 +54,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         *last = if *id == envelope.sender() { term.max(*last) } else { term };
         *id = envelope.sender();
     });
-    let (seen, violations) = (cluster.world.clone(), violations.clone());
+    let (seen, violations) = (cluster.clone(), violations.clone());
     cluster.world.observe(move |_, name, master: &Master| {
         let (term, (id, promised)) = (master.standing().term, *lock(&promised).of(name));
         // A master has no term before it has read its log, and one with a rolled-back disk cannot know its
         // later terms.
-        if term > 0 && term < promised && !lost_disk(&seen, name) && !has_new_id(&seen, name, id) {
+        if term > 0 && term < promised && !lost_disk(&seen, name) && !has_new_id(&seen.world, name, id) {
             violations.add(
                 NAME,
                 format!("{name} is in term {term}, but voted or acknowledged records in term {promised}"),
@@ -68,9 +68,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-fn lost_disk(world: &World, master: &str) -> bool {
-    let replaces = |kind| matches!(kind, DamageKind::Wipe | DamageKind::HandEdit);
-    world.damage_injected().iter().any(|damage| damage.node == master && replaces(damage.kind))
+/// Returns whether a master's disk was erased or rolled back.
+fn lost_disk(cluster: &Cluster, master: &str) -> bool {
+    cluster.was_damaged(master, |damage| matches!(damage.kind, DamageKind::Wipe | DamageKind::HandEdit))
 }
 
 /// Returns whether a master has replaced its id `old`. The promises of an id do not bind its successor.
@@ -88,7 +88,7 @@ fn durable_vote(world: &World, master: &str) -> Option<(u64, u64)> {
 }
 
 /// Returns whether a record, or a checkpoint that covers it, would survive a power loss.
-fn has_record(world: &World, master: &str, index: u64) -> bool {
+pub(super) fn has_record(world: &World, master: &str, index: u64) -> bool {
     let has_it = |(path, _): &(String, u64)| checkpoint::index(path).is_some_and(|last| last >= index);
     if world.files(master, 0).iter().any(has_it) {
         return true;

@@ -42,7 +42,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
     let noted = memory.clone();
     cluster.world.observe_arrivals(move |to, _, peer, message| {
-        if let Message::MasterRequest { client, request, body, .. } = message {
+        // Invariant 84 covers stale reads.
+        if let Message::MasterRequest { client, request, body, stale_ms, .. } = message
+            && (*stale_ms == 0 || body.rules().changes)
+        {
             let memory = &mut *lock(&noted);
             let term = match body.rules().changes {
                 true => *memory.first.entry((to.to_owned(), *client, *request)).or_insert(memory.serves_in),

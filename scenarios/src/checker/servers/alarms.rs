@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use cairn_core::chunkserver::Chunkserver;
-use cairn_core::id::{ChunkId, ChunkUuid};
+use cairn_core::disk::DiskRequest;
+use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
-use runtime_sim::{Damage, DamageKind};
+use cairn_core::time::Time;
+use runtime_sim::{Damage, DamageKind, IoError};
 
-use crate::cluster::{Cluster, is_journal};
+use crate::cluster::{Cluster, is_journal, may_affect};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -86,7 +88,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 /// Returns whether any injected fault may have damaged one of the node's journals.
 fn journal_has_cause(cluster: &Cluster, node: &str) -> bool {
-    cluster.disk_errors().contains(node)
+    cluster.had_io_error(node, |error| is_journal(error.path()))
         || cluster.was_damaged(node, |d| is_journal(&d.path) || spreads(d.kind))
 }
 
@@ -99,23 +101,23 @@ fn spreads(kind: DamageKind) -> bool {
 fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkId) -> bool {
     let volume = machine.replica(chunk).map(|r| r.volume_index);
     let is_there = |other: u16| volume.is_none_or(|volume| volume == other);
-    let lost_power = cluster.shape.is_relaxed() && cluster.power_cut_at(node).is_some();
+    let lost_power = cluster.lost_page_cache(node, Time::ZERO);
     if lost_power || machine.failed_volumes().any(|(failed, _)| is_there(failed)) {
         return true;
     }
-    let name = cluster.last_grant().map(|grant| ChunkUuid::new(grant.cluster, chunk).to_string());
-    // Damage to anything other than another chunk's files may affect several replicas.
-    let elsewhere =
-        |path: &str| path.contains("/chunk-") && name.as_ref().is_some_and(|name| !path.contains(name));
-    if cluster.world.any_failed(node, |other, path| is_there(other) && !elsewhere(path)) {
+    let is_cause = |error: &IoError| {
+        let is_harmless = matches!(error.request, DiskRequest::List(_) | DiskRequest::SyncAll { .. });
+        !is_harmless && is_there(error.volume) && may_affect(error.path(), chunk)
+    };
+    if cluster.had_io_error(node, is_cause) {
         return true;
     }
     let is_here = |d: &Damage| {
         let spread = spreads(d.kind);
-        d.node == node && (spread || !elsewhere(&d.path)) && (spread || is_there(d.volume))
+        d.node == node && (spread || may_affect(&d.path, chunk)) && (spread || is_there(d.volume))
     };
     // Damage to a replica ends when a good copy replaces it.
     let ends = |d: &Damage| d.path.contains("/chunk-") && !spreads(d.kind) && d.kind != DamageKind::HandEdit;
     cluster.world.remaining_damage().iter().any(is_here)
-        || cluster.world.damage_injected().iter().any(|d| !ends(d) && is_here(d))
+        || cluster.was_damaged(node, |d| !ends(d) && is_here(d))
 }

@@ -42,7 +42,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let is_there = |file: &[u8]| file.get(start..start + group.len()) == Some(group);
         // A failed sync may have lost anything.
         let is_excused = seen.world.with_file(node, path.volume, &path.name, is_there) == Some(true)
-            || seen.disk_errors().contains(node);
+            || seen.had_io_error(node, |error| {
+                !error.is_read() && error.volume == path.volume && [&*path.name, ""].contains(&error.path())
+            });
         if !is_excused {
             violations.add(
                 NAME,

@@ -1,21 +1,29 @@
 //! Checks that a restarted server reports as sealed only replicas that would survive a power loss (invariant
-//! 15), and none on a failed volume.
+//! 15), and none on a failed volume. A replica whose sync has failed counts as durable only if it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::chunkserver::{Chunkserver, ReplicaView};
+use cairn_core::disk::DiskRequest;
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 
 use runtime_sim::{Damage, DamageKind};
 
-use crate::cluster::{Cluster, chunk_of_data_or_sidecar, is_new, sidecar};
+use crate::cluster::{Cluster, chunk_of_data_or_sidecar, chunk_path, is_new, may_affect, sidecar};
+use crate::journaled::durable_bytes;
 use crate::violation::Violations;
 
 const NAME: &str = "claims";
 
 /// Reads a server's disks whenever a new process of it has recovered and registered.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
+    if cluster.shape.is_relaxed() {
+        let (seen, violations) = (cluster.clone(), violations.clone());
+        cluster.world.observe_chunkserver(move |_, name, server| {
+            violations.add_err(NAME, check_failed_syncs(&seen, name, server))
+        });
+    }
     let violations = violations.clone();
     let seen = cluster.clone();
     let mut checked: BTreeSet<String> = BTreeSet::new();
@@ -49,6 +57,33 @@ fn lost(server: &Chunkserver) -> Option<String> {
         .replicas()
         .find(lost)
         .map(|r| format!("{} on volume {}, which has failed", r.chunk, r.volume_index))
+}
+
+/// A failed sync marks pages as clean, so a later one can succeed without writing them.
+fn check_failed_syncs(cluster: &Cluster, name: &str, server: &Chunkserver) -> Result<(), String> {
+    let world = &cluster.world;
+    if !world.any_failed(name, |error| matches!(error.request, DiskRequest::Sync(_))) {
+        return Ok(());
+    }
+    let Some(id) = cluster.last_grant().map(|grant| grant.cluster) else { return Ok(()) };
+    for replica in
+        server.replicas().filter(|r| r.state == ReplicaState::Sealed && r.is_durable && !r.is_moving)
+    {
+        let path = chunk_path(id, replica.chunk);
+        if world.any_failed(name, |error| error.path() == path && !error.is_read())
+            && durable_bytes(cluster, name, replica.chunk, &path, 0..replica.ready)
+                .is_none_or(|bytes| crc32fast::hash(&bytes) != replica.crc)
+            && !cluster.was_damaged(name, |damage| {
+                damage.kind != DamageKind::SyncFailed && may_affect(&damage.path, replica.chunk)
+            })
+        {
+            return Err(format!(
+                "{name} counts {} as durable, but a failed sync has lost its bytes",
+                replica.chunk
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool) -> Result<(), String> {
@@ -102,7 +137,10 @@ fn held(
 ) -> Option<(u64, u32)> {
     let world = &cluster.world;
     // After a failed sync, pages that are marked clean may never reach the disk.
-    if cluster.shape.is_relaxed() || cluster.disk_errors().contains(name) || waits {
+    let is_here = |error: &runtime_sim::IoError| {
+        !error.is_read() && error.volume == volume && sidecar(path).starts_with(error.path())
+    };
+    if cluster.shape.is_relaxed() || waits || cluster.had_io_error(name, is_here) {
         return world.file_checksum(name, volume, path);
     }
     world.durable_length(name, volume, &sidecar(path))?;

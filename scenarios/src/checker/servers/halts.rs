@@ -37,30 +37,30 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
         |d: &Damage| d.volume == volume && !is_local(&d.path) && (d.kind != DamageKind::Wipe || starts);
     // A power loss leaves a memory volume blank.
     let is_erased = cluster.medium(node, volume) == Medium::Ram && cluster.power_cut_at(node).is_some();
+    let process = cluster.world.process(node);
     (is_erased && starts && is_full)
-        || cluster.disk_errors().contains(node)
+        || cluster.had_io_error(node, |error| error.process == process && error.volume == volume)
         || cluster.was_damaged(node, harms)
 }
 
 /// Checks every halt of a state machine at the end of fault injection, including those that have been
 /// restarted since.
 pub fn check(cluster: &Cluster, violations: &Violations) {
-    let had_disk_errors = cluster.disk_errors();
     // A full disk cannot be formatted, and no master starts on a corrupt log. It does start without its
     // newest checkpoint.
-    let excuses = |node: &str| {
+    let excuses = |node: &str, process| {
         let harms = |d: &Damage| {
             let is_log = is_master(node) && checkpoint::index(&d.path).is_none();
             d.kind == DamageKind::Wipe || is_log
         };
-        had_disk_errors.contains(node) || cluster.was_damaged(node, harms)
+        cluster.had_io_error(node, |error| error.process == process) || cluster.was_damaged(node, harms)
     };
     // Each failed volume was checked when it failed, and rejecting a harmful operator request is correct.
     let is_judged = |reason: &str| {
         reason.starts_with("none of the volumes can be used") || reason.contains(ADOPTION_REFUSED)
     };
-    for (node, reason) in cluster.world.failures() {
-        if !excuses(&node) && !is_judged(&reason) {
+    for (node, process, reason) in cluster.world.failures() {
+        if !is_judged(&reason) && !excuses(&node, process) {
             violations.add(NAME, format!("{node} halted: {reason}"));
         }
     }

@@ -109,9 +109,10 @@ impl Found {
     }
 }
 
-/// Returns whether a server's journal may have lost records.
-fn is_excused(cluster: &Cluster, node: &str) -> bool {
-    cluster.disk_errors().contains(node) || cluster.was_damaged(node, |d| is_journal(&d.path))
+/// Returns whether a volume's journal may have lost records.
+fn is_excused(cluster: &Cluster, node: &str, volume: u16) -> bool {
+    cluster.had_io_error(node, |error| error.volume == volume && is_journal(error.path()))
+        || cluster.was_damaged(node, |d| d.volume == volume && is_journal(&d.path))
 }
 
 /// Returns whether a second fault in one sector has restored the bytes that the first corrupted, as when a
@@ -141,7 +142,8 @@ fn forgotten(cluster: &Cluster, node: &str, kept: &BTreeSet<Place>, machine: &Ch
         machine.replica(chunk).is_some_and(|r| r.volume_index == volume && r.state != ReplicaState::Damaged)
     };
     let mut good = kept.iter().filter(is_good);
-    let (volume, chunk) = good.find(|at| !is_excused(cluster, node) && !is_undone(cluster, node, **at))?;
+    let (volume, chunk) =
+        good.find(|at| !is_excused(cluster, node, at.0) && !is_undone(cluster, node, **at))?;
     Some(format!(
         "knew that its replica of {chunk} on volume {volume} was corrupt, but its next \
             process does not"

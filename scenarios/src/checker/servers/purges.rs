@@ -197,7 +197,7 @@ fn is_second(cluster: &Cluster, node: &str, volume: u16, sidecar: &str) -> bool 
 /// Returns whether a fault voided the acknowledgement: a power loss in `async` mode, a manual removal, or
 /// corruption that looks like the torn end of a journal.
 fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): (u16, ChunkId), found: Option<Time>) -> bool {
-    let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(node).is_some();
+    let cut = cluster.lost_page_cache(node, Time::ZERO);
     let harmed = cluster.was_damaged(node, |d| match d.kind {
         DamageKind::HandEdit | DamageKind::SyncFailed => {
             d.path.is_empty() || chunk_of_data_or_sidecar(&d.path) == Some(chunk)

@@ -65,7 +65,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let needed = lock(&needed);
             let is_needed = |at| needed.get(node).is_some_and(|needed| needed.has(at, &path.name));
             if let Some(at) =
-                since.filter(|at| now.since(*at) < min && !seen.clock_jumped(node) && !is_needed(*at))
+                since.filter(|at| now.since(*at) < min && !seen.clock_jumped(node, *at) && !is_needed(*at))
             {
                 let ms = now.since(at).as_ms();
                 violations.add(NAME, format!("{node} removes {} after {ms} ms", path.name));

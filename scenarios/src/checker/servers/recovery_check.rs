@@ -14,19 +14,32 @@ use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::id::ChunkId;
 use cairn_core::message::{Medium, ReplicaState};
 use cairn_core::rng::Rng;
+use cairn_core::time::Time;
 use runtime_sim::{Again, Crash, Damage, DamageKind, RecoveryCheck};
 
 use self::cues::{Server, follow};
 use self::second_crash::{doubled, draw_second_crash};
 use super::known_damage::KnownDamage;
 use crate::cluster::{Cluster, SIDECAR, chunk_of_any, chunk_path, is_journal, is_quarantined, lock};
+use crate::plan::Plan;
+use crate::profile::Profile;
 use crate::violation::Violations;
 
 const NAME: &str = "comeback";
 
-/// Starts the check for a plan with `steps` steps.
-pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violations: &Violations) {
-    let memory = follow(cluster, steps);
+/// Returns how many times more often than a full-size plan this one is checked.
+pub fn frequency_factor(plan: &Plan) -> u64 {
+    match plan.profile {
+        _ if plan.small => 3,
+        // These scenarios are long, although their plans have no steps.
+        Profile::Space => 1,
+        // A shrunk plan must expose its bug in most worlds.
+        _ => (200 / plan.steps().max(1) as u64).clamp(1, 50),
+    }
+}
+
+pub fn watch(cluster: &Cluster, frequency_factor: u64, known_damage: KnownDamage, violations: &Violations) {
+    let memory = follow(cluster, frequency_factor);
     let (seen, violations) = (cluster.clone(), violations.clone());
     let mut rng = cluster.world.rng(NAME);
     cluster.world.observe_chunkserver(move |_, node, machine| {
@@ -66,13 +79,15 @@ fn check(
         return Ok(());
     }
     let harm = world.remaining_damage_at(node);
-    if harm.iter().any(|d| is_journal(&d.path)) {
+    if cluster.exempts("damaged journal", harm.iter().any(|d| is_journal(&d.path))) {
         return Ok(());
     }
     // Bytes that are only in a journal do not fit into their files now. A later start with free space writes
     // them.
     let is_full = |volume| world.disk_faults(node, volume).capacity_bytes == 1;
-    if cluster.shape.chunkserver.small_write_bytes > 0 && (0..cluster.volumes(node)).any(is_full) {
+    if cluster.shape.chunkserver.small_write_bytes > 0
+        && cluster.exempts("full disk", (0..cluster.volumes(node)).any(is_full))
+    {
         return Ok(());
     }
     let Crash { power: first, again } = crash.clone();
@@ -133,7 +148,10 @@ fn check(
     harmed.extend(&leftovers);
     let alarms = back.alarms.join("; ");
     for now in machine.replicas() {
-        if failed.contains(&now.volume_index) || now.is_moving || harmed.contains(&now.chunk) {
+        if failed.contains(&now.volume_index)
+            || now.is_moving
+            || cluster.exempts("damaged replica", harmed.contains(&now.chunk))
+        {
             continue;
         }
         let then = back.machine.replica(now.chunk);
@@ -162,9 +180,8 @@ fn check(
     let is_damaged = |replica: &ReplicaView| replica.state == ReplicaState::Damaged && !is_replaced(replica);
     let is_kept = |now: &ReplicaView| now.state == ReplicaState::Sealed && now.is_durable;
     // A replica that is being dropped may have a sidecar that an earlier power loss tore.
-    let is_torn = |now: &ReplicaView| {
-        now.is_moving && !is_kept(now) && cluster.shape.is_relaxed() && cluster.power_cut_at(node).is_some()
-    };
+    let is_torn =
+        |now: &ReplicaView| now.is_moving && !is_kept(now) && cluster.lost_page_cache(node, Time::ZERO);
     // A replica that could not be moved away was reported once. A restart finds nothing of it, but a power
     // loss may bring part of it back.
     let was_ordered_to_seal = |then: &ReplicaView| {

@@ -14,10 +14,30 @@ pub(super) const ESCAPE: char = '\u{91}';
 /// The names of files. The last one has a newline and a byte that is not UTF-8.
 const FILES: [&str; 4] = ["f0", "f1", "f2", "f\u{91}0Aé\u{91}FF"];
 
+/// The operations that a user concentrates on. A short run needs that to repeat a few of them often.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Focus {
+    Everything,
+    Snapshots,
+    Overwrites,
+    /// Files that have several names, copies or holders, and then lose one of them.
+    Sharing,
+}
+
 /// Generates the steps of user number `user`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, has_quotas: bool) -> Vec<Step> {
+    focused_steps(rng, habits, user, has_quotas, Focus::Everything)
+}
+
+pub fn focused_steps(
+    rng: &mut Rng,
+    habits: &Habits,
+    user: usize,
+    has_quotas: bool,
+    focus: Focus,
+) -> Vec<Step> {
     let mut author = Generator { rng, restores: habits.restores, has_quotas, next: (user as u32 + 1) << 20 };
-    let posix_ops: Vec<PosixOp> = (0..habits.operations).map(|_| author.posix_op()).collect();
+    let posix_ops: Vec<PosixOp> = (0..habits.operations).map(|_| author.focused(focus)).collect();
     let rng = &mut *author.rng;
     let step =
         |posix_op| Step { pause_ms: rng.below(habits.pause_ms + 1), operation: Operation::PosixOp(posix_op) };
@@ -32,16 +52,47 @@ struct Generator<'a> {
 }
 
 impl Generator<'_> {
+    fn focused(&mut self, focus: Focus) -> PosixOp {
+        if focus == Focus::Everything {
+            return self.posix_op();
+        }
+        match (focus, self.rng.below(20)) {
+            (_, 0..2) => self.posix_op(),
+            (_, 2..6) => self.store(),
+            (_, 6) | (Focus::Overwrites, 7..17) => {
+                PosixOp::Edit { file: self.file(), strokes: self.strokes() }
+            }
+            (Focus::Overwrites, _) => PosixOp::Clean { keep: self.rng.chance(1, 4) },
+            (Focus::Sharing, 7) => {
+                PosixOp::Delete { path: format!("/d{}", self.rng.below(2)), recursive: true }
+            }
+            (_, 7..10) => PosixOp::Delete { path: self.any(), recursive: true },
+            (_, 10..12) => self.concat(),
+            (Focus::Snapshots, 12..16) => {
+                PosixOp::Snapshot { directory: self.directory(), name: self.snapshot() }
+            }
+            (Focus::Snapshots, 16..19) => {
+                PosixOp::DropSnapshot { directory: self.directory(), name: self.snapshot() }
+            }
+            (Focus::Snapshots, _) => self.restore_snapshot(),
+            (_, 12..14) => PosixOp::Link { file: self.file(), to: self.place() },
+            (_, 14..16) => PosixOp::Hold { file: format!("/d{0}/f{0}", self.rng.below(2)) },
+            _ => self.on_held(),
+        }
+    }
+
+    fn restore_snapshot(&mut self) -> PosixOp {
+        let keep_as = format!("before{}", self.rng.below(3));
+        PosixOp::RestoreSnapshot { directory: self.directory(), name: self.snapshot(), keep_as }
+    }
+
     fn posix_op(&mut self) -> PosixOp {
         match self.rng.below(100) {
             0..7 if self.has_quotas => self.quota(),
             7..9 => PosixOp::Usage { directory: self.directory() },
             9..25 => self.on_held(),
             0..86 => self.plain(),
-            86..90 => {
-                let keep_as = format!("before{}", self.rng.below(3));
-                PosixOp::RestoreSnapshot { directory: self.directory(), name: self.snapshot(), keep_as }
-            }
+            86..90 => self.restore_snapshot(),
             90 => PosixOp::RenameSnapshot {
                 directory: self.directory(),
                 name: self.snapshot(),

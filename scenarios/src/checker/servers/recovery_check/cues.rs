@@ -68,9 +68,6 @@ impl Cue {
 /// After this many checks for one cue, further ones in the run are half as likely, after twice as many a
 /// third, and so on. Another seed reveals more than another moment of the same kind.
 const BACKOFF_AFTER: u64 = 4;
-/// Plans with fewer steps than `FULL_RUN_STEPS` are checked proportionally more often, up to `MAX_FREQUENCY_FACTOR` times.
-const FULL_RUN_STEPS: u64 = 200;
-const MAX_FREQUENCY_FACTOR: u64 = 50;
 /// The number of inputs during which files are assumed to move after a drop or seal order, or after a
 /// recovery that found a chunk twice.
 const MOVES: u64 = 20;
@@ -183,9 +180,8 @@ impl Copies {
 }
 
 /// Tracks the servers' orders, their messages and their disk operations.
-pub(super) fn follow(cluster: &Cluster, steps: usize) -> Arc<Mutex<Memory>> {
-    let memory =
-        Arc::new(Mutex::new(Memory { frequency_factor: frequency_factor(steps), ..Memory::default() }));
+pub(super) fn follow(cluster: &Cluster, frequency_factor: u64) -> Arc<Mutex<Memory>> {
+    let memory = Arc::new(Mutex::new(Memory { frequency_factor, ..Memory::default() }));
     let told = memory.clone();
     cluster.world.observe_sends(move |_, node, _, _, message| lock(&told).servers.of(node).hear(message));
     let ordered = memory.clone();
@@ -257,12 +253,6 @@ impl Memory {
 fn one_in(cue: Cue, taken: &BTreeMap<Cue, u64>, frequency_factor: u64) -> u64 {
     let worn = taken.get(&cue).copied().unwrap_or(0) / (BACKOFF_AFTER * frequency_factor);
     cue.one_in().div_ceil(frequency_factor) * (1 + worn)
-}
-
-/// Returns the frequency multiplier. Little happens in a short plan, so more of its moments can be checked in
-/// the same time.
-fn frequency_factor(steps: usize) -> u64 {
-    (FULL_RUN_STEPS / steps.max(1) as u64).clamp(1, MAX_FREQUENCY_FACTOR)
 }
 
 impl Server {

@@ -1,0 +1,335 @@
+//! Grants a user one right, and then tries every request that this right does not permit (invariant 87).
+
+mod indirect;
+
+use bytes::Bytes;
+use cairn_core::client::{Caller, ClientRequest, ClientResponse, ClientResult, FileEdit};
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::id::{Address, ChunkId, ExclusiveWriter, FileId};
+use cairn_core::message::{
+    Deletion, FileKind, FileStatus, FileToDelete, Hold, Identity, MasterReply, MasterRequest, QuotaLimits,
+    Replaces, Schedule, StorageClass, StorageOptions,
+};
+use cairn_core::mount::Owner;
+use cairn_core::rng::Rng;
+use cairn_core::time::{UnixMs, UnixNs};
+
+use crate::cluster::Cluster;
+use crate::violation::Violations;
+use crate::workload::access::model::{Acl, READ, Rights, SEARCH, STICKY, WRITE};
+use crate::workload::content::Content;
+use crate::workload::operation::Operation;
+use crate::workload::perform::{Acting, Answer, master, perform, status, trash};
+use crate::workload::posix::execute::held::{begin_lease, hold_files};
+
+const NAME: &str = "forbidden";
+
+/// A directory and a file of the owner, and a file of the user.
+const DIRECTORY: &str = "/forbidden/owned";
+const FILE: &str = "/forbidden/owned/file";
+const OWN: &str = "/forbidden/own";
+/// Unused names, in the owner's directory and where the user may create files.
+const INSIDE: &str = "/forbidden/owned/new";
+const OUTSIDE: &str = "/forbidden/new";
+const SNAPSHOT: &str = "daily";
+
+/// A group of the user, which may also be that of the owner's files.
+const GROUP: &str = "visitors";
+
+/// The permissions of the owner's directory and file.
+#[derive(Clone, Debug)]
+struct Grant {
+    directory: Rights,
+    file: Rights,
+    /// Whether the user holds the file open, as far as the permissions allow it.
+    is_held: bool,
+}
+
+impl Grant {
+    fn draw(rng: &mut Rng) -> Grant {
+        let mut draw_rights = || {
+            let access = match rng.chance(1, 2) {
+                true => Acl::draw(rng, &["guest"], &[GROUP, "outsiders"]),
+                false => Acl::of_mode(rng.below(0o100) as u16 | if rng.chance(1, 2) { 0o011 } else { 0 }),
+            };
+            let group = if rng.chance(1, 2) { GROUP } else { "owner" };
+            Rights { access: Acl { owner: 7, ..access }, ..Rights::plain("owner", group, 0) }
+        };
+        let (mut directory, file) = (draw_rights(), draw_rights());
+        if directory.grants(&identity("guest"), WRITE | SEARCH) {
+            directory.special = STICKY;
+        }
+        Grant { directory, file, is_held: rng.chance(1, 2) }
+    }
+
+    fn directory_allows(&self, bits: u8) -> bool {
+        self.directory.grants(&identity("guest"), bits)
+    }
+
+    fn allows(&self, bits: u8) -> bool {
+        self.directory_allows(SEARCH) && self.file.grants(&identity("guest"), bits)
+    }
+}
+
+fn identity(user: &str) -> Identity {
+    Identity { user: user.into(), groups: vec![user.into(), GROUP.into()] }
+}
+
+fn acting<'a, C>(client: &'a C, user: &str) -> Acting<'a, C> {
+    Acting { client, identity: identity(user) }
+}
+
+pub(crate) async fn check(cluster: &Cluster, violations: &Violations) {
+    let mut rng = cluster.world.rng(NAME);
+    let grant = Grant::draw(&mut rng);
+    let tried = async {
+        Answer::Ok([try_all(cluster, &grant).await?, indirect::try_all(cluster, &mut rng).await?].concat())
+    };
+    match tried.await {
+        Ok(allowed) if allowed.is_empty() => {}
+        Ok(allowed) => {
+            violations.add(NAME, format!("another user is not denied {}, with {grant:?}", allowed.join("; ")))
+        }
+        Err(error) => violations.add(NAME, format!("a permitted request fails: {error}")),
+    }
+}
+
+async fn put(cluster: &Cluster, client: &impl Caller, path: &str) -> Answer<FileStatus> {
+    let content = Content { number: 8, length: 100 };
+    perform(client, &Operation::put(path, content, false, 100, cluster.shape.storage())).await;
+    status(client, "Stat", MasterRequest::Stat { path: path.into() }).await
+}
+
+async fn set_rights(root: &impl Caller, path: &str, rights: &Rights) -> Answer<FileStatus> {
+    master(root, MasterRequest::Chown { path: path.into(), owner: None, group: Some(rights.group.clone()) })
+        .await?;
+    master(root, MasterRequest::Chmod { path: path.into(), mode: rights.special }).await?;
+    let file = status(root, "Stat", MasterRequest::Stat { path: path.into() }).await?.node;
+    let access = Some(rights.access.to_protocol());
+    let request =
+        MasterRequest::SetAcl { file, access, default: None, remove_default: false, expected: None };
+    status(root, "SetAcl", request).await
+}
+
+/// Returns the forbidden requests that were not denied.
+async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
+    use MasterRequest as R;
+    let root = &cluster.clients[0];
+    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    master(root, R::Mkdir { path: "/forbidden".into(), parents: false, mode: 0o1777 }).await?;
+    master(owner, R::Mkdir { path: DIRECTORY.into(), parents: false, mode: 0o700 }).await?;
+    let own = put(cluster, user, OWN).await?;
+    put(cluster, owner, FILE).await?;
+    put(cluster, owner, INSIDE).await?;
+    let file = set_rights(root, FILE, &grant.file).await?;
+    let deleted = set_rights(root, INSIDE, &grant.file).await?;
+    set_rights(root, DIRECTORY, &grant.directory).await?;
+    master(root, R::CreateSnapshot { path: DIRECTORY.into(), name: SNAPSHOT.into() }).await?;
+    master(owner, R::Delete { path: INSIDE.into(), recursive: false }).await?;
+    let in_snapshot =
+        status(owner, "Stat", R::Stat { path: format!("{DIRECTORY}/.snapshot/{SNAPSHOT}/file") }).await?;
+    let keeps_trash = crate::plan::keeps_trash(&cluster.shape);
+    // The owner's hold must give other users nothing.
+    let (lease, own_lease) = (begin_lease(owner).await?, begin_lease(user).await?);
+    hold_files(owner, lease, Some(Hold { file: file.node, is_writable: true }), None).await?;
+
+    let mut allowed = Vec::new();
+    for (is_writable, bits) in [(false, READ), (true, WRITE)].into_iter().filter(|_| grant.is_held) {
+        let refused = hold_files(user, own_lease, Some(Hold { file: file.node, is_writable }), None).await?;
+        allowed.extend(
+            (refused.is_empty() && !grant.allows(bits)).then(|| format!("a hold with permission {bits}")),
+        );
+    }
+    let mut requests = vec![
+        R::HoldFiles { holder: lease, hold: Vec::new(), release: vec![file.node] },
+        R::OpenTail { file: lease, term: ExclusiveWriter::NONE, avoid: Vec::new() },
+        R::EndPack { pack: lease },
+        R::SetLock {
+            holder: lease,
+            file: own.node,
+            lock: Owner { file: own.node, id: 1, whole: true }.free(),
+        },
+    ];
+    for entry in trash(owner).await?.into_iter().filter(|_| keeps_trash) {
+        requests.push(R::Restore { entry: Some(entry.id), path: entry.path, to: Some(OUTSIDE.into()) });
+        requests.push(R::PurgeTrash { entries: vec![entry.id] });
+    }
+    allowed.extend(trash(user).await?.into_iter().map(|entry| format!("the trash entry {}", entry.path)));
+    if !grant.allows(READ) {
+        let copies = [in_snapshot.id].into_iter().chain(keeps_trash.then_some(deleted.id));
+        requests.extend(copies.map(|file| R::LocateFile { file, offset: 0, length: 1 }));
+        let seen = status(user, "Stat", R::Stat { path: FILE.into() }).await;
+        allowed.extend(seen.is_ok_and(|seen| seen.crc != 0).then(|| "the file's checksum".to_owned()));
+    }
+    requests.extend(for_root(cluster));
+    requests.extend(for_owner(file.node));
+    requests.extend(beyond(grant, &file, own.node));
+    let data = Bytes::from_static(b"forbidden");
+    let edits = [
+        FileEdit::Append { data: data.clone() },
+        FileEdit::Write { offset: 0, data },
+        FileEdit::Cut { length: 0 },
+        FileEdit::Grow { from: 100, length: 200 },
+    ];
+    let edit = |edit| ClientRequest::Edit {
+        file: file.node,
+        storage: (file.replication, 0),
+        pack_key: file.pack_key,
+        edits: vec![edit],
+    };
+    let edits = edits.into_iter().filter(|_| !grant.allows(WRITE)).map(edit);
+    for request in requests.into_iter().map(ClientRequest::Master).chain(edits) {
+        let result = user.call(request.clone()).await;
+        allowed.extend((!is_denied(&result)).then(|| format!("{request:?} returns {result:?}")));
+    }
+    master(root, R::DeleteSnapshot { path: DIRECTORY.into(), name: SNAPSHOT.into() }).await?;
+    Ok(allowed)
+}
+
+fn is_denied(result: &ClientResult) -> bool {
+    match result {
+        Ok(ClientResponse::Master(MasterReply::Deleted { files })) => {
+            matches!(files[..], [Deletion::Refused(_)])
+        }
+        Ok(ClientResponse::Master(MasterReply::SmallFiles(small))) => small.files.is_empty(),
+        other => matches!(other, Err(ClientError::Master(MasterError::PermissionDenied { .. }))),
+    }
+}
+
+fn for_root(cluster: &Cluster) -> Vec<MasterRequest> {
+    use MasterRequest as R;
+    let server = cluster.catalog(|catalog| catalog.places().next().map(|(id, _)| id)).flatten();
+    let mut requests = vec![
+        R::Chown { path: OWN.into(), owner: Some("owner".into()), group: None },
+        R::SetQuota {
+            path: DIRECTORY.into(),
+            limits: QuotaLimits { bytes: Some(1), ..QuotaLimits::default() },
+            merge: false,
+        },
+        R::AddMaster { address: Address::new("guest"), votes: true },
+        R::RemoveMaster { address: Address::new(&cluster.leader()) },
+        R::ListParts { after: None, limit: 10, dead_percent: 1 },
+        R::RecoverLog { path: FILE.into(), chunk: None, accept: Some(0) },
+        R::LocateChunks { chunks: vec![ChunkId(1)] },
+        R::ListScattered { from: None, rest_ms: 0 },
+        R::Chown { path: OWN.into(), owner: None, group: Some("outsiders".into()) },
+        R::MakeNode {
+            path: OUTSIDE.into(),
+            mode: 0o600,
+            kind: FileKind::BlockDevice,
+            target: "8:0".into(),
+            options: StorageOptions::default(),
+        },
+        R::FinishRestore,
+        R::FreeRetained,
+    ];
+    requests.extend(server.map(|server| R::Drain { server, draining: true }));
+    requests
+}
+
+/// The requests that no grant permits, because the directory is either sticky or not writable.
+fn for_owner(file: FileId) -> Vec<MasterRequest> {
+    use MasterRequest as R;
+    let (path, directory, name) = (|| FILE.to_owned(), || DIRECTORY.to_owned(), || SNAPSHOT.to_owned());
+    let (guest, options) = (|| Some("guest".to_owned()), StorageOptions::default());
+    let mut requests = vec![
+        R::Chmod { path: path(), mode: 0o077 },
+        R::Chown { path: path(), owner: None, group: guest() },
+        R::SetAttributes { file, mode: Some(0o077), owner: None, group: None, modified: None },
+        R::SetAttributes { file, mode: None, owner: guest(), group: None, modified: None },
+        R::SetAttributesNs { file, mode: None, owner: None, group: guest(), modified: UnixNs::EPOCH },
+        R::SetAcl {
+            file,
+            access: Some(Acl::default().to_protocol()),
+            default: None,
+            remove_default: false,
+            expected: None,
+        },
+        R::SetClass { path: path(), class: Some(StorageClass::Hot), replicas: 1 },
+        R::SetColdAfter { path: directory(), replicas: 3, after_ms: 1 },
+        R::Delete { path: path(), recursive: false },
+        R::DeleteFiles { files: vec![FileToDelete { path: path(), only: None }] },
+        R::Unlink { path: path(), directory: false, keep_ms: Some(0) },
+        R::BeginUpload { path: path(), replace: true, mode: 0o644, options },
+        R::Concat { sources: vec![OWN.into()], to: path(), replace: true, mode: 0o644 },
+        R::CreateSnapshot { path: directory(), name: "new".into() },
+        R::RenameSnapshot { path: directory(), from: name(), to: "new".into() },
+        R::RestoreSnapshot { path: directory(), name: name(), keep_as: "new".into() },
+        R::KeepSnapshots { path: directory(), schedule: Schedule { hourly: 1, daily: 0, weekly: 0 } },
+        R::DeleteSnapshot { path: directory(), name: name() },
+        R::DeleteWithSnapshots { path: directory(), recursive: true, dry_run: false },
+    ];
+    requests.extend([(FILE, OWN), (OWN, FILE)].into_iter().flat_map(|(from, to)| {
+        moves(from, to).into_iter().chain([R::Exchange { first: from.into(), second: to.into() }])
+    }));
+    requests
+}
+
+fn moves(from: &str, to: &str) -> [MasterRequest; 4] {
+    let (from, to) = (|| from.to_owned(), || to.to_owned());
+    [
+        MasterRequest::Rename { from: from(), to: to(), replace: true },
+        MasterRequest::Move { from: from(), to: to(), replace: true, keep_ms: None },
+        MasterRequest::Publish { from: from(), to: to(), replaces: Replaces::Anything, notes: String::new() },
+        MasterRequest::PublishNew {
+            from: from(),
+            to: to(),
+            replaces: Replaces::Anything,
+            notes: String::new(),
+            mode: 0o644,
+        },
+    ]
+}
+
+/// The requests that another grant would permit.
+fn beyond(grant: &Grant, status: &FileStatus, own: FileId) -> Vec<MasterRequest> {
+    use MasterRequest as R;
+    let (file, options, mode, mut requests) = (status.node, StorageOptions::default(), 0o644, Vec::new());
+    if !grant.allows(READ) {
+        for path in [FILE.to_owned(), format!("{DIRECTORY}/.snapshot/{SNAPSHOT}/file")] {
+            requests.push(R::Locate { path: path.clone(), offset: 0, length: 1 });
+            requests.push(R::Concat {
+                sources: vec![OWN.into(), path],
+                to: OUTSIDE.into(),
+                replace: true,
+                mode,
+            });
+        }
+        requests.extend([
+            R::LocateFile { file: status.id, offset: 0, length: 1 },
+            R::LocateSmallFiles { path: DIRECTORY.into(), after: None },
+            R::Link { file, to: OUTSIDE.into() },
+        ]);
+    }
+    if !grant.allows(WRITE) {
+        requests.extend([
+            R::OpenTail { file: status.id, term: ExclusiveWriter::NONE, avoid: Vec::new() },
+            R::TakeTail { file: status.id },
+            R::SetXattr { file, name: "user.a".into(), value: Some(Vec::new()), exists: None },
+            R::SetModified { path: FILE.into(), modified: UnixMs(1) },
+            R::SetAttributes { file, mode: None, owner: None, group: None, modified: Some(UnixMs(1)) },
+            R::Link { file, to: OUTSIDE.into() },
+        ]);
+    }
+    if !grant.directory_allows(READ) {
+        requests.extend([
+            R::List { path: DIRECTORY.into(), after: None, limit: 10 },
+            R::List { path: format!("{DIRECTORY}/.snapshot/{SNAPSHOT}"), after: None, limit: 10 },
+            R::DiffSnapshots { path: DIRECTORY.into(), from: SNAPSHOT.into(), to: None, after: None },
+        ]);
+    }
+    if !grant.directory_allows(SEARCH) {
+        requests.extend([R::Stat { path: FILE.into() }, R::StatFile { file }, R::Xattrs { file }]);
+    }
+    if !grant.directory_allows(WRITE | SEARCH) {
+        requests.extend(moves(OWN, INSIDE));
+        requests.extend([
+            R::Mkdir { path: format!("{INSIDE}/below"), parents: true, mode },
+            R::CreateFile { path: INSIDE.into(), mode, options },
+            R::MakeNode { path: INSIDE.into(), mode, kind: FileKind::Link, target: "a".into(), options },
+            R::MakeUnnamed { directory: DIRECTORY.into(), mode, options },
+            R::Link { file: own, to: INSIDE.into() },
+        ]);
+    }
+    requests
+}

@@ -1,0 +1,94 @@
+//! Forbidden requests that a check of their target alone would permit.
+
+use bytes::Bytes;
+use cairn_core::client::{Caller, ClientRequest, ClientResponse, FileEdit};
+use cairn_core::message::{MasterReply, MasterRequest as R, StorageOptions};
+use cairn_core::rng::Rng;
+
+use super::{acting, is_denied, put};
+use crate::cluster::Cluster;
+use crate::workload::perform::{Answer, master, status};
+
+/// The user's own directory.
+const HOME: &str = "/forbidden/home";
+/// A directory of the owner, which is open to everyone at first.
+const SHARED: &str = "/forbidden/shared";
+const SET_ID_BITS: u16 = 0o6000;
+
+/// Returns what was not denied.
+pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<String>> {
+    let user = &acting(&cluster.clients[0], "guest");
+    let mut allowed = Vec::new();
+    allowed.extend(keeps_set_id_bits(cluster).await?.then(|| "the set-ID bits after a write".to_owned()));
+    for request in [above_protected_tree(cluster, rng).await?, after_revocation(cluster).await?].concat() {
+        let result = master(user, request.clone()).await.map(ClientResponse::Master);
+        allowed.extend((!is_denied(&result)).then(|| format!("{request:?}, which returns {result:?}")));
+    }
+    Ok(allowed)
+}
+
+/// Puts a directory that the user cannot empty somewhere below the user's own.
+async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<R>> {
+    let root = &cluster.clients[0];
+    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    let parent = format!("{HOME}{}", "/open".repeat(rng.below(3) as usize));
+    let protected = format!("{parent}/protected");
+    master(user, R::Mkdir { path: parent, parents: true, mode: 0o777 }).await?;
+    master(root, R::Mkdir { path: protected.clone(), parents: false, mode: 0o777 }).await?;
+    let entry = format!("{protected}/entry");
+    if rng.chance(1, 2) {
+        put(cluster, owner, &entry).await?;
+    } else {
+        master(owner, R::Mkdir { path: entry, parents: false, mode: 0o777 }).await?;
+    }
+    let mode = [0o755, 0o776, 0o1777][rng.below(3) as usize];
+    master(root, R::Chmod { path: protected.clone(), mode }).await?;
+    let mut requests = vec![
+        R::Delete { path: HOME.into(), recursive: true },
+        R::DeleteWithSnapshots { path: HOME.into(), recursive: true, dry_run: false },
+    ];
+    if mode == 0o755 {
+        // Moving a directory changes its `..` entry.
+        requests.push(R::Move {
+            from: protected,
+            to: "/forbidden/moved".into(),
+            replace: false,
+            keep_ms: None,
+        });
+    }
+    Ok(requests)
+}
+
+/// Closes the shared directory after the user has begun to use it.
+async fn after_revocation(cluster: &Cluster) -> Answer<Vec<R>> {
+    let root = &cluster.clients[0];
+    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    master(owner, R::Mkdir { path: SHARED.into(), parents: false, mode: 0o777 }).await?;
+    let (path, options) = (format!("{SHARED}/upload"), StorageOptions::default());
+    let begun = master(user, R::BeginUpload { path, replace: false, mode: 0o644, options }).await?;
+    let file = put(cluster, user, &format!("{SHARED}/file")).await?;
+    master(owner, R::Chmod { path: SHARED.into(), mode: 0o700 }).await?;
+    let mut requests = vec![
+        R::LocateFile { file: file.id, offset: 0, length: 1 },
+        R::Link { file: file.node, to: "/forbidden/link".into() },
+        R::SetAttributes { file: file.node, mode: Some(0o777), owner: None, group: None, modified: None },
+        R::SetXattr { file: file.node, name: "user.a".into(), value: Some(Vec::new()), exists: None },
+        R::TakeTail { file: file.id },
+    ];
+    if let MasterReply::Upload { upload, .. } = begun {
+        requests.insert(0, R::CompleteUpload { upload, length: 0 });
+    }
+    Ok(requests)
+}
+
+/// Lets the user write to a program that runs with its owner's permissions.
+async fn keeps_set_id_bits(cluster: &Cluster) -> Answer<bool> {
+    let (root, path) = (&cluster.clients[0], "/forbidden/program");
+    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    let program = put(cluster, owner, path).await?;
+    master(owner, R::Chmod { path: path.into(), mode: SET_ID_BITS | 0o777 }).await?;
+    let edits = vec![FileEdit::Write { offset: 0, data: Bytes::from_static(b"changed") }];
+    let (file, storage, pack_key) = (program.node, (program.replication, 0), program.pack_key);
+    user.call(ClientRequest::Edit { file, storage, pack_key, edits }).await?;
+    Ok(status(owner, "StatFile", R::StatFile { file }).await?.mode & SET_ID_BITS != 0)
+}

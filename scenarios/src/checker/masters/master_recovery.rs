@@ -1,0 +1,82 @@
+//! The crash-recovery check for masters: one that crashed or lost power now would start again, with every record
+//! that it has applied (invariant 83).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use cairn_core::disk::DiskRequest;
+use cairn_core::master::Master;
+use cairn_core::rng::Rng;
+use runtime_sim::{Again, Crash};
+
+use crate::cluster::Cluster;
+use crate::masters::is_master;
+use crate::per_node::PerNode;
+use crate::violation::Violations;
+
+const NAME: &str = "master-recovery";
+
+/// One in this many inputs is followed by a check, if it applies a record or changes a name on the disk. Both
+/// grow with the checks of a run, because each replays the log.
+const AFTER_RECORD: u64 = 40;
+const AFTER_NAME_CHANGE: u64 = 6;
+
+pub fn watch(cluster: &Cluster, violations: &Violations) {
+    let changes_names = Arc::new(AtomicBool::new(false));
+    let flag = changes_names.clone();
+    cluster.world.observe_disks(move |_, node, request| {
+        use DiskRequest::{Remove, Rename, SyncDir, Truncate};
+        if is_master(node) && matches!(request, Rename { .. } | Remove(_) | Truncate { .. } | SyncDir(_)) {
+            flag.store(true, Relaxed);
+        }
+    });
+    let (seen, violations, mut rng) = (cluster.clone(), violations.clone(), cluster.world.rng(NAME));
+    let (mut applied, mut checks) = (PerNode::<u64>::default(), 0);
+    cluster.world.observe(move |_, name, master: &Master| {
+        let has_applied =
+            std::mem::replace(applied.of(name), master.applied_index()) < master.applied_index();
+        let interval = match (changes_names.swap(false, Relaxed), has_applied) {
+            (true, _) => AFTER_NAME_CHANGE,
+            (false, true) => AFTER_RECORD,
+            (false, false) => return,
+        };
+        // What a starting master has read need not be durable yet.
+        let has_started = master.is_ready() || master.standing().term > 0 && master.standing().leader != 0;
+        if has_started && master.applied_index() > 0 && rng.chance(1, interval * (1 + checks)) {
+            checks += 1;
+            violations.add_err(NAME, check(&seen, name, master, &mut rng));
+        }
+    });
+}
+
+fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Result<(), String> {
+    let world = &cluster.world;
+    let again = rng.chance(1, 4).then(|| Again {
+        after: rng.below(20),
+        changing: false,
+        power: true,
+        unreadable: None,
+    });
+    let crash = Crash { power: rng.chance(3, 4), again };
+    let factory = world.master_factory(cluster.shape.master.clone(), false, Vec::new());
+    let recovered = world.recovery_check(name, crash.clone(), rng, factory);
+    let (applied, next) = (master.applied_index(), &recovered.machine);
+    let last = next.applied_index().max(next.standing().end.1);
+    let harm = match &recovered.halted {
+        Some(reason) => format!("halt: {reason}"),
+        None if last < applied => {
+            format!("have {last} records, but has applied {applied}: {:?}", recovered.alarms)
+        }
+        None if next.applied_index() == applied && next.catalog().digest() != master.catalog().digest() => {
+            format!("have a different catalog at record {applied}")
+        }
+        None => return Ok(()),
+    };
+    let is_damaged = !recovered.damaged.is_empty() || !world.remaining_damage_at(name).is_empty();
+    if cluster.exempts("damaged disk", is_damaged)
+        || cluster.exempts("full disk", !recovered.unwritten.is_empty())
+    {
+        return Ok(());
+    }
+    Err(format!("after {crash:?}, {name} would {harm}"))
+}

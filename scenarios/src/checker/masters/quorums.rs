@@ -1,0 +1,161 @@
+//! Checks each election, commit and read of a leader against the Raft messages that it has received (invariant 82).
+//! A decision without a majority does visible harm only in a rare race.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use cairn_consensus::{Promise, promise};
+use cairn_core::error::MasterError;
+use cairn_core::id::{Peer, RequestId};
+use cairn_core::master::Master;
+use cairn_core::master::command::Role;
+use cairn_core::master::peer_messages::Envelope;
+use cairn_core::message::{MasterRequest, Message};
+use cairn_core::time::Time;
+
+use super::durable_votes::has_record;
+use crate::cluster::{Cluster, lock};
+use crate::per_node::PerNode;
+use crate::violation::Violations;
+
+const NAME: &str = "quorums";
+
+/// What one master has received and decided. Other masters are identified by their ids.
+#[derive(Default)]
+struct Node {
+    /// The term and the sender of each vote.
+    votes: BTreeSet<(u64, u64)>,
+    /// Each follower's latest term and acknowledged index.
+    acknowledged: BTreeMap<u64, (u64, u64)>,
+    last_heard: BTreeMap<u64, Time>,
+    /// The arrival times of the unanswered reads.
+    reads: BTreeMap<(Peer, RequestId), Time>,
+    /// The voters before the current input.
+    voters: Vec<u64>,
+    /// The latest term as the leader, and the last index that needs no further check.
+    led: Option<(u64, u64)>,
+}
+
+#[derive(Default)]
+struct Memory {
+    nodes: PerNode<Node>,
+    last_sent: BTreeMap<u64, Time>,
+}
+
+fn voters(master: &Master) -> impl Iterator<Item = u64> {
+    master.catalog().masters().iter().filter(|(_, seat)| seat.role == Role::Votes).map(|(id, _)| *id)
+}
+
+/// Returns the sender of a Raft message, and what it promises.
+fn raft_message(message: &Message) -> Option<(u64, Option<Promise>)> {
+    let Message::Masters(bytes) = message else { return None };
+    let envelope = Envelope::read(bytes)?;
+    Some((envelope.sender(), promise(envelope.agreement()?)))
+}
+
+impl Node {
+    /// Either the voters before the current input or those after it may have made a decision.
+    fn has_majority(&self, master: &Master, agrees: impl Fn(u64) -> bool) -> bool {
+        let is_majority = |all: &[u64]| all.iter().filter(|id| agrees(**id)).count() * 2 > all.len();
+        is_majority(&self.voters) || is_majority(&voters(master).collect::<Vec<_>>())
+    }
+
+    fn check_leader(&mut self, cluster: &Cluster, name: &str, master: &Master) -> Result<(), String> {
+        let (standing, applied) = (master.standing(), master.applied_index());
+        let (term, own) = (standing.term, standing.leader);
+        let Some((_, checked)) = self.led.filter(|(led, _)| *led == term) else {
+            // Earlier leaders may have committed all but the record with which this term begins.
+            self.led = Some((term, standing.end.1.saturating_sub(1).max(applied)));
+            let is_elected = self.has_majority(master, |id| id == own || self.votes.contains(&(term, id)));
+            return is_elected
+                .then_some(())
+                .ok_or_else(|| format!("{name} leads term {term} without a majority of the votes"));
+        };
+        self.led = Some((term, checked.max(applied)));
+        let has_it = |id| match id == own {
+            true => has_record(&cluster.world, name, applied) || cluster.was_damaged(name, |_| true),
+            false => self.acknowledged.get(&id) >= Some(&(term, applied)),
+        };
+        if applied > checked && !self.has_majority(master, has_it) {
+            return Err(format!(
+                "{name} applies record {applied} in term {term} before a majority has stored it"
+            ));
+        }
+        Ok(())
+    }
+}
+
+pub fn watch(cluster: &Cluster, violations: &Violations) {
+    if cluster.shape.masters == 1 {
+        return;
+    }
+    let memory: Arc<Mutex<Memory>> = Arc::default();
+    // The first election precedes this checker.
+    for name in cluster.masters() {
+        let standing = cluster.inspect_master(&name, Master::standing).filter(|standing| standing.leads);
+        lock(&memory).nodes.of(&name).led = standing.map(|standing| (standing.term, standing.end.1));
+    }
+    let (shared, world) = (memory.clone(), cluster.world.clone());
+    cluster.world.observe_arrivals(move |to, _, peer, message| {
+        if let Some((sender, promise)) = raft_message(message) {
+            let mut memory = lock(&shared);
+            let node = memory.nodes.of(to);
+            node.last_heard.insert(sender, world.now());
+            match promise {
+                Some(Promise::Vote { term, .. }) => _ = node.votes.insert((term, sender)),
+                Some(Promise::Records { term, index }) => {
+                    let latest = node.acknowledged.entry(sender).or_default();
+                    *latest = (term, index).max(*latest);
+                }
+                None => {}
+            }
+        } else if let Message::MasterRequest { request, stale_ms: 0, body, .. } = message
+            && matches!(
+                body,
+                MasterRequest::Stat { .. }
+                    | MasterRequest::StatFile { .. }
+                    | MasterRequest::List { .. }
+                    | MasterRequest::Locate { .. }
+                    | MasterRequest::LocateFile { .. }
+            )
+        {
+            lock(&shared).nodes.of(to).reads.entry((peer.clone(), *request)).or_insert(world.now());
+        }
+    });
+    let (shared, seen, found) = (memory.clone(), cluster.clone(), violations.clone());
+    cluster.world.observe_sends(move |now, from, _, to, message| {
+        if let Some((sender, _)) = raft_message(message) {
+            lock(&shared).last_sent.insert(sender, now);
+        }
+        let Message::MasterReply { request, result: Ok(_) | Err(MasterError::NotFound(_)) } = message else {
+            return;
+        };
+        let Memory { nodes, last_sent } = &mut *lock(&shared);
+        let node = nodes.of(from);
+        let Some(arrived) = node.reads.get(&(to.clone(), *request)) else { return };
+        let has_confirmed = |id| last_sent.get(&id).min(node.last_heard.get(&id)) >= Some(arrived);
+        let is_confirmed = |master: &Master| {
+            let standing = master.standing();
+            standing.term == 0 || node.has_majority(master, |id| id == standing.leader || has_confirmed(id))
+        };
+        if seen.inspect_master(from, is_confirmed) == Some(false) {
+            found.add(
+                NAME,
+                format!(
+                    "{from} serves {request}, but no majority has confirmed its leadership since {arrived}"
+                ),
+            );
+        }
+    });
+    let (seen, violations) = (cluster.clone(), violations.clone());
+    cluster.world.observe(move |_, name, master: &Master| {
+        let (mut memory, standing) = (lock(&memory), master.standing());
+        let node = memory.nodes.of(name);
+        // A master that runs alone has no term.
+        if standing.leads && standing.term > 0 {
+            violations.add_err(NAME, node.check_leader(&seen, name, master));
+        }
+        node.voters.clear();
+        node.voters.extend(voters(master));
+    });
+}

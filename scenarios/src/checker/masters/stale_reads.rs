@@ -1,0 +1,67 @@
+//! Checks that a stale read meets its bound and includes the client's own changes, unless the client reports
+//! that it reached no leader (invariant 84).
+
+use cairn_core::client::{ClientRequest, ClientResponse};
+use cairn_core::config::ClientConfig;
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::message::MasterRequest;
+use cairn_core::time::{Span, Time};
+use runtime_sim::ClientHandle;
+
+use crate::cluster::{Cluster, root};
+use crate::masters::master_name;
+use crate::violation::Violations;
+use crate::workload::perform::{PAGE, list, master};
+
+const NAME: &str = "stale-reads";
+const DIRECTORY: &str = "/stale";
+const ROUNDS: u64 = 16;
+
+/// Creates directories through the leader until `until`, and lists them through a follower.
+pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
+    let (world, mut rng) = (&cluster.world, cluster.world.rng(NAME));
+    let stale_ms = rng.between(1_500, 3_000);
+    let (follower, mut others) = (master_name(cluster.shape.masters - 1), cluster.masters());
+    others.pop();
+    let config = ClientConfig { stale_ms, ..cluster.shape.client.clone() };
+    let reader = world.start_client("stale-reader", config, root(), &[&follower]);
+    let (pause_ms, isolated_from) = (until.since(world.now()).as_ms() * 2 / ROUNDS, rng.below(ROUNDS));
+    // Each acknowledged name, with the time from which the reader must see it.
+    let mut names: Vec<(String, Time)> = Vec::new();
+    let reader_writes = rng.chance(1, 3);
+    for round in 0..ROUNDS {
+        if world.now() >= until {
+            break;
+        }
+        if round == isolated_from {
+            world.partition(&[&follower], &others);
+        }
+        let is_own = reader_writes && rng.chance(1, 4);
+        let (writer, delay_ms) = if is_own { (&reader, 0) } else { (&cluster.clients[0], stale_ms) };
+        let mkdir = MasterRequest::Mkdir { path: format!("{DIRECTORY}/{round}"), parents: true, mode: 0o755 };
+        if master(writer, mkdir).await.is_ok() {
+            // The follower measures the bound with its own clock, which may be 5% slow.
+            names.push((round.to_string(), world.now() + Span::from_ms(delay_ms + delay_ms / 20)));
+        }
+        violations.add_err(NAME, check(&cluster, &reader, &names).await);
+        world.sleep(Span::from_ms(rng.below(pause_ms + 1))).await;
+    }
+    world.kill(reader.name());
+}
+
+async fn check(cluster: &Cluster, reader: &ClientHandle, names: &[(String, Time)]) -> Result<(), String> {
+    let started = cluster.world.now();
+    let listed = match list(reader, DIRECTORY, PAGE).await {
+        Ok(listed) => listed,
+        Err(ClientError::Master(MasterError::NotFound(_))) => Vec::new(),
+        Err(_) => return Ok(()),
+    };
+    let is_missing =
+        |(name, due): &&(String, Time)| *due <= started && listed.iter().all(|entry| entry.0 != *name);
+    let Some((name, due)) = names.iter().find(is_missing) else { return Ok(()) };
+    let reports_age = matches!(reader.call(ClientRequest::Age).await, Ok(ClientResponse::Age(Some(_))));
+    if cluster.exempts("no leader", reports_age) {
+        return Ok(());
+    }
+    Err(format!("a listing at {started} lacks {DIRECTORY}/{name}, which it must show from {due} on"))
+}

@@ -1,0 +1,57 @@
+//! Programs on all hosts use the same two files, so that each finds the others' changes in its caches and delegations.
+
+use cairn_core::mount::ROOT;
+
+use super::{Handle, Hosts, Node, TOP};
+
+const DIRECTORY: Node = (ROOT, TOP);
+
+impl Hosts {
+    pub(super) async fn use_shared_file(&mut self, host: usize) -> Result<(), String> {
+        let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| self.rng.chance(5, 6)) else {
+            return self.open_shared_file(host).await;
+        };
+        match self.rng.below(8) {
+            0 if self.write_back[host] => self.change_under_delegation(host, handle).await,
+            1 | 2 => self.write_on(host, handle.tag).await.map(drop),
+            _ => self.use_file(host, handle).await,
+        }
+    }
+
+    async fn open_shared_file(&mut self, host: usize) -> Result<(), String> {
+        let name = self.names[if self.rng.chance(3, 4) { 0 } else { 2 }];
+        let Ok(status) = self.find(host, DIRECTORY, name).await? else {
+            return self.make(host, (DIRECTORY, name), false).await.map(drop);
+        };
+        self.open(host, &status).await?;
+        match self.hosts[host].handles.last().copied() {
+            Some(handle) => self.read(host, handle).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Earns a delegation on the directory with a temporary file, and then changes a file that was there before.
+    async fn change_under_delegation(&mut self, host: usize, handle: Handle) -> Result<(), String> {
+        let temporary = (DIRECTORY, self.names[1]);
+        for _ in 0..2 {
+            if self.judge.has_too_many_unknowns() {
+                return Ok(());
+            }
+            if self.make(host, temporary, false).await?
+                && let Some(created) = self.hosts[host].handles.last().copied()
+            {
+                self.close(host, created).await?;
+            }
+            self.unlink(host, temporary, false).await?;
+        }
+        if self.rng.chance(1, 2) {
+            self.write_on(host, handle.tag).await?;
+        } else if self.has(host, handle)? {
+            self.touch(host, handle).await?;
+        }
+        if self.has(host, handle)? && self.send(host, (handle.number, handle.tag)).await? {
+            self.sync(host, handle.target(), handle.tag).await?;
+        }
+        Ok(())
+    }
+}
