@@ -166,6 +166,18 @@ impl WritePath {
         files.into_iter().filter_map(flush).collect()
     }
 
+    /// Returns the room that other files under the same quota need for buffers whose flush has failed. Synchronous growth does not wait for
+    /// those, so the master must admit it together with them.
+    pub(super) fn blocked_growth_beside(&self, inode: &Inode) -> u64 {
+        if inode.access.quota == FileId(0) {
+            return 0;
+        }
+        self.competitors(inode)
+            .filter(|other| other.failure.is_some())
+            .map(|other| other.buffered_growth)
+            .sum()
+    }
+
     /// Starts to flush the buffers of all other files, to free memory.
     pub(super) fn flush_others(&mut self) {
         let unflushed = self.active_inodes().filter(|other| other.flush_barrier < other.accepted);

@@ -197,6 +197,11 @@ impl WritePath {
         modified: UnixNs,
     ) -> Progress {
         let mut edits = self.preamble(&changes, false, self.locks.guard(inode.file));
+        if let FileEdit::Batch { admit: Some((end, appended)), .. } = &mut edits[0]
+            && (*end > inode.stored.1 || *appended > 0)
+        {
+            *appended += self.blocked_growth_beside(inode);
+        }
         edits.extend(changes.into_iter().chain(self.stamp(modified)));
         let sent = self.send_edits(inode, inode.identity_of(task.target.handle), edits, modified);
         inode.request = Some(InFlight::Direct(task.id, sent));

@@ -227,6 +227,17 @@ fn files_under_one_quota_share_its_room_and_overwrites_need_none() {
 }
 
 #[test]
+fn synchronous_growth_leaves_room_for_a_buffer_that_cannot_be_flushed() {
+    let mut mount = Fixture::at_level(levels::LATEST);
+    let write_access = WriteAccess { quota: FileId(2), room: 6, ..WriteAccess::default() };
+    let [one, other] = [FILE, FileId(8)].map(|file| mount.open(&FileStatus { write_access, ..status(file) }));
+    assert_eq!(mount.result(one, append("data")), DONE);
+    mount.call(other, append("abc"));
+    mount.apply(0, None, Some(MasterError::Taken { path: "/one".into(), term: 1 }));
+    assert_eq!(mount.edits()[0], FileEdit::Batch { is_buffered: false, admit: Some((0, 3 + 4)) });
+}
+
+#[test]
 fn full_mount_fails_a_write_at_its_timeout_but_lets_mapped_pages_wait() {
     let (mut mount, _) = Fixture::dirty();
     let other = mount.open(&status(FileId(8)));
