@@ -43,7 +43,10 @@ async fn carry_out(cluster: &Cluster, cue_watcher: &CueWatcher, injection: &Inje
     if let Some((node, chunk)) = cued {
         cluster.record_cue(node, chunk);
     }
-    cluster.announce(format!("{:?} for {} ms", injection.fault, injection.for_ms));
+    let nodes: Vec<String> =
+        injection.fault.targets().into_iter().filter_map(|target| cluster.find(target)).collect();
+    let victims = if nodes.is_empty() { String::new() } else { format!(" ({})", nodes.join(", ")) };
+    cluster.announce(format!("{:?}{victims} for {} ms", injection.fault, injection.for_ms));
     let undo = injection.fault.injection(cluster);
     world.sleep(Span::from_ms(injection.for_ms)).await;
     if let Some(undo) = undo.filter(|_| !over.load(Ordering::Relaxed)) {

@@ -332,7 +332,7 @@ impl FromStr for Profile {
             other => other,
         };
         Profile::EACH.into_iter().find(|p| p.name() == text).ok_or_else(|| {
-            let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).collect();
+            let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).chain(["slow", "small"]).collect();
             format!("unknown profile; choose one of {}", names.join(", "))
         })
     }

@@ -146,7 +146,10 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
         let agrees = |node: &String| tails.iter().any(|(other, tail)| other == node && tail == max);
         like(max) + damaged.iter().filter(|node| !agrees(node)).count() >= usize::from(grant.quorum)
     };
-    if agree_except_damaged(&[]) || tails.iter().any(|(_, tail)| agree_except_damaged(tail)) {
+    if cluster.exempts(
+        "damaged replica",
+        agree_except_damaged(&[]) || tails.iter().any(|(_, tail)| agree_except_damaged(tail)),
+    ) {
         return Ok(());
     }
     let holders: Vec<_> = tails.iter().map(|(node, _)| node.as_str()).collect();

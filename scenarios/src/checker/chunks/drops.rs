@@ -156,7 +156,7 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
         server != dropper && (lost || harmed.contains(server.as_str()))
     };
     let excused = servers.iter().filter(|server| !is_good(server) && is_excused(server)).count();
-    if good + excused >= usize::from(goal) {
+    if cluster.exempts("unreported loss", good + excused >= usize::from(goal)) {
         return Ok(());
     }
     Err(format!("only {good} of {goal} good replicas remain"))

@@ -25,7 +25,10 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             let sealed = cluster.catalog(|catalog| catalog.sealed(chunk)).flatten();
             let Some(sealed) = sealed.filter(|s| s.version == version) else { continue };
             let path = chunk_path(id, chunk);
-            if harmed.iter().any(|d| d.node == server && d.volume == volume && d.path.starts_with(&path)) {
+            if cluster.exempts(
+                "damaged replica",
+                harmed.iter().any(|d| d.node == server && d.volume == volume && d.path.starts_with(&path)),
+            ) {
                 continue;
             }
             let found = cluster.world.file_checksum(&server, volume, &path);

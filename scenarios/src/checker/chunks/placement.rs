@@ -168,7 +168,7 @@ fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
         return Err("they are fewer than its quorum".into());
     }
     // The master correctly skips servers that are unreachable, slow or full.
-    if wary || cluster.any_fault_injected() {
+    if wary || cluster.exempts("any fault", cluster.any_fault_injected()) {
         return Ok(());
     }
     let racks = cluster.shape.racks();

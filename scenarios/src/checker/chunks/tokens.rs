@@ -158,7 +158,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 }
                 for (token, right, address) in issued_tokens(message, memory.windows) {
                     // After a clock jump, whole key periods have elapsed at once.
-                    if !clocks.clock_jumped(from, Time::ZERO)
+                    if !clocks.clock_jumped(from, keys_began(now, period))
                         && let Err(why) = memory.keys.check(now, period, &token, &address)
                     {
                         found.add(NAME, format!("{from} signs for {address} with a key that {why}"));
@@ -209,7 +209,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && token.key().is_some_and(|key| memory.keys.had.contains(&(to.to_owned(), process, key)))
             && memory.keys.servers.get(to) == Some(&token.server())
             && memory.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
-            && !shown.clock_jumped(to, Time::ZERO)
+            && !shown.clock_jumped(to, keys_began(world.now(), period))
             // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
             && shown.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
             && !token.is_private()
@@ -252,6 +252,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             found.add(NAME, format!("{name} opens {chunk} for {peer} {why}"));
         }
     });
+}
+
+/// Returns a time before the master sent any key that is still in use.
+fn keys_began(now: Time, period: Span) -> Time {
+    Time(now.0.saturating_sub(4 * period.0))
 }
 
 /// Returns the access that a message to a chunkserver requires.

@@ -79,7 +79,7 @@ async fn refuses(cluster: &Cluster, number: u64) -> Option<String> {
         let is_excused = loop {
             let outcome = world.within(POLL_INTERVAL, asked.as_mut()).await;
             match outcome {
-                _ if !is_only_fault(cluster, &leader) => break true,
+                _ if cluster.exempts("another fault", !is_only_fault(cluster, &leader)) => break true,
                 Some(result) => break result.is_some_and(|result| result.is_ok()),
                 None => {}
             }

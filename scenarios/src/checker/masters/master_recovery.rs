@@ -65,10 +65,13 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
     let harm = match &recovered.halted {
         Some(reason) => format!("halt: {reason}"),
         None if last < applied => {
-            format!("have {last} records, but has applied {applied}: {:?}", recovered.alarms)
+            format!("have {last} records, but has applied {applied}; its alarms: {:?}", recovered.alarms)
         }
         None if next.applied_index() == applied && next.catalog().digest() != master.catalog().digest() => {
-            format!("have a different catalog at record {applied}")
+            // Damage can shorten a log, but must never change what its records say.
+            return Err(format!(
+                "after {crash:?}, {name} would have a different catalog at record {applied}"
+            ));
         }
         None => return Ok(()),
     };

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use cairn_consensus::{Promise, promise};
 use cairn_core::error::MasterError;
 use cairn_core::id::{Peer, RequestId};
@@ -12,9 +13,10 @@ use cairn_core::master::command::Role;
 use cairn_core::master::peer_messages::Envelope;
 use cairn_core::message::{MasterRequest, Message};
 use cairn_core::time::Time;
+use runtime_sim::{Damage, DamageKind};
 
 use super::durable_votes::has_record;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, is_log_segment, lock};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -27,7 +29,10 @@ struct Node {
     votes: BTreeSet<(u64, u64)>,
     /// Each follower's latest term and acknowledged index.
     acknowledged: BTreeMap<u64, (u64, u64)>,
-    last_heard: BTreeMap<u64, Time>,
+    /// When each other master sent the latest message that has arrived here.
+    heard: BTreeMap<u64, Time>,
+    /// When this master sent the latest message that each other one is known to have received.
+    confirmed: BTreeMap<u64, Time>,
     /// The arrival times of the unanswered reads.
     reads: BTreeMap<(Peer, RequestId), Time>,
     /// The voters before the current input.
@@ -39,7 +44,14 @@ struct Node {
 #[derive(Default)]
 struct Memory {
     nodes: PerNode<Node>,
-    last_sent: BTreeMap<u64, Time>,
+    /// When each Raft message was last sent, and what its sender had `heard` by then.
+    sent: BTreeMap<Bytes, (Time, BTreeMap<u64, Time>)>,
+    ids: PerNode<u64>,
+}
+
+fn raise(times: &mut BTreeMap<u64, Time>, master: u64, at: Time) {
+    let latest = times.entry(master).or_default();
+    *latest = at.max(*latest);
 }
 
 fn voters(master: &Master) -> impl Iterator<Item = u64> {
@@ -47,10 +59,10 @@ fn voters(master: &Master) -> impl Iterator<Item = u64> {
 }
 
 /// Returns the sender of a Raft message, and what it promises.
-fn raft_message(message: &Message) -> Option<(u64, Option<Promise>)> {
+fn raft_message(message: &Message) -> Option<(&Bytes, u64, Option<Promise>)> {
     let Message::Masters(bytes) = message else { return None };
     let envelope = Envelope::read(bytes)?;
-    Some((envelope.sender(), promise(envelope.agreement()?)))
+    Some((bytes, envelope.sender(), promise(envelope.agreement()?)))
 }
 
 impl Node {
@@ -72,8 +84,10 @@ impl Node {
                 .ok_or_else(|| format!("{name} leads term {term} without a majority of the votes"));
         };
         self.led = Some((term, checked.max(applied)));
+        let affects_log =
+            |it: &Damage| it.path.is_empty() || it.kind == DamageKind::HandEdit || is_log_segment(&it.path);
         let has_it = |id| match id == own {
-            true => has_record(&cluster.world, name, applied) || cluster.was_damaged(name, |_| true),
+            true => has_record(&cluster.world, name, applied) || cluster.was_damaged(name, affects_log),
             false => self.acknowledged.get(&id) >= Some(&(term, applied)),
         };
         if applied > checked && !self.has_majority(master, has_it) {
@@ -97,10 +111,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     }
     let (shared, world) = (memory.clone(), cluster.world.clone());
     cluster.world.observe_arrivals(move |to, _, peer, message| {
-        if let Some((sender, promise)) = raft_message(message) {
-            let mut memory = lock(&shared);
-            let node = memory.nodes.of(to);
-            node.last_heard.insert(sender, world.now());
+        if let Some((bytes, sender, promise)) = raft_message(message) {
+            let Memory { nodes, sent, ids } = &mut *lock(&shared);
+            let node = nodes.of(to);
+            if let Some((sent_at, heard)) = sent.get(bytes) {
+                raise(&mut node.heard, sender, *sent_at);
+                heard.get(ids.of(to)).inspect(|at| raise(&mut node.confirmed, sender, **at));
+            }
             match promise {
                 Some(Promise::Vote { term, .. }) => _ = node.votes.insert((term, sender)),
                 Some(Promise::Records { term, index }) => {
@@ -124,16 +141,18 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
     let (shared, seen, found) = (memory.clone(), cluster.clone(), violations.clone());
     cluster.world.observe_sends(move |now, from, _, to, message| {
-        if let Some((sender, _)) = raft_message(message) {
-            lock(&shared).last_sent.insert(sender, now);
+        if let Some((bytes, sender, _)) = raft_message(message) {
+            let Memory { nodes, sent, ids } = &mut *lock(&shared);
+            *ids.of(from) = sender;
+            sent.insert(bytes.clone(), (now, nodes.of(from).heard.clone()));
         }
         let Message::MasterReply { request, result: Ok(_) | Err(MasterError::NotFound(_)) } = message else {
             return;
         };
-        let Memory { nodes, last_sent } = &mut *lock(&shared);
-        let node = nodes.of(from);
+        let mut memory = lock(&shared);
+        let node = memory.nodes.of(from);
         let Some(arrived) = node.reads.get(&(to.clone(), *request)) else { return };
-        let has_confirmed = |id| last_sent.get(&id).min(node.last_heard.get(&id)) >= Some(arrived);
+        let has_confirmed = |id| node.confirmed.get(&id) >= Some(arrived);
         let is_confirmed = |master: &Master| {
             let standing = master.standing();
             standing.term == 0 || node.has_majority(master, |id| id == standing.leader || has_confirmed(id))

@@ -43,24 +43,34 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
             // The follower measures the bound with its own clock, which may be 5% slow.
             names.push((round.to_string(), world.now() + Span::from_ms(delay_ms + delay_ms / 20)));
         }
-        violations.add_err(NAME, check(&cluster, &reader, &names).await);
+        violations.add_err(NAME, check(&cluster, &reader, &mut names).await);
         world.sleep(Span::from_ms(rng.below(pause_ms + 1))).await;
     }
     world.kill(reader.name());
 }
 
-async fn check(cluster: &Cluster, reader: &ClientHandle, names: &[(String, Time)]) -> Result<(), String> {
+async fn check(
+    cluster: &Cluster,
+    reader: &ClientHandle,
+    names: &mut Vec<(String, Time)>,
+) -> Result<(), String> {
     let started = cluster.world.now();
     let listed = match list(reader, DIRECTORY, PAGE).await {
         Ok(listed) => listed,
         Err(ClientError::Master(MasterError::NotFound(_))) => Vec::new(),
-        Err(_) => return Ok(()),
+        Err(_) => {
+            cluster.exempts("failed listing", true);
+            return Ok(());
+        }
     };
     let is_missing =
         |(name, due): &&(String, Time)| *due <= started && listed.iter().all(|entry| entry.0 != *name);
     let Some((name, due)) = names.iter().find(is_missing) else { return Ok(()) };
     let reports_age = matches!(reader.call(ClientRequest::Age).await, Ok(ClientResponse::Age(Some(_))));
     if cluster.exempts("no leader", reports_age) {
+        // A client keeps reporting that, which would excuse all later reads.
+        cluster.world.kill_and_restart(reader.name());
+        names.clear();
         return Ok(());
     }
     Err(format!("a listing at {started} lacks {DIRECTORY}/{name}, which it must show from {due} on"))

@@ -102,7 +102,9 @@ fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkI
     let volume = machine.replica(chunk).map(|r| r.volume_index);
     let is_there = |other: u16| volume.is_none_or(|volume| volume == other);
     let lost_power = cluster.lost_page_cache(node, Time::ZERO);
-    if lost_power || machine.failed_volumes().any(|(failed, _)| is_there(failed)) {
+    if lost_power
+        || cluster.exempts("failed volume", machine.failed_volumes().any(|(failed, _)| is_there(failed)))
+    {
         return true;
     }
     let is_cause = |error: &IoError| {
@@ -118,6 +120,6 @@ fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkI
     };
     // Damage to a replica ends when a good copy replaces it.
     let ends = |d: &Damage| d.path.contains("/chunk-") && !spreads(d.kind) && d.kind != DamageKind::HandEdit;
-    cluster.world.remaining_damage().iter().any(is_here)
+    cluster.exempts("damaged disk", cluster.world.remaining_damage().iter().any(is_here))
         || cluster.was_damaged(node, |d| !ends(d) && is_here(d))
 }

@@ -34,7 +34,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         // A sync of the whole volume makes more durable than the file's own syncs, but no acknowledgement
         // depends on that.
         let is_more = says < synced && synced_whole.contains(&(node.to_owned(), path.volume));
-        if says == synced || is_more {
+        if says == synced || seen.exempts("volume sync", is_more) {
             return;
         }
         // A batch that recovery rewrites unchanged was correct when it was first written.

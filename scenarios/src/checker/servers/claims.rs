@@ -8,22 +8,18 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 
-use runtime_sim::{Damage, DamageKind};
+use runtime_sim::{Damage, DamageKind, IoError};
 
 use crate::cluster::{Cluster, chunk_of_data_or_sidecar, chunk_path, is_new, may_affect, sidecar};
 use crate::journaled::durable_bytes;
+use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "claims";
 
 /// Reads a server's disks whenever a new process of it has recovered and registered.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    if cluster.shape.is_relaxed() {
-        let (seen, violations) = (cluster.clone(), violations.clone());
-        cluster.world.observe_chunkserver(move |_, name, server| {
-            violations.add_err(NAME, check_failed_syncs(&seen, name, server))
-        });
-    }
+    watch_failed_syncs(cluster, violations);
     let violations = violations.clone();
     let seen = cluster.clone();
     let mut checked: BTreeSet<String> = BTreeSet::new();
@@ -59,31 +55,42 @@ fn lost(server: &Chunkserver) -> Option<String> {
         .map(|r| format!("{} on volume {}, which has failed", r.chunk, r.volume_index))
 }
 
-/// A failed sync marks pages as clean, so a later one can succeed without writing them.
-fn check_failed_syncs(cluster: &Cluster, name: &str, server: &Chunkserver) -> Result<(), String> {
-    let world = &cluster.world;
-    if !world.any_failed(name, |error| matches!(error.request, DiskRequest::Sync(_))) {
-        return Ok(());
-    }
-    let Some(id) = cluster.last_grant().map(|grant| grant.cluster) else { return Ok(()) };
-    for replica in
-        server.replicas().filter(|r| r.state == ReplicaState::Sealed && r.is_durable && !r.is_moving)
-    {
-        let path = chunk_path(id, replica.chunk);
-        if world.any_failed(name, |error| error.path() == path && !error.is_read())
-            && durable_bytes(cluster, name, replica.chunk, &path, 0..replica.ready)
-                .is_none_or(|bytes| crc32fast::hash(&bytes) != replica.crc)
-            && !cluster.was_damaged(name, |damage| {
-                damage.kind != DamageKind::SyncFailed && may_affect(&damage.path, replica.chunk)
-            })
-        {
-            return Err(format!(
-                "{name} counts {} as durable, but a failed sync has lost its bytes",
-                replica.chunk
-            ));
+/// Reads each replica from the disk when it begins to count as durable, if a sync has failed for it. That marks pages as
+/// clean, so a later sync can succeed without writing them.
+fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
+    let (seen, violations, mut checked) =
+        (cluster.clone(), violations.clone(), PerNode::<BTreeSet<ChunkId>>::default());
+    cluster.changes.observe(move |_, name, server| {
+        let is_sync =
+            |error: &IoError| matches!(error.request, DiskRequest::Sync(_) | DiskRequest::SyncAll { .. });
+        if !seen.world.any_failed(name, is_sync) {
+            return;
         }
-    }
-    Ok(())
+        let Some(id) = seen.last_grant().map(|grant| grant.cluster) else { return };
+        let before = std::mem::take(checked.of(name));
+        for replica in
+            server.replicas().filter(|r| r.state == ReplicaState::Sealed && r.is_durable && !r.is_moving)
+        {
+            let (chunk, length) = (replica.chunk, replica.ready);
+            checked.of(name).insert(chunk);
+            if before.contains(&chunk) {
+                continue;
+            }
+            let path = chunk_path(id, chunk);
+            let is_lost =
+                seen.world.any_failed(name, |error| is_sync(error) && [&*path, ""].contains(&error.path()))
+                    && durable_bytes(&seen, name, chunk, &path, 0..length)
+                        .is_none_or(|bytes| crc32fast::hash(&bytes) != replica.crc);
+            let is_other_damage =
+                |it: &Damage| it.kind != DamageKind::SyncFailed && may_affect(&it.path, chunk);
+            if is_lost && !seen.was_damaged(name, is_other_damage) {
+                violations.add(
+                    NAME,
+                    format!("{name} counts {chunk} as durable, but a failed sync has lost its bytes"),
+                );
+            }
+        }
+    });
 }
 
 fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool) -> Result<(), String> {
@@ -106,12 +113,12 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         let path = files.get(&(replica.volume_index, replica.chunk));
         // With its journal, a volume lost the durable copy of small files that were not synced yet. They are
         // in the page cache, and will be synced later.
-        let waits = !replica.is_durable && lost_journal;
+        let waits = cluster.exempts("damaged journal", !replica.is_durable && lost_journal);
         let found =
             path.and_then(|path| held(cluster, name, (replica.volume_index, path), replica.ready, waits));
         // Corruption after the write is the scrubber's job to find.
-        if path.is_some_and(|path| harmed.contains(path))
-            || found.is_none() && removed.contains(&replica.chunk)
+        if cluster.exempts("damaged replica", path.is_some_and(|path| harmed.contains(path)))
+            || cluster.exempts("removed file", found.is_none() && removed.contains(&replica.chunk))
         {
             continue;
         }
@@ -137,7 +144,7 @@ fn held(
 ) -> Option<(u64, u32)> {
     let world = &cluster.world;
     // After a failed sync, pages that are marked clean may never reach the disk.
-    let is_here = |error: &runtime_sim::IoError| {
+    let is_here = |error: &IoError| {
         !error.is_read() && error.volume == volume && sidecar(path).starts_with(error.path())
     };
     if cluster.shape.is_relaxed() || waits || cluster.had_io_error(name, is_here) {

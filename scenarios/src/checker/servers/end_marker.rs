@@ -64,7 +64,10 @@ fn unmarked(cluster: &Cluster) -> Vec<Log> {
     let harm = cluster.world.damage_injected();
     // The marker itself may have been corrupted.
     let is_sound = |(node, volume, path, _): &Log| {
-        !harm.iter().any(|d| d.node == *node && d.volume == *volume && d.path == *path)
+        !cluster.exempts(
+            "damaged log",
+            harm.iter().any(|d| d.node == *node && d.volume == *volume && d.path == *path),
+        )
     };
     let mut logs = all(cluster);
     logs.retain(|log| !is_marked(&log.3) && is_durable(log) && is_sound(log));

@@ -38,7 +38,7 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
     // A power loss leaves a memory volume blank.
     let is_erased = cluster.medium(node, volume) == Medium::Ram && cluster.power_cut_at(node).is_some();
     let process = cluster.world.process(node);
-    (is_erased && starts && is_full)
+    cluster.exempts("erased memory volume", is_erased && starts && is_full)
         || cluster.had_io_error(node, |error| error.process == process && error.volume == volume)
         || cluster.was_damaged(node, harms)
 }

@@ -109,9 +109,10 @@ impl Found {
     }
 }
 
-/// Returns whether a volume's journal may have lost records.
-fn is_excused(cluster: &Cluster, node: &str, volume: u16) -> bool {
-    cluster.had_io_error(node, |error| error.volume == volume && is_journal(error.path()))
+/// Returns whether a volume's journal may have lost records, or the damage may have been an I/O error that has passed.
+fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): Place) -> bool {
+    let is_relevant = |path: &str| is_journal(path) || chunk_of_data_or_sidecar(path) == Some(chunk);
+    cluster.had_io_error(node, |error| error.volume == volume && is_relevant(error.path()))
         || cluster.was_damaged(node, |d| d.volume == volume && is_journal(&d.path))
 }
 
@@ -142,8 +143,9 @@ fn forgotten(cluster: &Cluster, node: &str, kept: &BTreeSet<Place>, machine: &Ch
         machine.replica(chunk).is_some_and(|r| r.volume_index == volume && r.state != ReplicaState::Damaged)
     };
     let mut good = kept.iter().filter(is_good);
-    let (volume, chunk) =
-        good.find(|at| !is_excused(cluster, node, at.0) && !is_undone(cluster, node, **at))?;
+    let (volume, chunk) = good.find(|at| {
+        !is_excused(cluster, node, **at) && !cluster.exempts("second fault", is_undone(cluster, node, **at))
+    })?;
     Some(format!(
         "knew that its replica of {chunk} on volume {volume} was corrupt, but its next \
             process does not"
