@@ -52,7 +52,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
         "request.RecoverLog",
         "few runs lose two replicas of one open chunk; covered by `directed::lost_quorum`",
     ),
-    ("request.RemoveMaster", "lost masters are removed in outdated-disk runs, of which CI has only a few"),
+    ("request.RemoveMaster", "few runs remove a master"),
     ("request.Revoke", MEMBERS),
     ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
 ];

@@ -45,7 +45,7 @@ const FEATURES: [(Feature, u64); 21] = [
     (Feature::ShippedTimeouts, 5),
 ];
 
-/// A plan has at most one incident and one phase. Some phases also decide by themselves whether to run.
+/// A plan has at most one incident and one phase. Some phases run only for some of these seeds.
 const INCIDENTS: [(Option<Incident>, u64); 7] = [
     (None, 90),
     (Some(Incident::LeaderPause), 1),

@@ -37,7 +37,8 @@ fn assert_intact(cluster: &Daemons, paths: &[String]) {
 fn is_encoded(cluster: &Daemons, path: &str) -> bool {
     let shown = cluster.json(&["class", "show", path]);
     let (encoded, rest) = (shown["coded_bytes"].as_u64().unwrap(), &shown["not_encoded_bytes"]);
-    encoded > 0 && shown["bytes"] == encoded + rest["short"].as_u64().unwrap() + rest["unmatched"].as_u64().unwrap()
+    encoded > 0
+        && shown["bytes"] == encoded + rest["short"].as_u64().unwrap() + rest["unmatched"].as_u64().unwrap()
 }
 
 /// Starts a cluster that uses the 2+2 erasure code.

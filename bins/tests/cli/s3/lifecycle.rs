@@ -80,7 +80,8 @@ fn pass_spares_open_files_and_removes_incomplete_uploads() {
     assert_eq!(put_rules(&ann, "Enabled", &[("open", LONG_AGO), ("tmp/", abort)]).status, 200);
     // The master seals the last chunk if a chunkserver seems slow, and the file then expires.
     until("a pass has skipped the file", || {
-        let append = async |client: Cluster| client.append("/logs/open").await?.append(b"record".to_vec()).await;
+        let append =
+            async |client: Cluster| client.append("/logs/open").await?.append(b"record".to_vec()).await;
         ask(&cluster, "ann", append).is_ok() && report(&cluster, &[])["last"]["skipped"] == 1
     });
     until("the upload is removed", || {

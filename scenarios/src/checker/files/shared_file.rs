@@ -191,8 +191,8 @@ impl User {
         Ok(())
     }
 
-    /// Loses the response to the host's next edit, and cuts the host off until so many new clients have made changes that the
-    /// masters have forgotten it.
+    /// Loses the response to the host's next edit, and cuts the host off until new clients have evicted it from the masters'
+    /// deduplication table.
     fn lose_outcome(&self, cluster: &Cluster) {
         let (world, host, masters) =
             (cluster.world.clone(), self.client.name().to_owned(), cluster.masters());
