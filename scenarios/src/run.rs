@@ -297,6 +297,7 @@ async fn execute_plan(
     for client in &cluster.clients {
         world.kill_and_restart(client.name());
     }
+    convergence::skip_idle_time(&cluster, &plan);
     convergence::check(&cluster, &violations).await;
     settle(&cluster, &mut all_files, &violations).await;
     if plan.small && plan.shape.members.is_some() {
@@ -316,6 +317,7 @@ async fn execute_plan(
     if cluster.master(|master| master.catalog().has_classes()) == Some(true) {
         classes::link_into_fewer_replicas(&cluster).await;
         // Data that was in those snapshots follows its storage class only now.
+        convergence::skip_idle_time(&cluster, &plan);
         convergence::check(&cluster, &violations).await;
     }
     if begins(Phase::Compaction) {

@@ -6,6 +6,7 @@ use runtime_sim::ClientHandle;
 
 use super::{bounds, classes, health, leaks, progress, replication, status_accuracy, stripes};
 use crate::cluster::{Cluster, REQUEST_TIMEOUT};
+use crate::plan::Plan;
 use crate::violation::Violations;
 use crate::workload::perform::master;
 
@@ -25,7 +26,6 @@ const POLL_INTERVAL: Span = Span::from_ms(500);
 /// Waits until the cluster has converged, and reports what is wrong if it does not.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
-    skip_idle_time(cluster);
     let start = world.now();
     let (mut until, mut left) = (start + WITHIN + rounds(cluster), u64::MAX);
     let mut last;
@@ -59,10 +59,10 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-/// Lets the chunkservers' clocks jump to when they seal idle tails, if a run cannot wait that long.
-fn skip_idle_time(cluster: &Cluster) {
+/// Lets the chunkservers' clocks jump to when they seal idle tails, if a small run cannot wait that long.
+pub fn skip_idle_time(cluster: &Cluster, plan: &Plan) {
     let idle = Span::from_ms(cluster.shape.chunkserver.tail_idle_ms);
-    for server in cluster.server_names().iter().filter(|_| idle > WITHIN) {
+    for server in cluster.server_names().iter().filter(|_| plan.small && idle > WITHIN) {
         cluster.record_clock_jump(server);
         cluster.world.jump_clock(server, idle);
     }

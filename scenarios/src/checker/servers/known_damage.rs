@@ -10,7 +10,9 @@ use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 use runtime_sim::{Damage, DamageKind};
 
-use crate::cluster::{Cluster, chunk_of_data_or_sidecar, is_journal, is_new, is_quarantined, lock};
+use crate::cluster::{
+    Cluster, chunk_of_data_or_sidecar, is_journal, is_new, is_quarantined, lock, may_affect,
+};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -111,8 +113,7 @@ impl Found {
 
 /// Returns whether a volume's journal may have lost records, or the damage may have been an I/O error that has passed.
 fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): Place) -> bool {
-    let is_relevant = |path: &str| is_journal(path) || chunk_of_data_or_sidecar(path) == Some(chunk);
-    cluster.had_io_error(node, |error| error.volume == volume && is_relevant(error.path()))
+    cluster.had_io_error(node, |error| error.volume == volume && may_affect(error.path(), chunk))
         || cluster.was_damaged(node, |d| d.volume == volume && is_journal(&d.path))
 }
 
