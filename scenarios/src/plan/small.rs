@@ -1,4 +1,4 @@
-//! Small plans: a minimal cluster with one or two features, whose users work only while a few faults last. A hundred
+//! Small plans: a minimal cluster with one or two features, whose users work only while a few faults last. Thirty
 //! cost about as much as one full-size plan, and try far more orders of events.
 
 use std::collections::BTreeSet;
