@@ -22,7 +22,7 @@ pub mod error;
 mod foreign;
 pub mod hash;
 pub mod id;
-mod invariant;
+pub mod invariant;
 pub mod levels;
 pub mod limits;
 pub mod log;

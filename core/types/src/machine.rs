@@ -2,8 +2,7 @@
 //!
 //! Both runtimes rely on these rules:
 //! 1. Sends to one peer keep their order. All other effects are unordered, so an effect that must follow a
-//!    sync is emitted
-//!    while handling that sync's [`Input::DiskDone`].
+//!    sync is emitted while handling that sync's [`Input::DiskDone`].
 //! 2. Completions carry an [`OpId`] and arrive in any order; the simulator shuffles them.
 //! 3. The work for one input is bounded. Long work is split into steps driven by [`Input::Wake`].
 //! 4. A restart is a constructor call followed by disk reads, never an input. No completion from an earlier
@@ -31,8 +30,8 @@ pub trait Machine {
     /// The response to such a request.
     type Response;
 
-    /// Handles one input. Never blocks or fails: invalid input gets an error response, and a violated
-    /// invariant panics with the values involved.
+    /// Handles one input. Never blocks or fails: invalid input gets an error response, and [`crate::invariant`]
+    /// describes what a violated invariant does.
     fn handle(&mut self, now: Time, input: Input<Self::Request>, effects: &mut Effects<Self::Response>);
 
     /// Returns when the state machine next needs [`Input::Wake`], and why. A time in the past means
