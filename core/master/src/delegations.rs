@@ -11,7 +11,7 @@ use core::hash::{Hash, Hasher};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::{ComponentEvent, Outbox};
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::requests::Clients;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{as_root, not_delegated, recall_pending, resolve_options};
@@ -249,7 +249,7 @@ impl Delegations {
     }
 
     /// Restarts the recall timeouts while holders cannot flush, whether or not a client is waiting at the moment.
-    pub(super) fn suspend_recalls(&mut self, cx: &Context, raft: &Group, cluster: &Cluster) {
+    pub(super) fn suspend_recalls(&mut self, cx: &Context, raft: &RaftNode, cluster: &Cluster) {
         let waiting_at = (raft.backlog() > 0).then(|| cx.catalog.applied());
         let before = core::mem::replace(&mut self.availability.waiting_at, waiting_at);
         let is_log_stalled = cx.log.is_full() || waiting_at.is_some() && waiting_at == before;

@@ -7,7 +7,7 @@ use alloc::format;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::servers::Server;
 use crate::stripes::Stripes;
 use cairn_core_catalog::command::Change;
@@ -73,7 +73,7 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
 /// anything that is still needed.
 pub(super) fn remove_absent_drained_server(
     cx: &Context,
-    raft: &Group,
+    raft: &RaftNode,
     cluster: &Cluster,
     stripes: &Stripes,
 ) -> Option<ServerId> {

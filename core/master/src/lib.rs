@@ -62,7 +62,7 @@ pub use self::log::recovery::{SegmentError, check_segment, read_record, segment_
 pub use self::log::{checkpoint, identity};
 pub use self::machine::background::{Background, CopyView, ReportedReplica, ServerView};
 pub use self::raft::messages as peer_messages;
-use self::raft::{Group, Membership};
+use self::raft::{Membership, RaftNode};
 use self::repair::Repair;
 use self::requests::Clients;
 use self::seal::Seals;
@@ -155,7 +155,7 @@ type Fx = Effects<MasterCallReply>;
 pub struct Master {
     cx: Context,
     checkpoints: Checkpoints,
-    group: Group,
+    group: RaftNode,
     cluster: Cluster,
     /// Registrations that arrived before the log was recovered.
     early: Vec<Registration>,
@@ -192,7 +192,7 @@ impl Master {
         let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, joins);
         Master {
             checkpoints: Checkpoints::default(),
-            group: Group::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
+            group: RaftNode::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
             cluster: Cluster::new(Rng::stream(seed, "master")),
             early: Vec::new(),
             clients: Clients::new(config.remembered_clients),

@@ -3,7 +3,7 @@
 use super::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::servers::Registration;
 use cairn_core_catalog::Place;
 use cairn_core_catalog::command::Change;
@@ -12,7 +12,7 @@ use cairn_core_types::levels;
 impl Cluster {
     /// In a secure cluster, enables chunk sharing between files once all chunkservers enforce the byte ranges
     /// of tokens.
-    pub(crate) fn enable_token_ranges(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+    pub(crate) fn enable_token_ranges(&self, cx: &Context, raft: &RaftNode, out: &mut Outbox) {
         let is_due = cx.access.has_members()
             && !cx.catalog.has_range_tokens()
             && cx.catalog.rules().level >= levels::JOINED;
@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Logs whether the cluster is memory-only when that changes, because the next leader may not see all
     /// chunkservers.
-    pub(crate) fn log_memory_only_change(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+    pub(crate) fn log_memory_only_change(&self, cx: &Context, raft: &RaftNode, out: &mut Outbox) {
         let is_so = self.locations.is_memory_durable();
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         if is_so != cx.catalog.is_memory_only()
@@ -58,7 +58,7 @@ impl Cluster {
 /// that.
 pub(crate) fn lacks_token_ranges(
     cx: &Context,
-    raft: &Group,
+    raft: &RaftNode,
     asked: &Registration,
 ) -> Option<alloc::string::String> {
     let has_range_tokens =

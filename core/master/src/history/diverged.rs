@@ -15,7 +15,7 @@ use super::LogAuthorityVotes;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::servers::Registration;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::id::{ChunkId, ServerId};
@@ -35,7 +35,7 @@ impl LogAuthorityVotes {
     pub(crate) fn comes_from_mistaken_history(
         &self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         asked: &Registration,
     ) -> bool {
         let accepted = asked.lineage.and_then(|lineage| lineage.accepted);
@@ -48,7 +48,7 @@ impl LogAuthorityVotes {
     pub(crate) fn check_history(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         asked: &Registration,
         out: &mut Outbox,
     ) -> Option<String> {
@@ -66,7 +66,7 @@ impl LogAuthorityVotes {
     pub(crate) fn skip_if_of_mistaken_history(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &mut Cluster,
         server: ServerId,
         chunk: ChunkId,
@@ -83,7 +83,7 @@ impl LogAuthorityVotes {
         true
     }
 
-    fn propose_skip(&self, cx: &Context, raft: &Group, cluster: &mut Cluster, out: &mut Outbox) {
+    fn propose_skip(&self, cx: &Context, raft: &RaftNode, cluster: &mut Cluster, out: &mut Outbox) {
         if let Some(chunk) = self.returned.unskipped
             && !raft.proposes(|change| matches!(change, Change::SkipChunkIds { .. }))
         {
@@ -97,7 +97,7 @@ impl LogAuthorityVotes {
     pub(crate) fn on_ids_skipped(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &mut Cluster,
         out: &mut Outbox,
     ) {

@@ -19,7 +19,7 @@ use self::diverged::Returned;
 use crate::cluster::Cluster;
 use crate::context::outbox::Outbox;
 use crate::context::{Context, Phase};
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use cairn_core_catalog::Rules;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::config::ms;
@@ -149,7 +149,7 @@ impl LogAuthorityVotes {
     pub(super) fn on_foreign_chunk_id(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &mut Cluster,
         server: ServerId,
         chunk: ChunkId,
@@ -166,7 +166,7 @@ impl LogAuthorityVotes {
     pub(super) fn skip_replaced_log_ids(
         &self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &mut Cluster,
         out: &mut Outbox,
     ) {
@@ -181,7 +181,13 @@ impl LogAuthorityVotes {
 
     /// Finalizes `--accept-backup` once a majority of the chunkservers has reported. From then on, evidence
     /// of another log counts as a vote against this one.
-    pub(super) fn settle_acceptance(&self, cx: &Context, raft: &Group, cluster: &Cluster, out: &mut Outbox) {
+    pub(super) fn settle_acceptance(
+        &self,
+        cx: &Context,
+        raft: &RaftNode,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
         let Phase::Ready { since } = cx.phase else { return };
         if !cx.catalog.is_newly_accepted() || self.may_lead_alone(cx, raft).is_err() {
             return;

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 
 use super::LogAuthorityVotes;
 use crate::context::{Context, NO_SPACE, Phase};
-use crate::raft::{Group, View};
+use crate::raft::{RaftNode, View};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::message::MasterRequest;
@@ -15,7 +15,7 @@ use cairn_core_types::time::Time;
 impl LogAuthorityVotes {
     /// Returns whether this master may order irreversible actions: as far as it knows, its log is the
     /// authoritative one.
-    pub(crate) fn is_trusted(&self, cx: &Context, raft: &Group) -> bool {
+    pub(crate) fn is_trusted(&self, cx: &Context, raft: &RaftNode) -> bool {
         self.outdated().is_none() && self.may_lead_alone(cx, raft).is_ok()
     }
 
@@ -26,7 +26,7 @@ impl LogAuthorityVotes {
     }
 
     /// Returns `Ok` if requests are being served, otherwise the error to respond with.
-    pub(crate) fn readiness(&self, cx: &Context, raft: &Group) -> Result<(), MasterError> {
+    pub(crate) fn readiness(&self, cx: &Context, raft: &RaftNode) -> Result<(), MasterError> {
         match cx.phase {
             Phase::Ready { since } => match self.outdated() {
                 Some(reason) => Err(MasterError::Outdated(reason.to_string())),
@@ -61,7 +61,7 @@ impl LogAuthorityVotes {
 
     /// Checks the conditions for a leader to serve that depend on the other masters and on the first
     /// chunkserver.
-    pub(super) fn may_lead_alone(&self, cx: &Context, raft: &Group) -> Result<(), MasterError> {
+    pub(super) fn may_lead_alone(&self, cx: &Context, raft: &RaftNode) -> Result<(), MasterError> {
         raft.may_lead(self.view(cx))?;
         if self.awaits_first_server(cx) {
             return Err(MasterError::Unavailable(match self.foreign() {
@@ -81,7 +81,7 @@ impl LogAuthorityVotes {
 
     /// Returns the reason to suspect that this master's metadata is not the cluster's latest, if there is
     /// one.
-    pub(crate) fn why_outdated(&self, cx: &Context, raft: &Group) -> Option<String> {
+    pub(crate) fn why_outdated(&self, cx: &Context, raft: &RaftNode) -> Option<String> {
         match self.readiness(cx, raft) {
             Err(MasterError::Outdated(reason)) => Some(reason),
             Err(MasterError::Unavailable(reason)) if self.foreign().is_some() => Some(reason),
@@ -90,13 +90,13 @@ impl LogAuthorityVotes {
     }
 
     /// Returns `Ok` if this master serves requests or follows a leader that does.
-    pub(crate) fn health(&self, cx: &Context, raft: &Group) -> Result<(), MasterError> {
+    pub(crate) fn health(&self, cx: &Context, raft: &RaftNode) -> Result<(), MasterError> {
         if raft.follows(cx.now) { Ok(()) } else { self.readiness(cx, raft) }
     }
 
     /// Returns the error for a request that arrives during a leader election or takeover, and `None` at other
     /// times.
-    pub(crate) fn election_error(&self, cx: &Context, raft: &Group) -> Option<MasterError> {
+    pub(crate) fn election_error(&self, cx: &Context, raft: &RaftNode) -> Option<MasterError> {
         let may_lead =
             cx.catalog.has_masters() && raft.membership.trouble().is_none() && !cx.log.is_recovering();
         if cx.phase != Phase::Starting || !may_lead || cx.log.is_full() {

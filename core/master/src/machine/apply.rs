@@ -8,7 +8,7 @@ use crate::context::{NO_SPACE, Phase};
 use crate::delegations::Delegations;
 use crate::history::hold::announce_hold;
 use crate::log::oplog::Outcome;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::raft::proposal::Proposal;
 use crate::requests::deletes;
 use crate::{Fx, Master, read_record};
@@ -75,7 +75,7 @@ impl Master {
             }
         }
         if outcome.opened {
-            self.drive(now, fx, Group::join);
+            self.drive(now, fx, RaftNode::join);
         }
         if outcome.written {
             self.advance_raft_group(now, fx);
@@ -243,7 +243,7 @@ impl Master {
         }
         self.next_tick = now;
         self.cx.access.begin_keys(now, self.cx.catalog.epoch(), ms(self.cx.config.token_key_ms));
-        self.with_raft_group(now, Group::raise_feature_level);
+        self.with_raft_group(now, RaftNode::raise_feature_level);
         self.cluster.servers.begin(self.cx.catalog.epoch());
         self.witnesses.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
         self.clients.begin(now, &self.cx.catalog);

@@ -16,7 +16,7 @@ use alloc::string::{String, ToString};
 use self::events::audit;
 use crate::context::Phase;
 use crate::delegations::end_abandoned_delegations;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::stripes::shards;
 use crate::{Fx, Master, MasterCall, MasterCallReply};
 use cairn_core_catalog::command::Change;
@@ -231,7 +231,7 @@ impl Master {
         if self.cx.log.is_recovering() || self.group.membership.awaits().is_some() {
             return self.halt("stopped while starting".to_string(), false, fx);
         }
-        if !self.with_raft_group(now, Group::hand_over) {
+        if !self.with_raft_group(now, RaftNode::hand_over) {
             self.close_log();
         }
     }

@@ -11,7 +11,7 @@ use crate::delegations::Delegations;
 use crate::deletion::ReplicaDeletion;
 use crate::log::checkpoint::Checkpoints;
 use crate::raft::actions::{Action, Actions};
-use crate::raft::{Group, View};
+use crate::raft::{RaftNode, View};
 use crate::repair::Repair;
 use crate::seal::Seals;
 use crate::space::SpaceReclaimer;
@@ -37,7 +37,7 @@ impl Master {
     pub(super) fn with_raft_group<R>(
         &mut self,
         now: Time,
-        step: impl FnOnce(&mut Group, View<'_>) -> R,
+        step: impl FnOnce(&mut RaftNode, View<'_>) -> R,
     ) -> R {
         let (at, may_serve) = (self.cx.wall.at(now), self.witnesses.may_serve(&self.cx));
         let Context { config, catalog, log, .. } = &self.cx;
@@ -49,7 +49,7 @@ impl Master {
         &mut self,
         now: Time,
         fx: &mut Fx,
-        step: impl FnOnce(&mut Group, View<'_>, &mut Actions) -> R,
+        step: impl FnOnce(&mut RaftNode, View<'_>, &mut Actions) -> R,
     ) -> R {
         let mut actions = Actions::default();
         let result = self.with_raft_group(now, |group, view| step(group, view, &mut actions));
@@ -110,14 +110,14 @@ impl Master {
         if self.group.next_raft_tick().is_none_or(|at| now < at) {
             return;
         }
-        self.drive(now, fx, Group::tick);
+        self.drive(now, fx, RaftNode::tick);
         self.cluster.servers.report_reachable_servers(&self.cx, &mut self.group);
         if self.group.runs_raft() && !self.is_ready() {
             self.start_checkpoint(now, fx);
         }
-        self.drive(now, fx, Group::advance_startup_quorum);
-        self.drive(now, fx, Group::accept_backup_if_alone);
-        self.drive(now, fx, Group::resolve_split_brain);
+        self.drive(now, fx, RaftNode::advance_startup_quorum);
+        self.drive(now, fx, RaftNode::accept_backup_if_alone);
+        self.drive(now, fx, RaftNode::resolve_split_brain);
         let is_ready = self.is_ready();
         self.drive(now, fx, |group, view, out| group.advance_membership(view, is_ready, out));
         let is_quiet = self.checkpoints.is_idle();
@@ -146,17 +146,17 @@ impl Master {
                 break;
             }
         }
-        if !self.drive(now, fx, Group::check_leadership) {
+        if !self.drive(now, fx, RaftNode::check_leadership) {
             return false;
         }
         self.fail_unaccepted_changes(fx);
-        self.drive(now, fx, Group::release_held)
+        self.drive(now, fx, RaftNode::release_held)
     }
 
     /// Reports durable records to the Raft group and applies those that are committed. Returns whether there
     /// was any progress.
     fn finish_work(&mut self, now: Time, fx: &mut Fx) -> bool {
-        let any = self.drive(now, fx, Group::finish_work);
+        let any = self.drive(now, fx, RaftNode::finish_work);
         let was_member = self.group.is_raft_member(&self.cx.catalog);
         let decided = self.group.take_committed();
         let count = decided.len();
@@ -174,7 +174,7 @@ impl Master {
                 // This record makes the master part of a Raft group, which must commit the later records
                 // anew. No client has seen their outcome.
                 reached!("group.founded");
-                self.drive(now, fx, Group::start_raft);
+                self.drive(now, fx, RaftNode::start_raft);
                 return true;
             }
         }
@@ -233,14 +233,14 @@ impl Master {
     /// Takes over as the leader.
     fn become_serving_leader(&mut self, now: Time) {
         self.group.leader_term = Some(self.group.consensus.standing().term);
-        self.with_raft_group(now, Group::begin_run);
+        self.with_raft_group(now, RaftNode::begin_run);
         if let Some(step) = self.cx.wall.compare_clock(now, &self.cx.catalog) {
             self.propose(now, step);
         }
         if self.group.adopts {
             // Determining which ids the longer log may have issued needs rules that the backup may not have
             // yet.
-            self.with_raft_group(now, Group::propose_feature_level);
+            self.with_raft_group(now, RaftNode::propose_feature_level);
             let drawn = self.cluster.rng.u64();
             return self.propose(now, Change::Accept { drawn });
         }

@@ -8,7 +8,7 @@ use alloc::string::{String, ToString};
 use super::actions::{Action, Actions};
 use super::messages::PeerMessage;
 use super::startup_quorum::STATUS_LEVEL;
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_catalog::command::membership_change;
 use cairn_core_types::consensus::MembershipChange;
 use cairn_core_types::id::Address;
@@ -20,7 +20,7 @@ const RESPONSE_TIMEOUT: Span = Span::from_ms(2_000);
 /// Additional wait if a majority of them is running and may be about to elect a leader.
 const ELECTION_WAIT: Span = Span::from_ms(8_000);
 
-impl Group {
+impl RaftNode {
     pub(super) fn begin_accept_backup(&mut self, now: Time) {
         self.restored.iter().for_each(|entry| self.startup.on_record(entry));
         self.membership.accept_deadline = Some(now + RESPONSE_TIMEOUT);

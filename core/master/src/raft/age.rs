@@ -5,7 +5,7 @@
 //! no older than the request, so no two clocks are compared.
 
 use super::peers::PeerStatus;
-use super::{Group, QUORUM_CHECK_TICKS, TICK, View};
+use super::{QUORUM_CHECK_TICKS, RaftNode, TICK, View};
 use cairn_core_types::message::LogPosition;
 use cairn_core_types::time::{Span, Time};
 
@@ -23,7 +23,7 @@ pub(super) struct Age {
     awaits: Option<(Time, LogPosition)>,
 }
 
-impl Group {
+impl RaftNode {
     /// Takes the leader's commit position from a status message.
     pub(super) fn compare_with_leader(&mut self, now: Time, from: u64, stand: &PeerStatus) {
         let standing = self.consensus.standing();

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::startup_quorum::startup_report_quorum;
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_types::consensus::DivergedLeader;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::Address;
@@ -33,7 +33,7 @@ fn list(names: &[String]) -> String {
     }
 }
 
-impl Group {
+impl RaftNode {
     /// Returns a message that names the leader, or explains why there is none.
     pub(crate) fn leader_name(&self, view: View<'_>) -> String {
         match view.catalog.masters().get(&self.consensus.standing().leader) {

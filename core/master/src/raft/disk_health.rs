@@ -7,7 +7,7 @@ use core::cmp::Ordering;
 use super::actions::Actions;
 use super::messages::PeerMessage;
 use super::peers::PeerStatus;
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_types::levels;
 use cairn_core_types::time::{Span, Time};
 
@@ -47,7 +47,7 @@ impl DiskHealth {
     }
 }
 
-impl Group {
+impl RaftNode {
     /// Tells a leader with a full or slow disk if this master could be elected without it. In a partial
     /// partition, the leader does not see all voters that this master reaches.
     pub(super) fn offer_to_lead(&mut self, view: View<'_>, out: &mut Actions) {

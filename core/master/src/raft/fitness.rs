@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::actions::Actions;
 use super::disk_health::DiskHealth;
 use super::messages::PeerMessage;
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_types::id::{ClientId, ServerId};
 use cairn_core_types::levels;
 use cairn_core_types::machine::Level;
@@ -162,7 +162,7 @@ impl Callers {
     }
 }
 
-impl Group {
+impl RaftNode {
     /// Sends this master's fitness report to the others. A leader also shares its token signing key.
     pub(super) fn send_fitness(&mut self, view: View<'_>, out: &mut Actions) {
         let leads = self.leader_term.is_some();

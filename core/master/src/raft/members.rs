@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use super::actions::{Action, Actions};
 use super::messages::{Envelope, PeerMessage};
 use super::vote_file::Vote;
-use super::{Group, Membership, View};
+use super::{Membership, RaftNode, View};
 use cairn_core_catalog::command::{Change, Role};
 use cairn_core_catalog::{Catalog, Counts, Rules, Seat};
 use cairn_core_types::consensus::Ballot;
@@ -50,7 +50,7 @@ pub(super) struct Invite {
     found: Option<(u64, Address)>,
 }
 
-impl Group {
+impl RaftNode {
     /// Sends a message to a master of the Raft group.
     pub(super) fn send_to(&self, view: View<'_>, master: u64, peer_message: PeerMessage, out: &mut Actions) {
         let seat = view.catalog.masters().get(&master).map(|seat| &seat.address);

@@ -67,7 +67,7 @@ const HAND_OVER_TIMEOUT: Span = Span::from_ms(2_000);
 
 /// A master's replication state, whether it is in a Raft group or alone.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Group {
+pub(super) struct RaftNode {
     /// Decides which records are committed.
     pub(super) consensus: Box<dyn Consensus>,
     pub(super) membership: Membership,
@@ -99,14 +99,14 @@ pub(super) struct Group {
     pub(super) adopts: bool,
 }
 
-impl Group {
+impl RaftNode {
     pub(super) fn new(
         seed: u64,
         consensus: Box<dyn Consensus>,
         membership: Membership,
         adopts: bool,
-    ) -> Group {
-        Group {
+    ) -> RaftNode {
+        RaftNode {
             consensus,
             membership,
             transfer: CheckpointTransfer::default(),
@@ -241,7 +241,7 @@ pub(super) struct View<'a> {
     pub(super) log: &'a Oplog,
 }
 
-impl Group {
+impl RaftNode {
     /// Returns the number of changes that are proposed but not yet applied.
     pub(super) fn backlog(&self) -> usize {
         self.proposals.len() + self.put_off.len()

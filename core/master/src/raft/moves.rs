@@ -8,7 +8,7 @@ use alloc::format;
 
 use super::actions::Actions;
 use super::members::PEER_TIMEOUT;
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_catalog::command::{Change, master_address};
 use cairn_core_types::consensus::Entry;
 use cairn_core_types::id::Address;
@@ -20,7 +20,7 @@ use cairn_core_types::time::{Span, Time};
 /// may have stopped, and the process at the clone's address may be its replacement.
 const RECENT_CONTACT: Span = Span::from_ms(200);
 
-impl Group {
+impl RaftNode {
     /// Records that `entry` is now the last record in the log, in which `applied` records have been applied.
     pub(super) fn track_addresses(&mut self, applied: u64, entry: &Entry) {
         let pending = &mut self.membership.pending_addresses;

@@ -5,7 +5,7 @@
 use alloc::collections::VecDeque;
 
 use super::actions::Actions;
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_types::id::Peer;
 use cairn_core_types::message::Message;
 
@@ -33,7 +33,7 @@ impl ReadBarrier {
     }
 }
 
-impl Group {
+impl RaftNode {
     /// Holds a response that depends on this master's state. Returns it if it can be sent at once.
     pub(crate) fn hold(&mut self, to: Peer, message: Message) -> Option<(Peer, Message)> {
         if self.leader_term.is_none_or(|term| term == 0) {

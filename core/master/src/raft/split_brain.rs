@@ -14,7 +14,7 @@ use alloc::string::String;
 use super::actions::Actions;
 use super::messages::PeerMessage;
 use super::peers::PeerStatus;
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_types::id::Address;
 use cairn_core_types::levels;
 use cairn_core_types::machine::Level;
@@ -97,7 +97,7 @@ impl SplitBrain {
     }
 }
 
-impl Group {
+impl RaftNode {
     /// Returns whether this master, or the leader that it follows, is serving clients.
     pub(crate) fn is_served(&self, view: View<'_>) -> bool {
         let leader = self.consensus.standing().leader;
@@ -192,7 +192,7 @@ impl Group {
         addresses.first().filter(|_| stands).map(|address| (address, *accepted))
     }
 
-    /// Describes [`Group::superseded_by`] for operators.
+    /// Describes [`RaftNode::superseded_by`] for operators.
     pub(super) fn why_superseded(&self, view: View<'_>) -> Option<String> {
         let (address, accepted) = self.superseded_by(view)?;
         Some(format!(

@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use super::actions::{Action, Actions};
 use super::messages::PeerMessage;
 use super::peers::{PeerStatus, PeerStatuses, StatusRequests};
-use super::{Group, View};
+use super::{RaftNode, View};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command;
 use cairn_core_types::config::ms;
@@ -128,7 +128,7 @@ impl StartupQuorum {
     }
 }
 
-impl Group {
+impl RaftNode {
     /// Returns whether the log, including uncommitted records, contains `position`.
     pub(super) fn log_has_passed(&self, view: View<'_>, position: LogPosition) -> bool {
         let applied = view.catalog.applied();

@@ -15,7 +15,7 @@ use super::actions::Actions;
 use super::messages::PeerMessage;
 use super::peers::PeerStatus;
 use super::vote_file::Vote;
-use super::{Group, View};
+use super::{RaftNode, View};
 use crate::log::checkpoint::{self, COPY, PIECE};
 use crate::log::oplog::path;
 use cairn_core_catalog::Catalog;
@@ -130,7 +130,7 @@ impl CheckpointTransfer {
     }
 }
 
-impl Group {
+impl RaftNode {
     /// Starts a transfer to a master that needs entries which the log no longer has.
     pub(super) fn offer_checkpoint(&mut self, view: View<'_>, master: u64, out: &mut Actions) {
         reached!("transfer.offered");

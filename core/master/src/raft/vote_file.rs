@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::actions::Actions;
-use super::{Group, View};
+use super::{RaftNode, View};
 use crate::log::oplog::path;
 use cairn_core_types::consensus::Ballot;
 use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
@@ -116,7 +116,7 @@ impl Votes {
     }
 }
 
-impl Group {
+impl RaftNode {
     pub(crate) fn on_vote_disk(&mut self, view: View<'_>, result: DiskResult, out: &mut Actions) {
         let votes = &mut self.votes;
         let step = core::mem::take(&mut votes.step);

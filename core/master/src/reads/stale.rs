@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::degraded;
 use crate::context::{Context, Phase};
 use crate::history::LogAuthorityVotes;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::tails::OpenTails;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::message::{FilePlan, MasterReply, MasterRequest, ReplicaPlace, UNBOUNDED_STALENESS};
@@ -22,7 +22,7 @@ pub(crate) const MAX_PLACES: usize = 10_000;
 /// Returns whether this master handles a request as a stale read.
 pub(crate) fn serves_as_stale_read(
     cx: &Context,
-    raft: &Group,
+    raft: &RaftNode,
     witnesses: &LogAuthorityVotes,
     stale_ms: u64,
     body: &MasterRequest,
@@ -53,7 +53,11 @@ pub(crate) fn with_lengths(
 
 /// Completes a read plan by listing every chunkserver, so that the reader tries them until one has the right
 /// version of the chunk.
-pub(crate) fn anywhere(cx: &Context, raft: &Group, mut plan: FilePlan) -> Result<MasterReply, MasterError> {
+pub(crate) fn anywhere(
+    cx: &Context,
+    raft: &RaftNode,
+    mut plan: FilePlan,
+) -> Result<MasterReply, MasterError> {
     let servers = cx.catalog.places().take(MAX_SERVERS).map(|(server, place)| {
         let (address, rack) = (place.address.clone(), place.rack.clone());
         ReplicaPlace { server, address, rack, token: None, slow: false, medium: None }

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::Clients;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::raft::proposal::OneByOne;
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
@@ -22,7 +22,7 @@ use cairn_core_types::message::{Deletion, FileToDelete, Identity, MasterReply};
 /// See [`cairn_core_types::message::MasterRequest::DeleteFiles`].
 pub(crate) fn on_delete_files(
     cx: &Context,
-    raft: &mut Group,
+    raft: &mut RaftNode,
     clients: &mut Clients,
     from: Peer,
     asked: (ClientId, RequestId),
@@ -63,7 +63,7 @@ fn all_stay(cx: &Context, identity: &Identity, files: &[FileToDelete]) -> Option
 }
 
 /// Returns whether a proposed change may replace one of these files or change the permission to delete it.
-fn is_about_to_change(cx: &Context, raft: &Group, files: &[FileToDelete]) -> bool {
+fn is_about_to_change(cx: &Context, raft: &RaftNode, files: &[FileToDelete]) -> bool {
     let paths: BTreeSet<&str> = files.iter().map(|file| &*file.path).collect();
     let concerns = |path: &str| {
         let below = alloc::format!("{}/", path.trim_end_matches('/'));
@@ -89,7 +89,7 @@ fn is_about_to_change(cx: &Context, raft: &Group, files: &[FileToDelete]) -> boo
 
 /// Proposes one `Delete` record per file, which every release can read. They are proposed together, so no
 /// other record comes between them and their preconditions cannot change.
-fn delete_one_by_one(cx: &Context, raft: &mut Group, asked: (ClientId, RequestId), all: OneByOne) {
+fn delete_one_by_one(cx: &Context, raft: &mut RaftNode, asked: (ClientId, RequestId), all: OneByOne) {
     let judged = cx.catalog.precheck_deletes(&all.0, &all.1);
     let go = all.1.iter().zip(judged).filter(|(_, stays)| stays.is_none());
     let paths: Vec<String> = go.map(|(file, _)| file.path.clone()).collect();

@@ -14,7 +14,7 @@ use core::hash::{Hash, Hasher};
 
 use crate::context::outbox::Outbox;
 use crate::context::{Context, NO_SPACE};
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::dedup::{Dedup, Outcome};
 use cairn_core_catalog::{Catalog, as_root};
@@ -171,7 +171,7 @@ impl Clients {
     pub(super) fn admit_change(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         from: &Peer,
         asked: (ClientId, RequestId),
         identity: &Identity,

@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::LazyCell;
 
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::id::FileId;
@@ -17,13 +17,13 @@ pub(crate) const LOG_IS_MOVING: &str = "an append log is just being moved";
 
 /// Whether proposals may put a file with an open tail at or below one of `paths`. A copy or snapshot that is logged
 /// now could then contain that file, without the records in its tail.
-pub(crate) fn moves_open_tail(catalog: &Catalog, raft: &Group, paths: &[String]) -> bool {
+pub(crate) fn moves_open_tail(catalog: &Catalog, raft: &RaftNode, paths: &[String]) -> bool {
     // In a chain of moves, these can be two different proposals.
     moves_near(catalog, raft, paths) && moves_any_open_tail(catalog, raft)
 }
 
 /// Whether a proposal moves something to or from a place at, above or below one of `paths`.
-fn moves_near(catalog: &Catalog, raft: &Group, paths: &[String]) -> bool {
+fn moves_near(catalog: &Catalog, raft: &RaftNode, paths: &[String]) -> bool {
     let nearest = |path: &str| catalog.file_at(path).or_else(|| catalog.directory_for(path));
     // Usually no move is pending, and no path has to be resolved.
     let places = LazyCell::new(|| paths.iter().map(|path| nearest(path)).collect::<Vec<_>>());
@@ -47,7 +47,7 @@ fn moves_near(catalog: &Catalog, raft: &Group, paths: &[String]) -> bool {
     })
 }
 
-fn moves_any_open_tail(catalog: &Catalog, raft: &Group) -> bool {
+fn moves_any_open_tail(catalog: &Catalog, raft: &RaftNode) -> bool {
     let has_tail = |node| match catalog.is_directory(node) {
         true => !catalog.tails_below(node).is_empty(),
         false => catalog.tail(node).is_some(),
@@ -62,7 +62,7 @@ fn moves_any_open_tail(catalog: &Catalog, raft: &Group) -> bool {
 }
 
 /// Whether a proposal may change which snapshot an automatic deletion names, or whether it has expired.
-pub(crate) fn affects_deletion(catalog: &Catalog, raft: &Group, deletion: &Change) -> bool {
+pub(crate) fn affects_deletion(catalog: &Catalog, raft: &RaftNode, deletion: &Change) -> bool {
     let Change::DropSnapshot { path, .. } = deletion else { return false };
     let Some(directory) = catalog.file_at(path) else { return false };
     raft.proposes(|change| match change {

@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 
 use super::{Server, Servers};
 use crate::context::Context;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use cairn_core_catalog::resolve_options;
 use cairn_core_types::config::ms;
 use cairn_core_types::message::StorageOptions;
@@ -28,7 +28,7 @@ impl Servers {
 
     /// Reports to the Raft group how many chunkservers are connected and, if they are too few for some write,
     /// how many a leader must reach.
-    pub(crate) fn report_reachable_servers(&self, cx: &Context, raft: &mut Group) {
+    pub(crate) fn report_reachable_servers(&self, cx: &Context, raft: &mut RaftNode) {
         let heartbeat = cx.config.heartbeat_ms;
         let lately = ms(heartbeat + (heartbeat * 2).min(LATE_MS));
         let is_there = |server: &Server| server.peer.is_some() && cx.now < server.last_heard + lately;

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::{ComponentEvent, Outbox, Parked};
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::requests::pending;
 use crate::seal::Seals;
 use cairn_core_catalog::command::Change;
@@ -76,7 +76,7 @@ impl SnapshotJobs {
     pub(super) fn on_snapshot(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &Cluster,
         seals: &Seals,
         held: Parked,
@@ -150,7 +150,7 @@ impl SnapshotJobs {
     pub(super) fn on_tail_closed(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &Cluster,
         seals: &Seals,
         chunk: ChunkId,
@@ -177,7 +177,7 @@ impl SnapshotJobs {
     pub(super) fn step_schedules(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &Cluster,
         seals: &Seals,
         out: &mut Outbox,
@@ -190,7 +190,7 @@ impl SnapshotJobs {
     fn run_schedules(
         &mut self,
         cx: &Context,
-        raft: &Group,
+        raft: &RaftNode,
         cluster: &Cluster,
         seals: &Seals,
         out: &mut Outbox,
@@ -251,7 +251,7 @@ fn directory_of(cx: &Context, change: &Change) -> Option<FileId> {
 }
 
 /// Whether `change` must wait for a proposal that changes what its directory or path contains.
-fn awaits_proposal(cx: &Context, raft: &Group, change: &Change) -> bool {
+fn awaits_proposal(cx: &Context, raft: &RaftNode, change: &Change) -> bool {
     let path = match change {
         Change::ScheduledSnapshot { directory, .. } => cx.catalog.path_of(*directory),
         Change::Snapshot { path, .. }
@@ -262,7 +262,7 @@ fn awaits_proposal(cx: &Context, raft: &Group, change: &Change) -> bool {
     pending::moves_open_tail(&cx.catalog, raft, path.as_slice())
 }
 
-fn opens_tail_below(cx: &Context, raft: &Group, directory: FileId) -> bool {
+fn opens_tail_below(cx: &Context, raft: &RaftNode, directory: FileId) -> bool {
     raft.proposes(
         |change| matches!(change, Change::GrantTail { file, .. } if cx.catalog.is_below(*file, directory)),
     )

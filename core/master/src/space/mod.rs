@@ -31,7 +31,7 @@ use crate::delegations::is_out_of_space;
 use crate::deletion::ReplicaDeletion;
 use crate::gc::GarbageCollector;
 use crate::history::hold::holds_older_replicas;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::repair::Repair;
 use crate::seal::Seals;
 use crate::stripes::Stripes;
@@ -53,7 +53,7 @@ const SETTLING_HEARTBEATS: u64 = 2;
 /// The components that hold or free space.
 pub(super) struct Storage<'a> {
     pub(super) cx: &'a Context,
-    pub(super) raft: &'a Group,
+    pub(super) raft: &'a RaftNode,
     pub(super) cluster: &'a mut Cluster,
     pub(super) repair: &'a Repair,
     pub(super) stripes: &'a Stripes,

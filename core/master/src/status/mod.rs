@@ -21,7 +21,7 @@ use crate::deletion::ReplicaDeletion;
 use crate::drain;
 use crate::gc::GarbageCollector;
 use crate::history::LogAuthorityVotes;
-use crate::raft::Group;
+use crate::raft::RaftNode;
 use crate::repair::Repair;
 use crate::requests::Clients;
 use crate::requests::changes::SCRATCH_REPLICAS;
@@ -40,7 +40,7 @@ use cairn_core_types::message::{
 /// A read-only view of the components, from which status, `fsck` and metrics are computed.
 pub(crate) struct Report<'a> {
     pub(crate) cx: &'a Context,
-    pub(crate) group: &'a Group,
+    pub(crate) group: &'a RaftNode,
     pub(crate) cluster: &'a Cluster,
     pub(crate) witnesses: &'a LogAuthorityVotes,
     pub(crate) clients: &'a Clients,

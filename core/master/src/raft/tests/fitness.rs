@@ -255,7 +255,7 @@ fn report_counts_recent_callers_and_the_time_of_service() {
     f.contact(3, levels::MOUNTS);
     for (wait, servers, clients, served_ms) in [(0, 3, 1, 0), (4_999, 3, 1, 4_999), (1, 2, 0, 5_000)] {
         f.pass(wait);
-        f.run(Group::send_fitness);
+        f.run(RaftNode::send_fitness);
         f.expect(&["Fitness to 1 at m1"]);
         assert_eq!(
             f.last_message(),

@@ -10,7 +10,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId(77);
 pub(super) const APPLIED: u64 = 11;
 
 pub(super) struct Fixture {
-    pub(super) group: Group,
+    pub(super) group: RaftNode,
     pub(super) raft: Scripted,
     pub(super) now: Time,
     pub(super) config: MasterConfig,
@@ -47,7 +47,7 @@ impl Fixture {
         let raft = Scripted::default();
         let membership = Membership { me: ME, ..Membership::new(1, address(ME), Vec::new(), false) };
         let mut f = Fixture {
-            group: Group::new(1, Box::new(raft.clone()), membership, false),
+            group: RaftNode::new(1, Box::new(raft.clone()), membership, false),
             raft,
             now: Time::ZERO + Span::from_ms(100_000),
             config: MasterConfig::default(),
@@ -90,7 +90,7 @@ impl Fixture {
         f.apply(Change::Lead { term: TERM });
         assert_eq!(f.catalog.applied(), APPLIED);
         f.group.ballot = Ballot { term: TERM, vote: 0 };
-        f.run(Group::start_raft);
+        f.run(RaftNode::start_raft);
         f.raft.get().progress = (1..=3).map(|master| (master, APPLIED)).collect();
         f
     }
@@ -146,7 +146,7 @@ impl Fixture {
         self.now = self.now + Span::from_ms(ms);
     }
 
-    pub(super) fn run<R>(&mut self, step: impl FnOnce(&mut Group, View<'_>, &mut Actions) -> R) -> R {
+    pub(super) fn run<R>(&mut self, step: impl FnOnce(&mut RaftNode, View<'_>, &mut Actions) -> R) -> R {
         let (mut out, at) = (Actions::default(), self.wall());
         let Fixture { now, may_serve, config, catalog, log, group, .. } = self;
         let result =
@@ -301,8 +301,8 @@ impl Fixture {
     }
 
     pub(super) fn tick(&mut self) {
-        self.run(Group::tick);
-        self.run(Group::advance_startup_quorum);
+        self.run(RaftNode::tick);
+        self.run(RaftNode::advance_startup_quorum);
     }
 
     pub(super) fn await_copy(&mut self) {

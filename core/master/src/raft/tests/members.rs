@@ -73,9 +73,9 @@ fn message_gets_the_response_that_fits_its_sender_and_receiver() {
     for (row, (role, cluster, from, to, message, expected)) in rows.iter().enumerate() {
         let mut f = role();
         f.deliver(*from, message.clone(), |envelope| (envelope.cluster, envelope.to) = (*cluster, *to));
-        f.run(Group::release_held);
+        f.run(RaftNode::release_held);
         f.raft.get().confirmed = 1;
-        f.run(Group::release_held);
+        f.run(RaftNode::release_held);
         assert_eq!([f.raft.calls(), f.actions()].concat(), *expected, "row {row}");
         let claimed = if f.group.membership.awaits().is_some() { none } else { own };
         assert!(f.envelopes.iter().all(|envelope| envelope.cluster == claimed), "row {row}");
@@ -130,7 +130,7 @@ fn replaced_master_is_told_to_rejoin_if_its_release_can() {
         let mut f = Fixture::leader();
         f.deliver(9, raft_message(), |envelope| (envelope.address, envelope.level) = (address(3), level));
         f.raft.get().confirmed = 1;
-        f.run(Group::release_held);
+        f.run(RaftNode::release_held);
         f.expect(&[expected]);
     }
 }
@@ -376,14 +376,14 @@ fn own_changes_that_raft_rejects_are_proposed_again_in_order_within_the_term() {
             f.run(|group, view, _| group.propose(view, change));
         }
         f.group.propose_for(f.wall(), step(3), Some(ASKED), None);
-        f.run(Group::tick);
+        f.run(RaftNode::tick);
         assert_eq!((f.group.backlog(), &f.group.rejected_requests[..]), (2, &[ASKED][..]));
         assert!(f.group.proposes(|change| *change == step(2)));
         f.raft.get().rejects_proposals = false;
         f.standing(|standing| standing.term += u64::from(!is_same_term));
-        f.run(Group::tick);
+        f.run(RaftNode::tick);
         assert_eq!(f.raft.proposed(), if is_same_term { vec![step(1), step(2)] } else { Vec::new() });
-        f.run(Group::check_leadership);
+        f.run(RaftNode::check_leadership);
         assert_eq!(f.group.backlog(), if is_same_term { 2 } else { 0 });
     }
 }
@@ -396,13 +396,13 @@ fn acknowledgements_wait_for_the_vote_and_a_full_disk_is_retried_on_the_next_tic
     let work = Work { ballot, peer_messages: to(1), promises: to(3), ..Work::default() };
     f.run(|group, view, out| group.take_work(view, work, out));
     f.disk(Err(DiskError::NoSpace));
-    assert!(!f.run(Group::finish_work) && f.group.own_status(f.view()).full);
+    assert!(!f.run(RaftNode::finish_work) && f.group.own_status(f.view()).full);
     f.expect(&["Agree to 1 at m1", "write master-vote.new at 0"]);
     f.pass(1_500);
-    f.run(Group::tick);
+    f.run(RaftNode::tick);
     f.complete_disk();
     assert_eq!(f.actions().len(), 4);
-    assert!(f.run(Group::finish_work) && f.group.callers.disk.is_slow(f.now));
+    assert!(f.run(RaftNode::finish_work) && f.group.callers.disk.is_slow(f.now));
     f.expect(&["Agree to 3 at m3"]);
 }
 

@@ -89,7 +89,7 @@ fn clone_is_stopped_only_while_both_processes_are_certainly_running() {
             from_address(&mut f, 3, 7);
         }
         f.raft.get().confirmed = 1;
-        f.run(Group::release_held);
+        f.run(RaftNode::release_held);
         assert_eq!(
             f.actions(),
             if *is_stopped { &["Alarm", "Gone to 3 at m7"][..] } else { &[] },

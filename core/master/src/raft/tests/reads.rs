@@ -11,7 +11,7 @@ fn hold(f: &mut Fixture, n: u64) -> bool {
 /// Returns the calls to Raft and the actions that follow a confirmation.
 fn confirm(f: &mut Fixture, round: u64) -> Vec<String> {
     f.raft.get().confirmed = round;
-    let has_started = f.run(Group::release_held);
+    let has_started = f.run(RaftNode::release_held);
     let calls = f.raft.calls();
     assert_eq!(has_started, !calls.is_empty());
     [calls, f.actions()].concat()
@@ -39,7 +39,7 @@ fn confirmation_from_an_earlier_leadership_releases_nothing() {
     hold(&mut f, 1);
     confirm(&mut f, 0);
     f.standing(|standing| standing.leads = false);
-    assert!(f.run(Group::check_leadership));
+    assert!(f.run(RaftNode::check_leadership));
     f.expect(&["Info", "step down, closing 1"]);
     f.elect();
     hold(&mut f, 2);
@@ -73,7 +73,7 @@ fn exchange(f: &mut Fixture, from: u64, records: u64, change: fn(&mut PeerStatus
 
 /// The age without the 1,050 ms in which a deposed leader may not know of its successor.
 fn age(f: &mut Fixture) -> Option<u64> {
-    f.run(Group::tick);
+    f.run(RaftNode::tick);
     f.group.age(f.now).map(|age| age.as_ms() - 1_050)
 }
 

@@ -18,7 +18,7 @@ fn replayed_record_overwrites_later_ones_and_has_the_term_of_its_leader() {
     }
     assert!(replay(&mut f, 15, Change::Accept { drawn: 1 }) && replay(&mut f, 16, Change::Adopt {}));
     f.group.decided = 13;
-    f.run(Group::start_raft);
+    f.run(RaftNode::start_raft);
     let start = f.raft.get().start.clone();
     let records: Vec<_> = start.entries.iter().map(|entry| (entry.index, entry.term)).collect();
     assert_eq!((start.decided, records), (13, vec![(12, TERM), (13, 7), (14, 7), (15, 7), (16, 7)]));
@@ -30,7 +30,7 @@ fn master_confirms_itself_only_if_its_whole_log_names_no_other() {
         let mut f = Fixture::single();
         f.apply(seat(ME, ME, Role::Votes));
         replay(&mut f, 9, replayed);
-        f.run(Group::start_raft);
+        f.run(RaftNode::start_raft);
         assert_eq!(f.raft.get().start.vouched, expected);
     }
 }
@@ -40,7 +40,7 @@ fn replayed_move_and_start_of_a_run_count_after_a_restart() {
     let mut f = Fixture::starting();
     replay(&mut f, 12, seat(3, 7, Role::Votes));
     replay(&mut f, 13, Change::Start {});
-    f.run(Group::start_raft);
+    f.run(RaftNode::start_raft);
     f.receive(3, raft_message());
     assert_eq!(f.raft.calls(), ["hear unverified"]);
     assert!(f.group.log_has_passed(f.view(), LogPosition { run: 13, began: UnixMs(13), index: 13 }));
@@ -111,7 +111,7 @@ fn leader_that_steps_down_forgets_its_pending_membership_work() {
         |envelope: &mut Envelope| (envelope.cluster, envelope.address) = (ClusterId(0), address(3));
     f.deliver(9, PeerMessage::Moved { old_id: 3 }, from_successor);
     f.standing(|standing| standing.leads = false);
-    f.run(Group::check_leadership);
+    f.run(RaftNode::check_leadership);
     assert_eq!((f.group.backlog(), f.group.missing_confirmations(f.view())), (0, None));
     assert_eq!(advance(&mut f), []);
     f.deliver(9, PeerMessage::Moved { old_id: 3 }, from_successor);
@@ -127,7 +127,7 @@ fn accepted_master_contacts_its_former_group_for_the_hold_period() {
         f.apply(Change::Lead { term: TERM });
         f.apply(Change::Accept { drawn: 1 });
         f.apply(seat(ME, ME, Role::Votes));
-        f.run(Group::start_raft);
+        f.run(RaftNode::start_raft);
         f.elect();
         f.group.membership.named = vec![address(1)];
         f.pass(f.config.accept_backup_hold_ms - early);

@@ -13,7 +13,7 @@ fn hear_accepted(f: &mut Fixture, at: u64, ago_ms: u64, change: impl FnOnce(&mut
 
 fn stops_after(f: &mut Fixture, ms: u64) -> bool {
     f.pass(ms);
-    f.run(Group::resolve_split_brain);
+    f.run(RaftNode::resolve_split_brain);
     f.halted.is_some()
 }
 
@@ -159,7 +159,7 @@ fn accepted_master_answers_its_former_group_in_a_form_that_the_release_knows() {
     }
     let mut f = accepted();
     f.apply(seat(ME, ME, Role::Votes));
-    f.run(Group::start_raft);
+    f.run(RaftNode::start_raft);
     f.deliver(1, raft_message(), |envelope| envelope.to = 7);
     f.expect(&["AcceptedStatus to 1 at m1"]);
 }
@@ -194,7 +194,7 @@ fn overruled_master_stops_at_once_if_alone_and_otherwise_warns_its_group_for_2_s
 
     let mut f = accepted();
     [ME, 4].into_iter().for_each(|master| f.apply(seat(master, master, Role::Votes)));
-    f.run(Group::start_raft);
+    f.run(RaftNode::start_raft);
     f.receive(9, verdict.clone());
     assert!(!stops_after(&mut f, 1_999) && !f.group.serves(f.view()));
     f.receive(9, verdict.clone());
@@ -248,7 +248,7 @@ fn backup_is_accepted_only_if_the_other_masters_cannot_continue() {
         f.group.begin_accept_backup(f.now);
         let outcome = (0..=100).find_map(|tick| {
             refresh(&mut f);
-            f.run(Group::accept_backup_if_alone);
+            f.run(RaftNode::accept_backup_if_alone);
             f.pass(100);
             Some((tick * 100, f.actions().pop()?))
         });

@@ -136,8 +136,8 @@ fn pieces_are_written_in_order_and_the_checkpoint_is_durable_before_recovery() {
     }
     f.expect(&["sync directory", "step down, closing 0", "recover, replacing: false"]);
     assert!(!f.group.transfer.takes_over() && !f.group.runs_raft());
-    f.run(Group::start_raft);
-    f.run(Group::start_raft);
+    f.run(RaftNode::start_raft);
+    f.run(RaftNode::start_raft);
     f.expect(&["Supplied to 1 at m1"]);
     assert_eq!(f.last_message(), Supplied { index: 50 });
 }
@@ -261,7 +261,7 @@ fn received_checkpoint_is_installed_only_if_the_log_is_behind_it() {
         (0..ahead.unwrap_or(0)).for_each(|_| sender.apply(Change::Tell {}));
         (f.group.restored, f.group.decided) = (replayed, committed);
         f.group.transfer.waiting = Some((50, ahead.map(|_| Box::new(sender.catalog))));
-        f.run(Group::join);
+        f.run(RaftNode::join);
         let expected = match is_installed {
             true => ["step down, closing 0".to_string(), "recover, replacing: true".into()],
             false => [format!("remove {RECEIVED}"), "read master-vote".into()],
