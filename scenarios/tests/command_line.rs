@@ -41,17 +41,24 @@ fn terminated_sweep_reports_the_finished_seeds_and_how_to_continue() {
 
 #[test]
 fn missed_marks_are_an_error_in_the_junit_report() {
-    let (code, output, _) = run("sweep --seeds 0 --require-marks --junit /dev/stdout");
+    let (code, output, _) = run("sweep --seeds 1 --shard 1/2 --require-marks --junit /dev/stdout");
     assert_eq!(code, Some(2));
     assert!(output.contains(r#"tests="1" failures="0" errors="1""#), "{output}");
 }
 
 #[test]
 fn summary_is_printed_although_the_junit_report_cannot_be_written() {
-    let (code, output, messages) = run("sweep --seeds 0 --junit /dev/full");
+    let (code, output, messages) = run("sweep --seeds 1 --shard 1/2 --junit /dev/full");
     assert_eq!(code, Some(2));
     assert!(output.contains("no seed was run"), "{output}");
     assert!(messages.contains("cannot write the JUnit report"), "{messages}");
+}
+
+#[test]
+fn sweep_of_no_seeds_is_a_usage_error() {
+    let (code, output, messages) = run("sweep --seeds 0");
+    assert_eq!((code, output.as_str()), (Some(2), ""));
+    assert!(messages.contains("--seeds"), "{messages}");
 }
 
 #[test]

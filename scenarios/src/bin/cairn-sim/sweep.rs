@@ -19,7 +19,7 @@ use crate::shared;
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Number of seeds.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
@@ -219,7 +219,7 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
     } else if s.skipped > 0 {
         writeln!(out, "{} seeds passed, and {} were not run", s.runs, s.skipped)?;
     } else if s.runs == 0 {
-        writeln!(out, "no seed was run, because the range or the shard is empty")?;
+        writeln!(out, "no seed was run, because the shard is empty")?;
     } else {
         writeln!(out, "all invariants held")?;
     }
