@@ -1,5 +1,6 @@
 //! `cairn-sim shrink`: reduces a failing run to a minimal plan.
 
+use std::cell::Cell;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use scenarios::defects::Defect;
 use scenarios::mutants::hunt;
 use scenarios::plan::{Plan, PlanFile};
-use scenarios::shrink::{Limits, ShrinkError, Shrunk, WORLDS, shrink};
+use scenarios::shrink::{Limits, Progress, ShrinkError, Shrunk, WORLDS, shrink};
 
 use crate::shared::{self, RunSelection};
 
@@ -75,12 +76,18 @@ fn with_progress_bar(file: &PlanFile, limits: Limits) -> Result<Shrunk, ShrinkEr
     if let Ok(style) = ProgressStyle::with_template("{bar:20} {pos}/{len} runs  {msg}  {elapsed}") {
         bar.set_style(style);
     }
-    let shrunk = shrink(&file.plan, file.defect(), limits, |at| {
-        bar.set_position(at.runs);
-        bar.set_message(format!(
-            "{} faults, {} operations, {} servers; trying {}",
-            at.injections, at.operations, at.servers, at.trying
-        ));
+    let last_logged = Cell::new(None);
+    let shrunk = shrink(&file.plan, file.defect(), limits, |progress| {
+        let Progress { runs, injections, operations, servers, trying } = progress;
+        let message =
+            format!("{injections} faults, {operations} operations, {servers} servers; trying {trying}");
+        // Without a terminal the bar is hidden. Log each smaller plan instead, and each tenth of the budget.
+        let milestone = Some((injections, operations, servers, runs * 10 / limits.runs.max(1)));
+        if bar.is_hidden() && last_logged.replace(milestone) != milestone {
+            drop(writeln!(std::io::stderr(), "{runs} of {} runs, {message}", limits.runs));
+        }
+        bar.set_position(runs);
+        bar.set_message(message);
     });
     bar.finish_and_clear();
     shrunk
