@@ -217,7 +217,7 @@ fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
     let figures = run.report.figures;
     let fact = |name: &str, value: String| (name.to_owned(), value);
     vec![
-        fact("Storm", plan.profile.to_string()),
+        fact("Profile", plan.profile.to_string()),
         fact(
             "Cluster",
             format!(

@@ -51,12 +51,14 @@ pub enum Profile {
     /// permanently.
     Cold,
     /// Small plans: one or two features, and a few faults of any kind.
+    #[serde(rename = "short")]
     Short,
     /// Applications on mounts are the only users, with occasional faults.
     Hosts,
     /// One user fills small disks, beside the trash and the snapshots of others.
     Space,
     /// Variations of the regression plans.
+    #[serde(rename = "kept")]
     Kept,
     /// All faults, in a different mix for each seed.
     #[default]
@@ -104,9 +106,9 @@ impl Profile {
             Profile::Operators => "operators",
             Profile::Masters => "masters",
             Profile::OldDisks => "old-disks",
-            Profile::Slow => "tired",
+            Profile::Slow => "slow",
             Profile::Cold => "cold",
-            Profile::Short => "short",
+            Profile::Short => "small",
             Profile::Hosts => "hosts",
             Profile::Space => "space",
             Profile::Kept => "kept",
@@ -326,14 +328,30 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
+        // Stored plans and older scripts use these names.
         let text = match text {
-            "slow" => Profile::Slow.name(),
-            "small" => Profile::Short.name(),
+            "tired" => Profile::Slow.name(),
+            "short" => Profile::Short.name(),
             other => other,
         };
         Profile::EACH.into_iter().find(|p| p.name() == text).ok_or_else(|| {
-            let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).chain(["slow", "small"]).collect();
+            let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).collect();
             format!("unknown profile; choose one of {}", names.join(", "))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renamed_profile_prints_its_new_name_and_keeps_its_old_one_in_json() {
+        for (old, new) in [("short", "small"), ("tired", "slow")] {
+            let profile: Profile = new.parse().unwrap();
+            assert_eq!(old.parse(), Ok(profile));
+            assert_eq!(profile.to_string(), new);
+            assert_eq!(serde_json::to_value(profile).unwrap(), old);
+        }
     }
 }

@@ -100,8 +100,8 @@ fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> 
     let mut out = std::io::stdout().lock();
     writeln!(
         out,
-        "\n{:36} {:>8} {:>7} {:>8} {:>8} {:>8}",
-        "folder", "mistakes", "matter", "by tests", "by sim", "noticed"
+        "\n{:36} {:>8} {:>10} {:>11} {:>11} {:>9}",
+        "folder", "mutants", "effective", "unit tests", "simulation", "detected"
     )?;
     let all = verdicts.iter().collect();
     for (folder, verdicts) in folders.into_iter().chain([(Path::new("all"), all)]) {
@@ -109,7 +109,7 @@ fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> 
         let (matter, noticed) = (count(Verdict::matters), count(Verdict::is_caught));
         writeln!(
             out,
-            "{:36} {:>8} {matter:>7} {:>8} {:>8} {:>6} %",
+            "{:36} {:>8} {matter:>10} {:>11} {:>11} {:>7} %",
             folder.display(),
             verdicts.len(),
             count(|verdict| verdict.test.is_some()),

@@ -70,7 +70,14 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     }
     shared::need_defects()?;
     if !a.json {
-        writeln!(std::io::stdout(), "{:24} {:>5} {:>5} {:11} caught by", "defect", "runs", "seed", "storm")?;
+        writeln!(
+            std::io::stdout(),
+            "{:24} {:>5} {:>5} {:11} caught by",
+            "mutant",
+            "runs",
+            "seed",
+            "profile"
+        )?;
     }
     let verdicts = test_all_mutants(&defects, a.profile, a.first, a.seeds, shared::jobs(a.jobs), |verdict| {
         if !a.json {
