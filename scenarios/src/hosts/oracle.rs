@@ -12,6 +12,9 @@ use super::model::{Call, CallResult, Tree};
 /// More changes with an unknown outcome would make the number of possible trees too large.
 const MAX_UNKNOWN: usize = 4;
 
+/// The number of bytes shown on each side of the first wrong one.
+const MISMATCH_CONTEXT_BYTES: usize = 4;
+
 /// A call and its result. `None` is an error that leaves the outcome unknown.
 #[derive(Debug)]
 struct Event {
@@ -209,7 +212,11 @@ impl TreeOracle {
             }
         }
         match after.is_empty() {
-            true => Err(format!("{} returned {}, expected {}", brief(call), brief(heard), brief(&expected))),
+            true => Err(format!(
+                "{} returned {}",
+                brief(call),
+                describe_mismatch(heard.as_ref(), expected.as_ref())
+            )),
             false => Ok(after),
         }
     }
@@ -269,6 +276,22 @@ impl TreeOracle {
     }
 }
 
+fn describe_mismatch(actual: Option<&CallResult>, expected: Option<&CallResult>) -> String {
+    let (Some(CallResult::Bytes(actual)), Some(CallResult::Bytes(expected))) = (actual, expected) else {
+        return format!("{}, expected {}", brief(&actual), brief(&expected));
+    };
+    let offset = actual.iter().zip(expected).take_while(|(one, other)| one == other).count();
+    let start = offset.saturating_sub(MISMATCH_CONTEXT_BYTES);
+    let excerpt = |bytes: &[u8]| brief(&&bytes[start..bytes.len().min(offset + MISMATCH_CONTEXT_BYTES)]);
+    format!(
+        "{} bytes, expected {}; they first differ at offset {offset}, and from offset {start} are {}, expected {}",
+        actual.len(),
+        expected.len(),
+        excerpt(actual),
+        excerpt(expected)
+    )
+}
+
 fn brief(what: &impl std::fmt::Debug) -> String {
     let mut text = format!("{what:?}");
     text.truncate(text.floor_char_boundary(300));
@@ -314,5 +337,21 @@ mod tests {
     #[test]
     fn queued_changes_may_be_hidden_from_other_hosts_only_by_a_revocation() {
         assert!(revoked().settled(0, false).is_err());
+    }
+
+    #[test]
+    fn wrong_bytes_are_shown_around_the_first_difference() {
+        let describe = |actual: &[u8], expected: &[u8]| {
+            let [actual, expected] = [actual, expected].map(|bytes| CallResult::Bytes(bytes.to_vec()));
+            describe_mismatch(Some(&actual), Some(&expected))
+        };
+        let mut actual = [1; 500];
+        actual[400] = 2;
+        assert_eq!(
+            describe(&actual, &[1; 500]),
+            "500 bytes, expected 500; they first differ at offset 400, and from offset 396 are \
+             [1, 1, 1, 1, 2, 1, 1, 1], expected [1, 1, 1, 1, 1, 1, 1, 1]"
+        );
+        assert!(describe(&[], &[7]).ends_with("at offset 0, and from offset 0 are [], expected [7]"));
     }
 }
