@@ -54,14 +54,14 @@ impl Cluster {
     /// Returns whether a fault set a node's clock ahead at or after `since`.
     #[track_caller]
     pub(crate) fn clock_jumped(&self, node: &str, since: Time) -> bool {
-        self.exempts("clock jump", lock(&self.memory).jumps.get(node) >= Some(&since))
+        self.exempts("clock jump", lock(&self.memory).faults.jumps.get(node) >= Some(&since))
     }
 
     /// Returns whether a bit of a node's journal was flipped after `since`, so close to the end that it is
     /// indistinguishable from a torn write.
     #[track_caller]
     pub(crate) fn is_journal_torn(&self, node: &str, since: Time) -> bool {
-        let torn = lock(&self.memory).torn_journals.get(node).copied();
+        let torn = lock(&self.memory).faults.torn_journals.get(node).copied();
         self.exempts(
             "torn journal",
             torn.is_some_and(|(at, boot)| at >= since && boot != Some(self.world.boot(node))),

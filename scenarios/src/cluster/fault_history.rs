@@ -1,0 +1,87 @@
+//! Remembers the faults that were injected into each node, so that checkers can tell their effects from bugs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_core::disk::DiskPath;
+use cairn_core::id::BootId;
+use cairn_core::time::Time;
+
+use super::{Cluster, lock};
+use crate::masters::is_master;
+
+#[derive(Default)]
+pub(super) struct FaultHistory {
+    power_cuts: BTreeMap<String, Time>,
+    disk_errors: BTreeSet<String>,
+    /// When each node's clock last jumped ahead.
+    pub(super) jumps: BTreeMap<String, Time>,
+    /// Each volume's latest journal and the boot in which it was created. The journal has no holes as long as
+    /// that boot lasts.
+    journal_boots: BTreeMap<(String, u16), (Arc<str>, BootId)>,
+    /// When a bit near the end of a node's journal was flipped, and the boot during which that can be
+    /// distinguished from a torn write.
+    pub(super) torn_journals: BTreeMap<String, (Time, Option<BootId>)>,
+    struck: bool,
+}
+
+impl Cluster {
+    pub(crate) fn record_power_cut(&self, node: &str) {
+        lock(&self.memory).faults.power_cuts.insert(node.to_owned(), self.world.now());
+    }
+
+    /// Returns the time of a node's last injected power loss.
+    pub(crate) fn power_cut_at(&self, node: &str) -> Option<Time> {
+        lock(&self.memory).faults.power_cuts.get(node).copied()
+    }
+
+    pub(crate) fn record_disk_errors(&self, node: &str) {
+        lock(&self.memory).faults.disk_errors.insert(node.to_owned());
+    }
+
+    pub(crate) fn record_clock_jump(&self, node: &str) {
+        lock(&self.memory).faults.jumps.insert(node.to_owned(), self.world.now());
+    }
+
+    /// Returns when a fault last set any master's clock ahead.
+    pub(crate) fn masters_jumped_at(&self) -> Option<Time> {
+        lock(&self.memory).faults.jumps.iter().filter(|(node, _)| is_master(node)).map(|(_, at)| *at).max()
+    }
+
+    /// Records that a node has given a new journal its final name.
+    pub(crate) fn record_new_journal(&self, node: &str, path: &DiskPath) {
+        let boot = self.world.boot(node);
+        let begun = (path.name.clone(), boot);
+        lock(&self.memory).faults.journal_boots.insert((node.to_owned(), path.volume), begun);
+    }
+
+    /// Returns the boot in which a journal was created, if it is its volume's latest.
+    pub(crate) fn journal_boot(&self, node: &str, volume: u16, path: &str) -> Option<BootId> {
+        let memory = lock(&self.memory);
+        let (latest, boot) = memory.faults.journal_boots.get(&(node.to_owned(), volume))?;
+        (**latest == *path).then_some(*boot)
+    }
+
+    /// Records a bit flip near the end of a node's journal. `holed` means that the result differs from
+    /// anything that a process crash can leave.
+    pub(crate) fn record_torn_journal(&self, node: &str, volume: u16, path: &str, holed: bool) {
+        let boot = self.journal_boot(node, volume, path).filter(|_| holed);
+        let now = self.world.now();
+        let torn = &mut lock(&self.memory).faults.torn_journals;
+        let boot = if torn.get(node).is_some_and(|(_, boot)| boot.is_none()) { None } else { boot };
+        torn.insert(node.to_owned(), (now, boot));
+    }
+
+    pub(crate) fn record_injection(&self) {
+        lock(&self.memory).faults.struck = true;
+    }
+
+    /// Returns whether any fault has been injected yet.
+    pub(crate) fn any_fault_injected(&self) -> bool {
+        lock(&self.memory).faults.struck
+    }
+
+    pub(crate) fn disk_errors(&self) -> BTreeSet<String> {
+        lock(&self.memory).faults.disk_errors.clone()
+    }
+}
