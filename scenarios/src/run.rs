@@ -1,19 +1,16 @@
 //! Executes one plan: runs the workload with faults, heals the cluster, waits for convergence, and runs the
 //! final checks.
 
+mod report;
 mod users;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use cairn_core::master::levels;
 use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
-use cairn_core::time::{Span, Time};
-use runtime_sim::record::Record;
-use runtime_sim::{FaultCounts, TraceMode, World};
-use serde::Serialize;
+use cairn_core::time::Span;
+use runtime_sim::{TraceMode, World};
 
+pub use self::report::{Figures, Report};
 use self::users::{Files, Watched, user};
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
@@ -32,7 +29,6 @@ use crate::user::Account;
 use crate::violation::{Violation, Violations};
 use crate::workload::checker::logs::Ledger;
 use crate::workload::linearizability::history::Recorder;
-use crate::workload::linearizability::objects::HistoryVerdict;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{PARTS, master, perform};
 use crate::workload::{access, posix, shared};
@@ -43,61 +39,6 @@ const STARTUP_TIMEOUT: Span = Span::from_ms(30_000);
 
 /// The POSIX workload continues for this long after fault injection ends.
 const POSIX_WORKLOAD_OVERTIME: Span = Span::from_ms(2_000);
-
-/// The result of a run.
-#[derive(Clone, Debug)]
-pub struct Report {
-    pub seed: u64,
-    /// Invariant violations; empty if the run passed.
-    pub violations: Vec<Violation>,
-    pub figures: Figures,
-    /// Hash over the trace.
-    pub trace_hash: u64,
-    /// The trace, if it was requested.
-    pub trace: String,
-    /// The recorded events, if they were requested.
-    pub record: Option<Record>,
-    /// Counts of the injected faults.
-    pub faults: FaultCounts,
-    pub features: BTreeSet<Feature>,
-    /// The kinds of faults that took effect.
-    pub injected: BTreeSet<String>,
-    /// The planned faults and the phases, each with its start.
-    pub timeline: Vec<(Time, String)>,
-    /// The number of checks that each exemption skipped.
-    pub exemptions: BTreeMap<String, u64>,
-    /// CPU time used.
-    pub cpu: Duration,
-}
-
-/// Statistics of a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Figures {
-    /// Inputs handled by the state machines.
-    pub inputs: u64,
-    /// Simulated milliseconds.
-    pub simulated_ms: u64,
-    /// Operations that succeeded.
-    pub done: u64,
-    /// Operations rejected for a reason that the model expects.
-    pub refused: u64,
-    /// Operations that failed without a change.
-    pub failed: u64,
-    /// Changes with an unknown outcome.
-    pub unknown: u64,
-    /// Calls on shared names that were linearized.
-    pub ordered: u64,
-    /// Shared objects whose histories were too large to check.
-    pub undecided: u64,
-    /// Records in files with concurrent appenders.
-    pub records: u64,
-}
-
-impl Figures {
-    fn count(&mut self, verdict: HistoryVerdict) {
-        (self.ordered, self.undecided) = (verdict.calls as u64, verdict.undecided as u64);
-    }
-}
 
 pub fn run(plan: &Plan, defect: Option<Defect>, trace: TraceMode) -> Report {
     run_watched(plan, defect, trace, |_| {})
@@ -116,12 +57,16 @@ pub fn run_watched(
     let violations = Violations::default();
     let found = violations.clone();
     let (injected, exemptions) = (Injected::default(), Exemptions::default());
-    let recorded = (injected.clone(), exemptions.clone());
+    let injected_handle = injected.clone();
+    let exemptions_handle = exemptions.clone();
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
         // Each run has its own thread, so the mutant need not be disabled afterwards.
         switch(defect);
         let broken = found.clone();
-        broken.none_during(execute_plan(world, told, found, recorded, watch)).await.unwrap_or_default()
+        broken
+            .none_during(execute_plan(world, told, found, injected_handle, exemptions_handle, watch))
+            .await
+            .unwrap_or_default()
     });
     let mut all = violations.take();
     let mut figures =
@@ -153,7 +98,8 @@ async fn execute_plan(
     world: World,
     plan: Plan,
     violations: Violations,
-    recorded: (Injected, Exemptions),
+    injected: Injected,
+    exemptions: Exemptions,
     watch: impl FnOnce(&Cluster),
 ) -> Figures {
     if plan.upgrade_ms.is_some() {
@@ -161,7 +107,8 @@ async fn execute_plan(
         world.set_max_level(levels::JOINED);
     }
     let mut cluster = Cluster::start(&world, &plan.shape).await;
-    (cluster.injected, cluster.exemptions) = recorded;
+    cluster.injected = injected;
+    cluster.exemptions = exemptions;
     watch(&cluster);
     let told = world.clone();
     violations.listen(move |violation| told.broken(&violation.checker, &violation.text));
@@ -297,8 +244,7 @@ async fn execute_plan(
     for client in &cluster.clients {
         world.kill_and_restart(client.name());
     }
-    convergence::skip_idle_time(&cluster, &plan);
-    convergence::check(&cluster, &violations).await;
+    convergence::check_after_writes(&cluster, &plan, &violations).await;
     settle(&cluster, &mut all_files, &violations).await;
     if plan.small && plan.shape.members.is_some() {
         // The few operations of a small plan give an intruder little to work with before these reads.
@@ -317,8 +263,7 @@ async fn execute_plan(
     if cluster.master(|master| master.catalog().has_classes()) == Some(true) {
         classes::link_into_fewer_replicas(&cluster).await;
         // Data that was in those snapshots follows its storage class only now.
-        convergence::skip_idle_time(&cluster, &plan);
-        convergence::check(&cluster, &violations).await;
+        convergence::check_after_writes(&cluster, &plan, &violations).await;
     }
     if begins(Phase::Compaction) {
         compaction::check(&cluster, &violations).await;

@@ -59,13 +59,17 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-/// Lets the chunkservers' clocks jump to when they seal idle tails, if a small run cannot wait that long.
-pub fn skip_idle_time(cluster: &Cluster, plan: &Plan) {
-    let idle = Span::from_ms(cluster.shape.chunkserver.tail_idle_ms);
-    for server in cluster.server_names().iter().filter(|_| plan.small && idle > WITHIN) {
-        cluster.record_clock_jump(server);
-        cluster.world.jump_clock(server, idle);
+/// Like [`check`], after writes that may have left tails open. A small run cannot wait until the chunkservers seal
+/// idle tails, so their clocks jump to that time.
+pub async fn check_after_writes(cluster: &Cluster, plan: &Plan, violations: &Violations) {
+    let idle_time = Span::from_ms(cluster.shape.chunkserver.tail_idle_ms);
+    if plan.small && idle_time > WITHIN {
+        for server in &cluster.server_names() {
+            cluster.record_clock_jump(server);
+            cluster.world.jump_clock(server, idle_time);
+        }
     }
+    check(cluster, violations).await;
 }
 
 /// Returns the time that the master needs for three passes over all chunks. The first finds misplaced

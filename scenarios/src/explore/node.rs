@@ -288,10 +288,11 @@ impl Node {
             return Reaction { sends, ..Reaction::default() };
         }
         self.ticks += u64::from(matches!(happening, NodeInput::Tick));
-        let (now, disk) = (Time(NOW.0 + TICK.0 * self.ticks), (&mut self.disk, &mut self.pending));
-        match &mut self.machine {
-            Machine::Master(master) => react(&mut **master, now, happening, disk, all),
-            Machine::Server(server) => react(&mut **server, now, happening, disk, all),
+        let now = Time(NOW.0 + TICK.0 * self.ticks);
+        let Node { machine, disk, pending, .. } = self;
+        match machine {
+            Machine::Master(master) => react(&mut **master, now, happening, disk, pending, all),
+            Machine::Server(server) => react(&mut **server, now, happening, disk, pending, all),
             Machine::Writer(_) | Machine::Down => Reaction::default(),
         }
     }
@@ -399,7 +400,8 @@ fn react<M: cairn_core::machine::Machine>(
     machine: &mut M,
     now: Time,
     happening: NodeInput,
-    (disk, pending): (&mut Disk, &mut Vec<Pending>),
+    disk: &mut Disk,
+    pending: &mut Vec<Pending>,
     all: bool,
 ) -> Reaction {
     let first = match happening {

@@ -183,7 +183,7 @@ impl World {
         for (name, left, reaction) in
             Node::clone(self.node(node)).crashes_within(self.happening(local), power)
         {
-            self.add_variant(&mut variants, &name, left, reaction, (false, None));
+            add_distinct(&mut variants, self.variant(&name, left, reaction));
         }
         let variants: Arc<[Variant]> = variants.into();
         self.tables.crashes_within.insert((node, local, power), variants.clone());
@@ -197,7 +197,7 @@ impl World {
         }
         let mut variants: Vec<Variant> = Vec::new();
         for (name, left) in self.node(node).clone().deaths(power) {
-            self.add_variant(&mut variants, &name, left, Reaction::default(), (false, None));
+            add_distinct(&mut variants, self.variant(&name, left, Reaction::default()));
         }
         let variants: Arc<[Variant]> = variants.into();
         self.tables.deaths.insert((node, power), variants.clone());
@@ -214,16 +214,19 @@ impl World {
         let down = Node::clone(self.node(node));
         let mut variants = Vec::new();
         let (back, reaction) = down.restarted(maker, &name);
-        self.add_variant(&mut variants, "", back, reaction, (false, None));
+        add_distinct(&mut variants, self.variant("", back, reaction));
         if let Some(prefix) = chunk_file {
             let (back, reaction) = down.with_blank_disk().restarted(maker, &name);
-            self.add_variant(&mut variants, "with a blank disk", back, reaction, (true, None));
+            add_distinct(
+                &mut variants,
+                Variant { loss: true, ..self.variant("with a blank disk", back, reaction) },
+            );
             for file in down.disk.find(prefix).into_iter().chain(down.disk.find("journal-")) {
                 let mut rotten = down.clone();
                 if !file.ends_with(SIDECAR) && rotten.disk.rot(&file) {
                     let (back, reaction) = rotten.restarted(maker, &name);
                     let how = format!("with a corrupt byte in {file}");
-                    self.add_variant(&mut variants, &how, back, reaction, (true, None));
+                    add_distinct(&mut variants, Variant { loss: true, ..self.variant(&how, back, reaction) });
                 }
             }
         }
@@ -231,7 +234,8 @@ impl World {
             for (steps, left) in down.interrupted_restarts(maker, &name, power) {
                 let how = if power { "the power fails" } else { "it is killed" };
                 let name = format!("and after {steps} disk operations {how} again");
-                self.add_variant(&mut variants, &name, left, Reaction::default(), (false, Some(power)));
+                let variant = self.variant(&name, left, Reaction::default());
+                add_distinct(&mut variants, Variant { died: Some(power), ..variant });
             }
         }
         let variants: Arc<[Variant]> = variants.into();
@@ -239,22 +243,22 @@ impl World {
         variants
     }
 
-    fn add_variant(
-        &mut self,
-        variants: &mut Vec<Variant>,
-        name: &str,
-        node: Node,
-        reaction: Reaction,
-        (loss, died): (bool, Option<bool>),
-    ) {
-        let done = self.done(node, reaction);
-        let same = |other: &Variant| {
-            (other.done.node, &other.done.sends, &other.done.closes) == (done.node, &done.sends, &done.closes)
-                && (other.loss, other.died) == (loss, died)
-        };
-        if !variants.iter().any(same) {
-            variants.push(Variant { name: name.into(), done, loss, died });
-        }
+    fn variant(&mut self, name: &str, node: Node, reaction: Reaction) -> Variant {
+        Variant { name: name.into(), done: self.done(node, reaction), loss: false, died: None }
+    }
+}
+
+/// Adds a variant, unless an earlier one has the same effects.
+fn add_distinct(variants: &mut Vec<Variant>, new: Variant) {
+    let is_same = |other: &Variant| {
+        other.done.node == new.done.node
+            && other.done.sends == new.done.sends
+            && other.done.closes == new.done.closes
+            && other.loss == new.loss
+            && other.died == new.died
+    };
+    if !variants.iter().any(is_same) {
+        variants.push(new);
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Run {
     pub(super) entered: BTreeSet<u32>,
 }
 
-pub(super) fn run(copy: &Copy, number: u32, (profile, seed): (Profile, u64)) -> anyhow::Result<Run> {
+pub(super) fn run(copy: &Copy, number: u32, profile: Profile, seed: u64) -> anyhow::Result<Run> {
     let found = copy.built.executables.iter().find(|(name, _)| name == SIMULATOR);
     let (_, program) = found.context("the simulator was not built")?;
     let output = command(program, number, MAX_RUN_SECONDS)

@@ -66,7 +66,8 @@ impl MutantTestSettings {
             .into_iter()
             .flat_map(|profile| (self.first..self.first + self.seeds).map(move |seed| (profile, seed)))
             .collect();
-        let unmutated = parallel::each(&seeds, self.jobs, |seed| run(copy, REPORT_ENTRIES, *seed));
+        let unmutated =
+            parallel::each(&seeds, self.jobs, |&(profile, seed)| run(copy, REPORT_ENTRIES, profile, seed));
         let unmutated: Vec<Run> = unmutated.into_iter().collect::<Result<_, _>>()?;
         let numbered: Vec<(u32, &Mistake)> = (1..).zip(&copy.mistakes).collect();
         let verdicts = parallel::each(&numbered, self.jobs, |(number, mistake)| {
@@ -81,7 +82,7 @@ impl MutantTestSettings {
                 if verdict.is_caught() || verdict.differed == 0 && verdict.runs == MAX_UNCHANGED_RUNS {
                     break;
                 }
-                let Run { hash, violated, .. } = run(copy, *number, (profile, seed))?;
+                let Run { hash, violated, .. } = run(copy, *number, profile, seed)?;
                 verdict.runs += 1;
                 verdict.differed += u64::from(hash != before.hash);
                 verdict.chaos = violated.map(|checker| (seed, checker));

@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::master::levels;
 use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
-use cairn_core::mount::ROOT;
 use cairn_core::mount::write_path::Target;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
@@ -30,7 +29,7 @@ use self::faults::Lives;
 use self::model::{Call, CallResult, TOP, Tag};
 use self::mount::Mount;
 use self::oracle::TreeOracle;
-use self::program::{Claim, Host, NAMES, NAMES_WITH_ESCAPE};
+use self::program::{Claim, Host, NAMES, NAMES_WITH_ESCAPE, Node, ROOT_NODE};
 use self::quotas::{Operator, is_over_quota};
 use self::revocations::Revocations;
 use crate::cluster::Cluster;
@@ -90,7 +89,7 @@ pub struct Hosts {
     torn: BTreeSet<Tag>,
     claims: Vec<Claim>,
     /// The host that has just unpacked a tree and, if other hosts can know of it, the directory.
-    unpacked: Option<(usize, Option<(u64, Tag)>)>,
+    unpacked: Option<(usize, Option<Node>)>,
 }
 
 /// Starts the hosts of a plan. The future completes when their programs have ended.
@@ -330,12 +329,12 @@ impl Hosts {
             self.reboot(host)?;
         }
         let world = self.cluster.world.clone();
-        let (until, mut due) = (world.now() + WITHIN, vec![(ROOT, TOP)]);
+        let (until, mut due) = (world.now() + WITHIN, vec![ROOT_NODE]);
         while let Some(directory) = due.pop() {
             match self.read_directory(directory).await? {
                 Ok(below) => due.extend(below),
                 Err(error) if world.now() > until => {
-                    return Err(format!("{:?} can't be read: {error}", directory.1));
+                    return Err(format!("{:?} can't be read: {error}", directory.tag));
                 }
                 Err(_) => {
                     due.push(directory);
@@ -347,7 +346,7 @@ impl Hosts {
     }
 
     /// Reads the files of a directory, and returns the directories in it.
-    async fn read_directory(&mut self, directory: (u64, Tag)) -> Result<Answer<Vec<(u64, Tag)>>, String> {
+    async fn read_directory(&mut self, directory: Node) -> Result<Answer<Vec<Node>>, String> {
         let entries = match self.list(0, directory).await? {
             Ok(entries) => entries,
             Err(error) => return Ok(Err(error)),
@@ -361,7 +360,7 @@ impl Hosts {
             };
             let (number, tag) = (status.node.0, Tag::of(&status));
             if status.directory {
-                below.push((number, tag));
+                below.push(Node { number, tag });
                 continue;
             }
             self.handles += 1;

@@ -26,7 +26,11 @@ const OPEN_LOCALLY_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 const OPEN_REMOTELY_RETENTION_MS: u64 = 60_000;
 
 /// A name in a directory.
-pub(super) type Name = (u64, &'static str);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Name {
+    pub(super) directory: u64,
+    pub(super) name: &'static str,
+}
 
 pub(super) struct Mount {
     world: World,
@@ -124,9 +128,9 @@ impl Mount {
         }
     }
 
-    fn child(&self, (directory, name): Name) -> Answer<String> {
-        let path = self.naming.child(&self.nodes, directory, name);
-        path.ok_or_else(|| ClientError::Master(MasterError::NotFound(name.into())))
+    fn child(&self, entry: Name) -> Answer<String> {
+        let path = self.naming.child(&self.nodes, entry.directory, entry.name);
+        path.ok_or_else(|| ClientError::Master(MasterError::NotFound(entry.name.into())))
     }
 
     /// Returns the attributes to give the kernel for a file, after invalidating the cached pages that
@@ -157,49 +161,49 @@ impl Mount {
         }
     }
 
-    fn found(&mut self, (directory, name): Name, status: FileStatus) -> FileStatus {
-        let seen = self.nodes.found(status.node.0, directory, name, known(&status));
+    fn found(&mut self, entry: Name, status: FileStatus) -> FileStatus {
+        let seen = self.nodes.found(status.node.0, entry.directory, entry.name, known(&status));
         self.tell(status.node.0, seen, false);
         status
     }
 
-    pub(super) async fn find(&mut self, name: Name) -> Answer<FileStatus> {
-        match self.status(MasterRequest::Stat { path: self.child(name)? }).await {
-            Ok(status) => Ok(self.found(name, status)),
+    pub(super) async fn find(&mut self, entry: Name) -> Answer<FileStatus> {
+        match self.status(MasterRequest::Stat { path: self.child(entry)? }).await {
+            Ok(status) => Ok(self.found(entry, status)),
             Err(error) => {
                 if matches!(error, ClientError::Master(MasterError::NotFound(_))) {
-                    self.nodes.vanished(name.0, name.1);
+                    self.nodes.vanished(entry.directory, entry.name);
                 }
                 Err(error)
             }
         }
     }
 
-    pub(super) async fn make(&mut self, name: Name, mode: u16, is_directory: bool) -> Answer<FileStatus> {
-        let path = self.child(name)?;
+    pub(super) async fn make(&mut self, entry: Name, mode: u16, is_directory: bool) -> Answer<FileStatus> {
+        let path = self.child(entry)?;
         if is_directory && split_numbered(&path).is_none() {
             master(&self.client, MasterRequest::Mkdir { path, parents: false, mode }).await?;
-            return self.find(name).await;
+            return self.find(entry).await;
         }
         let path = path + if is_directory { "/" } else { "" };
         let (kind, target, options) = (FileKind::Regular, String::new(), StorageOptions::default());
         let status = self.status(MasterRequest::MakeNode { path, mode, kind, target, options }).await?;
-        Ok(self.found(name, status))
+        Ok(self.found(entry, status))
     }
 
     /// Returns whether a name refers to a file that is open on this host.
-    pub(super) fn is_open(&self, (directory, name): Name) -> bool {
-        self.nodes.at(directory, name).is_some_and(|number| self.nodes.handles(number) > 0)
+    pub(super) fn is_open(&self, entry: Name) -> bool {
+        self.nodes.at(entry.directory, entry.name).is_some_and(|number| self.nodes.handles(number) > 0)
     }
 
-    fn keep_ms(&self, name: Name) -> Option<u64> {
-        Some(if self.is_open(name) { OPEN_LOCALLY_RETENTION_MS } else { OPEN_REMOTELY_RETENTION_MS })
+    fn keep_ms(&self, entry: Name) -> Option<u64> {
+        Some(if self.is_open(entry) { OPEN_LOCALLY_RETENTION_MS } else { OPEN_REMOTELY_RETENTION_MS })
     }
 
-    pub(super) async fn unlink(&mut self, name: Name, directory: bool) -> Answer<()> {
-        let keep_ms = if directory { Some(0) } else { self.keep_ms(name) };
-        master(&self.client, MasterRequest::Unlink { path: self.child(name)?, directory, keep_ms }).await?;
-        self.nodes.unlinked(name.0, name.1);
+    pub(super) async fn unlink(&mut self, entry: Name, directory: bool) -> Answer<()> {
+        let keep_ms = if directory { Some(0) } else { self.keep_ms(entry) };
+        master(&self.client, MasterRequest::Unlink { path: self.child(entry)?, directory, keep_ms }).await?;
+        self.nodes.unlinked(entry.directory, entry.name);
         Ok(())
     }
 
@@ -207,7 +211,7 @@ impl Mount {
         let (from, to, keep_ms) = (self.child(old)?, self.child(new)?, self.keep_ms(new));
         master(&self.client, MasterRequest::Move { from, to, replace: true, keep_ms }).await?;
         if old != new {
-            self.nodes.moved(old, new);
+            self.nodes.moved((old.directory, old.name), (new.directory, new.name));
         }
         Ok(())
     }
@@ -216,7 +220,7 @@ impl Mount {
         let (first, second) = (self.child(one)?, self.child(other)?);
         master(&self.client, MasterRequest::Exchange { first, second }).await?;
         if one != other {
-            self.nodes.exchanged(one, other);
+            self.nodes.exchanged((one.directory, one.name), (other.directory, other.name));
         }
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! Generates the programs' calls and checks their results.
 
+mod locks;
+mod names;
 mod paths;
 mod sharing;
 mod stop;
@@ -12,11 +14,11 @@ use cairn_core::id::FileId;
 use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
 use cairn_core::mount::write_path::{FileCall, Target};
-use cairn_core::time::{Span, Time};
+use cairn_core::time::Time;
 
 use super::delegations::Changes;
 use super::model::{Call, CallResult, TOP, Tag, Write};
-use super::mount::Mount;
+use super::mount::{Mount, Name};
 use super::quotas::is_over_quota;
 use super::{Hosts, heard};
 use crate::workload::perform::Answer;
@@ -33,7 +35,23 @@ const MAX_TAGS: u16 = 127;
 const MAX_OPEN: usize = 4;
 
 /// A host's inode number for a file or directory, and its tag.
-type Node = (u64, Tag);
+#[derive(Clone, Copy)]
+pub(super) struct Node {
+    pub(super) number: u64,
+    pub(super) tag: Tag,
+}
+
+pub(super) const ROOT_NODE: Node = Node { number: ROOT, tag: TOP };
+
+impl Node {
+    fn of(status: &FileStatus) -> Node {
+        Node { number: status.node.0, tag: Tag::of(status) }
+    }
+
+    fn entry(self, name: &'static str) -> Name {
+        Name { directory: self.number, name }
+    }
+}
 
 /// An open file.
 #[derive(Clone, Copy)]
@@ -44,6 +62,10 @@ struct Handle {
 }
 
 impl Handle {
+    fn node(self) -> Node {
+        Node { number: self.number, tag: self.tag }
+    }
+
     fn target(self) -> Target {
         Target { file: FileId(self.number), handle: self.id, thread: 0 }
     }
@@ -127,185 +149,6 @@ impl Hosts {
         }
     }
 
-    fn place(&mut self, host: usize) -> (Node, &'static str) {
-        let open = &self.hosts[host].directories;
-        let directory = match self.rng.below(6) {
-            0 => None,
-            1 | 2 => self.rng.pick(open),
-            _ => open.last(),
-        };
-        (directory.copied().unwrap_or((ROOT, TOP)), self.names[self.rng.below(3) as usize])
-    }
-
-    async fn use_names(&mut self, host: usize) -> Result<(), String> {
-        let (directory, name) = self.place(host);
-        if self.rng.chance(1, 6) {
-            return self.read_names(host, directory).await;
-        }
-        let (at, place) = ((directory.0, name), (directory.1, name));
-        let Ok(status) = self.find(host, directory, name).await? else {
-            let is_directory = self.rng.chance(if directory.1 == TOP { 3 } else { 1 }, 4);
-            return self.make(host, (directory, name), is_directory).await.map(drop);
-        };
-        match self.rng.below(8) {
-            0 | 1 => self.unlink(host, (directory, name), status.directory).await,
-            2 | 3 => {
-                let (other, new) = self.place(host);
-                // The kernel looks up both names, and the mount first sends the buffered writes.
-                let found = self.find(host, other, new).await?;
-                if heard(&found, |_| CallResult::Done).is_none()
-                    || !self.send(host, (status.node.0, Tag::of(&status))).await?
-                {
-                    return Ok(());
-                }
-                if self.hosts[host].mount.is_upgraded
-                    && self.rng.chance(if found.is_ok() { 4 } else { 1 }, 10)
-                {
-                    return self.exchange(host, (directory, name), (other, new)).await;
-                }
-                let keeps = self.keeps && self.hosts[host].mount.is_open((other.0, new));
-                let done = self.hosts[host].mount.rename(at, (other.0, new)).await;
-                self.learn(
-                    host,
-                    Call::Move(place, (other.1, new), keeps),
-                    heard(&done, |()| CallResult::Done),
-                )
-            }
-            4 | 5 if status.directory && directory.1 == TOP => {
-                self.open(host, &status).await?;
-                self.move_away(host, name, (status.node.0, Tag::of(&status))).await
-            }
-            _ => self.open(host, &status).await,
-        }
-    }
-
-    async fn unlink(
-        &mut self,
-        host: usize,
-        (directory, name): (Node, &'static str),
-        is_directory: bool,
-    ) -> Result<(), String> {
-        let at = (directory.0, name);
-        let keeps = self.keeps && self.hosts[host].mount.is_open(at);
-        let done = self.hosts[host].mount.unlink(at, is_directory).await;
-        self.learn(
-            host,
-            Call::Unlink((directory.1, name), is_directory, keeps),
-            heard(&done, |()| CallResult::Done),
-        )
-    }
-
-    /// Has another host rename a directory that a program has just entered, and then lists it from that
-    /// program.
-    async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
-        let (other, new) = ((host + 1) % self.hosts.len(), self.names[self.rng.below(3) as usize]);
-        if !self.is_available(other)? || self.find(other, (ROOT, TOP), name).await?.is_err() {
-            return Ok(());
-        }
-        if heard(&self.find(other, (ROOT, TOP), new).await?, |_| CallResult::Done).is_some() {
-            let done = self.hosts[other].mount.rename((ROOT, name), (ROOT, new)).await;
-            self.learn(
-                other,
-                Call::Move((TOP, name), (TOP, new), false),
-                heard(&done, |()| CallResult::Done),
-            )?;
-        }
-        if self.is_available(host)? {
-            self.list(host, entered).await.map(drop)?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn find(
-        &mut self,
-        host: usize,
-        directory: Node,
-        name: &'static str,
-    ) -> Result<Answer<FileStatus>, String> {
-        let found = self.hosts[host].mount.find((directory.0, name)).await;
-        self.learn(
-            host,
-            Call::Find((directory.1, name)),
-            heard(&found, |status| CallResult::Found(Tag::of(status))),
-        )?;
-        found.iter().try_for_each(|status| self.tag(status).map(drop))?;
-        Ok(found)
-    }
-
-    /// Creates and opens a directory or file. Returns whether it was created.
-    async fn make(
-        &mut self,
-        host: usize,
-        (directory, name): (Node, &'static str),
-        is_directory: bool,
-    ) -> Result<bool, String> {
-        if self.made == MAX_TAGS {
-            return Ok(false);
-        }
-        self.made += 1;
-        let tag = if is_directory { Tag::Directory(self.made) } else { Tag::File(self.made) };
-        let made = self.hosts[host].mount.make((directory.0, name), tag.mode(), is_directory).await;
-        self.learn(host, Call::Make((directory.1, name), tag), heard(&made, |_| CallResult::Done))?;
-        let Ok(status) = made else { return Ok(false) };
-        self.tag(&status)?;
-        self.open(host, &status).await.map(|()| true)
-    }
-
-    /// Opens a file, or enters a directory.
-    async fn open(&mut self, host: usize, status: &FileStatus) -> Result<(), String> {
-        let (number, tag, here) = (status.node.0, Tag::of(status), &mut self.hosts[host]);
-        if status.directory {
-            here.directories.push((number, tag));
-            here.directories.drain(..here.directories.len().saturating_sub(MAX_OPEN));
-            return Ok(());
-        }
-        self.handles += 1;
-        let told = here.mount.open(self.handles, status);
-        here.handles.push(Handle { id: self.handles, number, tag });
-        here.fresh.insert(tag);
-        let oldest = here.handles.first().copied().filter(|_| here.handles.len() > MAX_OPEN);
-        let call = Call::Look(tag, self.held(host, tag));
-        self.learn(host, call, Some(CallResult::Attributes(told.length, Some(told.modified))))?;
-        match oldest {
-            Some(oldest) => self.close(host, oldest).await,
-            None => Ok(()),
-        }
-    }
-
-    pub(super) async fn list(
-        &mut self,
-        host: usize,
-        directory: Node,
-    ) -> Result<Answer<Vec<FileStatus>>, String> {
-        // A late change could take effect between two pages, and so appear in only one.
-        let limit = if self.judge.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
-        let listed = self.hosts[host].mount.list(directory.0, limit).await;
-        let names = |all: &Vec<FileStatus>| {
-            CallResult::Names(all.iter().map(|one| (one.path.clone(), Tag::of(one))).collect())
-        };
-        self.learn(host, Call::List(directory.1), heard(&listed, names))?;
-        Ok(listed)
-    }
-
-    /// Consumes the listing that was fetched last, and fetches this directory's. Stale entries must not roll
-    /// back what the kernel knows about open files.
-    async fn read_names(&mut self, host: usize, directory: Node) -> Result<(), String> {
-        let (before, entries) = self.hosts[host].listing.take().unwrap_or_default();
-        for status in entries {
-            let (told, tag) = (self.hosts[host].mount.listed(before, &status), Tag::of(&status));
-            if self.is_fresh(host, tag) && self.hosts[host].handles.iter().any(|handle| handle.tag == tag) {
-                self.learn(
-                    host,
-                    Call::Look(tag, self.held(host, tag)),
-                    Some(CallResult::Attributes(told.length, None)),
-                )?;
-            }
-        }
-        self.hosts[host].listing =
-            self.list(host, directory).await?.ok().map(|entries| (directory.0, entries));
-        Ok(())
-    }
-
     fn held(&self, host: usize, file: Tag) -> Vec<Write> {
         self.hosts[host].held.get(&file).cloned().unwrap_or_default()
     }
@@ -315,17 +158,18 @@ impl Hosts {
     }
 
     async fn use_file(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        let (Handle { number, tag, .. }, now) = (handle, self.hosts[host].mount.wall());
+        let tag = handle.tag;
+        let now = self.hosts[host].mount.wall();
         match self.rng.below(20) {
             0..=5 => self.write(host, handle).await.map(drop),
             6..=9 => self.read(host, handle).await,
             10 => self.look(host, handle, false).await.map(drop),
-            11 => self.send(host, (number, tag)).await.map(drop),
-            12 if self.send(host, (number, tag)).await? => self.sync(host, handle.target(), tag).await,
+            11 => self.send(host, handle.node()).await.map(drop),
+            12 if self.send(host, handle.node()).await? => self.sync(host, handle.target(), tag).await,
             13 if !is_log(tag) && self.send_all(host).await? => {
                 let length = [0, self.rng.below(300)][self.rng.below(2) as usize];
                 let done = self.hosts[host].mount.resize(handle.target(), length, now).await;
-                self.changed(host, (number, tag), Call::Resize(tag, length, now), done).await.map(drop)
+                self.changed(host, handle.node(), Call::Resize(tag, length, now), done).await.map(drop)
             }
             14 => self.touch(host, handle).await,
             12 | 13 => Ok(()),
@@ -335,21 +179,21 @@ impl Hosts {
         }
     }
 
-    async fn touch(&mut self, host: usize, Handle { number, tag, .. }: Handle) -> Result<(), String> {
+    async fn touch(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let now = self.hosts[host].mount.wall();
-        if !self.send(host, (number, tag)).await? {
+        if !self.send(host, handle.node()).await? {
             return Ok(());
         }
         // Shortly before now, or around 1970.
         let base = if self.rng.chance(1, 2) { now.as_nanos() } else { 20_000_000_000 };
         let at = self.hosts[host].mount.storable(base - i128::from(self.rng.below(100_000_000_000)));
-        let done = self.hosts[host].mount.touch(number, at).await;
-        self.learn(host, Call::Touch(tag, at), heard(&done, |()| CallResult::Done))
+        let done = self.hosts[host].mount.touch(handle.number, at).await;
+        self.learn(host, Call::Touch(handle.tag, at), heard(&done, |()| CallResult::Done))
     }
 
     /// Returns whether the file is still usable.
     async fn write(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
-        let Handle { number, tag, .. } = handle;
+        let tag = handle.tag;
         let place = (!is_log(tag)).then(|| [0, 0, self.rng.below(300)][self.rng.below(3) as usize]);
         let bytes = vec![1 + self.rng.below(255) as u8; 1 + self.rng.below(100) as usize];
         let write = (place, bytes, self.hosts[host].mount.wall());
@@ -361,13 +205,13 @@ impl Hosts {
             return Ok(false);
         }
         let sent = self.hosts[host].mount.write_through(handle.target(), &write).await;
-        self.changed(host, (number, tag), Call::Store(tag, vec![write]), sent.map(drop)).await
+        self.changed(host, handle.node(), Call::Store(tag, vec![write]), sent.map(drop)).await
     }
 
     /// Sends all buffers of a host, before a call that may make the mount do so. Returns whether that succeeded.
     async fn send_all(&mut self, host: usize) -> Result<bool, String> {
-        for Handle { number, tag, .. } in self.hosts[host].handles.clone() {
-            if !self.send(host, (number, tag)).await? {
+        for handle in self.hosts[host].handles.clone() {
+            if !self.send(host, handle.node()).await? {
                 return Ok(false);
             }
         }
@@ -378,7 +222,7 @@ impl Hosts {
     pub(super) async fn write_on(&mut self, host: usize, file: Tag) -> Result<bool, String> {
         let handle = self.hosts[host].handles.iter().copied().find(|handle| handle.tag == file);
         let Some(handle) = handle else { return Ok(false) };
-        Ok(self.write(host, handle).await? && self.send(host, (handle.number, file)).await?)
+        Ok(self.write(host, handle).await? && self.send(host, handle.node()).await?)
     }
 
     /// Fetches and checks a file's attributes. Returns whether the request succeeded.
@@ -396,8 +240,8 @@ impl Hosts {
     /// Reads a file. A log must show everything that `fstat` reports. Other files are guaranteed only as of
     /// their opening.
     async fn read(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        let Handle { number, tag, .. } = handle;
-        if is_log(tag) && !(self.send(host, (number, tag)).await? && self.look(host, handle, false).await?) {
+        let tag = handle.tag;
+        if is_log(tag) && !(self.send(host, handle.node()).await? && self.look(host, handle, false).await?) {
             return Ok(());
         }
         let read = self.hosts[host].mount.read(handle.target()).await;
@@ -409,23 +253,25 @@ impl Hosts {
     }
 
     /// Sends a file's buffered writes. Returns whether the file is still usable.
-    async fn send(&mut self, host: usize, (number, tag): Node) -> Result<bool, String> {
+    async fn send(&mut self, host: usize, node: Node) -> Result<bool, String> {
+        let tag = node.tag;
         let Some(writes) = self.hosts[host].held.remove(&tag) else { return Ok(true) };
         let (mount, partial) = (&self.hosts[host].mount, self.hosts[host].mount.partial_batches());
-        let sent = mount.call(FileId(number).into(), FileCall::Flush).await;
+        let sent = mount.call(FileId(node.number).into(), FileCall::Flush).await;
         // After another host's truncation, the first attempt may have stored some of the writes.
         self.torn.extend((sent.is_err() && mount.partial_batches() > partial).then_some(tag));
-        self.changed(host, (number, tag), Call::Store(tag, writes), sent.map(drop)).await
+        self.changed(host, node, Call::Store(tag, writes), sent.map(drop)).await
     }
 
     /// Records a change of a file's contents. On an error, the host's programs close the file.
     async fn changed(
         &mut self,
         host: usize,
-        (number, tag): Node,
+        node: Node,
         call: Call,
         done: Answer<()>,
     ) -> Result<bool, String> {
+        let tag = node.tag;
         let is_here =
             |claim: &&Claim| self.hosts[host].handles.iter().any(|handle| handle.id == claim.handle);
         if done.is_ok()
@@ -443,7 +289,7 @@ impl Hosts {
             self.learn(host, call, heard(&done, |()| CallResult::Done))?;
         }
         if done.is_err() {
-            self.abandon(host, &[number]).await;
+            self.abandon(host, &[node.number]).await;
         }
         Ok(done.is_ok())
     }
@@ -468,7 +314,7 @@ impl Hosts {
     }
 
     async fn close(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        if self.send(host, (handle.number, handle.tag)).await? {
+        if self.send(host, handle.node()).await? {
             self.release(host, handle, true).await;
         }
         Ok(())
@@ -488,77 +334,5 @@ impl Hosts {
         if self.rng.chance(1, 4) {
             self.hosts[host].mount.forget(handle.number);
         }
-    }
-
-    fn release_claim(&mut self, handle: Handle, is_certain: bool) {
-        self.claims.retain_mut(|claim| {
-            let is_its = claim.handle == handle.id;
-            claim.is_granted &= !is_its;
-            !(is_its && is_certain && !claim.is_doubtful)
-        });
-    }
-
-    /// Lets a program write under a lock that a program on another host has waited for, long enough for the
-    /// first host's lock to expire without keep-alives.
-    async fn contend(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        let is_granted = |all: &[Claim], id| all.iter().any(|claim| claim.handle == id && claim.is_granted);
-        let (other, world) = ((host + 1) % self.hosts.len(), self.cluster.world.clone());
-        self.lock(host, handle).await?;
-        let until = world.now() + Span::from_ms(self.cluster.shape.master.upload_expiry_ms + 1_000);
-        if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_available(other)? {
-            return Ok(());
-        }
-        let Ok(status) = self.hosts[other].mount.find_listed(handle.number).await else { return Ok(()) };
-        self.open(other, &status).await?;
-        let Some(theirs) = self.hosts[other].handles.last().copied() else { return Ok(()) };
-        world.sleep(until.since(world.now())).await;
-        if self.has(other, theirs)? {
-            self.lock(other, theirs).await?;
-        }
-        if self.has(host, handle)? && self.write(host, handle).await? {
-            self.send(host, (handle.number, handle.tag)).await?;
-        }
-        Ok(())
-    }
-
-    /// Returns whether a host is running and has this handle open.
-    fn has(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
-        Ok(self.is_available(host)? && self.hosts[host].handles.iter().any(|open| open.id == handle.id))
-    }
-
-    /// Acquires a file's lock, or releases it if it is held.
-    async fn lock(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        let Handle { id, number, tag } = handle;
-        if !self.send(host, (number, tag)).await? {
-            return Ok(());
-        }
-        if self.claims.iter().any(|claim| claim.handle == id) {
-            let freed = self.hosts[host].mount.flock(handle.target(), false).await;
-            self.release_claim(handle, freed.is_ok());
-            return Ok(());
-        }
-        let taken = self.hosts[host].mount.flock(handle.target(), true).await;
-        let is_claimed = self.claims.iter().any(|claim| claim.file == tag);
-        match taken {
-            Ok(false) if is_claimed => return Ok(()),
-            Ok(false) => return Err(format!("{tag:?} is locked, but no host holds the lock")),
-            Ok(true) => self
-                .claims
-                .iter_mut()
-                .for_each(|other| other.is_taken_over |= other.is_granted && other.file == tag),
-            Err(_) => {}
-        }
-        let is_granted = taken.is_ok();
-        self.claims.push(Claim {
-            file: tag,
-            handle: id,
-            is_granted,
-            is_taken_over: false,
-            is_doubtful: !is_granted,
-        });
-        if is_granted && self.look(host, handle, true).await? {
-            self.hosts[host].fresh.insert(tag);
-        }
-        Ok(())
     }
 }

@@ -289,18 +289,18 @@ fn logs_agree_after_a_segment_with_replaced_records_is_removed() {
 }
 
 /// Stores a file with this replication and quorum, and returns whether that succeeded.
-async fn stores(stage: &Stage, (replication, quorum): (u8, u8)) -> bool {
+async fn stores(stage: &Stage, replication: u8, quorum: u8) -> bool {
     let put =
         Operation::put("/f", content(1, 100), true, 16_384, Storage { replication, quorum, ..storage() });
     matches!(stage.perform(&put).await, Outcome::Stored { .. })
 }
 
 /// Keeps writing for a minute, during which there must be no election.
-async fn expect_stable_leader(stage: &Stage, options: (u8, u8), is_stored: bool) {
+async fn expect_stable_leader(stage: &Stage, replication: u8, quorum: u8, is_stored: bool) {
     let term = || stage.cluster.master(|master| master.standing().term);
     let (before, until) = (term(), stage.world.now() + Span::from_ms(60_000));
     while stage.world.now() < until {
-        assert_eq!(stores(stage, options).await, is_stored);
+        assert_eq!(stores(stage, replication, quorum).await, is_stored);
         stage.pass(5_000).await;
         assert_eq!(term(), before, "leadership moved");
     }
@@ -308,7 +308,9 @@ async fn expect_stable_leader(stage: &Stage, options: (u8, u8), is_stored: bool)
 
 #[test]
 fn a_leader_with_too_few_chunkservers_for_a_write_transfers_leadership_once() {
-    for (masters, servers, options, reached) in [(3, 3, (3, 2), 1), (3, 3, (3, 3), 2), (5, 6, (5, 4), 3)] {
+    for (masters, servers, replication, quorum, reached) in
+        [(3, 3, 3, 2, 1), (3, 3, 3, 3, 2), (5, 6, 5, 4, 3)]
+    {
         let servers = (0..servers).map(|i| ServerShape::new(i, 1)).collect();
         run_scenario_on(60, Shape { masters, servers, ..shape() }, true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
@@ -316,18 +318,18 @@ fn a_leader_with_too_few_chunkservers_for_a_write_transfers_leadership_once() {
             world.partition(&[&leader], &servers[reached..]);
             // This follower cannot reach the leader's chunkservers, and has too few without them.
             let poor = cluster.masters().into_iter().rfind(|name| *name != leader).expect("a follower");
-            world.partition(&[&poor], &servers[..servers.len() - usize::from(options.1) + 1]);
+            world.partition(&[&poor], &servers[..servers.len() - usize::from(quorum) + 1]);
             let until = world.now() + Span::from_ms(30_000);
             stage.pass(1_500).await;
-            while !stores(&stage, options).await {
+            while !stores(&stage, replication, quorum).await {
                 assert!(
                     world.now() < until,
-                    "{leader} still leads with {reached} chunkservers for {options:?}"
+                    "{leader} still leads with {reached} chunkservers for w={quorum}"
                 );
                 stage.pass(1_000).await;
             }
             assert!(![leader, poor].contains(&cluster.leader()));
-            expect_stable_leader(&stage, options, true).await;
+            expect_stable_leader(&stage, replication, quorum, true).await;
             world.heal_all();
         });
     }
@@ -340,7 +342,7 @@ fn leadership_stays_when_no_master_reaches_enough_chunkservers() {
             stage.world.partition(&[name], &[server_name(i)]);
         }
         stage.pass(2_000).await;
-        expect_stable_leader(&stage, (3, 3), false).await;
+        expect_stable_leader(&stage, 3, 3, false).await;
         stage.world.heal_all();
     });
 }

@@ -31,7 +31,11 @@ const LINKED_CONTENT: Content = Content { number: u32::MAX - 8_191, length: 5_00
 
 /// The class changes that operators have requested, in order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RequestedClasses(Arc<Mutex<Vec<ClassChange>>>, Arc<Mutex<Held>>);
+pub(crate) struct RequestedClasses {
+    changes: Arc<Mutex<Vec<ClassChange>>>,
+    /// The class that each chunk of a snapshot had when it was first seen.
+    snapshot_classes: Arc<Mutex<Held>>,
+}
 
 /// The storage class of each snapshot's chunks. A snapshot is identified by its path and time.
 type Held = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
@@ -64,7 +68,7 @@ struct ClassChange {
 /// Requests a storage class for a directory or file, and records the request.
 pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
     for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
-        lock(&cluster.said.1).entry(chunk).or_insert(keeping);
+        lock(&cluster.said.snapshot_classes).entry(chunk).or_insert(keeping);
     }
     cluster.world.spawn(request_class(cluster, path, keeping, cold_after_ms));
 }
@@ -87,7 +91,7 @@ fn request_class(
         ended: None,
     };
     let number = {
-        let mut changes = lock(&said.0);
+        let mut changes = lock(&said.changes);
         changes.push(change);
         changes.len() - 1
     };
@@ -98,7 +102,7 @@ fn request_class(
             None => MasterRequest::SetClass { path, class, replicas },
         };
         let answer = master(&client, request).await;
-        let change = &mut lock(&said.0)[number];
+        let change = &mut lock(&said.changes)[number];
         change.ended = Some(world.now());
         match answer {
             Ok(_) => change.heard = Some(world.now()),
@@ -132,7 +136,7 @@ pub async fn link_into_fewer_replicas(cluster: &Cluster) {
 impl RequestedClasses {
     /// Returns the settings that may be in effect on a path that always names the same directory.
     fn may_hold(&self, path: &str) -> Vec<Option<Keeping>> {
-        let changes = lock(&self.0);
+        let changes = lock(&self.changes);
         let of: Vec<&ClassChange> =
             changes.iter().filter(|change| change.path == path && !change.refused).collect();
         let is_over = |heard: Time| of.iter().any(|later| later.heard.is_some() && later.asked > heard);
@@ -143,12 +147,12 @@ impl RequestedClasses {
 
     /// Returns whether a class was changed so recently that replication targets may still be changing.
     pub(super) fn is_fresh(&self, now: Time) -> bool {
-        lock(&self.0).iter().any(|change| change.ended.is_none_or(|ended| now.since(ended) < FRESH))
+        lock(&self.changes).iter().any(|change| change.ended.is_none_or(|ended| now.since(ended) < FRESH))
     }
 
     /// Returns whether `keeping` was requested for any path that may have been renamed since.
     fn was_requested(&self, keeping: Keeping) -> bool {
-        lock(&self.0).iter().any(|change| change.keeping == Some(keeping) && !is_settled(&change.path))
+        lock(&self.changes).iter().any(|change| change.keeping == Some(keeping) && !is_settled(&change.path))
     }
 }
 
@@ -183,7 +187,8 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         return Err("the master is still scanning for files that do not match their storage class".into());
     }
     let (held, mut wanted) = cluster.catalog(Wanted::of).ok_or("the master is down")?;
-    let paths: BTreeSet<String> = lock(&cluster.said.0).iter().map(|change| change.path.clone()).collect();
+    let paths: BTreeSet<String> =
+        lock(&cluster.said.changes).iter().map(|change| change.path.clone()).collect();
     for path in paths.iter().chain(held.keys()) {
         let holds = held.get(path).copied();
         let may = cluster.said.may_hold(path);
@@ -205,8 +210,9 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         } else {
             now.class
         };
-        if let Some(was) =
-            lock(&cluster.said.1).get(key).filter(|was| class < was.class || now.replicas < was.replicas)
+        if let Some(was) = lock(&cluster.said.snapshot_classes)
+            .get(key)
+            .filter(|was| class < was.class || now.replicas < was.replicas)
         {
             return Err(format!("the class of {chunk} in {snapshot} was lowered from {was:?} to {now:?}"));
         }

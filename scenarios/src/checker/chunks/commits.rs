@@ -25,6 +25,7 @@ struct Committed {
 
 struct Memory {
     cluster: Cluster,
+    violations: Violations,
     committed: BTreeMap<(ChunkId, ChunkVersion), Committed>,
     sealed: BTreeMap<ChunkId, SealedChunk>,
     /// The chunks whose pack had ended when their seal was proposed.
@@ -36,9 +37,9 @@ impl Memory {
         &mut self,
         server: &str,
         process: ProcessId,
-        (chunk, version): (ChunkId, ChunkVersion),
+        chunk: ChunkId,
+        version: ChunkVersion,
         end: u64,
-        violations: &Violations,
     ) {
         let since = self.cluster.world.now();
         let first = Committed { end: 0, server: server.to_owned(), process, since };
@@ -46,27 +47,27 @@ impl Memory {
         known.end = end.max(known.end);
         if known.server != server || known.process != process {
             let (caller, life) = (&known.server, known.process);
-            violations.add(
+            self.violations.add(
                 NAME,
                 format!(
                     "{chunk} {version} is committed by {server} {process}, but earlier by {caller} {life}"
                 ),
             );
         }
-        self.compare(chunk, violations);
+        self.compare(chunk);
     }
 
-    fn on_sealed(&mut self, sealed: &SealedChunk, violations: &Violations) {
+    fn on_sealed(&mut self, sealed: &SealedChunk) {
         self.sealed.entry(sealed.chunk).or_insert(*sealed);
-        self.compare(sealed.chunk, violations);
+        self.compare(sealed.chunk);
     }
 
-    fn compare(&self, chunk: ChunkId, violations: &Violations) {
+    fn compare(&self, chunk: ChunkId) {
         let Some(sealed) = self.sealed.get(&chunk) else { return };
         let before = (chunk, ChunkVersion(0))..(chunk, sealed.version);
         for ((_, version), Committed { end, server, since, .. }) in self.committed.range(before) {
             if *end > sealed.length && !self.misled(*since) && !self.is_rest_unused(chunk) {
-                violations.add(
+                self.violations.add(
                     NAME,
                     format!(
                         "{server} committed {end} bytes of {chunk} {version}, but it was sealed at {}",
@@ -98,8 +99,13 @@ impl Memory {
 
 /// Tracks the commits that primaries send, whether or not they arrive, and the seals.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let (committed, sealed) = (BTreeMap::new(), BTreeMap::new());
-    let memory = Memory { cluster: cluster.clone(), committed, sealed, of_ended_packs: BTreeSet::new() };
+    let memory = Memory {
+        cluster: cluster.clone(),
+        violations: violations.clone(),
+        committed: BTreeMap::new(),
+        sealed: BTreeMap::new(),
+        of_ended_packs: BTreeSet::new(),
+    };
     let memory = std::sync::Arc::new(std::sync::Mutex::new(memory));
     let proposed = memory.clone();
     cluster.world.observe(move |_, _, master: &Master| {
@@ -109,7 +115,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             lock(&proposed).of_ended_packs.insert(chunk);
         }
     });
-    let (seen, found) = (memory.clone(), violations.clone());
+    let seen = memory.clone();
     cluster.world.observe_sends(move |_, from, process, to: &Peer, message| {
         if let (
             Message::Append(
@@ -119,17 +125,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             Peer::Conn(_),
         ) = (message, to)
         {
-            lock(&seen).on_committed(from, process, (*chunk, *version), *end, &found);
+            lock(&seen).on_committed(from, process, *chunk, *version, *end);
         }
     });
-    let found = violations.clone();
+
     cluster.world.observe_messages(move |_, _, _, message| match message {
         Message::MasterReply {
             result: Ok(MasterReply::Sealed(sealed) | MasterReply::TailEnd { sealed, .. }),
             ..
         }
         | Message::ToServer(ToServer::Seal { sealed, .. } | ToServer::Copy { sealed, .. }) => {
-            lock(&memory).on_sealed(sealed, &found);
+            lock(&memory).on_sealed(sealed);
         }
         _ => {}
     });

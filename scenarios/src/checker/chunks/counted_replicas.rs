@@ -23,9 +23,6 @@ use crate::violation::Violations;
 
 const NAME: &str = "beliefs";
 
-/// The cluster and the name of the master to inspect.
-type Look<'a> = (&'a Cluster, &'a str);
-
 /// A server's latest report on a replica.
 #[derive(Clone, Copy, Debug)]
 struct LatestReport {
@@ -157,11 +154,19 @@ impl Memory {
 
     /// Handles an order of the master. If the order is wrong, returns the responsible checker's name and the
     /// violation.
-    fn order(&mut self, look: &Look<'_>, to: &Peer, order: &ToServer) -> Option<(&'static str, String)> {
+    fn order(
+        &mut self,
+        cluster: &Cluster,
+        master: &str,
+        to: &Peer,
+        order: &ToServer,
+    ) -> Option<(&'static str, String)> {
         let server = self.registered.at(to)?;
         let ToServer::Drop { chunk, volume, reason, .. } = order else { return None };
         let wrong = match reason {
-            DropReason::Stale | DropReason::Excess => self.check_drop(look, (server, *volume), *chunk),
+            DropReason::Stale | DropReason::Excess => {
+                self.check_drop(cluster, master, server, *volume, *chunk)
+            }
             DropReason::Reclaimed | DropReason::SpaceNeeded | DropReason::Unknown => None,
         };
         let reported = self.reported.entry(server).or_default();
@@ -173,8 +178,10 @@ impl Memory {
 
     fn check_drop(
         &self,
-        (cluster, master): &Look<'_>,
-        (server, volume): (ServerId, VolumeId),
+        cluster: &Cluster,
+        master: &str,
+        server: ServerId,
+        volume: VolumeId,
         chunk: ChunkId,
     ) -> Option<(&'static str, String)> {
         let wanted = cluster.inspect_master(master, |master| {
@@ -191,7 +198,8 @@ impl Memory {
         });
         let (sealed, goal, members) = wanted??;
         let places = |member: &SealedChunk| {
-            self.reporting(member, Some(server).filter(|_| member.chunk == chunk), true)
+            let excluded = (member.chunk == chunk).then_some(server);
+            self.reporting(member, excluded, true)
         };
         let places: Vec<Vec<ServerId>> = members.iter().map(places).collect();
         if !stripes::is_whole(&places, &[]) {
@@ -249,7 +257,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let volumes = &memory.registered.sessions[&server].volumes;
             memory.reported.entry(server).or_default().begin_session(volumes);
         } else if let Message::ToServer(order) = message
-            && let Some((checker, text)) = memory.order(&(&seen, from), to, order)
+            && let Some((checker, text)) = memory.order(&seen, from, to, order)
         {
             found.add(checker, text);
         }

@@ -88,7 +88,7 @@ fn on_disks(
             let Some(Wanted { sealed, .. }) = chunks.get(&chunk) else { continue };
             if length == sealed.length
                 && !counted.contains(&chunk)
-                && is_good(cluster, (server, volume), &path, sealed)
+                && is_good(cluster, server, volume, &path, sealed)
             {
                 let sum = || cluster.world.durable_checksum(server, volume, &path, length);
                 if durable && sum() != Some((length, sealed.crc)) {
@@ -103,7 +103,7 @@ fn on_disks(
 }
 
 /// Returns whether the data and the sidecar at `path` match the seal.
-fn is_good(cluster: &Cluster, (server, volume): (&str, u16), path: &str, sealed: &SealedChunk) -> bool {
+fn is_good(cluster: &Cluster, server: &str, volume: u16, path: &str, sealed: &SealedChunk) -> bool {
     let world = &cluster.world;
     let describes = |bytes: &[u8]| Sidecar::decode(bytes).is_ok_and(|found| found.sealed == *sealed);
     world.file_checksum(server, volume, path) == Some((sealed.length, sealed.crc))

@@ -130,7 +130,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             Message::Read(ReadMessage::Request { chunk, version, token: Some(token), .. }) => {
                 if let Peer::Dial(source) = to {
-                    found.add_err(NAME, memory.on_shard_read(from, source, (*chunk, *version), *token));
+                    found.add_err(NAME, memory.on_shard_read(from, source, *chunk, *version, *token));
                 }
             }
             Message::Append(AppendMessage::Failed { chunk, .. }) => {
@@ -362,7 +362,8 @@ impl Memory {
         &mut self,
         node: &str,
         source: &Address,
-        (chunk, version): (ChunkId, ChunkVersion),
+        chunk: ChunkId,
+        version: ChunkVersion,
         token: Token,
     ) -> Result<(), String> {
         if self.tickets.is_visible_to_clients(&token) {

@@ -47,15 +47,22 @@ struct Memory {
     settled: BTreeSet<ChunkId>,
     /// The votes sent in response to the current input, with the incarnation that each names.
     given: BTreeMap<String, Vec<(ChunkId, Incarnation)>>,
-    /// Each server's processes, and the start times of the previous and the current one.
-    starts: BTreeMap<String, (BTreeSet<ProcessId>, Time, Time)>,
+    starts: BTreeMap<String, Starts>,
+}
+
+/// A server's processes, and the start times of the last two.
+#[derive(Default)]
+struct Starts {
+    processes: BTreeSet<ProcessId>,
+    previous: Time,
+    current: Time,
 }
 
 impl Memory {
     /// Returns what is known about a replica. The journal is rewritten at each start, so damage from before
     /// the last two processes cannot affect a new one.
     fn member(&mut self, chunk: ChunkId, server: &str) -> &mut Member {
-        let exposed_since = self.starts.get(server).map_or(Time::ZERO, |start| start.1);
+        let exposed_since = self.starts.get(server).map_or(Time::ZERO, |start| start.previous);
         self.members.entry((chunk, server.to_owned())).or_insert(Member {
             exposed_since,
             ready: 0,
@@ -180,10 +187,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             Message::FromServer(FromServer::Register { process, .. }) => {
                 let start = memory.starts.entry(from.to_owned()).or_default();
-                if start.0.insert(*process) {
-                    (start.1, start.2) = (start.2, now);
+                if start.processes.insert(*process) {
+                    start.previous = std::mem::replace(&mut start.current, now);
                 }
-                for (chunk, vote) in retracted_votes(&cluster, (from, *process), memory) {
+                for (chunk, vote) in retracted_votes(&cluster, from, *process, memory) {
                     violations.add(
                         NAME,
                         format!(
@@ -201,7 +208,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Returns the valid votes for which a restarted server has fewer bytes, or no replica.
 fn retracted_votes(
     cluster: &Cluster,
-    (server, process): (&str, ProcessId),
+    server: &str,
+    process: ProcessId,
     memory: &Memory,
 ) -> Vec<(ChunkId, CastVote)> {
     let found = cluster.world.inspect(server, |machine: &Chunkserver| {

@@ -81,7 +81,7 @@ impl Replay {
             let new = || Limited { limits, used, tails: None, delegated: BTreeMap::new() };
             let mut limited =
                 before.remove(&directory).filter(|known| known.limits == limits).unwrap_or_else(new);
-            limited.advance(catalog, directory, used, (&command.change, &open)).map_err(|text| {
+            limited.advance(catalog, directory, used, &command.change, &open).map_err(|text| {
                 format!(
                     "has brought {} {text}",
                     catalog.path_of(directory).unwrap_or_else(|| directory.to_string())
@@ -111,7 +111,8 @@ impl Limited {
         catalog: &Catalog,
         directory: FileId,
         used: [u64; 2],
-        (change, open): (&Change, &Tails),
+        change: &Change,
+        open: &Tails,
     ) -> Result<(), String> {
         let tail = |file: &FileStatus| catalog.tail(file.node).map(|(chunk, ..)| chunk);
         for (resource, limit) in [self.limits.bytes, self.limits.inodes].into_iter().enumerate() {

@@ -82,13 +82,18 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-/// Returns a master's applied index and the digest of its catalog.
-fn applied(master: &Master) -> (u64, u64) {
-    (master.applied_index(), master.catalog().digest())
+struct AppliedState {
+    index: u64,
+    catalog_digest: u64,
+}
+
+fn applied(master: &Master) -> AppliedState {
+    AppliedState { index: master.applied_index(), catalog_digest: master.catalog().digest() }
 }
 
 /// Checks that replaying the log yields this index and digest.
-fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Result<(), String> {
+fn compare(cluster: &Cluster, name: &str, state: AppliedState) -> Result<(), String> {
+    let AppliedState { index: applied, catalog_digest: digest } = state;
     let records = cluster.records(name);
     let is_applied_checkpoint = |(path, _): &(String, u64)| checkpoint::index(path) == Some(applied);
     let last = records.last_key_value().map_or(0, |(last, _)| *last);

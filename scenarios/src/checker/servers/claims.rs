@@ -115,7 +115,7 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         // in the page cache, and will be synced later.
         let waits = cluster.exempts("damaged journal", !replica.is_durable && lost_journal);
         let found =
-            path.and_then(|path| held(cluster, name, (replica.volume_index, path), replica.ready, waits));
+            path.and_then(|path| held(cluster, name, replica.volume_index, path, replica.ready, waits));
         // Corruption after the write is the scrubber's job to find.
         if cluster.exempts("damaged replica", path.is_some_and(|path| harmed.contains(path)))
             || cluster.exempts("removed file", found.is_none() && removed.contains(&replica.chunk))
@@ -138,7 +138,8 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
 fn held(
     cluster: &Cluster,
     name: &str,
-    (volume, path): (u16, &String),
+    volume: u16,
+    path: &str,
     length: u64,
     waits: bool,
 ) -> Option<(u64, u32)> {

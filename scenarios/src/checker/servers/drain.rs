@@ -74,9 +74,9 @@ async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations)
         // Until the master notices that a process is gone, it cannot know that its replicas may be gone too.
         world.sleep(Span::from_ms(noticed_ms)).await;
     }
-    let mut judged = wait_until_drained(cluster, client, (leaver, server), false).await;
+    let mut judged = wait_until_drained(cluster, client, leaver, server, false).await;
     if judged == Ok(DrainOutcome::Drained) && rng.chance(1, 2) {
-        judged = die_together(cluster, client, (leaver, server)).await;
+        judged = die_together(cluster, client, leaver, server).await;
     }
     if let Err(text) = judged {
         violations.add(NAME, format!("{leaver}: {text}"));
@@ -165,7 +165,8 @@ enum DrainOutcome {
 async fn die_together(
     cluster: &Cluster,
     client: &ClientHandle,
-    (leaver, server): (&str, ServerId),
+    leaver: &str,
+    server: ServerId,
 ) -> Result<DrainOutcome, String> {
     let is_relied_on =
         |other: &String| other != leaver && replication::check_without(cluster, leaver, Some(other)).is_err();
@@ -196,13 +197,14 @@ async fn die_together(
     world.restart(leaver);
     world.restart(&other);
     // The record that ends the drain of an absent server may have been in flight when the server was killed.
-    wait_until_drained(cluster, client, (leaver, server), true).await
+    wait_until_drained(cluster, client, leaver, server, true).await
 }
 
 async fn wait_until_drained(
     cluster: &Cluster,
     client: &ClientHandle,
-    (leaver, server): (&str, ServerId),
+    leaver: &str,
+    server: ServerId,
     mut was_draining: bool,
 ) -> Result<DrainOutcome, String> {
     let world = &cluster.world;

@@ -154,7 +154,7 @@ async fn discard_lost_data(cluster: &Cluster, status: &ClusterStatus) {
 
 /// Returns the request that ends a reference to a lost chunk.
 fn removal(ChunkUser { kind, path, .. }: ChunkUser) -> MasterRequest {
-    // `cairn fsck` shows the number of a trash entry after its path.
+    // The response names a trash entry only after the path, where an operator reads it in `cairn fsck` too.
     let entry = path.rsplit_once("(trash-").and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok());
     match (kind, entry) {
         (UserKind::Backup, _) => MasterRequest::FreeRetained,

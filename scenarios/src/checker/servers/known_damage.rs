@@ -112,14 +112,14 @@ impl Found {
 }
 
 /// Returns whether a volume's journal may have lost records, or the damage may have been an I/O error that has passed.
-fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): Place) -> bool {
+fn is_excused(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId) -> bool {
     cluster.had_io_error(node, |error| error.volume == volume && may_affect(error.path(), chunk))
         || cluster.was_damaged(node, |d| d.volume == volume && is_journal(&d.path))
 }
 
 /// Returns whether a second fault in one sector has restored the bytes that the first corrupted, as when a
 /// misdirected write zeroes a sector that originally held zeros. No damage is then left for startup to find.
-fn is_undone(cluster: &Cluster, node: &str, (volume, chunk): Place) -> bool {
+fn is_undone(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId) -> bool {
     let is_in_replica =
         |d: &Damage| d.node == node && d.volume == volume && chunk_of_data_or_sidecar(&d.path) == Some(chunk);
     let changes_bytes = |d: &Damage| matches!(d.kind, DamageKind::BitFlip | DamageKind::Misdirected);
@@ -144,8 +144,9 @@ fn forgotten(cluster: &Cluster, node: &str, kept: &BTreeSet<Place>, machine: &Ch
         machine.replica(chunk).is_some_and(|r| r.volume_index == volume && r.state != ReplicaState::Damaged)
     };
     let mut good = kept.iter().filter(is_good);
-    let (volume, chunk) = good.find(|at| {
-        !is_excused(cluster, node, **at) && !cluster.exempts("second fault", is_undone(cluster, node, **at))
+    let (volume, chunk) = good.find(|&&(volume, chunk)| {
+        !is_excused(cluster, node, volume, chunk)
+            && !cluster.exempts("second fault", is_undone(cluster, node, volume, chunk))
     })?;
     Some(format!(
         "knew that its replica of {chunk} on volume {volume} was corrupt, but its next \

@@ -133,7 +133,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             if server.promised.contains(&chunk)
                 && server.sole_copies.get(&chunk).is_none_or(|volume| *volume == from.volume)
                 && !server.ordered.contains_key(&chunk)
-                && !is_excused(&seen, node, (from.volume, chunk), found)
+                && !is_excused(&seen, node, from.volume, chunk, found)
                 && !server.seconds.contains(&second)
                 && !is_second(&seen, node, from.volume, &sidecar(&from.name))
             {
@@ -196,7 +196,7 @@ fn is_second(cluster: &Cluster, node: &str, volume: u16, sidecar: &str) -> bool 
 
 /// Returns whether a fault voided the acknowledgement: a power loss in `async` mode, a manual removal, or
 /// corruption that looks like the torn end of a journal.
-fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): (u16, ChunkId), found: Option<Time>) -> bool {
+fn is_excused(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId, found: Option<Time>) -> bool {
     let cut = cluster.lost_page_cache(node, Time::ZERO);
     let harmed = cluster.was_damaged(node, |d| match d.kind {
         DamageKind::HandEdit | DamageKind::SyncFailed => {

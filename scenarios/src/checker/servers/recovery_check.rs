@@ -165,7 +165,7 @@ fn check(
         let survives = !forgiven && (!power || now.is_durable) && !is_erased(now.volume_index);
         let was_ordered_to_seal = knows.server.ordered_to_seal.contains(&now.chunk);
         let promised = if was_ordered_to_seal { voted } else { now.promised.max(voted) };
-        if let Some(text) = breach(&now, (promised, voted), then, survives)
+        if let Some(text) = breach(&now, promised, voted, then, survives)
             && !is_resurrected(cluster, node, machine, &now)
         {
             return complain(format!("would {text}; its alarms: [{alarms}]"));
@@ -256,7 +256,8 @@ fn is_resurrected(cluster: &Cluster, node: &str, machine: &Chunkserver, now: &Re
 /// `survives` means that this kind of crash must lose no acknowledged data.
 fn breach(
     now: &ReplicaView,
-    (promised, voted): (u64, u64),
+    promised: u64,
+    voted: u64,
     then: Option<ReplicaView>,
     survives: bool,
 ) -> Option<String> {

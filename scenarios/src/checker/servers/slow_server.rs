@@ -37,7 +37,7 @@ struct Candidate {
 
 /// Returns whether every write must wait for `slow`: the quorum is all replicas, and placement cannot skip that
 /// server, because racks and media take precedence over speed.
-fn quorum_needs(slow: &str, servers: &[Candidate], (replicas, quorum): (usize, usize)) -> bool {
+fn quorum_needs(slow: &str, servers: &[Candidate], replicas: usize, quorum: usize) -> bool {
     let mut left: Vec<&Candidate> = servers.iter().collect();
     let mut chosen: Vec<&Candidate> = Vec::new();
     while chosen.len() < replicas && !left.is_empty() {
@@ -61,12 +61,12 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     };
     let servers: Vec<Candidate> = cluster.server_racks().into_iter().map(candidate).collect();
     // A seal needs the votes of N − W + 1 replicas, which is more than W for a small write quorum.
-    let needed = effective.quorum.max(effective.replication + 1 - effective.quorum);
-    let counts = (effective.replication.into(), needed.into());
+    let needed = usize::from(effective.quorum.max(effective.replication + 1 - effective.quorum));
+    let replicas = usize::from(effective.replication);
     let dispensable: Vec<&String> = servers
         .iter()
         .map(|server| &server.name)
-        .filter(|name| !quorum_needs(name, &servers, counts))
+        .filter(|name| !quorum_needs(name, &servers, replicas, needed))
         .collect();
     let Some(&slow) = rng.pick(&dispensable) else { return };
     cluster.record_injection();
@@ -82,11 +82,11 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         world.set_disk_faults(name, volume, DiskFaults { slow_factor, ..faults });
     }
     // Flow control lets an upload get only half a window ahead of its slowest replica.
-    let is_paced = quorum_needs(slow, &servers, (counts.0, counts.0));
+    let is_paced = quorum_needs(slow, &servers, replicas, replicas);
     let waits = storage.chunk_bytes / (cluster.shape.chunkserver.append_window_bytes / 2);
     let paced_ms = if is_paced { waits * u64::from(slow_factor) * WRITE_AND_SYNC_MS } else { 0 };
     // The master detects a slow disk only by writing to it. If the quorum is all replicas, that write waits.
-    let mut detection_ms = if counts.0 == counts.1 { u64::from(slow_factor) * LONGEST_SYNC_MS } else { 0 };
+    let mut detection_ms = if replicas == needed { u64::from(slow_factor) * LONGEST_SYNC_MS } else { 0 };
     for number in 0..FILES {
         // These content numbers select a plain upload.
         let content = Content { number: u32::MAX - 2047 + 8 * number, length: storage.chunk_bytes as u32 };
@@ -139,7 +139,7 @@ mod tests {
             };
             let servers: Vec<Candidate> = racks.split(' ').enumerate().map(server).collect();
             assert_eq!(
-                quorum_needs("0", &servers, (replicas, quorum)),
+                quorum_needs("0", &servers, replicas, quorum),
                 is_needed,
                 "{racks}, {quorum} of {replicas}"
             );

@@ -45,11 +45,8 @@ impl Mount {
     }
 
     /// Buffers a write, and returns false if the mount would have to wait or to send it.
-    pub(in crate::hosts) fn try_write(
-        &mut self,
-        target: Target,
-        (offset, bytes, modified): &model::Write,
-    ) -> bool {
+    pub(in crate::hosts) fn try_write(&mut self, target: Target, write: &model::Write) -> bool {
+        let (offset, bytes, modified) = write;
         let write = Write { offset: *offset, modified: *modified, kind: WriteKind::Whole };
         let is_buffered = self.writes.step(|path| path.try_write(target, write, bytes));
         self.cache_write(target.file.0, offset.filter(|_| is_buffered), bytes);
@@ -60,8 +57,9 @@ impl Mount {
     pub(in crate::hosts) async fn write_through(
         &mut self,
         target: Target,
-        (offset, bytes, modified): &model::Write,
+        write: &model::Write,
     ) -> Answer<Reply> {
+        let (offset, bytes, modified) = write;
         let write = Write { offset: *offset, modified: *modified, kind: WriteKind::Whole };
         self.call(target, FileCall::Write(write, Bytes::copy_from_slice(bytes))).await?;
         self.cache_write(target.file.0, *offset, bytes);

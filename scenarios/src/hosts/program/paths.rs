@@ -8,7 +8,7 @@ impl Hosts {
     /// Looks up a name through the whole chain of names by which the host last reached its directory.
     pub(super) async fn follow_route(&mut self, host: usize) -> Result<(), String> {
         let (directory, name) = self.place(host);
-        let mut route = self.hosts[host].mount.route(directory.0);
+        let mut route = self.hosts[host].mount.route(directory.number);
         route.names.push((name.into(), 0));
         let known = |name: &str| self.names.into_iter().find(|known| *known == name);
         let names: Option<Vec<&str>> = route.names.iter().map(|(name, _)| known(name)).collect();
@@ -21,11 +21,13 @@ impl Hosts {
     pub(super) async fn exchange(
         &mut self,
         host: usize,
-        (directory, name): (Node, &'static str),
-        (other, new): (Node, &'static str),
+        directory: Node,
+        name: &'static str,
+        other: Node,
+        new: &'static str,
     ) -> Result<(), String> {
-        let done = self.hosts[host].mount.exchange((directory.0, name), (other.0, new)).await;
-        let call = Call::Exchange((directory.1, name), (other.1, new));
+        let done = self.hosts[host].mount.exchange(directory.entry(name), other.entry(new)).await;
+        let call = Call::Exchange((directory.tag, name), (other.tag, new));
         self.learn(host, call, heard(&done, |()| CallResult::Done))
     }
 }

@@ -1,10 +1,6 @@
 //! Programs on all hosts use the same two files, so that each finds the others' changes in its caches and delegations.
 
-use cairn_core::mount::ROOT;
-
-use super::{Handle, Hosts, Node, TOP};
-
-const DIRECTORY: Node = (ROOT, TOP);
+use super::{Handle, Hosts, ROOT_NODE};
 
 impl Hosts {
     pub(super) async fn use_shared_file(&mut self, host: usize) -> Result<(), String> {
@@ -20,8 +16,8 @@ impl Hosts {
 
     async fn open_shared_file(&mut self, host: usize) -> Result<(), String> {
         let name = self.names[if self.rng.chance(3, 4) { 0 } else { 2 }];
-        let Ok(status) = self.find(host, DIRECTORY, name).await? else {
-            return self.make(host, (DIRECTORY, name), false).await.map(drop);
+        let Ok(status) = self.find(host, ROOT_NODE, name).await? else {
+            return self.make(host, ROOT_NODE, name, false).await.map(drop);
         };
         self.open(host, &status).await?;
         match self.hosts[host].handles.last().copied() {
@@ -32,24 +28,24 @@ impl Hosts {
 
     /// Earns a delegation on the directory with a temporary file, and then changes a file that was there before.
     async fn change_under_delegation(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        let temporary = (DIRECTORY, self.names[1]);
+        let temporary = self.names[1];
         for _ in 0..2 {
             if self.judge.has_too_many_unknowns() {
                 return Ok(());
             }
-            if self.make(host, temporary, false).await?
+            if self.make(host, ROOT_NODE, temporary, false).await?
                 && let Some(created) = self.hosts[host].handles.last().copied()
             {
                 self.close(host, created).await?;
             }
-            self.unlink(host, temporary, false).await?;
+            self.unlink(host, ROOT_NODE, temporary, false).await?;
         }
         if self.rng.chance(1, 2) {
             self.write_on(host, handle.tag).await?;
         } else if self.has(host, handle)? {
             self.touch(host, handle).await?;
         }
-        if self.has(host, handle)? && self.send(host, (handle.number, handle.tag)).await? {
+        if self.has(host, handle)? && self.send(host, handle.node()).await? {
             self.sync(host, handle.target(), handle.tag).await?;
         }
         Ok(())

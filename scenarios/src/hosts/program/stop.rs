@@ -33,7 +33,7 @@ impl Hosts {
         let _ = self.hosts[host].mount.delegations(DelegationCall::Stop).await;
         for handle in self.hosts[host].handles.clone() {
             if !self.judge.has_too_many_unknowns() {
-                self.send(host, (handle.number, handle.tag)).await?;
+                self.send(host, handle.node()).await?;
             }
         }
         let flushed = self.hosts[host].mount.delegations(DelegationCall::Settle(None)).await;

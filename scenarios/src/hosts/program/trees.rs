@@ -11,7 +11,7 @@ impl Hosts {
         for _ in 0..4 {
             let (directory, name) = self.place(host);
             if !is_made && self.find(host, directory, name).await?.is_err() {
-                is_made = self.make(host, (directory, name), true).await?;
+                is_made = self.make(host, directory, name, true).await?;
             }
         }
         let Some(directory) = self.hosts[host].directories.last().copied().filter(|_| is_made) else {
@@ -21,7 +21,7 @@ impl Hosts {
         self.unpacked = Some((host, (!self.update_delegation_state(host)?).then_some(directory)));
         for name in self.names.into_iter().take(1 + self.rng.below(2) as usize) {
             let is_made =
-                !self.judge.has_too_many_unknowns() && self.make(host, (directory, name), false).await?;
+                !self.judge.has_too_many_unknowns() && self.make(host, directory, name, false).await?;
             let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| is_made) else {
                 return Ok(());
             };
@@ -53,8 +53,8 @@ impl Hosts {
                 return Ok(());
             }
             match self.find(host, directory, name).await? {
-                Ok(status) => self.unlink(host, (directory, name), status.directory).await?,
-                Err(_) => drop(self.make(host, (directory, name), false).await?),
+                Ok(status) => self.unlink(host, directory, name, status.directory).await?,
+                Err(_) => drop(self.make(host, directory, name, false).await?),
             }
         }
         match log {
@@ -79,7 +79,7 @@ impl Hosts {
         if world.now() >= until || self.judge.has_too_many_unknowns() || !self.is_available(host)? {
             return Ok(());
         }
-        self.make(host, (directory, name), false).await?;
+        self.make(host, directory, name, false).await?;
         if !self.has_died(maker) && world.is_up(self.clients[maker].name()) && self.rng.chance(1, 2) {
             // The host may still be partitioned.
             self.find(maker, directory, name).await.map(drop)?;

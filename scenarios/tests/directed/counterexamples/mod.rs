@@ -12,7 +12,7 @@ use rig::{check_rule, seal_covers_commits};
 /// Rule 1: only the replicas that the log names may vote.
 #[test]
 fn rule_1_server_outside_the_grant_does_not_vote() {
-    check_rule("rule_1", (1, 1), async move |rig| {
+    check_rule("rule_1", 1, 1, async move |rig| {
         rig.open().await;
         rig.append(1, 0, b"x").await;
         assert_eq!(rig.committed().0, 1);
@@ -25,7 +25,7 @@ fn rule_1_server_outside_the_grant_does_not_vote() {
 /// Rule 2: a server that lost its disk is a different incarnation.
 #[test]
 fn rule_2_a_blank_disk_does_not_vote_for_the_one_it_replaced() {
-    check_rule("rule_2", (3, 2), async move |rig| {
+    check_rule("rule_2", 3, 2, async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r1, &r2);
         rig.open().await;
@@ -42,7 +42,7 @@ fn rule_2_a_blank_disk_does_not_vote_for_the_one_it_replaced() {
 /// Rule 3: a server that voted that it never had a chunk rejects that chunk permanently.
 #[test]
 fn rule_3_a_late_open_is_refused_after_the_vote() {
-    check_rule("rule_3", (3, 2), async move |rig| {
+    check_rule("rule_3", 3, 2, async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r1, "master");
         rig.cut(&r2, "master");
@@ -64,7 +64,7 @@ fn rule_3_a_late_open_is_refused_after_the_vote() {
 /// Rule 4: a restarted replica votes, but never accepts more writes.
 #[test]
 fn rule_4_restarted_primary_does_not_resume_writing() {
-    check_rule("rule_4", (3, 1), async move |rig| {
+    check_rule("rule_4", 3, 1, async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.open().await;
         rig.append(1, 0, b"a").await;
@@ -100,7 +100,7 @@ fn rule_4_restarted_primary_does_not_resume_writing() {
 /// Rule 5: a replica votes only once its bytes, fence and length are on disk.
 #[test]
 fn rule_5_a_vote_survives_the_loss_of_power() {
-    check_rule("rule_5", (3, 2), async move |rig| {
+    check_rule("rule_5", 3, 2, async move |rig| {
         let servers: [String; 3] = rig.members();
         rig.open().await;
         servers.iter().for_each(|server| rig.slow_disks(server, 2, 40));
@@ -130,7 +130,7 @@ fn rule_5_a_vote_survives_the_loss_of_power() {
 /// Rule 6: a replica that is shorter than it acknowledged reports that, and its vote does not count.
 #[test]
 fn rule_6_corrupt_replica_does_not_vote_a_shorter_length() {
-    check_rule("rule_6", (3, 2), async move |rig| {
+    check_rule("rule_6", 3, 2, async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r1, &r2);
         rig.open().await;
@@ -148,7 +148,7 @@ fn rule_6_corrupt_replica_does_not_vote_a_shorter_length() {
 /// Rule 7: bytes that only one disk holds are never sealed.
 #[test]
 fn rule_7_the_sealed_length_has_two_holders() {
-    check_rule("rule_7", (3, 2), async move |rig| {
+    check_rule("rule_7", 3, 2, async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r0, &r1);
         rig.open().await;
@@ -169,7 +169,7 @@ fn rule_7_the_sealed_length_has_two_holders() {
 /// Rule 8: a chunk's seal never changes.
 #[test]
 fn rule_8_late_vote_does_not_change_the_seal() {
-    check_rule("rule_8", (3, 2), async move |rig| {
+    check_rule("rule_8", 3, 2, async move |rig| {
         let [r0, r1] = rig.members();
         rig.open().await;
         rig.append(1, 0, b"a").await;
@@ -199,7 +199,7 @@ fn rule_8_late_vote_does_not_change_the_seal() {
 /// Rule 10: a retry is acknowledged when its record is committed, not when it is recognized as a duplicate.
 #[test]
 fn rule_10_retry_is_not_acknowledged_before_its_commit() {
-    check_rule("rule_10", (3, 2), async move |rig| {
+    check_rule("rule_10", 3, 2, async move |rig| {
         let [r0, r1] = rig.members();
         rig.cut(&r0, &r1);
         rig.open().await;
@@ -213,7 +213,7 @@ fn rule_10_retry_is_not_acknowledged_before_its_commit() {
 /// Rule 11: the primary accepts only the writer's next record.
 #[test]
 fn rule_11_out_of_order_record_is_rejected() {
-    check_rule("rule_11", (3, 2), async move |rig| {
+    check_rule("rule_11", 3, 2, async move |rig| {
         rig.open().await;
         rig.append(2, 1, b"2").await;
         rig.append(1, 0, b"1").await;

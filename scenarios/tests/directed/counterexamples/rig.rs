@@ -36,7 +36,8 @@ pub(crate) struct Rig {
 /// the rule's mutants, or it would prove nothing (`cairn-sim mutants --tests`).
 pub(crate) fn check_rule(
     rule: &str,
-    (replicas, quorum): (u8, u8),
+    replicas: u8,
+    quorum: u8,
     scenario: impl AsyncFnOnce(Rig) -> ScenarioResult + Clone + Send + 'static,
 ) {
     for seed in 1..=WORLDS {
