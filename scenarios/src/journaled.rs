@@ -34,7 +34,8 @@ fn overlay(range: Range<u64>, base: &[u8], pieces: impl Iterator<Item = (u64, Ve
     bytes.resize((range.end - range.start) as usize, 0);
     let mut covered = Vec::new();
     for (offset, piece) in pieces {
-        let (from, to) = (offset.max(range.start), (offset + piece.len() as u64).min(range.end));
+        let from = offset.max(range.start);
+        let to = (offset + piece.len() as u64).min(range.end);
         if from < to {
             let part = &piece[(from - offset) as usize..(to - offset) as usize];
             bytes[(from - range.start) as usize..][..part.len()].copy_from_slice(part);

@@ -75,7 +75,10 @@ pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
 /// Restarts abandoned masters on blank disks and adds them to the cluster again.
 pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
     let is_needed = cluster.masters().iter().any(|name| cluster.is_abandoned(name));
-    let Some(client) = cluster.clients.first().filter(|_| is_needed) else { return };
+    if !is_needed {
+        return;
+    }
+    let Some(client) = cluster.clients.first() else { return };
     cluster.world.sleep(ABANDONED_RUN_TIME).await;
     while cluster.is_restore_undecided() {
         cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;

@@ -61,13 +61,16 @@ pub(crate) async fn restore_write_quorum(cluster: &Cluster) {
 
 /// Frees garbage as soon as it arises, so that reclaiming races with the users instead of following them. Any request may fail.
 pub(crate) async fn reclaim_space(cluster: Cluster, until: Time) {
-    let (world, client) = (&cluster.world, &cluster.start_host("reclaimer", root()));
+    let world = &cluster.world;
+    let client = &cluster.start_host("reclaimer", root());
     let mut rng = world.rng(client.name());
     while world.now() < until {
         // A pack refers to all of its chunks until it ends.
         let packs = cluster
             .catalog(|catalog| catalog.packs().filter(|pack| !catalog.is_session(*pack)).collect::<Vec<_>>());
-        if let Some(&pack) = packs.as_deref().and_then(|packs| rng.pick(packs)).filter(|_| rng.chance(1, 2)) {
+        if let Some(&pack) = packs.as_deref().and_then(|packs| rng.pick(packs))
+            && rng.chance(1, 2)
+        {
             let _ = master(client, MasterRequest::EndPack { pack }).await;
         }
         let entries: Vec<_> = trash(client).await.unwrap_or_default().iter().map(|entry| entry.id).collect();

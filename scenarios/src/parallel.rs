@@ -13,7 +13,8 @@ pub(crate) fn each<T, R: Send>(
     jobs: usize,
     work: impl Fn(T) -> R + Sync,
 ) -> Vec<R> {
-    let (items, work) = (&Mutex::new(items.into_iter().enumerate()), &work);
+    let items = &Mutex::new(items.into_iter().enumerate());
+    let work = &work;
     let mut done: Vec<(usize, R)> = std::thread::scope(|scope| {
         let take = || {
             let (i, item) = lock(items).next()?;

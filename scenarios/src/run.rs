@@ -374,7 +374,9 @@ fn start_task(
     action: &Injection,
     violations: &Violations,
 ) -> Option<impl Future<Output = ()> + use<>> {
-    let (world, cluster, violations) = (&cluster.world, cluster.clone(), violations.clone());
+    let world = &cluster.world;
+    let cluster = cluster.clone();
+    let violations = violations.clone();
     let until = world.now() + Span::from_ms(action.at_ms + action.for_ms);
     let task = match action.fault {
         Fault::StaleReads => world.spawn(stale_reads::run(cluster, until, violations)),

@@ -157,7 +157,8 @@ impl Shape {
         restore!(master: startup_grace_ms, repair_delay_ms, repair_timeout_ms);
         restore!(chunkserver: reconnect_ms, copy_timeout_ms, lazy_sync_ms, tail_idle_ms);
         restore!(client: request_timeout_ms, operation_deadline_ms, retry_ms, read_timeout_ms, append_timeout_ms);
-        (self.master.upload_expiry_ms, self.client.keep_upload_ms) = (30_000, 5_000);
+        self.master.upload_expiry_ms = 30_000;
+        self.client.keep_upload_ms = 5_000;
     }
 
     /// Returns how many servers may lose their data without losing acknowledged bytes. That is none if a

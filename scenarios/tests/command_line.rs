@@ -22,7 +22,8 @@ fn run(arguments: &str) -> (Option<i32>, String, String) {
 fn terminated_sweep_reports_the_finished_seeds_and_how_to_continue() {
     let mut sweep = command("sweep --profile short --seeds 100 --jobs 1 --junit /dev/stdout");
     let mut sweep = sweep.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let (mut stderr, mut messages) = (BufReader::new(sweep.stderr.take().unwrap()), String::new());
+    let mut stderr = BufReader::new(sweep.stderr.take().unwrap());
+    let mut messages = String::new();
     stderr.read_line(&mut messages).unwrap();
     assert!(messages.starts_with("10 of 100 seeds"), "{messages}");
     kill_process(Pid::from_child(&sweep), Signal::TERM).unwrap();

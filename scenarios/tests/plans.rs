@@ -38,7 +38,8 @@ fn plan_loaded_from_a_file_produces_the_same_trace() {
     let plan = killing(Target::PrimaryOf("/user0/f".into()));
     let text = PlanFile::new(plan.clone()).to_json();
     let read = PlanFile::parse(std::path::Path::new("plan.json"), &text).unwrap();
-    let (first, second) = (run(&plan, None, TraceMode::Hash), run(&read.plan, None, TraceMode::Hash));
+    let first = run(&plan, None, TraceMode::Hash);
+    let second = run(&read.plan, None, TraceMode::Hash);
     assert_eq!(first.trace_hash, second.trace_hash);
     assert_ne!(first.trace_hash, 0);
 }
@@ -99,7 +100,8 @@ fn majority_overrules_a_master_that_accepted_a_backup_behind_a_partition() {
 fn abandoned_masters_may_return_while_the_backup_is_being_accepted() {
     for seed in 0..12 {
         let mut plan = Plan::tiny(seed);
-        (plan.shape.masters, plan.shape.disk_slow_factor) = (3, 40);
+        plan.shape.masters = 3;
+        plan.shape.disk_slow_factor = 40;
         plan.shape.master.accept_backup_hold_ms = 2_000;
         plan.users[0].truncate(1);
         let for_ms = 1_920 + seed * 25;

@@ -43,7 +43,8 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
             if short == 0 || short.saturating_add(MIN_COPIES_PER_INTERVAL) > left {
                 break;
             }
-            (until, left) = (world.now() + PROGRESS_INTERVAL, short);
+            until = world.now() + PROGRESS_INTERVAL;
+            left = short;
         }
         world.sleep(POLL_INTERVAL).await;
     }

@@ -53,7 +53,8 @@ impl Progress {
 
     /// Polls until the workload is over. Must be started after the faults have ended.
     pub async fn watchdog(self, world: World, deadline_ms: u64, violations: Violations) {
-        let (healed, limit) = (world.now(), WITHIN.max(Span::from_ms(MIN_DEADLINES * deadline_ms)));
+        let healed = world.now();
+        let limit = WITHIN.max(Span::from_ms(MIN_DEADLINES * deadline_ms));
         while !self.lock().over {
             self.check(healed, world.now(), limit, &violations);
             world.sleep(POLL_INTERVAL).await;

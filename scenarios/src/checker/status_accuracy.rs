@@ -34,9 +34,10 @@ pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
         let those = status.masters.iter().filter(|master| of(master));
         those.map(|master| master.address.0.to_string()).collect::<BTreeSet<String>>()
     };
-    let (leads, live) =
-        (shown(|master| master.leads), shown(|master| master.live && master.votes && !master.full));
-    let (leader, all) = (cluster.leader(), cluster.masters().into_iter().collect());
+    let leads = shown(|master| master.leads);
+    let live = shown(|master| master.live && master.votes && !master.full);
+    let leader = cluster.leader();
+    let all = cluster.masters().into_iter().collect();
     if cluster.shape.masters == 1 || leads == BTreeSet::from([leader.clone()]) && live == all {
         return Ok(());
     }

@@ -22,7 +22,8 @@ pub(super) fn top(snapshot: &SnapshotStatus) -> String {
 /// Returns the path, attributes and extents of each regular file below a directory. The root is the empty string.
 pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileStatus, Vec<ExtentPlan>)> {
     let root = root();
-    let (mut open, mut found) = (vec![top], Vec::new());
+    let mut open = vec![top];
+    let mut found = Vec::new();
     while let Some(directory) = open.pop() {
         let at = if directory.is_empty() { "/" } else { &directory };
         for status in catalog.list(&root, at, None, u32::MAX).map_or(Vec::new(), |(page, _)| page) {

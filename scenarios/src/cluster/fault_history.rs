@@ -65,7 +65,7 @@ impl Cluster {
     /// Records a bit flip near the end of a node's journal. `holed` means that the result differs from
     /// anything that a process crash can leave.
     pub(crate) fn record_torn_journal(&self, node: &str, volume: u16, path: &str, holed: bool) {
-        let boot = self.journal_boot(node, volume, path).filter(|_| holed);
+        let boot = if holed { self.journal_boot(node, volume, path) } else { None };
         let now = self.world.now();
         let torn = &mut lock(&self.memory).faults.torn_journals;
         let boot = if torn.get(node).is_some_and(|(_, boot)| boot.is_none()) { None } else { boot };

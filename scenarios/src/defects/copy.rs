@@ -160,7 +160,8 @@ fn list(root: &Path, directory: &Path, files: &mut BTreeSet<PathBuf>) -> io::Res
         if EXCLUDED_PATHS.iter().any(|name| entry.file_name() == *name) {
             continue;
         }
-        let (path, kind) = (directory.join(entry.file_name()), entry.file_type()?);
+        let path = directory.join(entry.file_name());
+        let kind = entry.file_type()?;
         if kind.is_dir() {
             list(root, &path, files)?;
         } else if kind.is_file() {

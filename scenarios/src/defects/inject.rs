@@ -69,7 +69,8 @@ pub fn plant(source: &str, switch: &str, changes: &[Change<'_>]) -> Result<Plant
     let mut count = 0;
     for ((start, end), variants) in bodies {
         lines[from..start].iter().for_each(|line| planted.push(line));
-        (count, from) = (count + start - from, start);
+        count = count + start - from;
+        from = start;
         for (number, mut edits) in variants {
             edits.sort_by_key(|edit| edit.lines.start);
             let changed = changed(&lines, start..end, &edits);
@@ -120,7 +121,8 @@ fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
     let before = old.iter().zip(new).take_while(same).count();
     let left = old.len().min(new.len()) - before;
     let after = old.iter().rev().zip(new.iter().rev()).take(left).take_while(same).count();
-    let (gone, new) = (before..old.len() - after, &new[before..new.len() - after]);
+    let gone = before..old.len() - after;
+    let new = &new[before..new.len() - after];
     if gone.is_empty() && new.is_empty() {
         return Err("it changes nothing".into());
     }

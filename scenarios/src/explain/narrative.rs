@@ -268,8 +268,9 @@ impl<'a> Narrator<'a> {
             })
             .collect();
         let flipped = text.starts_with("BitFlip") && !text.contains(SIDECAR);
-        if let Some(byte) =
-            text.rsplit(' ').next().and_then(|byte| byte.parse().ok()).filter(|_| harms && flipped)
+        if let Some(byte) = text.rsplit(' ').next().and_then(|byte| byte.parse().ok())
+            && harms
+            && flipped
         {
             self.corrupted.extend(struck.iter().map(|node| (*node, byte)));
         }

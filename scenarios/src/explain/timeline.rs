@@ -73,11 +73,13 @@ impl ChunkTimeline {
     /// Starts observing the chunkservers and the master of a world that records its events.
     pub fn watch(world: &World) -> Arc<Mutex<ChunkTimeline>> {
         let chronicle = Arc::new(Mutex::new(ChunkTimeline::default()));
-        let (seen, told) = (chronicle.clone(), world.clone());
+        let seen = chronicle.clone();
+        let told = world.clone();
         world.observe_master(move |_, master| {
             lock(&seen).record_master_state(last(&told), master);
         });
-        let (seen, told) = (chronicle.clone(), world.clone());
+        let seen = chronicle.clone();
+        let told = world.clone();
         world.observe_chunkserver(move |_, name, server| {
             let mut seen = lock(&seen);
             let mut now = BTreeMap::new();
@@ -116,7 +118,9 @@ impl ChunkTimeline {
 
     fn record_server_state(&mut self, after: TraceEventId, name: &str, now: &BTreeMap<ChunkId, Replica>) {
         for (chunk, servers) in &mut self.replicas {
-            if let Some(changes) = servers.get_mut(name).filter(|_| !now.contains_key(chunk)) {
+            if let Some(changes) = servers.get_mut(name)
+                && !now.contains_key(chunk)
+            {
                 note(changes, after, None);
             }
         }
@@ -161,10 +165,12 @@ impl ChunkTimeline {
             match &chunk.state {
                 ChunkState::Open(open) => {
                     entry.members = open.members.iter().map(|member| member.server).collect();
-                    (entry.quorum, entry.durability) = (open.quorum, open.durability);
+                    entry.quorum = open.quorum;
+                    entry.durability = open.durability;
                 }
                 ChunkState::Sealed { length, .. } => {
-                    (entry.sealed, entry.good) = (Some(*length), master.good_replicas(id));
+                    entry.sealed = Some(*length);
+                    entry.good = master.good_replicas(id);
                 }
             }
             note(self.entries.entry(id).or_default(), after, Some(entry));

@@ -23,7 +23,9 @@ impl Explorer {
         for step in self.ordinary(state) {
             let mut begun = state.clone();
             let event = self.begin_step(&mut begun, &step);
-            if let Some((node, local)) = event.filter(|_| self.scope.prompt) {
+            if let Some((node, local)) = event
+                && self.scope.prompt
+            {
                 for fate in self.fates(&begun, node, local) {
                     all.push(self.end_step(begun.clone(), step.clone(), event, fate));
                 }

@@ -93,7 +93,8 @@ impl Explorer {
 
     fn describe_effects(&self, state: &State, next: &Next, text: &mut String) {
         for (at, (before, after)) in state.nodes.iter().zip(&next.state.nodes).enumerate() {
-            let (before, after) = (self.world.node(*before), self.world.node(*after));
+            let before = self.world.node(*before);
+            let after = self.world.node(*after);
             if let (Some(before), Some(after)) = (before.writer(), after.writer()) {
                 if after.acked != before.acked {
                     let _ = write!(
@@ -131,7 +132,8 @@ impl Explorer {
                 let took = matches!(&next.step, Step::Deliver { conn, up: direction } if *direction == up
                     && before.is_some_and(|b| b.id() == state.conns[*conn].id() && b.to == state.conns[*conn].to));
                 for message in conn.queue(up).iter().skip(had - usize::from(took)) {
-                    let (from, to) = (self.name(conn.receiver(!up)), self.name(conn.receiver(up)));
+                    let from = self.name(conn.receiver(!up));
+                    let to = self.name(conn.receiver(up));
                     let _ = write!(text, "\n        {from} sends to {to}: {}", self.world.message(*message));
                 }
             }

@@ -253,8 +253,8 @@ impl Node {
 
     fn chain_continues(&self, chain: Option<Chain>, count: usize, reaction: &Reaction) -> bool {
         let silent = reaction.sends.is_empty() && reaction.closes.is_empty() && reaction.fault.is_none();
-        let next = self.pending.last().filter(|_| silent && self.pending.len() == count);
-        next.is_some_and(|next| chain.is_some_and(|chain| chain.continues_with(&next.request)))
+        let (Some(chain), Some(next)) = (chain, self.pending.last()) else { return false };
+        silent && self.pending.len() == count && chain.continues_with(&next.request)
     }
 
     /// Returns the crash points: the current node, and the node at each position within a chain that has

@@ -176,7 +176,9 @@ impl State {
                     queue
                 };
                 let (down, up) = (queue(down), queue(up));
-                let (from_open, to_open, broken) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+                let from_open = flags & 1 != 0;
+                let to_open = flags & 2 != 0;
+                let broken = flags & 4 != 0;
                 Conn { from, to, serial, from_open, to_open, broken, down, up }
             })
             .collect();

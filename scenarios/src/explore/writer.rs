@@ -82,7 +82,9 @@ pub(super) struct Script {
 impl Writer {
     pub(super) fn new(number: u8, script: Script) -> Writer {
         let Script { records, resends, reopens, seals, backwards } = script;
-        let (stage, upload, grant) = (Stage::Asking, UploadId(0), None);
+        let stage = Stage::Asking;
+        let upload = UploadId(0);
+        let grant = None;
         Writer {
             number,
             records,

@@ -173,7 +173,8 @@ fn build_all(sources: &BTreeMap<&str, Planted>, only_check: bool) -> anyhow::Res
     for arguments in steps {
         let built = compile("mistakes", sources, &arguments)?;
         all.executables.extend(built.executables);
-        (all.errors, all.succeeded) = (built.errors, built.succeeded);
+        all.errors = built.errors;
+        all.succeeded = built.succeeded;
         if !all.succeeded || only_check {
             break;
         }

@@ -37,7 +37,8 @@ pub(super) fn run(copy: &Copy, number: u32, profile: Profile, seed: u64) -> anyh
         .args(["--profile", profile.name()])
         .output()
         .context("starting the simulator")?;
-    let (text, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     let entered = entries(&errors).map(|(number, _)| number).collect();
     let mut words = text.split_whitespace().skip(1).map(str::to_owned);
     Ok(match words.next() {

@@ -36,7 +36,8 @@ impl Hosts {
     /// Returns whether a host's programs can run. If its mount has crashed, creates a new one.
     pub(super) fn is_available(&mut self, host: usize) -> Result<bool, String> {
         self.update_delegation_state(host)?;
-        let (world, client) = (self.cluster.world.clone(), self.clients[host].clone());
+        let world = self.cluster.world.clone();
+        let client = self.clients[host].clone();
         if lock(&self.lives.0).remove(client.name()) {
             let away_until = self.hosts[host].away_until;
             self.hosts[host] =
@@ -63,7 +64,8 @@ impl Hosts {
         if !self.rng.chance(1, if is_unsent { 2 } else { 12 }) || !self.is_available(host)? {
             return Ok(());
         }
-        let (world, name) = (self.cluster.world.clone(), self.clients[host].name().to_owned());
+        let world = self.cluster.world.clone();
+        let name = self.clients[host].name().to_owned();
         // The fault outlasts delegations and locks, or outlasts request retries, or is very brief.
         let (min_ms, max_ms) =
             [(OUTLASTS_DELEGATIONS_MS, 14_000), (OUTLASTS_DELEGATIONS_MS, 14_000), (3_000, 9_000), (0, 500)]
@@ -104,7 +106,8 @@ impl Hosts {
     /// Once per run, stalls the masters for longer than a holder may be silent, while `host` has queued changes
     /// and another client needs its directories.
     pub(super) async fn stall_during_recall(&mut self, host: usize) -> Result<(), String> {
-        let (world, lasts) = (self.cluster.world.clone(), Span::from_ms(OUTLASTS_DELEGATIONS_MS));
+        let world = self.cluster.world.clone();
+        let lasts = Span::from_ms(OUTLASTS_DELEGATIONS_MS);
         // The host must stay healthy until the master has worked off its backlog.
         let ends = world.now() + lasts + Span::from_ms(500);
         if !self.is_stall_due || ends > self.until || !self.update_delegation_state(host)? {

@@ -101,8 +101,11 @@ pub fn follow(
     let is_mounts = |injection: &Injection| matches!(injection.fault, Fault::Hosts | Fault::Mounts { .. });
     let injection = plan.injections.iter().find(|injection| is_mounts(injection));
     let task = injection.map(|injection| {
-        let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
-        let (at, lasts) = (Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
+        let cluster = cluster.clone();
+        let violations = violations.clone();
+        let keeps = plan.keeps_trash();
+        let at = Span::from_ms(injection.at_ms);
+        let lasts = Span::from_ms(injection.for_ms);
         let max_calls = if plan.small { SMALL_CALLS } else { CALLS };
         let allows_write_back = plan.allows_write_back();
         let others = || plan.injections.iter().filter(|injection| !is_mounts(injection));
@@ -127,11 +130,14 @@ pub fn follow(
             cluster.world.sleep(at).await;
             let until = cluster.world.now() + lasts;
             let mut hosts = Hosts::begin(cluster, clients, identity, rng, keeps, until).await?;
-            (hosts.stops_mounts, hosts.shares_files) = (modes.is_some(), shares_files);
+            hosts.stops_mounts = modes.is_some();
+            hosts.shares_files = shares_files;
             let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
             hosts.write_back = modes.into_iter().map(|mode| mode && allows_write_back).collect();
-            (hosts.revocations, hosts.is_calm) = (revocations, is_calm);
-            (hosts.is_alone, hosts.is_stall_due) = (is_alone, is_stall_due);
+            hosts.revocations = revocations;
+            hosts.is_calm = is_calm;
+            hosts.is_alone = is_alone;
+            hosts.is_stall_due = is_stall_due;
             let operating = operator.map(|operator| {
                 let clients = hosts.clients.iter().map(|client| client.name().to_owned()).collect();
                 hosts.cluster.world.spawn(operator.work(hosts.cluster.clone(), clients, hosts.names, until))
@@ -220,14 +226,17 @@ impl Hosts {
                 break root;
             }
             cluster.world.sleep(Span::from_ms(100)).await;
-            (cluster.world.now() < until).then_some(())?;
+            if cluster.world.now() >= until {
+                return None;
+            }
         };
         let names =
             if mount::feature_level(&clients[0]).await >= levels::SAFETY { NAMES_WITH_ESCAPE } else { NAMES };
         let mount =
             |client: &ClientHandle| Host::new(Mount::new(&cluster, client.clone(), identity.clone(), &root));
-        let (hosts, lives) = (clients.iter().map(mount).collect(), Lives::watch(&cluster.world));
-        let (judge, made, handles, numbers, unsettled, torn, claims) = Default::default();
+        let hosts = clients.iter().map(mount).collect();
+        let lives = Lives::watch(&cluster.world);
+
         Some(Hosts {
             cluster,
             rng,
@@ -238,7 +247,7 @@ impl Hosts {
             clients,
             lives,
             hosts,
-            judge,
+            judge: TreeOracle::default(),
             keeps,
             revocations: Revocations::default(),
             is_calm: false,
@@ -249,12 +258,12 @@ impl Hosts {
             stops_mounts: false,
             disturbed_until: None,
             unpacked: None,
-            made,
-            handles,
-            numbers,
-            unsettled,
-            torn,
-            claims,
+            made: 0,
+            handles: 0,
+            numbers: BTreeMap::new(),
+            unsettled: BTreeSet::new(),
+            torn: BTreeSet::new(),
+            claims: Vec::new(),
         })
     }
 
@@ -262,7 +271,8 @@ impl Hosts {
     async fn work(&mut self, until: Time, max_calls: u64) -> Result<(), String> {
         let world = self.cluster.world.clone();
         let (max_burst, pauses) = if self.shares_files { (4, 3) } else { (12, 10) };
-        let (pause_ms, mut calls) = (until.since(world.now()).as_ms() * pauses / max_calls, 0);
+        let pause_ms = until.since(world.now()).as_ms() * pauses / max_calls;
+        let mut calls = 0;
         while world.now() < until && calls < max_calls && !self.judge.has_too_many_unknowns() {
             let host = self.rng.below(self.hosts.len() as u64) as usize;
             for _ in 0..1 + self.rng.below(max_burst) {
@@ -298,8 +308,12 @@ impl Hosts {
                 _ => Ok(()),
             };
         }
-        if let Some(file) = call.file().filter(|_| call.is_change()) {
-            self.unsettled.extend(heard.is_none().then_some(file));
+        if call.is_change()
+            && let Some(file) = call.file()
+        {
+            if heard.is_none() {
+                self.unsettled.insert(file);
+            }
             let others = self.hosts.iter_mut().enumerate().filter(|(other, _)| *other != host);
             others.for_each(|(_, other)| other.changed_elsewhere(file));
         }

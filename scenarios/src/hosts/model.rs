@@ -87,7 +87,8 @@ impl Call {
     pub(super) fn changed(&self) -> Option<Tag> {
         match self {
             Call::Make(_, file) => Some(*file),
-            _ => self.file().filter(|_| self.is_change()),
+            _ if self.is_change() => self.file(),
+            _ => None,
         }
     }
 
@@ -110,7 +111,8 @@ impl File {
             let from = place.map_or(self.bytes.len(), |place| place as usize);
             self.bytes.resize(self.bytes.len().max(from + bytes.len()), 0);
             self.bytes[from..from + bytes.len()].copy_from_slice(bytes);
-            (self.written, self.is_time_set) = (Some(*at), false);
+            self.written = Some(*at);
+            self.is_time_set = false;
         }
         self
     }
@@ -161,7 +163,9 @@ impl Tree {
     fn try_to(&mut self, call: &Call) -> Option<CallResult> {
         match call {
             Call::Make(place, tag) => {
-                (self.has(place.0) && !self.names.contains_key(place)).then_some(())?;
+                if !self.has(place.0) || self.names.contains_key(place) {
+                    return None;
+                }
                 self.names.insert(*place, *tag);
                 self.files.insert(*tag, File::default());
             }
@@ -171,8 +175,12 @@ impl Tree {
             }
             Call::Move(from, to, keeps) => {
                 let moved = *self.names.get(from)?;
-                (self.has(to.0) && !self.ancestors_of(to.0).any(|above| above == moved)).then_some(())?;
-                if let Some(there) = self.names.get(to).filter(|_| from != to) {
+                if !self.has(to.0) || self.ancestors_of(to.0).any(|above| above == moved) {
+                    return None;
+                }
+                if from != to
+                    && let Some(there) = self.names.get(to)
+                {
                     let is_alike = matches!(moved, Tag::File(_)) == matches!(there, Tag::File(_));
                     self.take(*to, is_alike, *keeps)?;
                 }
@@ -180,9 +188,12 @@ impl Tree {
                 self.names.insert(*to, moved);
             }
             Call::Exchange(first, second) => {
-                let (one, other) = (*self.names.get(first)?, *self.names.get(second)?);
+                let one = *self.names.get(first)?;
+                let other = *self.names.get(second)?;
                 let contains = |tag, place: &Place| self.ancestors_of(place.0).any(|above| above == tag);
-                (!contains(one, second) && !contains(other, first)).then_some(())?;
+                if contains(one, second) || contains(other, first) {
+                    return None;
+                }
                 self.names.extend([(*first, other), (*second, one)]);
             }
             Call::Store(tag, writes) => {
@@ -192,11 +203,13 @@ impl Tree {
             Call::Resize(tag, length, at) => {
                 let file = self.files.get_mut(tag)?;
                 file.bytes.resize(*length as usize, 0);
-                (file.written, file.is_time_set) = (Some(*at), false);
+                file.written = Some(*at);
+                file.is_time_set = false;
             }
             Call::Touch(tag, at) => {
                 let file = self.files.get_mut(tag)?;
-                (file.written, file.is_time_set) = (Some(*at), true);
+                file.written = Some(*at);
+                file.is_time_set = true;
             }
             Call::Resolve(names) => {
                 let found = names.iter().try_fold(TOP, |at, name| self.names.get(&(at, *name)).copied());
@@ -221,9 +234,13 @@ impl Tree {
     /// Removes a name, if it is of the right kind and has no children.
     fn take(&mut self, place: Place, is_right: bool, keeps: bool) -> Option<()> {
         let there = *self.names.get(&place)?;
-        (is_right && self.inside(there).next().is_none()).then_some(())?;
+        if !is_right || self.inside(there).next().is_some() {
+            return None;
+        }
         self.names.remove(&place);
-        self.kept.extend(keeps.then_some(there));
+        if keeps {
+            self.kept.insert(there);
+        }
         Some(())
     }
 

@@ -76,8 +76,8 @@ impl Mount {
         root: &FileStatus,
     ) -> Mount {
         let world = cluster.world.clone();
-        let (naming, nodes) =
-            (Naming { root: root.node, by_number: true }, Nodes::new(&root.path, known(root)));
+        let naming = Naming { root: root.node, by_number: true };
+        let nodes = Nodes::new(&root.path, known(root));
         // The model must know when data leaves the buffer, so only calls flush it. Delegations may be enabled later.
         let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
         let settings = Settings { flush_delay: Span(u64::MAX / 4), ..Settings::new(timeout, true) };
@@ -137,8 +137,11 @@ impl Mount {
     /// contradict them.
     fn tell(&mut self, number: u64, seen: Known, is_strict: bool) -> Known {
         let known = self.with_written(number, seen);
-        let (pages, is_open) = (self.pages.entry(number).or_default(), self.nodes.handles(number) > 0);
-        if let Some(cached) = self.nodes.cached(number).filter(|_| is_open && !known.directory)
+        let pages = self.pages.entry(number).or_default();
+        let is_open = self.nodes.handles(number) > 0;
+        if let Some(cached) = self.nodes.cached(number)
+            && is_open
+            && !known.directory
             && let Some(from) = cached.outdated(known.version(), is_strict)
         {
             pages.drop_from(from);
@@ -208,7 +211,9 @@ impl Mount {
     }
 
     pub(super) async fn rename(&mut self, old: Name, new: Name) -> Answer<()> {
-        let (from, to, keep_ms) = (self.child(old)?, self.child(new)?, self.keep_ms(new));
+        let from = self.child(old)?;
+        let to = self.child(new)?;
+        let keep_ms = self.keep_ms(new);
         master(&self.client, MasterRequest::Move { from, to, replace: true, keep_ms }).await?;
         if old != new {
             self.nodes.moved((old.directory, old.name), (new.directory, new.name));
@@ -276,7 +281,10 @@ impl Mount {
     }
 
     pub(super) async fn touch(&mut self, number: u64, at: UnixNs) -> Answer<()> {
-        let (file, mode, owner, group) = (self.naming.file(number), None, None, None);
+        let file = self.naming.file(number);
+        let mode = None;
+        let owner = None;
+        let group = None;
         let request = match at.is_whole_ms() {
             true => MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(at.to_ms()) },
             false => MasterRequest::SetAttributesNs { file, mode, owner, group, modified: at },

@@ -130,7 +130,8 @@ impl TreeOracle {
     pub(super) fn settled(&mut self, host: usize, is_lost: bool) -> Result<(), String> {
         let end = self.next();
         let Some(window) = self.open_window(host) else { return Ok(()) };
-        (window.calls.end, window.is_lost) = (end, is_lost);
+        window.calls.end = end;
+        window.is_lost = is_lost;
         match self.is_ahead {
             true => self.recompute(end).map_err(|text| format!("host{host} has lost nothing, but {text}")),
             false => Ok(()),
@@ -190,14 +191,18 @@ impl TreeOracle {
         let (mut after, mut expected) = (BTreeSet::new(), None);
         for mut world in self.before(worlds, number) {
             let Some(heard) = heard else {
-                world.lacks.extend(call.is_change().then_some(number));
+                if call.is_change() {
+                    world.lacks.insert(number);
+                }
                 after.insert(world);
                 continue;
             };
             let is_queued = call.is_change() && *heard == CallResult::Done;
             // The host answers from its memory, which is ahead of this world.
             if let Some(queue) = window.and_then(|window| world.queued.get_mut(&window)) {
-                queue.extend(is_queued.then_some(number));
+                if is_queued {
+                    queue.push_back(number);
+                }
                 after.insert(world);
                 continue;
             }
@@ -245,7 +250,9 @@ impl TreeOracle {
 
     /// The world after the oldest queued change of a window, if that may be replayed before the call `number`.
     fn replay_next(&self, before: &World, window: usize, number: usize) -> Option<World> {
-        self.windows[window].may_replay_before(number).then_some(())?;
+        if !self.windows[window].may_replay_before(number) {
+            return None;
+        }
         let mut world = before.clone();
         let queue = world.queued.get_mut(&window)?;
         let change = queue.pop_front()?;
@@ -270,7 +277,9 @@ impl TreeOracle {
         {
             let may_be_lost =
                 self.windows[window].is_lost && !queue.iter().any(|change| self.events[*change].is_synced);
-            may_be_lost.then_some(())?;
+            if !may_be_lost {
+                return None;
+            }
         }
         Some(world)
     }

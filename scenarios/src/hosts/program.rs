@@ -143,9 +143,9 @@ impl Hosts {
         }
         let handles = &self.hosts[host].handles;
         let handle = if self.rng.chance(1, 2) { handles.last() } else { self.rng.pick(handles) };
-        match handle.copied().filter(|_| self.rng.chance(3, 5)) {
-            Some(handle) => self.use_file(host, handle).await,
-            None => self.use_names(host).await,
+        match handle.copied() {
+            Some(handle) if self.rng.chance(3, 5) => self.use_file(host, handle).await,
+            _ => self.use_names(host).await,
         }
     }
 
@@ -256,10 +256,13 @@ impl Hosts {
     async fn send(&mut self, host: usize, node: Node) -> Result<bool, String> {
         let tag = node.tag;
         let Some(writes) = self.hosts[host].held.remove(&tag) else { return Ok(true) };
-        let (mount, partial) = (&self.hosts[host].mount, self.hosts[host].mount.partial_batches());
+        let mount = &self.hosts[host].mount;
+        let partial = self.hosts[host].mount.partial_batches();
         let sent = mount.call(FileId(node.number).into(), FileCall::Flush).await;
         // After another host's truncation, the first attempt may have stored some of the writes.
-        self.torn.extend((sent.is_err() && mount.partial_batches() > partial).then_some(tag));
+        if sent.is_err() && mount.partial_batches() > partial {
+            self.torn.insert(tag);
+        }
         self.changed(host, node, Call::Store(tag, writes), sent.map(drop)).await
     }
 
@@ -280,7 +283,9 @@ impl Hosts {
             return Err(format!("{tag:?} was changed under a lock that another host has acquired since"));
         }
         // A quota rejects each edit by itself, so the earlier ones of this call may have been applied.
-        self.torn.extend(done.as_ref().is_err_and(is_over_quota).then_some(tag));
+        if done.as_ref().is_err_and(is_over_quota) {
+            self.torn.insert(tag);
+        }
         // A write that is rejected because its locks have expired changes nothing.
         if !matches!(done, Err(ClientError::Master(MasterError::Taken { .. }))) {
             if done.is_ok() && !self.torn.contains(&tag) {

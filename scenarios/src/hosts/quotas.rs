@@ -43,9 +43,9 @@ impl Operator {
             if master(&self.client, request).await.is_ok() {
                 cluster.injected.record("quota-of-mounts");
             }
-            path = match self.rng.pick(&names).filter(|_| self.rng.chance(1, 3)) {
-                Some(name) => format!("{MOUNTED}/{name}"),
-                None => MOUNTED.to_owned(),
+            path = match self.rng.pick(&names) {
+                Some(name) if self.rng.chance(1, 3) => format!("{MOUNTED}/{name}"),
+                _ => MOUNTED.to_owned(),
             };
             world.sleep(Span::from_ms(self.rng.between(100, 5_000)).min(until.since(world.now()))).await;
         }
@@ -58,7 +58,8 @@ impl Operator {
             1 => (0, 0),
             _ => (ALLOWANCE_BYTES, ALLOWANCE_INODES),
         };
-        let (bytes, inodes) = (bytes + 1 + self.rng.below(1_000), inodes + 1 + self.rng.below(16));
+        let bytes = bytes + 1 + self.rng.below(1_000);
+        let inodes = inodes + 1 + self.rng.below(16);
         let kind = self.rng.below(3);
         QuotaLimits {
             bytes: (kind != 0).then_some(bytes),
@@ -70,9 +71,11 @@ impl Operator {
 
 /// Repeatedly holds back what the masters send to one host, recalls included, and then drops it.
 async fn lose_replies(cluster: Cluster, hosts: Vec<String>, until: Time) {
-    let (world, mut rng) = (&cluster.world, cluster.world.rng("lost replies of hosts"));
+    let world = &cluster.world;
+    let mut rng = cluster.world.rng("lost replies of hosts");
     loop {
-        let (pause, lasts) = (Span::from_ms(rng.between(100, 2_000)), Span::from_ms(rng.below(MAX_STALL_MS)));
+        let pause = Span::from_ms(rng.between(100, 2_000));
+        let lasts = Span::from_ms(rng.below(MAX_STALL_MS));
         let Some(host) = rng.pick(&hosts).filter(|_| world.now() + pause + lasts < until) else { return };
         world.sleep(pause).await;
         let masters = cluster.masters();

@@ -55,7 +55,8 @@ impl Revocations {
     /// `is_calm`: the plan has no faults besides those of the hosts.
     pub(super) fn watch(cluster: &Cluster, violations: &Violations, is_calm: bool) -> Revocations {
         let revocations = Revocations::default();
-        let (seen, found) = (revocations.0.clone(), violations.clone());
+        let seen = revocations.0.clone();
+        let found = violations.clone();
         cluster.world.observe_master(move |now, master| {
             let Seen { holders, renewed, faulty_until, call, replays, .. } = &mut *lock(&seen);
             for status in master.catalog().holders() {
@@ -86,7 +87,8 @@ impl Revocations {
                 }
             }
         });
-        let (seen, found) = (revocations.0.clone(), violations.clone());
+        let seen = revocations.0.clone();
+        let found = violations.clone();
         cluster.world.observe_messages(move |_, _, to, message| match message {
             Message::MasterRequest { body: MasterRequest::Renew { holder }, .. } => {
                 lock(&seen).renewed.insert(*holder);
@@ -117,7 +119,8 @@ impl Revocations {
     /// Checks that a holder ends only at a client's request, or with an accepted backup. No run reaches the
     /// other two causes: a day of silence, and thousands of revoked directories.
     fn watch_ends(&self, cluster: &Cluster, violations: &Violations) {
-        let (seen, found) = (self.0.clone(), violations.clone());
+        let seen = self.0.clone();
+        let found = violations.clone();
         let mut masters: BTreeMap<String, Listed> = BTreeMap::new();
         cluster.world.observe::<Master>(move |_, name, master| {
             let catalog = master.catalog();

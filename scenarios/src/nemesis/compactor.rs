@@ -30,7 +30,8 @@ pub(crate) fn follow(cluster: &Cluster, plan: &Plan) -> impl Future<Output = ()>
     let mut tasks = Vec::new();
     for injection in &plan.injections {
         let Fault::Compact { dead_percent } = injection.fault else { continue };
-        let (world, at) = (cluster.world.clone(), Span::from_ms(injection.at_ms));
+        let world = cluster.world.clone();
+        let at = Span::from_ms(injection.at_ms);
         let client = cluster.clients[tasks.len() % cluster.clients.len()].clone();
         tasks.push(cluster.world.spawn(async move {
             world.sleep(at).await;

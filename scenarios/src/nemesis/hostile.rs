@@ -12,10 +12,13 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     let world = &cluster.world;
     match fault {
         Fault::Stall { target, other } | Fault::Zombie { target, other, .. } => {
-            let (from, to) = (cluster.resolve(target), cluster.resolve(other));
+            let from = cluster.resolve(target);
+            let to = cluster.resolve(other);
             world.stall(&from, &to);
             if let Fault::Zombie { after_ms, .. } = *fault {
-                let (later, from, to) = (world.clone(), from.clone(), to.clone());
+                let later = world.clone();
+                let from = from.clone();
+                let to = to.clone();
                 world.spawn(async move {
                     later.sleep(Span::from_ms(after_ms)).await;
                     later.abandon_connections(&from, &to);
@@ -25,7 +28,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         Fault::Replay { target, back, records, linger_ms } => {
             let node = cluster.resolve(target);
-            let chunk = cluster.cued_chunk().filter(|_| *target == super::Target::Cued);
+            let chunk = if *target == super::Target::Cued { cluster.cued_chunk() } else { None };
             if world.replay_writer(&node, chunk, *back, *records, Span::from_ms(*linger_ms)) {
                 cluster.injected.record("replay");
             }

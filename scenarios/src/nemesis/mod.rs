@@ -38,8 +38,8 @@ impl Fault {
         }
         cluster.record_injection();
         let is_lost = |target: &&Target| cluster.is_lost(&cluster.resolve(target));
-        let (hits_lost_server, damage) =
-            (self.targets().iter().any(is_lost), cluster.world.damage_injected().len());
+        let hits_lost_server = self.targets().iter().any(is_lost);
+        let damage = cluster.world.damage_injected().len();
         let undo = self.start(cluster);
         let had_effect = match self {
             Fault::Flip { .. } | Fault::BadSector { .. } | Fault::Misdirect { .. } | Fault::Remove { .. } => {
@@ -53,7 +53,10 @@ impl Fault {
             | Fault::Complaint { .. } => false,
             _ => true,
         };
-        if let Some(kind) = self.counted_as().filter(|_| had_effect && !hits_lost_server) {
+        if let Some(kind) = self.counted_as()
+            && had_effect
+            && !hits_lost_server
+        {
             cluster.injected.record(&kind);
         }
         undo

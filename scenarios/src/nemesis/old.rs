@@ -126,7 +126,8 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
     cluster.record_abandoned_masters(&masters);
     world.accept_backup(&survivor);
     world.spawn(finish_restore(cluster.clone()));
-    let (seen, shared) = (cluster.clone(), cluster.decided.last());
+    let seen = cluster.clone();
+    let shared = cluster.decided.last();
     cluster.decide_restore(async move {
         let has_ended = || !matches!(world.state(&survivor), NodeState::Up | NodeState::Paused);
         world.eventually(ACCEPT_BACKUP_TIMEOUT, has_ended).await;

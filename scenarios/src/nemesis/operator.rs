@@ -41,7 +41,8 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
             return on_end(|cluster| schedules::set_clocks(cluster, 0));
         }
         Fault::RemoveMaster => {
-            let (name, client) = (master_name(cluster.shape.masters - 1), cluster.clients[0].clone());
+            let name = master_name(cluster.shape.masters - 1);
+            let client = cluster.clients[0].clone();
             let request = MasterRequest::RemoveMaster { address: Address::new(&name) };
             cluster.record_abandoned_masters(&[name]);
             // Whatever the outcome, the master's disk is replaced afterwards.

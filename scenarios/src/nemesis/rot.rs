@@ -76,11 +76,11 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
             world.kill(&node);
             let mut others = world.files(&node, 0);
             others.retain(|(path, length)| !is_log_segment(path) && *length > 0);
-            match rng.pick(&others).filter(|_| rng.chance(1, 2)) {
-                Some((path, length)) => {
+            match rng.pick(&others) {
+                Some((path, length)) if rng.chance(1, 2) => {
                     world.flip_bit(&node, 0, path, rng.below(length * 8));
                 }
-                None => rot_log(cluster, &node, &mut rng),
+                _ => rot_log(cluster, &node, &mut rng),
             }
             return restart_on_end(vec![node]);
         }
@@ -155,9 +155,9 @@ fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
 fn any_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
     let heads: Vec<u64> =
         records(log).into_iter().map(|(at, _)| at as u64).filter(|at| range.contains(at)).collect();
-    match rng.pick(&heads).copied().filter(|_| rng.chance(1, 2)) {
-        Some(head) => head * 8 + rng.below(HEAD_BITS),
-        None => range.start * 8 + rng.below((range.end - range.start) * 8),
+    match rng.pick(&heads).copied() {
+        Some(head) if rng.chance(1, 2) => head * 8 + rng.below(HEAD_BITS),
+        _ => range.start * 8 + rng.below((range.end - range.start) * 8),
     }
 }
 

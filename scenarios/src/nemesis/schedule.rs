@@ -15,7 +15,9 @@ pub(crate) async fn chaos(cluster: &Cluster, injections: &[Injection], chaos_ms:
     let cue_watcher = CueWatcher::watch(&cluster.world);
     let over = Arc::new(AtomicBool::new(false));
     for injection in injections.iter().filter(|injection| injection.at_ms < chaos_ms) {
-        let (cluster, cue_watcher, over) = (cluster.clone(), cue_watcher.clone(), over.clone());
+        let cluster = cluster.clone();
+        let cue_watcher = cue_watcher.clone();
+        let over = over.clone();
         let injection = injection.clone();
         cluster
             .world
@@ -49,7 +51,9 @@ async fn carry_out(cluster: &Cluster, cue_watcher: &CueWatcher, injection: &Inje
     cluster.announce(format!("{:?}{victims} for {} ms", injection.fault, injection.for_ms));
     let undo = injection.fault.injection(cluster);
     world.sleep(Span::from_ms(injection.for_ms)).await;
-    if let Some(undo) = undo.filter(|_| !over.load(Ordering::Relaxed)) {
+    if let Some(undo) = undo
+        && !over.load(Ordering::Relaxed)
+    {
         undo(cluster);
     }
 }

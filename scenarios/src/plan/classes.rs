@@ -32,7 +32,9 @@ pub(super) fn draw(
     let max = shape.servers.len() as u8 - u8::from(choices.incidents.contains(&Incident::ServerLoss));
     for number in 0..of_all + 6 {
         let replicas = (2 + rng.below(3) as u8).clamp(min, max);
-        let (hot, mut path, mut back) = (rng.chance(1, 2), None, false);
+        let hot = rng.chance(1, 2);
+        let mut path = None;
+        let mut back = false;
         if number >= of_all {
             let user = home(rng.below(shape.users as u64) as usize);
             path = Some(if rng.chance(1, 2) { user } else { format!("{user}/f{}", rng.below(8)) });

@@ -10,25 +10,29 @@ use crate::workload::generate::home;
 
 /// Gives the shape enough servers for each erasure code.
 pub(super) fn widen(rng: &mut Rng, shape: &mut Shape) {
-    let (servers, racks) =
-        ([5, 6, 7, 7, 8, 10, 11][rng.below(7) as usize], [1, 1, 2, 3, 4][rng.below(5) as usize]);
+    let servers = [5, 6, 7, 7, 8, 10, 11][rng.below(7) as usize];
+    let racks = [1, 1, 2, 3, 4][rng.below(5) as usize];
     let server = |i: u64| ServerShape::new(i % racks, 1 + rng.below(2) as u16);
     shape.servers = (0..servers).map(server).collect();
 }
 
 /// Gives all files enough replicas to survive the loss of any two servers, and disks that repair it in time.
 pub(super) fn tolerate_two_losses(shape: &mut Shape) {
-    (shape.users, shape.disk_slow_factor) = (2, shape.disk_slow_factor.min(8));
+    shape.users = 2;
+    shape.disk_slow_factor = shape.disk_slow_factor.min(8);
     for storage in shape.storages.iter_mut().filter(|storage| storage.replication < 3) {
-        (storage.replication, storage.quorum) = (3, 2);
+        storage.replication = 3;
+        storage.quorum = 2;
     }
 }
 
 /// Makes all files cold early in the run, and reverts that for some of them later.
 pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Injection>, chaos_ms: u64) {
     let master = &mut shape.master;
-    (master.cold_after_ms, master.cold_least_bytes) = (rng.below(1_500), 4_096);
-    (master.cold_dead_ms, master.cold_repair_delay_ms) = (500 + rng.below(4_000), rng.below(3_000));
+    master.cold_after_ms = rng.below(1_500);
+    master.cold_least_bytes = 4_096;
+    master.cold_dead_ms = 500 + rng.below(4_000);
+    master.cold_repair_delay_ms = rng.below(3_000);
     for number in 0..2 + rng.below(4) {
         let at_ms = rng.below(if number == 0 { chaos_ms / 8 } else { chaos_ms });
         let path = (number > 0 && rng.chance(2, 3)).then(|| home(rng.below(shape.users as u64) as usize));

@@ -162,7 +162,8 @@ fn folded(pretty: &str) -> String {
 /// Appends an object's fields, several per line, after its opening line, which is the last in `lines`.
 fn share_lines(lines: &mut Vec<String>, inner: Vec<String>) {
     let depth = |line: &str| line.len() - line.trim_start().len();
-    let (first, own) = (lines.len() - 1, depth(&lines[lines.len() - 1]) + 2);
+    let first = lines.len() - 1;
+    let own = depth(&lines[lines.len() - 1]) + 2;
     let is_whole = |line: &str| {
         depth(line) == own && !line.ends_with(['{', '[']) && !line.trim_start().starts_with(['}', ']'])
     };

@@ -67,7 +67,8 @@ pub(super) fn draw(
                     // The rack is new, or one that other servers are in.
                     let rack = format!("rack{}", rng.below(shape.racks().len() as u64 + 1));
                     let fault = Fault::ChangeRack { target: server(rng), rack };
-                    let (at_ms, for_ms) = (rng.below(chaos_ms.max(1)), 10 + rng.below(2_000));
+                    let at_ms = rng.below(chaos_ms.max(1));
+                    let for_ms = 10 + rng.below(2_000);
                     insert(injections, Injection { at_ms, cue: None, for_ms, fault });
                 }
                 continue;

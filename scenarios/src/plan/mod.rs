@@ -281,7 +281,8 @@ impl Plan {
             let operation = Operation::List { path: shared::ROOT.to_owned() };
             users.push(vec![Step { pause_ms: 0, operation }]);
         }
-        let (ordinary_users, phases) = (choices.has(Feature::OrdinaryUsers), Some(choices.phases.clone()));
+        let ordinary_users = choices.has(Feature::OrdinaryUsers);
+        let phases = Some(choices.phases.clone());
         let mut plan = Plan {
             seed,
             profile,
@@ -306,8 +307,10 @@ impl Plan {
     /// Adds the settings and scheduled actions of each chosen feature and, unless `is_calm`, the faults that
     /// are aimed at it.
     fn add_features(&mut self, choices: &Choices, is_calm: bool) {
-        let (seed, chaos_ms, shape, injections) =
-            (self.seed, self.chaos_ms, &mut self.shape, &mut self.injections);
+        let seed = self.seed;
+        let chaos_ms = self.chaos_ms;
+        let shape = &mut self.shape;
+        let injections = &mut self.injections;
         for (feature, name) in Feature::EACH.into_iter().filter(|(feature, _)| choices.has(*feature)) {
             let rng = &mut Rng::stream(seed, name);
             match feature {
@@ -372,12 +375,15 @@ impl Plan {
             small: false,
         };
         plan.shape.servers = vec![ServerShape::new(0, 1); 3];
-        (plan.shape.users, plan.shape.clients) = (1, 1);
+        plan.shape.users = 1;
+        plan.shape.clients = 1;
         let storage = Storage { replication: 3, quorum: 2, chunk_bytes: 65_536, relaxed: false };
         plan.shape.storages = vec![storage];
-        (plan.shape.client.frame_bytes, plan.shape.client.read_bytes) = (32_768, 65_536);
+        plan.shape.client.frame_bytes = 32_768;
+        plan.shape.client.read_bytes = 65_536;
         plan.shape.chunkserver.append_window_bytes = min_window(&plan.shape.client);
-        let (path, content) = (format!("{}/f", home(0)), Content { number: 1, length: 100_000 });
+        let path = format!("{}/f", home(0));
+        let content = Content { number: 1, length: 100_000 };
         let (from, to) = (path.clone(), format!("{}/g", home(0)));
         let operations = [
             Operation::Mkdir { path: home(0), parents: true },

@@ -30,8 +30,7 @@ fn times(fails_in: Option<u64>) -> usize {
 pub(super) fn draw(seed: u64) -> Plan {
     let mut rng = Rng::stream(seed, "kept");
     let Some(plan_template) = rng.pick(&WEIGHTED_PLANS) else { return Plan::tiny(seed) };
-    let told = Plan { seed, profile: Profile::Kept, ..plan_template.clone() };
-    let mut plan = told.clone();
+    let mut plan = Plan { seed, profile: Profile::Kept, ..plan_template.clone() };
     for _ in 0..rng.below(3) {
         let changed = vary(&plan, &mut rng);
         if changed.check().is_ok() && changed.is_survivable() {

@@ -25,18 +25,22 @@ pub(super) fn draw_compaction(rng: &mut Rng, injections: &mut Vec<Injection>, ch
 pub(super) fn draw_scenario(seed: u64) -> Plan {
     const HOUR_MS: u64 = 3_600_000;
     let mut plan = Plan { profile: Profile::Space, users: Vec::new(), ..Plan::tiny(seed) };
-    let (rng, shape) = (&mut Rng::stream(seed, "space"), &mut plan.shape);
+    let rng = &mut Rng::stream(seed, "space");
+    let shape = &mut plan.shape;
     shape.masters = if rng.chance(1, 4) { 3 } else { 1 };
     shape.servers = vec![ServerShape::new(0, 1); rng.between(3, 4) as usize];
     if rng.chance(1, 3) {
         security::draw(rng, shape);
     }
     let (chunk_bytes, master) = (shape.storage().chunk_bytes, &mut shape.master);
-    (master.chunk_bytes, master.min_free_bytes) = (chunk_bytes, 4 * chunk_bytes);
+    master.chunk_bytes = chunk_bytes;
+    master.min_free_bytes = 4 * chunk_bytes;
     master.garbage_allowance_bytes = chunk_bytes * if rng.chance(1, 2) { 4 } else { 64 };
-    (master.undelete_ms, master.dead_after_ms) = (HOUR_MS, 8_000);
+    master.undelete_ms = HOUR_MS;
+    master.dead_after_ms = 8_000;
     master.trash_yields = rng.chance(7, 8);
-    (shape.chunkserver.quarantine_ms, shape.chunkserver.tail_idle_ms) = (HOUR_MS, HOUR_MS);
+    shape.chunkserver.quarantine_ms = HOUR_MS;
+    shape.chunkserver.tail_idle_ms = HOUR_MS;
     shape.chunkserver.journal_bytes = 8_192;
     shape.client.operation_deadline_ms = 30_000;
     plan

@@ -10,7 +10,8 @@ impl Draw<'_> {
     /// it.
     pub(super) fn flip(&mut self) -> Vec<Injection> {
         let Some(target) = self.victim.cloned() else { return Vec::new() };
-        let (bits, youngest) = (1 + self.rng.below(3) as u32, self.rng.chance(1, 2));
+        let bits = 1 + self.rng.below(3) as u32;
+        let youngest = self.rng.chance(1, 2);
         let flip = Fault::Flip { target, bits, youngest, journals: false };
         let mut injections = vec![self.injection(0, 1, flip)];
         if self.rng.chance(1, 2) {
@@ -33,7 +34,8 @@ impl Draw<'_> {
         let mut injections =
             vec![self.injection(0, 1, flip), self.injection(1, down, Fault::Kill { target: target.clone() })];
         if self.rng.chance(1, 2) {
-            let (operation, lasts) = (1 + self.rng.below(10), 500 + self.rng.below(2_000));
+            let operation = 1 + self.rng.below(10);
+            let lasts = 500 + self.rng.below(2_000);
             let dies = Fault::CrashPoint { target, operation, power: false, naming: true };
             injections.push(self.injection(2 + down, lasts, dies));
         }
@@ -124,7 +126,8 @@ impl Draw<'_> {
         let errors = failing_reads(target.clone(), self.one_in_five(), true);
         let apart = Fault::Cut { target, other: Target::Master, one_way: false };
         let cue = Some(Moment::at(place, Cue::Seal, self.rng.below(20_000)));
-        let (unread_for, apart_for) = (due / 2 + self.rng.below(due), due + 200 + self.rng.below(1_500));
+        let unread_for = due / 2 + self.rng.below(due);
+        let apart_for = due + 200 + self.rng.below(1_500);
         vec![
             Injection { cue, ..self.injection(0, unread_for, errors) },
             Injection { cue, ..self.injection(0, apart_for, apart) },
@@ -145,7 +148,8 @@ impl Draw<'_> {
         let fault_at_us = self.rng.below(10_000);
         let repaired = self.shape.client.append_timeout_ms + self.shape.master.repair_delay_ms;
         let lasts = repaired + 500 + self.rng.below(4_000);
-        let (again_us, down) = ((lasts + 1 + self.rng.below(1_500)) * 1_000, 5 + self.rng.below(50));
+        let again_us = (lasts + 1 + self.rng.below(1_500)) * 1_000;
+        let down = 5 + self.rng.below(50);
         // With relaxed durability failed writes and syncs lose data, so only the victim's may fail.
         let may_lose = !self.shape.is_relaxed() || self.victim == Some(&target);
         let errors = if self.rng.chance(1, 2) {
@@ -187,7 +191,8 @@ impl Draw<'_> {
         let target = if self.rng.chance(1, 4) { Target::Master } else { self.server() };
         let mut injections = vec![self.injection(0, lasts, Fault::FullDisk { target: target.clone() })];
         if self.rng.chance(1, 2) {
-            let (after, down) = (self.rng.below(lasts), 10 + self.rng.below(50));
+            let after = self.rng.below(lasts);
+            let down = 10 + self.rng.below(50);
             injections.push(self.injection(after, down, Fault::Kill { target }));
         }
         injections
@@ -196,7 +201,8 @@ impl Draw<'_> {
     /// A blank disk is full at the moment its volume is to join the cluster.
     fn full_and_blank(&mut self, place: usize, lasts: u64) -> Vec<Injection> {
         let target = Target::Server(place);
-        let (volume, down) = (self.rng.below(4) as u16, 10 + self.rng.below(100));
+        let volume = self.rng.below(4) as u16;
+        let down = 10 + self.rng.below(100);
         let wipe = Fault::Wipe { target: target.clone(), volume, power: false };
         let registers = Some(Moment::at(place, Cue::Registered, 0));
         vec![

@@ -26,8 +26,9 @@ impl Draw<'_> {
         let mut after = 0;
         let mut injections = Vec::new();
         for _ in 0..2 + self.rng.below(5) {
-            let (fails_for, back, down) =
-                (20 + self.rng.below(300), 50 + self.rng.below(500), 10 + self.rng.below(50));
+            let fails_for = 20 + self.rng.below(300);
+            let back = 50 + self.rng.below(500);
+            let down = 10 + self.rng.below(50);
             injections.push(self.injection(after, fails_for, sync_errors(Target::Master, ALL, false)));
             after += fails_for + back;
             injections.push(self.injection(after, down, Fault::PowerCut { target: Target::Master }));

@@ -172,7 +172,8 @@ impl Draw<'_> {
         let mut after = 0;
         let mut injections = Vec::new();
         for _ in 0..2 + self.rng.below(4) {
-            let (down, power) = (100 + self.rng.below(3_000), self.rng.chance(1, 2));
+            let down = 100 + self.rng.below(3_000);
+            let power = self.rng.chance(1, 2);
             let target = Target::Master;
             let fault = if power { Fault::PowerCut { target } } else { Fault::Kill { target } };
             injections.push(self.injection(after, down, fault));
@@ -194,7 +195,8 @@ impl Draw<'_> {
 
     /// All masters go down at once and restart one by one.
     fn all_down(&mut self) -> Vec<Injection> {
-        let (masters, power) = (self.shape.masters, self.rng.chance(1, 2));
+        let masters = self.shape.masters;
+        let power = self.rng.chance(1, 2);
         let injection = |i| {
             let target = Target::MasterAt(i);
             let fault = if power { Fault::PowerCut { target } } else { Fault::Kill { target } };
@@ -224,14 +226,16 @@ impl Draw<'_> {
             2 => Fault::Pause { target },
             _ => Fault::Isolate { target },
         };
-        let (cue, lasts) = (self.moment(&[Cue::NewRun]), 500 + self.rng.below(5_000));
+        let cue = self.moment(&[Cue::NewRun]);
+        let lasts = 500 + self.rng.below(5_000);
         Injection { cue, ..self.injection(after_ms, lasts, fault) }
     }
 
     /// A master receives Raft messages after the leadership has changed since they were sent. Half of the
     /// time it was paused meanwhile.
     fn stale_peer_messages(&mut self) -> Vec<Injection> {
-        let (reader, lasts) = (self.numbered(), 1_500 + self.rng.below(5_000));
+        let reader = self.numbered();
+        let lasts = 1_500 + self.rng.below(5_000);
         let mut injections = self.late_peer_messages(&reader, 0, lasts);
         if self.rng.chance(1, 2) {
             let after = self.rng.below(300);
@@ -261,7 +265,8 @@ impl Draw<'_> {
     fn lost(&mut self, master_fault: MasterFault) -> Injection {
         let max = (self.shape.masters as u64 - 1) / 2;
         let target = Target::MasterAt(self.shape.masters - 1 - self.rng.below(max) as usize);
-        let (down, power) = (10 + self.rng.below(2_000), self.rng.chance(1, 2));
+        let down = 10 + self.rng.below(2_000);
+        let power = self.rng.chance(1, 2);
         let fault = match master_fault {
             MasterFault::Rot => Fault::MasterRot { target },
             _ => Fault::Wipe { target, volume: 0, power },

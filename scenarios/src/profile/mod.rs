@@ -157,7 +157,10 @@ impl Profile {
             injections.extend(drawn);
         }
         injections.retain(|injection| injection.at_ms < chaos_ms);
-        if let Some(target) = victim.filter(|_| kinds.contains(&Kind::Remove) && rng.chance(1, 2)) {
+        if let Some(target) = victim
+            && kinds.contains(&Kind::Remove)
+            && rng.chance(1, 2)
+        {
             // Remove a file at the very end, so that no restart can discover the loss.
             let (at_ms, fault) = (chaos_ms - 1, Fault::Remove { target });
             injections.push(Injection { at_ms, cue: None, for_ms: 1, fault });

@@ -75,7 +75,8 @@ pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
         }
         Scenario::OldPeerMessages => {
             let (old, reader) = (draw.few(), draw.numbered());
-            let (before, after) = (100 + draw.rng.below(1_500), 300 + draw.rng.below(4_000));
+            let before = 100 + draw.rng.below(1_500);
+            let after = 300 + draw.rng.below(4_000);
             let peer_messages = draw.late_peer_messages(&reader, old[0].for_ms - before, before + after);
             [old, peer_messages].concat()
         }
@@ -101,7 +102,8 @@ pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
             let mut injections =
                 vec![draw.injection(0, away, behind), draw.injection(100, 1, Fault::Busy { changes })];
             if draw.rng.chance(1, 2) {
-                let (after, lasts) = (away + draw.rng.below(1_000), 1_000 + draw.rng.below(4_000));
+                let after = away + draw.rng.below(1_000);
+                let lasts = 1_000 + draw.rng.below(4_000);
                 injections.push(draw.injection(after, lasts, Fault::Kill { target: Target::Master }));
             }
             injections
@@ -116,7 +118,8 @@ pub(crate) fn suit(injections: &[Injection], shape: &mut Shape, users: &mut [Vec
     if has(|fault| matches!(fault, Fault::StuckCopy { .. } | Fault::UnnamedCopy { .. })) {
         // The first master soon truncates its log beyond what an absent master needs. The others keep their
         // whole logs.
-        (shape.master.log_segment_bytes, shape.master.checkpoint_bytes) = (2_048, 4_096);
+        shape.master.log_segment_bytes = 2_048;
+        shape.master.checkpoint_bytes = 4_096;
         shape.lone_checkpoints = true;
     }
     if has(|fault| matches!(fault, Fault::GivenUp)) {
@@ -161,7 +164,8 @@ impl Draw<'_> {
             }
         }
         if self.rng.chance(2, 3) {
-            let (before, lasts) = (20 + self.rng.below(60), 2_000 + self.rng.below(5_000));
+            let before = 20 + self.rng.below(60);
+            let lasts = 2_000 + self.rng.below(5_000);
             injections.push(self.injection(age - before, lasts, Fault::Pause { target: Target::Master }));
         }
         injections
@@ -173,7 +177,8 @@ impl Draw<'_> {
             |other| Fault::Cut { target: Target::Master, other: Target::MasterAt(other), one_way: false };
         let mut injections: Vec<Injection> =
             (0..self.shape.masters).map(|other| self.injection(0, 3_000, cut(other))).collect();
-        let (age, late_ms) = (self.rng.between(3_500, 6_000), self.rng.below(1_000));
+        let age = self.rng.between(3_500, 6_000);
+        let late_ms = self.rng.below(1_000);
         injections.push(self.injection(1, 1, Fault::Busy { changes: 2 }));
         injections.push(self.injection(200, age, Fault::OldDisks { masters: 1, servers: false, late_ms }));
         injections

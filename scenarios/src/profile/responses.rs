@@ -21,7 +21,8 @@ impl Draw<'_> {
         let mut injections = Vec::new();
         for round in 0..6 + self.rng.below(4) {
             let after = first + round * MIN_NEW_CLIENT_INTERVAL_MS;
-            let (down, lasts) = (5 + self.rng.below(300), 500 + self.rng.below(1_500));
+            let down = 5 + self.rng.below(300);
+            let lasts = 500 + self.rng.below(1_500);
             injections.push(self.injection(after, down, Fault::Kill { target: Target::Client(0) }));
             let (target, other) = (Target::Master, Target::Client(stays));
             injections.push(self.injection(after, lasts, Fault::Cut { target, other, one_way: true }));
@@ -39,7 +40,8 @@ impl Draw<'_> {
 
     /// A client with faulty memory reports one healthy replica after another as corrupt.
     pub(super) fn complaints(&mut self) -> Vec<Injection> {
-        let (target, count) = (self.server(), 2 + self.rng.below(10));
+        let target = self.server();
+        let count = 2 + self.rng.below(10);
         let mut after = 0;
         let complaint = |_| {
             after += self.rng.below(300);

@@ -68,7 +68,8 @@ impl Draw<'_> {
 
     /// A chunk's open message is replayed: at once, after a fence or seal, or after its server has restarted.
     pub(super) fn replay(&mut self) -> Vec<Injection> {
-        let (records, linger_ms) = (self.rng.below(9) as usize, self.rng.below(2_000));
+        let records = self.rng.below(9) as usize;
+        let linger_ms = self.rng.below(2_000);
         let back = if self.rng.chance(1, 2) { 0 } else { self.rng.below(3) as usize };
         if self.rng.chance(1, 2) {
             let cue = self.moment(&[Cue::Fence, Cue::Vote, Cue::Seal, Cue::Data, Cue::Complete]);
@@ -119,7 +120,8 @@ impl Draw<'_> {
         let dies = Fault::CrashPoint { target: target.clone(), operation, power: false, naming: true };
         let cue = self.rng.chance(1, 2).then(|| Moment::at(place, Cue::Reclaim, 0));
         let again = Moment::at(place, Cue::Registered, self.rng.below(20_000));
-        let (down, later) = (10 + self.rng.below(50), 10 + self.rng.below(100));
+        let down = 10 + self.rng.below(50);
+        let later = 10 + self.rng.below(100);
         let lasts = down + self.rng.below(300);
         vec![
             Injection { cue, ..self.injection(0, lasts, dies) },
@@ -138,9 +140,10 @@ impl Draw<'_> {
         let mut injections = vec![self.injection(0, gone, away)];
         if self.rng.chance(1, 3) {
             let target = self.server();
-            let (after, down) = (gone + self.rng.below(timeout), 5 + self.rng.below(50));
-            let (lists, lags) =
-                (Fault::StuckList { target: target.clone() }, timeout * 2 + self.rng.below(2_000));
+            let after = gone + self.rng.below(timeout);
+            let down = 5 + self.rng.below(50);
+            let lists = Fault::StuckList { target: target.clone() };
+            let lags = timeout * 2 + self.rng.below(2_000);
             injections.push(self.injection(after, lags, lists));
             injections.push(self.injection(after + 1, down, Fault::Kill { target }));
         } else if self.rng.chance(1, 2) {
@@ -149,13 +152,15 @@ impl Draw<'_> {
             let hangs = Fault::StuckSync { target: Target::Cued, names: false };
             injections.push(Injection { cue, ..self.injection(gone + timeout, lasts, hangs) });
         } else if let Some(victim) = self.victim {
-            let (at, lasts) = (gone + timeout + self.rng.below(300), 1_500 + self.rng.below(2_500));
+            let at = gone + timeout + self.rng.below(300);
+            let lasts = 1_500 + self.rng.below(2_500);
             injections.push(self.injection(
                 at,
                 lasts,
                 Fault::StuckSync { target: Target::Master, names: false },
             ));
-            let (volume, after) = (self.rng.below(4) as u16, 300 + self.rng.below(lasts - 800));
+            let volume = self.rng.below(4) as u16;
+            let after = 300 + self.rng.below(lasts - 800);
             let wipe = Fault::Wipe { target: victim.clone(), volume, power: self.rng.chance(1, 2) };
             let down = 10 + self.rng.below(50);
             injections.push(self.injection(at + after, down, wipe));
@@ -204,7 +209,8 @@ impl Draw<'_> {
             })
             .collect();
         let target = Target::Server(at);
-        let (voted, down) = (1_000 + self.rng.below(40_000), 5 + self.rng.below(40));
+        let voted = 1_000 + self.rng.below(40_000);
+        let down = 5 + self.rng.below(40);
         let mut injection = |us, for_ms, fault| {
             let cue = Some(Moment::at(at, Cue::Fence, voted + us));
             injections.push(Injection { at_ms: self.at_ms + gives_up * 3 / 4, cue, for_ms, fault });
@@ -216,7 +222,8 @@ impl Draw<'_> {
             injection(0, 1, Fault::Flip { target: target.clone(), bits: 1, youngest: false, journals: true });
             injection(500, down, Fault::Kill { target });
         } else {
-            let (volume, power) = (self.rng.below(4) as u16, self.rng.chance(1, 3));
+            let volume = self.rng.below(4) as u16;
+            let power = self.rng.chance(1, 3);
             injection(0, down, Fault::Wipe { target, volume, power });
         }
         injections
@@ -255,7 +262,8 @@ impl Draw<'_> {
                 .push(Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, alone) });
         }
         let sealed_us = (1_000 + self.rng.below(10_000)) * u64::from(self.shape.disk_slow_factor);
-        let (back, hangs_for) = (lasts.saturating_sub(100), master.dead_after_ms * 2 + 2_000);
+        let back = lasts.saturating_sub(100);
+        let hangs_for = master.dead_after_ms * 2 + 2_000;
         let hangs = Fault::StuckSync { target: target.clone(), names: false };
         injections
             .push(Injection { cue: cued(Cue::Seal, sealed_us), ..self.injection(back, hangs_for, hangs) });
@@ -274,7 +282,8 @@ impl Draw<'_> {
         let place = self.place();
         let target = Target::Server(place);
         let cued = |what, after_us| Some(Moment::at(place, what, after_us));
-        let (dies_us, down) = (self.rng.below(2_000), 50 + self.rng.below(500));
+        let dies_us = self.rng.below(2_000);
+        let down = 50 + self.rng.below(500);
         let dies = Injection {
             cue: cued(Cue::Data, dies_us),
             ..self.injection(0, down, Fault::Kill { target: target.clone() })
@@ -285,7 +294,8 @@ impl Draw<'_> {
             true => self.failing_syncs(target.clone()),
             false => Fault::StuckSync { target: target.clone(), names: self.rng.chance(2, 3) },
         };
-        let (lists, lags) = (Fault::StuckList { target }, lasts + 300 + self.rng.below(2_000));
+        let lists = Fault::StuckList { target };
+        let lags = lasts + 300 + self.rng.below(2_000);
         vec![
             dies,
             Injection { cue: cued(Cue::CopyOver, 0), ..self.injection(0, lasts, hangs) },
@@ -346,7 +356,8 @@ impl Draw<'_> {
         let lasts = beat * 2 + self.rng.below(timeout - beat * 3);
         let apart =
             Fault::Cut { target: target.clone(), other: Target::Master, one_way: self.rng.chance(1, 2) };
-        let (after, down) = (lasts + self.rng.below(20), 1 + self.rng.below(30));
+        let after = lasts + self.rng.below(20);
+        let down = 1 + self.rng.below(30);
         vec![self.injection(0, lasts, apart), self.injection(after, down, Fault::Kill { target })]
     }
 }

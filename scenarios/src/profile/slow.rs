@@ -26,13 +26,15 @@ pub(super) fn injections(draw: &mut Draw<'_>, chaos_ms: u64) -> Vec<Injection> {
 impl Draw<'_> {
     /// Slows a disk down for long enough that other nodes notice.
     fn very_slow_disk(&mut self) -> Vec<Injection> {
-        let (factor, lasts) = (20 + self.rng.below(380) as u32, 1_000 + self.rng.below(8_000));
+        let factor = 20 + self.rng.below(380) as u32;
+        let lasts = 1_000 + self.rng.below(8_000);
         let target = self.server();
         vec![self.injection(0, lasts, Fault::SlowDisk { target, factor })]
     }
 
     fn starved_process(&mut self) -> Vec<Injection> {
-        let (each_us, lasts) = (500 + self.rng.below(20_000), 1_000 + self.rng.below(8_000));
+        let each_us = 500 + self.rng.below(20_000);
+        let lasts = 1_000 + self.rng.below(8_000);
         let target = self.server();
         vec![self.injection(0, lasts, Fault::SlowNode { target, each_us })]
     }
@@ -49,7 +51,8 @@ impl Draw<'_> {
         let fails = 200 + self.rng.below(3_000);
         let mut injections =
             vec![self.injection(0, fails, Fault::FailedVolumeSync { target: target.clone() })];
-        let (after, down) = (fails / 2 + self.rng.below(fails), 10 + self.rng.below(300));
+        let after = fails / 2 + self.rng.below(fails);
+        let down = 10 + self.rng.below(300);
         let ends = if self.shape.is_relaxed() { Fault::Kill { target } } else { Fault::PowerCut { target } };
         injections.push(self.injection(after, down, ends));
         injections
@@ -62,7 +65,8 @@ impl Draw<'_> {
         let lasts = 300 + self.rng.below(1_500);
         let mut injections = vec![self.injection(0, lasts, lags)];
         for _ in 0..1 + self.rng.below(3) {
-            let (after, after_us) = (self.rng.below(600), self.rng.below(400));
+            let after = self.rng.below(600);
+            let after_us = self.rng.below(400);
             let reset = Fault::Reset { target: self.client(), other: Target::Primary };
             let cue = Some(Moment { what: Cue::Data, at: None, after_us });
             injections.push(Injection { cue, ..self.injection(after, 1, reset) });

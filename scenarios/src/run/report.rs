@@ -62,6 +62,7 @@ pub struct Figures {
 
 impl Figures {
     pub(super) fn count(&mut self, verdict: HistoryVerdict) {
-        (self.ordered, self.undecided) = (verdict.calls as u64, verdict.undecided as u64);
+        self.ordered = verdict.calls as u64;
+        self.undecided = verdict.undecided as u64;
     }
 }

@@ -59,8 +59,8 @@ pub(super) async fn user(
     } = watched;
     let client = &account.client;
     let caller = format!("user{user}@{}", client.name());
-    let (mut model, mut editor) =
-        (Model::default(), Editor::new(format!("/desk{user}"), storage, keeps_trash));
+    let mut model = Model::default();
+    let mut editor = Editor::new(format!("/desk{user}"), storage, keeps_trash);
     let mut team = Team::new(format!("/team{user}"));
     let mut figures = Figures::default();
     let sets_times = |step: &Step| matches!(step.operation, Operation::PosixOp(PosixOp::Touch { .. }));

@@ -198,7 +198,8 @@ impl Search<'_> {
                 // cannot be shrunk further.
                 let steady = self.steadiness(&plan);
                 if steady >= self.steady {
-                    (self.best, self.steady) = (plan, steady);
+                    self.best = plan;
+                    self.steady = steady;
                     return Some(i);
                 }
                 from = tried.iter().position(|(other, _)| *other == i).map_or(tried.len(), |at| at + 1);

@@ -34,7 +34,8 @@ struct Scenario<'a> {
 
 /// Runs the scenario that the seed selects.
 pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Checked {
-    let (client, chunk_bytes) = (&cluster.clients[0], cluster.shape.master.chunk_bytes);
+    let client = &cluster.clients[0];
+    let chunk_bytes = cluster.shape.master.chunk_bytes;
     let mut scenario = Scenario { cluster, client, chunk_bytes, rng: Rng::stream(seed, "scenario") };
     cluster.world.spawn(compactor::run_in_background(cluster, Span::from_ms(3_600_000)));
     let kind = seed % 7;
@@ -168,8 +169,8 @@ impl Scenario<'_> {
     /// Only two chunkservers have room, and one of those restarts slowly.
     async fn write_during_an_outage(&self) -> Checked {
         self.limit_room(&self.cluster.server_names()[2..], 0).await;
-        let (world, outage) =
-            (self.cluster.world.clone(), Span::from_ms(self.cluster.shape.master.dead_after_ms / 2));
+        let world = self.cluster.world.clone();
+        let outage = Span::from_ms(self.cluster.shape.master.dead_after_ms / 2);
         world.kill(&server_name(0));
         self.cluster.world.spawn(async move {
             world.sleep(outage).await;
@@ -216,7 +217,8 @@ impl Scenario<'_> {
         if !self.cluster.shape.master.trash_yields {
             return self.expect_intact(&TEAMS).await;
         }
-        let (small, large) = (self.restorable("/small").await?, self.restorable("/large").await?);
+        let small = self.restorable("/small").await?;
+        let large = self.restorable("/large").await?;
         let counted = self.cluster.catalog(|catalog| catalog.early_deletions()).unwrap_or_default();
         match (small, large, counted.trash_entries, counted.snapshots) {
             ((2, true), (0, false), 2, 1) => Ok(()),

@@ -29,10 +29,12 @@ struct Traffic {
 impl Scenario<'_> {
     pub(super) async fn overwrite_an_image(&mut self) -> Checked {
         let (world, config) = (&self.cluster.world, &self.cluster.shape.master);
-        let (traffic, length) = (self.watch_compactor(), IMAGE_CHUNKS * self.chunk_bytes);
+        let traffic = self.watch_compactor();
+        let length = IMAGE_CHUNKS * self.chunk_bytes;
         self.put(PATH, length).await?;
         let live = self.stored_bytes();
-        let (bound, has_faults) = (live + config.garbage_allowance_bytes, self.rng.chance(1, 2));
+        let bound = live + config.garbage_allowance_bytes;
+        let has_faults = self.rng.chance(1, 2);
         let MasterReply::Status(status) = self.request(MasterRequest::Stat { path: PATH.into() }).await?
         else {
             return Err("the image has no status".into());

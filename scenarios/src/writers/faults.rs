@@ -13,14 +13,16 @@ use crate::workload::perform::master;
 impl Host {
     /// Injects one fault after another. Most outlast the mount's timeout.
     pub(super) async fn disturb(&self, mut rng: Rng) {
-        let (world, timeout_ms) = (&self.cluster.world, self.cluster.shape.client.operation_deadline_ms);
+        let world = &self.cluster.world;
+        let timeout_ms = self.cluster.shape.client.operation_deadline_ms;
         loop {
             world.sleep(Span::from_ms(rng.between(200, 2_000)).min(self.until.since(world.now()))).await;
             if world.now() >= self.until {
                 return;
             }
             let duration = Span::from_ms(rng.below(3 * timeout_ms)).min(self.until.since(world.now()));
-            let (brief, index) = (Span(duration.0 / 4), rng.below(self.files.len() as u64) as usize);
+            let brief = Span(duration.0 / 4);
+            let index = rng.below(self.files.len() as u64) as usize;
             let (file, host) = (self.files[index], [self.client.name()]);
             match rng.below(9) {
                 kind @ 0..=3 => {

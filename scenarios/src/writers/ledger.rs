@@ -76,7 +76,8 @@ impl Ledger {
     pub(super) fn end(&mut self, call: Moment, outcome: Outcome, opened: Moment) -> Result<(), String> {
         let ended = self.now();
         let entry = self.calls.get_mut(&call).expect("the call has begun");
-        (entry.outcome, entry.ended) = (outcome, ended);
+        entry.outcome = outcome;
+        entry.ended = ended;
         let action = entry.action;
         for loss in self.losses.iter().filter(|loss| **loss < call && outcome == Outcome::Succeeded) {
             if opened < *loss {

@@ -97,12 +97,14 @@ pub(crate) fn follow(
 ) -> impl Future<Output = Option<Arc<Host>>> + use<> {
     let max_calls = if plan.small { 20 } else { 80 };
     let task = plan.injections.iter().find(|injection| injection.fault == Fault::Writers).map(|injection| {
-        let (cluster, violations, mut rng) =
-            (cluster.clone(), violations.clone(), Rng::stream(plan.seed, NAME));
-        let (client, operator) =
-            (cluster.start_host("writer", worker()), cluster.start_host("writer-operator", root()));
-        let (world, delay, duration) =
-            (cluster.world.clone(), Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
+        let cluster = cluster.clone();
+        let violations = violations.clone();
+        let mut rng = Rng::stream(plan.seed, NAME);
+        let client = cluster.start_host("writer", worker());
+        let operator = cluster.start_host("writer-operator", root());
+        let world = cluster.world.clone();
+        let delay = Span::from_ms(injection.at_ms);
+        let duration = Span::from_ms(injection.for_ms);
         world.clone().spawn(async move {
             world.sleep(delay).await;
             let until = world.now() + duration;

@@ -65,7 +65,8 @@ impl Program {
         if let Ok(MasterReply::Status(status)) = master(&host.client, MasterRequest::StatFile { file }).await
             && !status.write_access.is_denied
         {
-            let (handle, opened) = (host.next_id(), host.ledger(file, |ledger| ledger.now()));
+            let handle = host.next_id();
+            let opened = host.ledger(file, |ledger| ledger.now());
             host.writes.step(|path| path.open(handle, &status, epoch, worker(), true));
             let target = Target { file, handle, thread: 0 };
             self.descriptors.push(Arc::new(Description {
@@ -107,8 +108,8 @@ impl Program {
             }
             _ => {
                 self.descriptors.retain(|other| !Arc::ptr_eq(other, &file));
-                let (id, started) =
-                    (file.target.file, self.host.ledger(file.target.file, |ledger| ledger.now()));
+                let id = file.target.file;
+                let started = self.host.ledger(file.target.file, |ledger| ledger.now());
                 let closed = self
                     .host
                     .writes

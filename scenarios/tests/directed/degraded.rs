@@ -15,12 +15,15 @@ const MAX_READ_TIME: Span = Span::from_ms(1_000);
 fn secure(servers: usize, private: bool) -> Shape {
     let mut shape = Shape { members: Some(MembersShape { private }), ..shape() };
     shape.servers = vec![ServerShape::new(0, 1); servers];
-    (shape.master.cold_least_bytes, shape.master.dead_after_ms) = (4_096, 600_000);
+    shape.master.cold_least_bytes = 4_096;
+    shape.master.dead_after_ms = 600_000;
     shape.master.repair_delay_ms = 600_000;
-    (shape.chunkserver.scrub_bytes_per_second, shape.chunkserver.copy_timeout_ms) = (0, 10_000);
+    shape.chunkserver.scrub_bytes_per_second = 0;
+    shape.chunkserver.copy_timeout_ms = 10_000;
     // Only synced chunk files can be corrupted.
     shape.chunkserver.small_write_bytes = 0;
-    (shape.client.read_bytes, shape.client.parallel_reads) = (2_048, 32);
+    shape.client.read_bytes = 2_048;
+    shape.client.parallel_reads = 32;
     shape.client.read_timeout_ms = READ_TIMEOUT_MS;
     shape
 }

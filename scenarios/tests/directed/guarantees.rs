@@ -38,7 +38,9 @@ async fn stat(stage: &Stage, path: &str) -> FileStatus {
 
 async fn overwrite(stage: &Stage, path: &str, data: Bytes) {
     let status = stat(stage, path).await;
-    let (file, storage, pack_key) = (status.node, (status.replication, 0), status.pack_key);
+    let file = status.node;
+    let storage = (status.replication, 0);
+    let pack_key = status.pack_key;
     let edits = vec![FileEdit::Write { offset: 0, data }];
     stage.call(ClientRequest::Edit { file, storage, pack_key, edits }).await;
 }
@@ -117,7 +119,8 @@ fn file_that_is_open_in_a_deleted_snapshot_never_returns_the_data_of_a_later_one
 fn record_must_have_a_byte_and_fit_in_a_chunk() {
     run_scenario_on(6, shape(), false, async move |stage| {
         for (length, is_valid) in [(0, false), (1, true), (CHUNK, true), (CHUNK + 1, false)] {
-            let (handle, record) = (stage.open_log().await, Bytes::from(vec![7; length as usize]));
+            let handle = stage.open_log().await;
+            let record = Bytes::from(vec![7; length as usize]);
             let append = ClientRequest::Append { handle, record, expected: None };
             let result = stage.cluster.clients[0].call(append).await;
             assert_eq!(result.is_ok(), is_valid, "{length} bytes: {result:?}");
@@ -137,7 +140,9 @@ fn failover_takes_about_one_second_or_two_if_the_machine_disappears() {
 fn in_place_write_discards_the_object_metadata() {
     run_scenario_on(7, shape(), false, async move |stage| {
         stage.put("/f", content(1, 1_000)).await;
-        let (from, to, notes) = ("/f".into(), "/f".into(), "etag".into());
+        let from = "/f".into();
+        let to = "/f".into();
+        let notes = "etag".into();
         stage.ask(MasterRequest::Publish { from, to, replaces: Replaces::Anything, notes }).await;
         assert_eq!(stat(&stage, "/f").await.notes, "etag");
         overwrite(&stage, "/f", Bytes::from_static(b"new")).await;

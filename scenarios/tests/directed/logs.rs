@@ -139,7 +139,10 @@ fn append_succeeds_in_a_secure_cluster_after_a_replica_is_replaced() {
         run_scenario_on(seed, closed.clone(), true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let append = async |client: usize| {
-                let (path, first, lengths, storage) = ("/log".into(), client as u32, vec![256], storage());
+                let path = "/log".into();
+                let first = client as u32;
+                let lengths = vec![256];
+                let storage = storage();
                 let append =
                     Operation::Append { path, first, lengths, storage, at_once: false, alone: false };
                 let outcome = perform(&cluster.clients[client], &append).await;

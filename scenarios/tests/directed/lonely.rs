@@ -84,8 +84,12 @@ impl IsolatedServers {
 
     /// Orders a server to complete a granted chunk from `source`, to `length` bytes with checksum `crc`.
     pub(crate) async fn complete(&self, server: &str, grant: &Grant, source: &str, length: u64, crc: u32) {
-        let (chunk, version, incarnation) = (grant.chunk, grant.version, self.member(server).incarnation());
-        let (sources, tokens, marks) = (vec![Address::new(source)], <_>::default(), Vec::new());
+        let chunk = grant.chunk;
+        let version = grant.version;
+        let incarnation = self.member(server).incarnation();
+        let sources = vec![Address::new(source)];
+        let tokens = <_>::default();
+        let marks = Vec::new();
         let order = ToServer::Complete { tokens, chunk, version, incarnation, length, crc, sources, marks };
         self.order(server, order).await;
     }

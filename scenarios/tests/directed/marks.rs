@@ -96,7 +96,8 @@ fn a_master_that_gives_orders_too_early_changes_nothing() {
         lonely.complete("cs0", &grant, "cs1", 6, crc).await;
         assert_eq!(lonely.last_vote(), None);
         let sealed = SealedChunk { chunk, version, length: 6, crc };
-        let (volume, sources) = (lonely.member("cs0").volume, vec![Address::new("cs1")]);
+        let volume = lonely.member("cs0").volume;
+        let sources = vec![Address::new("cs1")];
         lonely
             .order("cs0", ToServer::Copy { sealed, volume, sources, tokens: <_>::default(), moves: false })
             .await;
@@ -257,7 +258,8 @@ fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
         let identity = |server: &str, volume| {
             world.read_file(server, volume, "cairn-volume").expect("every volume has one")
         };
-        let (own, foreign) = ([identity("cs0", 0), identity("cs0", 1)], identity("cs1", 1));
+        let own = [identity("cs0", 0), identity("cs0", 1)];
+        let foreign = identity("cs1", 1);
         let mut damaged = own[0].clone();
         damaged[20] ^= 1;
         for (volume, wrong, expected) in [

@@ -250,7 +250,8 @@ fn impaired_leader_transfers_leadership() {
 fn logs_agree_after_a_segment_with_replaced_records_is_removed() {
     for seed in 40..42 {
         let mut shape = Shape { masters: 3, lone_checkpoints: true, ..shape() };
-        (shape.master.log_segment_bytes, shape.master.checkpoint_bytes) = (16_384, 2_048);
+        shape.master.log_segment_bytes = 16_384;
+        shape.master.checkpoint_bytes = 2_048;
         run_scenario_on(seed, shape, true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let name = |kind: &str, number: u32| format!("/{kind}-{number}-{}", "x".repeat(200));
@@ -264,7 +265,8 @@ fn logs_agree_after_a_segment_with_replaced_records_is_removed() {
             }
             world.partition(&[MASTER], &stage.all_but(|node| node == MASTER || node == "client0"));
             for number in 0..8 {
-                let (client, path) = (cluster.clients[0].clone(), name("uncommitted", number));
+                let client = cluster.clients[0].clone();
+                let path = name("uncommitted", number);
                 world.spawn(async move { mkdir(&client, &path).await });
                 stage.pass(20).await;
             }
@@ -298,7 +300,8 @@ async fn stores(stage: &Stage, replication: u8, quorum: u8) -> bool {
 /// Keeps writing for a minute, during which there must be no election.
 async fn expect_stable_leader(stage: &Stage, replication: u8, quorum: u8, is_stored: bool) {
     let term = || stage.cluster.master(|master| master.standing().term);
-    let (before, until) = (term(), stage.world.now() + Span::from_ms(60_000));
+    let before = term();
+    let until = stage.world.now() + Span::from_ms(60_000);
     while stage.world.now() < until {
         assert_eq!(stores(stage, replication, quorum).await, is_stored);
         stage.pass(5_000).await;

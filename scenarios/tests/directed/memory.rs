@@ -6,7 +6,8 @@ use super::*;
 fn with_memory() -> Shape {
     let mut shape = shape();
     for server in &mut shape.servers {
-        (server.volumes, server.media) = (2, vec![Medium::Hdd, Medium::Ram]);
+        server.volumes = 2;
+        server.media = vec![Medium::Hdd, Medium::Ram];
     }
     shape
 }

@@ -186,7 +186,9 @@ pub(crate) async fn open(world: &World, grant: &Grant) {
 
 /// Sends a record from the writer to the primary.
 pub(crate) async fn send_record(world: &World, grant: &Grant, record: u64, offset: u64, bytes: &[u8]) {
-    let (chunk, version, writer) = (grant.chunk, grant.version, WriterId(7));
+    let chunk = grant.chunk;
+    let version = grant.version;
+    let writer = WriterId(7);
     let payload = Payload::new(offset, Bytes::copy_from_slice(bytes));
     let data = AppendMessage::Data { chunk, version, writer, record, committed: 0, payload };
     say(world, &grant.addresses[0].0, data).await;

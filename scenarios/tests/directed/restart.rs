@@ -136,7 +136,8 @@ fn server_that_loses_power_after_an_unsynced_seal_claims_only_surviving_data() {
     run_scenario(28, async move |stage| {
         let relaxed = Storage { relaxed: true, ..storage() };
         for round in 0..6 {
-            let (path, file) = (format!("/f{round}"), content(round, 3 * CHUNK + 1_234));
+            let path = format!("/f{round}");
+            let file = content(round, 3 * CHUNK + 1_234);
             let put = Operation::put(&path, file, false, 16_384, relaxed);
             assert!(matches!(stage.perform(&put).await, Outcome::Stored { .. }));
             // The chunks are sealed everywhere, but not yet synced anywhere.

@@ -17,7 +17,8 @@ fn restored_log_waits_for_a_chunkserver_that_joined_after_the_backup() {
     shape.chunkserver.tail_idle_ms = 300;
     run_scenario_on(61, shape, false, async move |stage| {
         let (world, cluster) = (&stage.world, &stage.cluster);
-        let (handle, record) = (stage.open_log().await, content(1, 256).bytes(0, 256));
+        let handle = stage.open_log().await;
+        let record = content(1, 256).bytes(0, 256);
         stage.call(ClientRequest::Append { handle, record, expected: None }).await;
         let backup = Copy::of(cluster);
         let records = read_log(&stage).await.expect("the log is readable");

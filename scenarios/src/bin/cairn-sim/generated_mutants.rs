@@ -106,7 +106,8 @@ fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> 
     let all = verdicts.iter().collect();
     for (folder, verdicts) in folders.into_iter().chain([(Path::new("all"), all)]) {
         let count = |is: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| is(verdict)).count();
-        let (matter, noticed) = (count(Verdict::matters), count(Verdict::is_caught));
+        let matter = count(Verdict::matters);
+        let noticed = count(Verdict::is_caught);
         writeln!(
             out,
             "{:36} {:>8} {matter:>10} {:>11} {:>11} {:>7} %",

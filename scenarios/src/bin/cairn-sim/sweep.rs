@@ -68,7 +68,10 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let interrupt = Interrupt::install().context("cannot handle signals")?;
     let summary = with_progress_bar(what, || interrupt.is_received());
     let interrupted = interruption(what, &summary);
-    let error = interrupted.clone().or_else(|| missed_marks(&summary).filter(|_| a.require_marks));
+    let mut error = interrupted.clone();
+    if error.is_none() && a.require_marks {
+        error = missed_marks(&summary);
+    }
     // If one output fails, the other still gets the results.
     let reported = report
         .map_or(Ok(()), |file| junit::write(BufWriter::new(file), &summary, a.profile, error.as_deref()));

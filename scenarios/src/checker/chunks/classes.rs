@@ -81,7 +81,9 @@ fn request_class(
     cold_after_ms: Option<u64>,
 ) -> impl Future<Output = ()> + use<> {
     let client = cluster.clients[0].clone();
-    let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
+    let said = cluster.said.clone();
+    let world = cluster.world.clone();
+    let path = path.to_owned();
     let change = ClassChange {
         path: path.clone(),
         keeping,
@@ -95,7 +97,8 @@ fn request_class(
         changes.push(change);
         changes.len() - 1
     };
-    let (class, replicas) = (keeping.map(|keeping| keeping.class), keeping.map_or(0, |k| k.replicas));
+    let class = keeping.map(|keeping| keeping.class);
+    let replicas = keeping.map_or(0, |k| k.replicas);
     async move {
         let request = match cold_after_ms {
             Some(after_ms) => MasterRequest::SetColdAfter { path, replicas, after_ms },
@@ -269,7 +272,8 @@ impl Wanted {
                 known.keeping.replicas = known.keeping.replicas.max(keeping.replicas);
                 known.keeping.class = known.keeping.class.max(keeping.class);
                 if is_first_name {
-                    (*parts, *bytes) = (*parts + 1, *bytes + part.length);
+                    *parts = *parts + 1;
+                    *bytes = *bytes + part.length;
                 }
             }
         }
@@ -296,11 +300,11 @@ impl Wanted {
             is(server, *volume, Medium::Hdd)
                 && (0..cluster.volumes(server)).any(|other| is(server, other, Medium::Ssd))
         };
-        match places.iter().find(lags).filter(|_| class == StorageClass::Hot) {
-            Some((server, _)) => Err(format!(
+        match places.iter().find(lags) {
+            Some((server, _)) if class == StorageClass::Hot => Err(format!(
                 "{path} must be on SSDs, but {server} has its {chunk} on an HDD although it has an SSD"
             )),
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 }

@@ -56,9 +56,11 @@ impl ServerReports {
     fn begin_session(&mut self, volumes: &[VolumeId]) {
         self.reports.retain(|(_, volume), _| volumes.contains(volume));
         for latest in self.reports.values_mut() {
-            (latest.binds_from, latest.present) = (0, false);
+            latest.binds_from = 0;
+            latest.present = false;
         }
-        (self.report, self.upto) = (0, None);
+        self.report = 0;
+        self.upto = None;
         self.leaving.clear();
     }
 
@@ -86,7 +88,8 @@ impl ServerReports {
     /// Handles one part of a block report. Returns the chunks whose replicas it omits.
     fn report_part(&mut self, number: u64, replicas: &[ReplicaReport], last: bool) -> Vec<ChunkId> {
         if self.report != number {
-            (self.report, self.upto) = (number, None);
+            self.report = number;
+            self.upto = None;
         }
         let upto = if last { ChunkId(u64::MAX) } else { replicas.last().map_or(ChunkId(0), |r| r.chunk) };
         let named: BTreeSet<(ChunkId, VolumeId)> = replicas.iter().map(|r| (r.chunk, r.volume)).collect();
@@ -246,7 +249,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             memory.hear(server, told);
         }
     });
-    let (told, seen, found) = (masters.clone(), cluster.clone(), violations.clone());
+    let told = masters.clone();
+    let seen = cluster.clone();
+    let found = violations.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         if !is_master(from) {
             return;

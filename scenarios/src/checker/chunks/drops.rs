@@ -62,7 +62,9 @@ fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
 /// Counts the good replicas on the disks whenever a server reports a drop.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory = Arc::new(Mutex::new(Memory::default()));
-    let (seen, noted, violations) = (cluster.clone(), memory.clone(), violations.clone());
+    let seen = cluster.clone();
+    let noted = memory.clone();
+    let violations = violations.clone();
     cluster.world.observe_sends(move |now, from, _, _, message| {
         let mut memory = lock(&noted);
         match message {

@@ -22,7 +22,8 @@ pub(super) const NAME: &str = "placement";
 /// Checks every grant and copy order. Drops are checked in `beliefs`, which knows the servers' reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     watch_orders(cluster, violations.clone());
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     let (mut wary, mut shuns) = (BTreeSet::new(), false);
     // A server registers before it has formatted its disks, and cannot take a chunk until then.
     let mut formatting: BTreeSet<String> = cluster.server_names().into_iter().collect();
@@ -87,7 +88,7 @@ fn watch_orders(cluster: &Cluster, violations: Violations) {
                 || catalog.pending_stripes().values().any(|group| group.data.contains(&sealed.chunk))
         };
         let places = |master: &Master| {
-            crowded(&master.copy_places(sealed.chunk), target).filter(|_| !is_member(master))
+            if is_member(master) { None } else { crowded(&master.copy_places(sealed.chunk), target) }
         };
         if let Some(Some(text)) = seen.inspect_master(from, places) {
             violations.add(NAME, format!("a copy of {} is to go to {target}: {text}", sealed.chunk));

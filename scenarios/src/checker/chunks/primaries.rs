@@ -73,13 +73,15 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
         }
     });
-    let (found, clocks) = (violations.clone(), cluster.clone());
+    let found = violations.clone();
+    let clocks = cluster.clone();
     cluster.changes.observe(move |now, name, machine| {
         if let Some(until) = machine.lease_until()
             && let server = lock(&memory).servers.of(name)
             && server.believed.replace(until) != Some(until)
         {
-            let (ends, given) = (clocks.world.clock_shows(name, until).unwrap_or(now), server.lease);
+            let ends = clocks.world.clock_shows(name, until).unwrap_or(now);
+            let given = server.lease;
             if ends > now.max(given) {
                 let text = format!("{name} assumes a lease until {ends}, but was granted one until {given}");
                 found.add(NAME, text);

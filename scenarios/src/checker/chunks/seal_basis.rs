@@ -54,7 +54,8 @@ impl Known {
 
     fn check_votes(&self, grant: &Grant, votes: &Votes, length: u64) -> Result<(), String> {
         let (chunk, version) = (grant.chunk, grant.version);
-        let (contained, needed) = (votes.values().filter(|vote| **vote <= length).count(), needed(grant));
+        let contained = votes.values().filter(|vote| **vote <= length).count();
+        let needed = needed(grant);
         let stand_ins = self.stand_ins.get(&(chunk, version)).into_iter().flatten();
         let holders = votes.iter().chain(stand_ins).filter(|(_, held)| **held >= length);
         let holders = holders.map(|(server, _)| server).collect::<BTreeSet<_>>().len();
@@ -101,13 +102,13 @@ impl Heard {
             Vote::Absent => Some(0),
             _ => None,
         };
-        match length.filter(|_| is_granted) {
+        match length {
             // A shorter vote never retracts a longer one.
-            Some(length) => {
+            Some(length) if is_granted => {
                 let known = votes.entry(server).or_default();
                 *known = length.max(*known);
             }
-            None => drop(votes.remove(&server)),
+            _ => drop(votes.remove(&server)),
         }
     }
 
@@ -173,7 +174,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             master.on_vote(known, server, told);
         }
     });
-    let (told, seen, found) = (memory.clone(), cluster.clone(), violations.clone());
+    let told = memory.clone();
+    let seen = cluster.clone();
+    let found = violations.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         if !is_master(from) {
             return;

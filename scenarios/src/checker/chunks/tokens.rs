@@ -105,7 +105,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     }
     let memory = Arc::new(Mutex::new(Memory::default()));
     let period = Span::from_ms(cluster.shape.master.token_key_ms);
-    let (seen, found, clocks) = (memory.clone(), violations.clone(), cluster.clone());
+    let seen = memory.clone();
+    let found = violations.clone();
+    let clocks = cluster.clone();
     cluster.world.observe_sends(move |now, from, process, to, message| {
         let mut memory = lock(&seen);
         match message {
@@ -124,7 +126,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 {
                     found.add(NAME, format!("{from} rejects a valid token of {to}: {why}"));
                 }
-                if let Some(why) = asked.filter(|_| result.is_ok()) {
+                if let Some(why) = asked
+                    && result.is_ok()
+                {
                     found.add(NAME, format!("{from} serves a read to {to} {why}"));
                 }
             }
@@ -175,7 +179,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
         }
     });
-    let (seen, world, shown) = (memory.clone(), cluster.world.clone(), cluster.clone());
+    let seen = memory.clone();
+    let world = cluster.world.clone();
+    let shown = cluster.clone();
     let renewal = Span::from_ms(cluster.shape.master.heartbeat_ms * RENEWAL_HEARTBEATS);
     cluster.world.observe_arrivals(move |to, process, peer, message| {
         let mut memory = lock(&seen);
@@ -199,7 +205,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             );
             // A restarted master numbers its connections from the beginning.
             memory.of_users.remove(&asked);
-            memory.of_users.extend((is_locate && identity.user != "root").then_some(asked));
+            if is_locate && identity.user != "root" {
+                memory.of_users.insert(asked);
+            }
         }
         let Some(wanted) = wanted(message) else { return };
         let judged = memory.judge(world.now(), period, to, message.token(), &wanted);
@@ -299,8 +307,8 @@ fn issued_tokens(message: &Message, windows: bool) -> Vec<(Token, Right, Address
         } => {
             let mut issued_tokens = Vec::new();
             for extent in plan.extents.iter().chain(&plan.tail) {
-                let (chunk, bytes) =
-                    (extent.chunk.chunk, extent.chunk_offset..extent.chunk_offset + extent.length);
+                let chunk = extent.chunk.chunk;
+                let bytes = extent.chunk_offset..extent.chunk_offset + extent.length;
                 let is_tail = plan.tail.as_ref().is_some_and(|tail| tail.chunk.chunk == chunk);
                 if let Some(decode) = &extent.decode {
                     let right = Right::Decode(Box::new(decode.ticket.clone()), bytes.clone());
@@ -411,7 +419,9 @@ impl Keys {
         for number in numbers {
             let sent = self.sent.entry((address.clone(), number)).or_insert(at);
             // A server that registers again receives all keys at once.
-            *sent = sent.filter(|_| at.is_some());
+            if at.is_none() {
+                *sent = None;
+            }
         }
     }
 

@@ -87,7 +87,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = cluster.world.clone();
     let (cluster, violations) = (cluster.clone(), violations.clone());
     let memory = Arc::new(Mutex::new(Memory::default()));
-    let (seen, remembered, told) = (cluster.clone(), memory.clone(), violations.clone());
+    let seen = cluster.clone();
+    let remembered = memory.clone();
+    let told = violations.clone();
     world.observe_sends(move |_, from, _, _, message| {
         let Message::FromServer(FromServer::Vote { chunk, incarnation, vote, .. }) = message else { return };
         let memory = &mut *lock(&remembered);
@@ -104,7 +106,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             told.add(NAME, format!("{from} votes {length} bytes of {chunk}, which are not on its disk"));
         }
     });
-    let (seen, remembered, told) = (cluster.clone(), memory.clone(), violations.clone());
+    let seen = cluster.clone();
+    let remembered = memory.clone();
+    let told = violations.clone();
     world.observe_chunkserver(move |_, name, server| {
         let memory = &mut *lock(&remembered);
         let Some(given) = memory.given.remove(name) else { return };

@@ -34,7 +34,9 @@ impl PurgedPaths {
 
 /// Checks each decision at the moment when the leader takes it.
 pub fn watch(cluster: &Cluster, violations: &Violations) -> PurgedPaths {
-    let (watched, violations, purged) = (cluster.clone(), violations.clone(), PurgedPaths::default());
+    let watched = cluster.clone();
+    let violations = violations.clone();
+    let purged = PurgedPaths::default();
     let (paths, mut checked) = (purged.clone(), PerNode::default());
     cluster.world.observe(move |_, name, master: &Master| {
         let Some(deletion) = master.last_early_deletion() else { return };
@@ -126,13 +128,17 @@ fn judge(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) -> Result
                     None if is_journal(&path) => (length, 0),
                     None => (length, length),
                 };
-                (without_deleting, at_best) =
-                    (without_deleting.saturating_sub(now), at_best.saturating_sub(least));
+                without_deleting = without_deleting.saturating_sub(now);
+                at_best = at_best.saturating_sub(least);
             }
             let is_working =
                 matches!(reported.condition, Some(VolumeCondition::Good | VolumeCondition::Full));
-            roomy.extend((is_working && without_deleting >= needed + slack).then(|| name.clone()));
-            helped.extend((at_best >= needed).then(|| name.clone()));
+            if is_working && without_deleting >= needed + slack {
+                roomy.insert(name.clone());
+            }
+            if at_best >= needed {
+                helped.insert(name.clone());
+            }
         }
     }
     match usize::from(deletion.quorum) {

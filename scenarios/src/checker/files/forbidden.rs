@@ -130,15 +130,16 @@ async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
         status(owner, "Stat", R::Stat { path: format!("{DIRECTORY}/.snapshot/{SNAPSHOT}/file") }).await?;
     let keeps_trash = crate::plan::keeps_trash(&cluster.shape);
     // The owner's hold must give other users nothing.
-    let (lease, own_lease) = (begin_lease(owner).await?, begin_lease(user).await?);
+    let lease = begin_lease(owner).await?;
+    let own_lease = begin_lease(user).await?;
     hold_files(owner, lease, Some(Hold { file: file.node, is_writable: true }), None).await?;
 
     let mut allowed = Vec::new();
     for (is_writable, bits) in [(false, READ), (true, WRITE)].into_iter().filter(|_| grant.is_held) {
         let refused = hold_files(user, own_lease, Some(Hold { file: file.node, is_writable }), None).await?;
-        allowed.extend(
-            (refused.is_empty() && !grant.allows(bits)).then(|| format!("a hold with permission {bits}")),
-        );
+        if refused.is_empty() && !grant.allows(bits) {
+            allowed.push(format!("a hold with permission {bits}"));
+        }
     }
     let mut requests = vec![
         R::HoldFiles { holder: lease, hold: Vec::new(), release: vec![file.node] },
@@ -159,7 +160,9 @@ async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
         let copies = [in_snapshot.id].into_iter().chain(keeps_trash.then_some(deleted.id));
         requests.extend(copies.map(|file| R::LocateFile { file, offset: 0, length: 1 }));
         let seen = status(user, "Stat", R::Stat { path: FILE.into() }).await;
-        allowed.extend(seen.is_ok_and(|seen| seen.crc != 0).then(|| "the file's checksum".to_owned()));
+        if seen.is_ok_and(|seen| seen.crc != 0) {
+            allowed.push("the file's checksum".to_owned());
+        }
     }
     requests.extend(for_root(cluster));
     requests.extend(for_owner(file.node));
@@ -180,7 +183,9 @@ async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
     let edits = edits.into_iter().filter(|_| !grant.allows(WRITE)).map(edit);
     for request in requests.into_iter().map(ClientRequest::Master).chain(edits) {
         let result = user.call(request.clone()).await;
-        allowed.extend((!is_denied(&result)).then(|| format!("{request:?} returns {result:?}")));
+        if !is_denied(&result) {
+            allowed.push(format!("{request:?} returns {result:?}"));
+        }
     }
     master(root, R::DeleteSnapshot { path: DIRECTORY.into(), name: SNAPSHOT.into() }).await?;
     Ok(allowed)
@@ -230,8 +235,11 @@ fn for_root(cluster: &Cluster) -> Vec<MasterRequest> {
 /// The requests that no grant permits, because the directory is either sticky or not writable.
 fn for_owner(file: FileId) -> Vec<MasterRequest> {
     use MasterRequest as R;
-    let (path, directory, name) = (|| FILE.to_owned(), || DIRECTORY.to_owned(), || SNAPSHOT.to_owned());
-    let (guest, options) = (|| Some("guest".to_owned()), StorageOptions::default());
+    let path = || FILE.to_owned();
+    let directory = || DIRECTORY.to_owned();
+    let name = || SNAPSHOT.to_owned();
+    let guest = || Some("guest".to_owned());
+    let options = StorageOptions::default();
     let mut requests = vec![
         R::Chmod { path: path(), mode: 0o077 },
         R::Chown { path: path(), owner: None, group: guest() },

@@ -64,7 +64,8 @@ pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Progra
             files: BTreeMap::new(),
             holder: None,
         };
-        let (at, lasts) = (Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
+        let at = Span::from_ms(injection.at_ms);
+        let lasts = Span::from_ms(injection.for_ms);
         let task = cluster.world.spawn(async move {
             program.world().sleep(at).await;
             program.run(program.world().now() + lasts).await;
@@ -109,7 +110,9 @@ impl Program {
             self.world().sleep(Span::from_ms(pause_ms)).await;
         }
         // Half of the programs just exit, and their locks expire with their packs.
-        if let Some(pack) = self.holder.take().filter(|_| self.rng.chance(1, 2)) {
+        if let Some(pack) = self.holder.take()
+            && self.rng.chance(1, 2)
+        {
             lock(&self.ledger).forget(pack);
             let _ = master(&self.client, MasterRequest::EndPack { pack }).await;
         }
@@ -120,7 +123,8 @@ impl Program {
         let number = self.rng.below(FILES);
         let Some((file, replicas)) = self.file(number).await else { return Ok(()) };
         let Some(holder) = self.begin().await else { return Ok(()) };
-        let (owner, process) = (1 + self.rng.below(2), self.number);
+        let owner = 1 + self.rng.below(2);
+        let process = self.number;
         let lock = |kind, place| Lock { owner, process, kind, place };
         match self.rng.below(8) {
             _ if writes => self.write(holder, file, replicas).await,

@@ -37,7 +37,9 @@ pub fn follow(cluster: &Cluster, plan: &Plan, ledger: &Ledger) -> Followers {
     let client = (!paths.is_empty()).then(|| cluster.start_follower());
     let tasks = paths.into_iter().zip(client.iter().cycle()).map(|(path, client)| {
         let client = client.clone();
-        let (world, ledger, is_over) = (cluster.world.clone(), ledger.clone(), is_over.clone());
+        let world = cluster.world.clone();
+        let ledger = ledger.clone();
+        let is_over = is_over.clone();
         let task = cluster.world.spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
                 // If the file does not exist yet or the client was killed, start over.

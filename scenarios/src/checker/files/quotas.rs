@@ -72,7 +72,8 @@ impl Replay {
         if let Some(refusal) = refusal.filter(|refusal| !is_retry && !self.justifies(refusal)) {
             return Err(format!("was refused with {refusal:?}, which matches no exceeded limit"));
         }
-        let (catalog, mut before) = (&self.catalog, std::mem::take(&mut self.limited));
+        let catalog = &self.catalog;
+        let mut before = std::mem::take(&mut self.limited);
         for (directory, limits) in catalog.quota_limits() {
             // The limits of a directory in the trash do not apply.
             let is_live = |_: &_| catalog.stat_file(&root(), directory).is_ok();
@@ -140,7 +141,9 @@ impl Limited {
                 0
             };
             if excess > allowed {
-                let (from, to, what) = (self.used[resource], used[resource], RESOURCES[resource]);
+                let from = self.used[resource];
+                let to = used[resource];
+                let what = RESOURCES[resource];
                 return Err(format!(
                     "from {from} to {to} {what}, but its limit is {limit}, and tails and mounts explain {allowed} more"
                 ));

@@ -99,7 +99,8 @@ impl Walk<'_> {
             return Err(format!("{content} has {} bytes, but chunks for only {found}", plan.length));
         }
         for extent in plan.extents.iter().filter(|extent| !extent.is_hole) {
-            let (chunk, end) = (extent.chunk.chunk, extent.chunk_offset + extent.length);
+            let chunk = extent.chunk.chunk;
+            let end = extent.chunk_offset + extent.length;
             // The log that a backup replaced may have had a longer seal.
             if catalog.sealed(chunk).is_some_and(|sealed| sealed.length < end) && catalog.adopted().is_none()
             {

@@ -121,13 +121,15 @@ async fn read(client: &ClientHandle, file: FileId) -> Answer<Vec<u64>> {
 
 impl User {
     async fn work(mut self, cluster: Cluster, file: FileId, until: Time) -> User {
-        let (world, mut rng) = (&cluster.world, cluster.world.rng(&self.identity.user));
+        let world = &cluster.world;
+        let mut rng = cluster.world.rng(&self.identity.user);
         let settings = Settings::new(Span::from_ms(cluster.shape.client.operation_deadline_ms), false);
         // Only calls flush, so that a lock can expire over buffered data.
         let settings = Settings { flush_delay: Span(u64::MAX / 4), ..settings };
         let mount = SimWrites::new(world.clone(), self.client.clone(), settings, levels::LATEST);
         // The users start their rounds together, so that they collide.
-        let (start, interval) = (world.now(), until.since(world.now()).0 / ROUNDS);
+        let start = world.now();
+        let interval = until.since(world.now()).0 / ROUNDS;
         for round in 1..=if self.slot == USERS { 2 } else { ROUNDS } {
             if world.now() >= until || mount.has_crashed() {
                 break;
@@ -165,8 +167,8 @@ impl User {
             mount.call(target, FileCall::Write(write, Bytes::copy_from_slice(&number.to_le_bytes())))
         };
         let unlock = Owner { file, id: handle, whole: true }.free();
-        let (lock, record) =
-            (FileCall::Lock(Lock { kind: LockKind::Exclusive, ..unlock }), self.slot * 100 + handle);
+        let lock = FileCall::Lock(Lock { kind: LockKind::Exclusive, ..unlock });
+        let record = self.slot * 100 + handle;
         let mut count = None;
         if rng.chance(2, 3) && mount.call(target, lock).await? == Reply::Done {
             let next = read(&self.client, file).await?.first().map_or(0, |count| count + 1);
@@ -194,10 +196,13 @@ impl User {
     /// Loses the response to the host's next edit, and cuts the host off until new clients have evicted it from the masters'
     /// deduplication table.
     fn lose_outcome(&self, cluster: &Cluster) {
-        let (world, host, masters) =
-            (cluster.world.clone(), self.client.name().to_owned(), cluster.masters());
-        let (newcomer, count) = (self.newcomer.clone(), cluster.shape.master.remembered_clients);
-        let (network, mut unsent) = (world.clone(), Some((masters.clone(), host.clone())));
+        let world = cluster.world.clone();
+        let host = self.client.name().to_owned();
+        let masters = cluster.masters();
+        let newcomer = self.newcomer.clone();
+        let count = cluster.shape.master.remembered_clients;
+        let network = world.clone();
+        let mut unsent = Some((masters.clone(), host.clone()));
         // The task below heals the partition, so the observer must not act after that task has given up.
         let is_cut_off = Arc::new(AtomicBool::new(false));
         let is_edit_sent = is_cut_off.clone();
@@ -229,7 +234,9 @@ impl User {
 
     /// Cuts the host off from the masters until its session has expired. The mount may learn of that before its next flush.
     async fn outlast_lock(&self, cluster: &Cluster, mount: &Arc<SimWrites>, rng: &mut Rng) {
-        let (world, host, masters) = (&cluster.world, [self.client.name()], cluster.masters());
+        let world = &cluster.world;
+        let host = [self.client.name()];
+        let masters = cluster.masters();
         world.partition(&host, &masters);
         world.sleep(outage(cluster)).await;
         masters.iter().for_each(|master| world.reset_connections(master, host[0]));

@@ -45,9 +45,12 @@ pub fn follow(
     let (snapshots, mut tasks) = (Snapshots::default(), Vec::new());
     let injections = plan.injections.iter().filter(|injection| injection.fault == Fault::Snapshot);
     for (number, injection) in injections.enumerate() {
-        let (world, at) = (cluster.world.clone(), Span::from_ms(injection.at_ms));
+        let world = cluster.world.clone();
+        let at = Span::from_ms(injection.at_ms);
         let client = cluster.clients[number % cluster.clients.len()].clone();
-        let (recorder, seen, looks) = (recorder.clone(), snapshots.clone(), looks(names));
+        let recorder = recorder.clone();
+        let seen = snapshots.clone();
+        let looks = looks(names);
         tasks.push(cluster.world.spawn(async move {
             world.sleep(at).await;
             let name = format!("{number}");

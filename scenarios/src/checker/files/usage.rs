@@ -32,7 +32,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut seen: PerNode<(u64, Option<FileId>)> = PerNode::default();
     let mut due = 0;
     cluster.world.observe(move |_, name, master: &Master| {
-        let (index, seen) = (master.applied_index(), seen.of(name));
+        let index = master.applied_index();
+        let seen = seen.of(name);
         if index == seen.0 {
             return;
         }

@@ -61,10 +61,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             lock(&outbox).push(order);
         }
     });
-    let (violations, mut terms) = (violations.clone(), PerNode::<Option<Term>>::default());
+    let violations = violations.clone();
+    let mut terms = PerNode::<Option<Term>>::default();
     // This runs right after the sends of the same input.
     cluster.world.observe::<Master>(move |_, name, master| {
-        let (sent, term) = (std::mem::take(&mut *lock(&sent)), terms.of(name));
+        let sent = std::mem::take(&mut *lock(&sent));
+        let term = terms.of(name);
         if !master.is_ready() {
             *term = None;
             return;
@@ -117,7 +119,8 @@ impl Term {
         if std::mem::replace(&mut self.next_step, leader.next_step()) == self.next_step {
             return Ok(());
         }
-        let (now, pause) = (leader.now(), self.next_step.since(leader.now()));
+        let now = leader.now();
+        let pause = self.next_step.since(leader.now());
         if pause > step_interval(leader) {
             return Err(format!("the next background step is {} ms away", pause.as_ms()));
         }

@@ -114,7 +114,8 @@ impl Orders {
                     self.check_copy(&View::new(leader), *chunk, to, changed)?;
                 }
                 Order::Parity(_) => {
-                    let (count, limit) = (leader.encodings(), leader.config().repair_streams);
+                    let count = leader.encodings();
+                    let limit = leader.config().repair_streams;
                     if count > limit.into() {
                         return Err(format!(
                             "{count} stripes are being encoded, but `repair_streams` is {limit}"

@@ -26,7 +26,9 @@ pub(super) fn first_lost_shard(leader: Background<'_>, name: ChunkId) -> Option<
 
 /// The choice of a target and of k sources depends on the other copies in flight, so there must be none.
 pub(super) fn reconstruction(view: &View<'_>, shard: &ChunkView) -> Option<(Duty, Allowance)> {
-    let (leader, catalog, name) = (view.leader, view.leader.0.catalog(), shard.stripe?);
+    let leader = view.leader;
+    let catalog = view.leader.0.catalog();
+    let name = shard.stripe?;
     if shard.sources().next().is_some()
         || !view.copies.is_empty()
         || leader.is_delayed(shard.id)

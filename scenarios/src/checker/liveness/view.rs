@@ -25,7 +25,8 @@ impl ChunkView {
     pub(super) fn of(leader: Background<'_>, id: ChunkId) -> Option<ChunkView> {
         let entry = leader.0.catalog().chunk(id)?;
         let length = entry.sealed(id).map(|sealed| sealed.length).filter(|length| *length > 0)?;
-        let (target, stripe) = (entry.replicas().into(), entry.group.map(|(name, _)| name));
+        let target = entry.replicas().into();
+        let stripe = entry.group.map(|(name, _)| name);
         Some(ChunkView { id, length, target, stripe, replicas: leader.replicas(id) })
     }
 

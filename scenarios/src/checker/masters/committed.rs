@@ -77,7 +77,8 @@ impl Decided {
     pub(crate) fn overrule(&self, last: u64) {
         let known = &mut *lock(&self.0);
         known.records.retain(|index, _| *index <= last);
-        (known.accepted, known.is_closed) = (None, true);
+        known.accepted = None;
+        known.is_closed = true;
     }
 
     /// Records what the masters have applied since the last call.

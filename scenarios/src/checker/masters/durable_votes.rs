@@ -29,8 +29,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     }
     // Each node's latest id, and the highest term in which it has made a promise under that id.
     let promised: Arc<Mutex<PerNode<(u64, u64)>>> = Arc::default();
-    let (seen, found, told, mut peer_messages) =
-        (cluster.world.clone(), violations.clone(), promised.clone(), 0_u64);
+    let seen = cluster.world.clone();
+    let found = violations.clone();
+    let told = promised.clone();
+    let mut peer_messages = 0_u64;
     cluster.world.observe_sends(move |_, name, _, _, message| {
         let Message::Masters(peer_message) = message else { return };
         let Some(envelope) = Envelope::read(peer_message) else { return };
@@ -54,7 +56,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         *last = if *id == envelope.sender() { term.max(*last) } else { term };
         *id = envelope.sender();
     });
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
         let (term, (id, promised)) = (master.standing().term, *lock(&promised).of(name));
         // A master has no term before it has read its log, and one with a rolled-back disk cannot know its

@@ -49,7 +49,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     // Until a master serves, what it read at startup may not be durable, and has not been exposed to any
     // client.
     let served: Arc<Mutex<PerNode<bool>>> = Arc::default();
-    let (seen, found, has_served) = (cluster.clone(), violations.clone(), served.clone());
+    let seen = cluster.clone();
+    let found = violations.clone();
+    let has_served = served.clone();
     cluster.world.observe_ends(move |name, master: &Master| {
         if std::mem::take(lock(&has_served).of(name))
             && let Err(text) = compare(&seen, name, applied(master))
@@ -57,7 +59,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             found.add(NAME, format!("when a master exited: {text}"));
         }
     });
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
         let mut served = lock(&served);
         let served = served.of(name);

@@ -30,7 +30,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             flag.store(true, Relaxed);
         }
     });
-    let (seen, violations, mut rng) = (cluster.clone(), violations.clone(), cluster.world.rng(NAME));
+    let seen = cluster.clone();
+    let violations = violations.clone();
+    let mut rng = cluster.world.rng(NAME);
     let (mut applied, mut checks) = (PerNode::<u64>::default(), 0);
     cluster.world.observe(move |_, name, master: &Master| {
         let has_applied =

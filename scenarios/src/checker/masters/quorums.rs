@@ -79,9 +79,10 @@ impl Node {
             // Earlier leaders may have committed all but the record with which this term begins.
             self.led = Some((term, standing.end.1.saturating_sub(1).max(applied)));
             let is_elected = self.has_majority(master, |id| id == own || self.votes.contains(&(term, id)));
-            return is_elected
-                .then_some(())
-                .ok_or_else(|| format!("{name} leads term {term} without a majority of the votes"));
+            if !is_elected {
+                return Err(format!("{name} leads term {term} without a majority of the votes"));
+            }
+            return Ok(());
         };
         self.led = Some((term, checked.max(applied)));
         let affects_log =
@@ -139,7 +140,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             lock(&shared).nodes.of(to).reads.entry((peer.clone(), *request)).or_insert(world.now());
         }
     });
-    let (shared, seen, found) = (memory.clone(), cluster.clone(), violations.clone());
+    let shared = memory.clone();
+    let seen = cluster.clone();
+    let found = violations.clone();
     cluster.world.observe_sends(move |now, from, _, to, message| {
         if let Some((bytes, sender, _)) = raft_message(message) {
             let Memory { nodes, sent, ids } = &mut *lock(&shared);
@@ -166,7 +169,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             );
         }
     });
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
         let (mut memory, standing) = (lock(&memory), master.standing());
         let node = memory.nodes.of(name);

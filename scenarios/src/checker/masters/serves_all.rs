@@ -29,7 +29,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let is_present = term >= latest;
         latest = term.max(latest);
         // As the leader, it will commit the records that it has but has not committed yet.
-        let (applied, last) = (master.applied_index().max(master.standing().end.1), decided.last());
+        let applied = master.applied_index().max(master.standing().end.1);
+        let last = decided.last();
         if applied < last && is_present && decided.is_of(master.catalog()) {
             violations.add(
                 NAME,

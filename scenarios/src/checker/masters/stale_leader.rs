@@ -54,7 +54,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             memory.asked.insert((to.to_owned(), peer.clone(), *request), term);
         }
     });
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         let Message::MasterReply { request, result } = message else { return };
         if !is_master(from) {

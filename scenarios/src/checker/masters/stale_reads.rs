@@ -19,13 +19,16 @@ const ROUNDS: u64 = 16;
 
 /// Creates directories through the leader until `until`, and lists them through a follower.
 pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
-    let (world, mut rng) = (&cluster.world, cluster.world.rng(NAME));
+    let world = &cluster.world;
+    let mut rng = cluster.world.rng(NAME);
     let stale_ms = rng.between(1_500, 3_000);
-    let (follower, mut others) = (master_name(cluster.shape.masters - 1), cluster.masters());
+    let follower = master_name(cluster.shape.masters - 1);
+    let mut others = cluster.masters();
     others.pop();
     let config = ClientConfig { stale_ms, ..cluster.shape.client.clone() };
     let reader = world.start_client("stale-reader", config, root(), &[&follower]);
-    let (pause_ms, isolated_from) = (until.since(world.now()).as_ms() * 2 / ROUNDS, rng.below(ROUNDS));
+    let pause_ms = until.since(world.now()).as_ms() * 2 / ROUNDS;
+    let isolated_from = rng.below(ROUNDS);
     // Each acknowledged name, with the time from which the reader must see it.
     let mut names: Vec<(String, Time)> = Vec::new();
     let reader_writes = rng.chance(1, 3);

@@ -40,7 +40,9 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
             lock(&received).insert(to.to_owned(), position.index);
         }
     });
-    let (decided, violations, forked) = (cluster.decided.clone(), violations.clone(), unwitnessed.0.clone());
+    let decided = cluster.decided.clone();
+    let violations = violations.clone();
+    let forked = unwitnessed.0.clone();
     let mut leads: PerNode<bool> = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
         let standing = master.standing();

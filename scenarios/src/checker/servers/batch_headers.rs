@@ -16,7 +16,8 @@ const NAME: &str = "group-ends";
 
 /// Compares each batch that is about to be written with the synced length of its file.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     let mut synced_whole: BTreeSet<(String, u16)> = BTreeSet::new();
     cluster.world.observe_disks(move |_, node, request| {
         if let DiskRequest::SyncAll { volume } = request {

@@ -58,8 +58,9 @@ fn lost(server: &Chunkserver) -> Option<String> {
 /// Reads each replica from the disk when it begins to count as durable, if a sync has failed for it. That marks pages as
 /// clean, so a later sync can succeed without writing them.
 fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
-    let (seen, violations, mut checked) =
-        (cluster.clone(), violations.clone(), PerNode::<BTreeSet<ChunkId>>::default());
+    let seen = cluster.clone();
+    let violations = violations.clone();
+    let mut checked = PerNode::<BTreeSet<ChunkId>>::default();
     cluster.changes.observe(move |_, name, server| {
         let is_sync =
             |error: &IoError| matches!(error.request, DiskRequest::Sync(_) | DiskRequest::SyncAll { .. });

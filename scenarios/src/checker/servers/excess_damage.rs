@@ -59,7 +59,8 @@ async fn run(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
 async fn store(cluster: &Cluster, rng: &mut Rng) -> Result<Vec<(Operation, Outcome)>, String> {
     let (storage, mut reads) = (cluster.shape.storage(), Vec::new());
     for number in [8, 16, 24, 7] {
-        let (path, content) = (format!("/exposed{number}"), Content { number, length: 100 << rng.below(8) });
+        let path = format!("/exposed{number}");
+        let content = Content { number, length: 100 << rng.below(8) };
         until_success(cluster, &Operation::put(&path, content, true, 4_096, storage)).await?;
         reads.push(Operation::Get { path });
     }
@@ -103,7 +104,8 @@ async fn read_or_find_reported(
     read: &Operation,
     expected: &Outcome,
 ) -> Result<(), String> {
-    let (client, deadline) = (&cluster.clients[0], cluster.world.now() + WITHIN);
+    let client = &cluster.clients[0];
+    let deadline = cluster.world.now() + WITHIN;
     loop {
         let error = match perform(client, read).await {
             Outcome::Failed(error) => error,

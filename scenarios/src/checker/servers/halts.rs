@@ -16,7 +16,8 @@ pub(crate) const ADOPTION_REFUSED: &str = "nothing was changed. Start";
 
 /// Checks that a volume fails only if a fault was injected into its disk. A full disk is still readable.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     cluster.changes.observe(move |_, node, machine| {
         for (volume, why) in machine.failed_volumes() {
             if !is_excused(&seen, node, volume, why) {

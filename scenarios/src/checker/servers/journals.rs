@@ -22,7 +22,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let unnoticed: Arc<Mutex<BTreeSet<String>>> = Arc::default();
     // The journals that each process has read. Later corruption is for the next process to find.
     let read: Arc<Mutex<BTreeSet<(String, DiskPath)>>> = Arc::default();
-    let (rotten, seen, known) = (unnoticed.clone(), cluster.clone(), read.clone());
+    let rotten = unnoticed.clone();
+    let seen = cluster.clone();
+    let known = read.clone();
     world.observe_disks(move |_, node, request| match request {
         DiskRequest::Rename { to, .. } if is_journal(&to.name) => {
             seen.record_new_journal(node, to);

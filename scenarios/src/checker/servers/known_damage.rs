@@ -68,7 +68,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) -> KnownDamage {
             }
         }
     });
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     cluster.changes.observe(move |_, node, machine| {
         let mut memory = lock(&memory);
         let found = memory.of(node);

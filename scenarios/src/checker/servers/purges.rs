@@ -101,7 +101,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             memory.of(node).volumes.values_mut().for_each(|volume| volume.is_renaming = false);
         }
     });
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     world.observe_disks(move |at, node, request| match request {
         DiskRequest::Write { path, .. } => {
             let renames = &*path.name == NEW_IDENTITY;

@@ -38,7 +38,8 @@ impl Needed {
 
 /// Tracks every move into the quarantine and every removal from it.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     let min = Span::from_ms(cluster.shape.chunkserver.quarantine_ms);
     let min = Span((min.0 - min.0 / DRIFT).saturating_sub(TOLERANCE.0));
     let mut moved: BTreeMap<(String, DiskPath), Time> = BTreeMap::new();

@@ -40,7 +40,8 @@ pub fn frequency_factor(plan: &Plan) -> u64 {
 
 pub fn watch(cluster: &Cluster, frequency_factor: u64, known_damage: KnownDamage, violations: &Violations) {
     let memory = follow(cluster, frequency_factor);
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     let mut rng = cluster.world.rng(NAME);
     cluster.world.observe_chunkserver(move |_, node, machine| {
         let mut memory = lock(&memory);

@@ -44,7 +44,8 @@ struct Server {
 
 /// Checks the block reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let (seen, violations) = (cluster.clone(), violations.clone());
+    let seen = cluster.clone();
+    let violations = violations.clone();
     let mut servers: PerNode<Server> = PerNode::default();
     cluster.world.observe_sends(move |_, node, process, _, message| {
         let (replicas, last) = match message {
@@ -75,7 +76,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 !faults.any(|f| f.stuck_syncs || f.stuck_dir_syncs || f.read_errors_per_million > 0),
             );
             for removed in &mut server.removed {
-                (removed.counted, removed.reports) = (false, removed.reports + looked);
+                removed.counted = false;
+                removed.reports = removed.reports + looked;
             }
         }
     });

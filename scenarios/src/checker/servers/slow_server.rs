@@ -53,7 +53,8 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     if !plan.has_phase(Phase::SlowServer) {
         return;
     }
-    let (world, rng) = (&cluster.world, &mut Rng::stream(plan.seed, NAME));
+    let world = &cluster.world;
+    let rng = &mut Rng::stream(plan.seed, NAME);
     let (storage, (effective, class)) = (cluster.shape.storage(), classes::effective_storage(cluster));
     let candidate = |(name, rack): (String, String)| {
         let has_ssd = (0..cluster.volumes(&name)).any(|volume| cluster.medium(&name, volume) == Medium::Ssd);

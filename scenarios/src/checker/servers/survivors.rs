@@ -18,7 +18,9 @@ const WITHIN: Span = Span::from_ms(60_000);
 
 /// Stops as many nodes as the cluster tolerates, and keeps them down. They include all that have lost data.
 pub(crate) fn stop_minority(cluster: &Cluster, plan: &Plan) -> Vec<String> {
-    let (world, shape, mut rng) = (&cluster.world, &plan.shape, cluster.world.rng(NAME));
+    let world = &cluster.world;
+    let shape = &plan.shape;
+    let mut rng = cluster.world.rng(NAME);
     let server =
         victim(shape, &plan.injections).map_or(Target::Member(rng.below(3) as usize), Target::Server);
     let mut masters = cluster.masters();
@@ -50,7 +52,8 @@ pub(crate) async fn check(
         reads.clear();
     }
     let storage = Storage { replication: 3, quorum: 2, ..cluster.shape.storage() };
-    let (path, log) = ("/survivor".to_owned(), "/survivor-log".to_owned());
+    let path = "/survivor".to_owned();
+    let log = "/survivor-log".to_owned();
     // The content number selects an upload, a concatenation or in-place writes.
     let put = |number| Operation::put(&path, Content { number, length: 9_000 }, true, 4_096, storage);
     let append = Operation::Append {

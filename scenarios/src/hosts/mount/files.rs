@@ -24,7 +24,8 @@ impl Mount {
     /// Opens a file that was just looked up or created. Returns the attributes that the kernel receives.
     pub(in crate::hosts) fn open(&mut self, handle: u64, status: &FileStatus) -> Known {
         self.writes.step(|path| path.open(handle, status, path.room_epoch(), self.identity.clone(), true));
-        let (number, seen) = (status.node.0, self.nodes.seen(status.node.0, known(status)));
+        let number = status.node.0;
+        let seen = self.nodes.seen(status.node.0, known(status));
         self.nodes.opened(number);
         self.tell(number, seen, true)
     }
@@ -99,7 +100,9 @@ impl Mount {
         let (offset, length) = self.pages.entry(number).or_default().missing();
         let (overlay, version) = self.writes.step(|path| path.read(target, offset, length))?;
         let mut stored = Vec::new();
-        if let Some(version) = version.filter(|_| length > 0) {
+        if let Some(version) = version
+            && length > 0
+        {
             stored = match self.read_stored(number, version, offset, length as u32).await {
                 // The file's content has changed meanwhile.
                 Err(ClientError::Master(_) | ClientError::Stale(_)) => {
@@ -126,8 +129,8 @@ impl Mount {
             return Some(bytes.into());
         }
         let (directory, name) = self.nodes.place(number).filter(|_| Prefetcher::is_small(version.1))?;
-        let (entries, path) =
-            (self.nodes.known(directory)?.length, self.naming.directory(&self.nodes, directory)?);
+        let entries = self.nodes.known(directory)?.length;
+        let path = self.naming.directory(&self.nodes, directory)?;
         if let Prefetch::Start { after } =
             self.prefetcher.on_miss(now, Miss { directory, entries, name: &name })
         {
@@ -168,7 +171,8 @@ impl Mount {
 
     /// Releases a handle. An error means that its locks may still be held.
     pub(in crate::hosts) async fn release(&mut self, target: Target) -> Answer<()> {
-        let (freed, number) = (self.call(target, FileCall::Release).await, target.file.0);
+        let freed = self.call(target, FileCall::Release).await;
+        let number = target.file.0;
         if let Some(seen) = self.nodes.known(number) {
             self.with_written(number, seen);
         }

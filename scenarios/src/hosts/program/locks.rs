@@ -18,7 +18,8 @@ impl Hosts {
     /// first host's lock to expire without keep-alives.
     pub(super) async fn contend(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let is_granted = |all: &[Claim], id| all.iter().any(|claim| claim.handle == id && claim.is_granted);
-        let (other, world) = ((host + 1) % self.hosts.len(), self.cluster.world.clone());
+        let other = (host + 1) % self.hosts.len();
+        let world = self.cluster.world.clone();
         self.lock(host, handle).await?;
         let until = world.now() + Span::from_ms(self.cluster.shape.master.upload_expiry_ms + 1_000);
         if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_available(other)? {

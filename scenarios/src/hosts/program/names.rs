@@ -80,7 +80,8 @@ impl Hosts {
     /// Has another host rename a directory that a program has just entered, and then lists it from that
     /// program.
     async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
-        let (other, new) = ((host + 1) % self.hosts.len(), self.names[self.rng.below(3) as usize]);
+        let other = (host + 1) % self.hosts.len();
+        let new = self.names[self.rng.below(3) as usize];
         if !self.is_available(other)? || self.find(other, ROOT_NODE, name).await?.is_err() {
             return Ok(());
         }
@@ -136,7 +137,9 @@ impl Hosts {
 
     /// Opens a file, or enters a directory.
     pub(super) async fn open(&mut self, host: usize, status: &FileStatus) -> Result<(), String> {
-        let (number, tag, here) = (status.node.0, Tag::of(status), &mut self.hosts[host]);
+        let number = status.node.0;
+        let tag = Tag::of(status);
+        let here = &mut self.hosts[host];
         if status.directory {
             here.directories.push(Node { number, tag });
             here.directories.drain(..here.directories.len().saturating_sub(MAX_OPEN));
@@ -175,7 +178,8 @@ impl Hosts {
     async fn read_names(&mut self, host: usize, directory: Node) -> Result<(), String> {
         let (before, entries) = self.hosts[host].listing.take().unwrap_or_default();
         for status in entries {
-            let (told, tag) = (self.hosts[host].mount.listed(before, &status), Tag::of(&status));
+            let told = self.hosts[host].mount.listed(before, &status);
+            let tag = Tag::of(&status);
             if self.is_fresh(host, tag) && self.hosts[host].handles.iter().any(|handle| handle.tag == tag) {
                 self.learn(
                     host,

@@ -69,7 +69,8 @@ impl Hosts {
         let Some((maker, Some(directory))) = self.unpacked.take().filter(|_| self.rng.chance(3, 4)) else {
             return Ok(());
         };
-        let (host, world) = ((maker + 1) % self.hosts.len(), self.cluster.world.clone());
+        let host = (maker + 1) % self.hosts.len();
+        let world = self.cluster.world.clone();
         let name = self.names[self.rng.below(3) as usize];
         let mut looks_first = self.rng.chance(3, 4);
         while looks_first && world.now() < until && self.is_available(host)? {

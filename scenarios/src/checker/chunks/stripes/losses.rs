@@ -88,7 +88,9 @@ pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
     let mut stored = Vec::new();
     for number in 0..FILES {
         let put = Operation::put(&path(number), content(cluster, number), true, 65_536, storage);
-        stored.extend(matches!(perform(client, &put).await, Outcome::Stored { .. }).then_some(number));
+        if matches!(perform(client, &put).await, Outcome::Stored { .. }) {
+            stored.push(number);
+        }
     }
     stored
 }

@@ -49,7 +49,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         _ => {}
     });
-    let (violations, mut applied, mut before) = (violations.clone(), 0, BTreeMap::new());
+    let violations = violations.clone();
+    let mut applied = 0;
+    let mut before = BTreeMap::new();
     cluster.world.observe_master(move |_, master: &Master| {
         let catalog = master.catalog();
         if !catalog.has_cold() || catalog.applied() <= applied || catalog.adopted().is_some() {
@@ -93,8 +95,8 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         Vec::from_iter(chunks.iter().filter(|(_, chunk)| is(chunk)).map(|(id, _)| *id))
     };
     let role = |role| those(&|chunk| chunk.group.is_some_and(|(_, its)| its == role));
-    if let Some(chunk) =
-        [role(ShardRole::Dead), role(ShardRole::Leaving)].concat().first().filter(|_| cold.code.is_some())
+    if let Some(chunk) = [role(ShardRole::Dead), role(ShardRole::Leaving)].concat().first()
+        && cold.code.is_some()
     {
         return Err(format!("{chunk} is still retained in its stripe: {:?}", chunks[chunk]));
     }

@@ -144,7 +144,8 @@ impl Shrinking<'_> {
 
     /// Restarts one server after the other with a new rack, as an operator would.
     async fn rename_racks(&mut self, servers: &[String]) -> Result<(), String> {
-        let (world, count) = (&self.cluster.world, 1 + self.rng.below(4));
+        let world = &self.cluster.world;
+        let count = 1 + self.rng.below(4);
         for server in servers {
             let rack = format!("row{}", self.rng.below(count));
             world.note(format_args!("{server} moves to {rack}"));

@@ -19,10 +19,14 @@ const SET_ID_BITS: u16 = 0o6000;
 pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<String>> {
     let user = &acting(&cluster.clients[0], "guest");
     let mut allowed = Vec::new();
-    allowed.extend(keeps_set_id_bits(cluster).await?.then(|| "the set-ID bits after a write".to_owned()));
+    if keeps_set_id_bits(cluster).await? {
+        allowed.push("the set-ID bits after a write".to_owned());
+    }
     for request in [above_protected_tree(cluster, rng).await?, after_revocation(cluster).await?].concat() {
         let result = master(user, request.clone()).await.map(ClientResponse::Master);
-        allowed.extend((!is_denied(&result)).then(|| format!("{request:?}, which returns {result:?}")));
+        if !is_denied(&result) {
+            allowed.push(format!("{request:?}, which returns {result:?}"));
+        }
     }
     Ok(allowed)
 }
@@ -64,7 +68,8 @@ async fn after_revocation(cluster: &Cluster) -> Answer<Vec<R>> {
     let root = &cluster.clients[0];
     let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
     master(owner, R::Mkdir { path: SHARED.into(), parents: false, mode: 0o777 }).await?;
-    let (path, options) = (format!("{SHARED}/upload"), StorageOptions::default());
+    let path = format!("{SHARED}/upload");
+    let options = StorageOptions::default();
     let begun = master(user, R::BeginUpload { path, replace: false, mode: 0o644, options }).await?;
     let file = put(cluster, user, &format!("{SHARED}/file")).await?;
     master(owner, R::Chmod { path: SHARED.into(), mode: 0o700 }).await?;
@@ -88,7 +93,9 @@ async fn keeps_set_id_bits(cluster: &Cluster) -> Answer<bool> {
     let program = put(cluster, owner, path).await?;
     master(owner, R::Chmod { path: path.into(), mode: SET_ID_BITS | 0o777 }).await?;
     let edits = vec![FileEdit::Write { offset: 0, data: Bytes::from_static(b"changed") }];
-    let (file, storage, pack_key) = (program.node, (program.replication, 0), program.pack_key);
+    let file = program.node;
+    let storage = (program.replication, 0);
+    let pack_key = program.pack_key;
     user.call(ClientRequest::Edit { file, storage, pack_key, edits }).await?;
     Ok(status(owner, "StatFile", R::StatFile { file }).await?.mode & SET_ID_BITS != 0)
 }

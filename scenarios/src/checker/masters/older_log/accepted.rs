@@ -49,8 +49,16 @@ struct User<'a> {
 pub(super) async fn check(cluster: &Cluster, rng: Rng, ready_within: Span, violations: &Violations) {
     let storage = cluster.shape.storages.iter().min_by_key(|storage| storage.chunk_bytes);
     let storage = storage.copied().unwrap_or_default();
-    let (files, logs, deleted) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-    let mut user = User { cluster, rng, storage, next: FIRST, files, logs, deleted };
+
+    let mut user = User {
+        cluster,
+        rng,
+        storage,
+        next: FIRST,
+        files: BTreeMap::new(),
+        logs: BTreeSet::new(),
+        deleted: BTreeSet::new(),
+    };
     violations.add_err(NAME, user.run_scenario(ready_within).await);
 }
 
@@ -72,7 +80,9 @@ impl User<'_> {
         for path in &self.logs {
             before.insert(path.clone(), self.log(path).await?);
         }
-        let (copy, kept, logs) = (Copy::of(cluster), self.files.clone(), self.logs.clone());
+        let copy = Copy::of(cluster);
+        let kept = self.files.clone();
+        let logs = self.logs.clone();
         let uploading = cluster.catalog(|catalog| upload_chunks(catalog, first_chunk)).unwrap_or_default();
         for _ in 0..self.rng.below(10) {
             self.change().await;
