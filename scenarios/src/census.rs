@@ -16,7 +16,7 @@ use crate::profile::Profile;
 pub const CI: &[(Profile, u64, u64)] = &[
     (Profile::All, 1_000, 24),
     (Profile::Short, 1, 100),
-    (Profile::Kept, 1, 100),
+    (Profile::Regressions, 1, 100),
     (Profile::Cold, 1, 12),
     (Profile::Space, 4, 2),
 ];
@@ -24,18 +24,18 @@ pub const CI: &[(Profile, u64, u64)] = &[
 /// Requests and log records that CI's runs need not reach, each with the reason.
 pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Adopt", "only earlier releases wrote it; covered by `catalog::tests`"),
-    ("record.BorrowSnapshot", BORROWED),
+    ("record.BorrowSnapshot", ONLY_ATOMIC_COPY),
     ("record.ForgetServer", "a server must be offline for days; covered by `master::tests::service`"),
-    ("record.Invite", MEMBERS),
-    ("record.Join", MEMBERS),
-    ("record.Revoke", MEMBERS),
+    ("record.Invite", ALREADY_JOINED),
+    ("record.Join", ALREADY_JOINED),
+    ("record.Revoke", ALREADY_JOINED),
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
     ("record.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
     ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),
     ("record.Tell", "a clock must be correct for an hour; covered by `catalog::tests::members`"),
     ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
     ("request.AskCleaning", "only `cairn compact` sends it; covered by `cli::secure`"),
-    ("request.BorrowSnapshot", BORROWED),
+    ("request.BorrowSnapshot", ONLY_ATOMIC_COPY),
     (
         "request.CheckClass",
         "the storage class checker inspects the disks; covered by `master::tests::classes`",
@@ -44,26 +44,26 @@ pub const UNREACHED: &[(&str, &str)] = &[
         "request.FinishRestore",
         "few runs restore a backup with an open append log; covered by `master::tests::accepted`",
     ),
-    ("request.Invite", MEMBERS),
-    ("request.Join", MEMBERS),
+    ("request.Invite", ALREADY_JOINED),
+    ("request.Join", ALREADY_JOINED),
     ("request.ListClasses", "the storage class checker reads the catalog directly"),
-    ("request.ListMembers", MEMBERS),
+    ("request.ListMembers", ALREADY_JOINED),
     (
         "request.RecoverLog",
         "few runs lose two replicas of one open chunk; covered by `directed::lost_quorum`",
     ),
     ("request.RemoveMaster", "few runs remove a master"),
-    ("request.Revoke", MEMBERS),
+    ("request.Revoke", ALREADY_JOINED),
     ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
 ];
-const BORROWED: &str =
+const ONLY_ATOMIC_COPY: &str =
     "only `cairn cp --at-once` sends it; covered by `catalog::tests::restores` and `cli::snapshots`";
-const MEMBERS: &str = "simulated principals have already joined; covered by `cli::invitations`";
+const ALREADY_JOINED: &str = "simulated principals have already joined; covered by `cli::invitations`";
 
-static USED: Mutex<BTreeMap<(&str, &str), u64>> = Mutex::new(BTreeMap::new());
+static USE_COUNTS: Mutex<BTreeMap<(&str, &str), u64>> = Mutex::new(BTreeMap::new());
 
-fn count(what: &'static str, name: &'static str) {
-    *USED.lock().unwrap_or_else(PoisonError::into_inner).entry((what, name)).or_default() += 1;
+fn count(category: &'static str, name: &'static str) {
+    *USE_COUNTS.lock().unwrap_or_else(PoisonError::into_inner).entry((category, name)).or_default() += 1;
 }
 
 /// Counts the requests that are sent to masters.
@@ -77,16 +77,17 @@ pub(crate) fn watch(cluster: &Cluster) {
 
 /// Counts a record of a master's log.
 pub(crate) fn record(op: u8) {
-    if let Some(place) = Command::OPS.iter().position(|its| *its == op) {
-        count("record", Command::NAMES[place]);
+    if let Some(index) = Command::OPS.iter().position(|known_op| *known_op == op) {
+        count("record", Command::NAMES[index]);
     }
 }
 
 /// Returns the use count of every request, record and coverage mark, by name.
-pub fn all() -> BTreeMap<String, u64> {
-    let used = USED.lock().unwrap_or_else(PoisonError::into_inner);
+pub fn use_counts() -> BTreeMap<String, u64> {
+    let used = USE_COUNTS.lock().unwrap_or_else(PoisonError::into_inner);
     let kinds = [("request", MasterRequest::NAMES), ("record", Command::NAMES)];
-    let kinds = kinds.into_iter().flat_map(|(what, names)| names.iter().map(move |name| (what, *name)));
+    let kinds =
+        kinds.into_iter().flat_map(|(category, names)| names.iter().map(move |name| (category, *name)));
     let counts = kinds.map(|kind| (format!("{}.{}", kind.0, kind.1), used.get(&kind).copied().unwrap_or(0)));
     let marks = coverage::COVERAGE_MARKS.iter().zip(&coverage::COUNTS);
     let marks = marks.map(|(name, count)| ((*name).to_owned(), count.load(Ordering::Relaxed)));
@@ -95,12 +96,12 @@ pub fn all() -> BTreeMap<String, u64> {
 
 /// Returns why runs need not use a request or a log record.
 pub fn reason_for_missing(name: &str) -> Option<&'static str> {
-    UNREACHED.iter().find(|(excused, _)| *excused == name).map(|(_, why)| *why)
+    UNREACHED.iter().find(|(exempt_name, _)| *exempt_name == name).map(|(_, reason)| *reason)
 }
 
-/// Returns the names in `all` that were never used and have no directed test.
-pub fn missed(all: &BTreeMap<String, u64>) -> Vec<&str> {
+/// Returns the names in `use_counts` that were never used and have no directed test.
+pub fn missed(use_counts: &BTreeMap<String, u64>) -> Vec<&str> {
     let is_missed =
         |(name, count): &(&String, &u64)| **count == 0 && !coverage::DIRECTED.contains(&name.as_str());
-    all.iter().filter(is_missed).map(|(name, _)| name.as_str()).collect()
+    use_counts.iter().filter(is_missed).map(|(name, _)| name.as_str()).collect()
 }

@@ -19,11 +19,11 @@ use runtime_sim::{ClientHandle, DiskFaults, Link, Members, Options, ProcessParam
 
 pub(crate) use self::exemptions::Exemptions;
 pub use self::files::*;
-use crate::checker::changes::Changes;
+use crate::checker::changes::ServerChanges;
 use crate::checker::classes::RequestedClasses;
-use crate::checker::committed::Decided;
+use crate::checker::committed::CommittedLog;
 use crate::checker::health;
-use crate::masters::{found, is_master, master_name};
+use crate::masters::{is_master, master_name, start_masters};
 use crate::nemesis::Injected;
 use crate::shape::{ServerShape, Shape};
 
@@ -52,18 +52,18 @@ pub struct Cluster {
     pub clients: Vec<ClientHandle>,
     pub(crate) link: Link,
     /// Change tracking for the chunkserver checkers.
-    pub(crate) changes: Changes,
+    pub(crate) changes: ServerChanges,
     /// What the Raft group has committed.
-    pub(crate) decided: Decided,
+    pub(crate) committed_log: CommittedLog,
     /// The storage classes that operators have requested.
-    pub(crate) said: RequestedClasses,
+    pub(crate) requested_classes: RequestedClasses,
     pub(crate) injected: Injected,
     pub(crate) exemptions: Exemptions,
-    memory: Arc<Mutex<Memory>>,
+    shared: Arc<Mutex<SharedState>>,
 }
 
 #[derive(Default)]
-struct Memory {
+struct SharedState {
     /// The racks of the servers that joined later.
     joined: Vec<String>,
     /// Clients that serve mounts.
@@ -92,11 +92,11 @@ pub fn options(shape: &Shape) -> Options {
 
 /// Returns the medium of every chunkserver volume.
 fn media(shape: &Shape) -> BTreeMap<(String, u16), Medium> {
-    let of = |(i, server): (usize, &ServerShape)| {
+    let volume_media = |(i, server): (usize, &ServerShape)| {
         let media: Vec<Medium> = server.media.clone();
         (0..).zip(media).map(move |(volume, medium)| ((server_name(i), volume), medium))
     };
-    shape.servers.iter().enumerate().flat_map(of).collect()
+    shape.servers.iter().enumerate().flat_map(volume_media).collect()
 }
 
 /// Returns the behavior of a shape's disks while no fault is active.
@@ -111,7 +111,7 @@ fn link(shape: &Shape) -> Link {
 impl Cluster {
     /// Starts the masters, chunkservers and clients, without waiting until they are ready.
     pub async fn start(world: &World, shape: &Shape) -> Cluster {
-        found(world, shape, &shape.master).await;
+        start_masters(world, shape, &shape.master).await;
         let masters: Vec<String> = (0..shape.masters).map(master_name).collect();
         for (i, server) in shape.servers.iter().enumerate() {
             let config = shape.chunkserver.clone();
@@ -119,20 +119,20 @@ impl Cluster {
         }
         let client = |i| world.start_client(&client_name(i), shape.client.clone(), root(), &masters);
         let clients = (0..shape.clients).map(client).collect();
-        let memory = Arc::new(Mutex::new(Memory::default()));
-        roles::watch_grants(world, memory.clone());
-        master_history::watch_removed_segments(world, memory.clone());
+        let shared = Arc::new(Mutex::new(SharedState::default()));
+        roles::watch_grants(world, shared.clone());
+        master_history::watch_removed_segments(world, shared.clone());
         Cluster {
             world: world.clone(),
             shape: Arc::new(shape.clone()),
             clients,
             link: link(shape),
-            changes: Changes::watch(world),
-            decided: Decided::default(),
-            said: RequestedClasses::default(),
+            changes: ServerChanges::watch(world),
+            committed_log: CommittedLog::default(),
+            requested_classes: RequestedClasses::default(),
             injected: Injected::default(),
             exemptions: Exemptions::default(),
-            memory,
+            shared,
         }
     }
 
@@ -171,27 +171,27 @@ impl Cluster {
 
     /// Returns the number of chunkservers that were ever started.
     pub(crate) fn started_servers(&self) -> usize {
-        self.shape.servers.len() + lock(&self.memory).joined.len()
+        self.shape.servers.len() + lock(&self.shared).joined.len()
     }
 
     /// Starts another chunkserver, with one blank volume.
     pub fn add_server(&self, rack: &str) {
         let i = self.started_servers();
-        lock(&self.memory).joined.push(rack.to_owned());
+        lock(&self.shared).joined.push(rack.to_owned());
         let config = self.shape.chunkserver.clone();
         self.world.start_chunkserver(&server_name(i), rack, 1, config, &self.masters());
     }
 
     /// Builds the state machine that a chunkserver would have if it started now with `config`.
-    pub(crate) fn process(
+    pub(crate) fn new_chunkserver(
         &self,
         name: &str,
-        birth: &ProcessParams,
+        params: &ProcessParams,
         config: &ChunkserverConfig,
     ) -> Chunkserver {
         let masters = self.masters().iter().map(|name| Address::new(name)).collect();
         let config = config.clone();
-        Chunkserver::new(birth.chunkserver("", self.volumes(name), config, masters))
+        Chunkserver::new(params.chunkserver("", self.volumes(name), config, masters))
     }
 
     /// Starts a client for an unprivileged user. No fault targets it.
@@ -207,14 +207,14 @@ impl Cluster {
 
     /// Starts a client for a mount. Partitions and faults that affect all nodes affect it too.
     pub(crate) fn start_host(&self, name: &str, identity: Identity) -> ClientHandle {
-        lock(&self.memory).hosts.push(name.to_owned());
+        lock(&self.shared).hosts.push(name.to_owned());
         self.world.start_client(name, self.shape.client.clone(), identity, &self.masters())
     }
 
     /// Names of the chunkservers in a rack.
     pub fn servers_of_rack(&self, rack: &str) -> Vec<String> {
         let servers = self.server_racks().into_iter();
-        servers.filter(|(_, its)| its == rack).map(|(server, _)| server).collect()
+        servers.filter(|(_, server_rack)| server_rack == rack).map(|(server, _)| server).collect()
     }
 
     /// The racks that have chunkservers now.
@@ -225,7 +225,7 @@ impl Cluster {
     /// Each chunkserver that is not lost, with its current rack.
     pub(crate) fn server_racks(&self) -> Vec<(String, String)> {
         let first = self.shape.servers.iter().map(|server| server.rack.clone());
-        let initial: Vec<String> = first.chain(lock(&self.memory).joined.iter().cloned()).collect();
+        let initial: Vec<String> = first.chain(lock(&self.shared).joined.iter().cloned()).collect();
         let servers =
             self.all_server_names().into_iter().zip(initial).filter(|(name, _)| !self.is_lost(name));
         let current = |(name, rack): (String, String)| {
@@ -237,13 +237,13 @@ impl Cluster {
 
     /// Returns the rack that one of the initial servers started in.
     pub(crate) fn rack_of(&self, server: &str) -> Option<&str> {
-        let place = self.shape.servers.iter().enumerate().find(|(i, _)| server_name(*i) == server);
-        place.map(|(_, shape)| shape.rack.as_str())
+        let entry = self.shape.servers.iter().enumerate().find(|(i, _)| server_name(*i) == server);
+        entry.map(|(_, shape)| shape.rack.as_str())
     }
 
     /// Names of all nodes: the masters, then chunkservers, then clients.
     pub fn node_names(&self) -> Vec<String> {
-        let clients = (0..self.shape.clients).map(client_name).chain(lock(&self.memory).hosts.clone());
+        let clients = (0..self.shape.clients).map(client_name).chain(lock(&self.shared).hosts.clone());
         self.masters().into_iter().chain(self.server_names()).chain(clients).collect()
     }
 

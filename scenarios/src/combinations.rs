@@ -69,12 +69,12 @@ impl Combinations {
             let possible: Vec<&str> =
                 all_faults().into_iter().filter(|fault| is_possible(feature, fault)).collect();
             gaps.pairs += possible.len();
-            let Some(seen) = self.0.get(&feature) else {
+            let Some(injected) = self.0.get(&feature) else {
                 gaps.unused_features.push(name);
                 continue;
             };
             let (combined, mut missing): (Vec<&str>, _) =
-                possible.into_iter().partition(|fault| seen.contains(*fault));
+                possible.into_iter().partition(|fault| injected.contains(*fault));
             gaps.combined += combined.len();
             missing.retain(is_injected);
             if !missing.is_empty() {
@@ -133,7 +133,10 @@ mod tests {
             for fault in plan.injections.iter().filter_map(|injection| injection.fault.counted_as()) {
                 assert!(all.contains(fault.as_str()), "{fault}");
                 let is_expected = features.iter().all(|feature| is_possible(*feature, &fault));
-                assert!(is_expected || profile == Profile::Kept, "{fault} in seed {seed} of {profile}");
+                assert!(
+                    is_expected || profile == Profile::Regressions,
+                    "{fault} in seed {seed} of {profile}"
+                );
             }
         }
     }

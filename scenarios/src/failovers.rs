@@ -41,11 +41,11 @@ impl Death {
     pub const EACH: [Death; 5] =
         [Death::Process, Death::Machine, Death::Disk, Death::Servers, Death::Clients];
 
-    fn injection(self, cluster: &Cluster, leader: &str) {
+    fn inject(self, cluster: &Cluster, leader: &str) {
         let world = &cluster.world;
         let cut = |kind: &str| {
-            let all = cluster.node_names();
-            let others: Vec<String> = all.into_iter().filter(|node| node.starts_with(kind)).collect();
+            let nodes = cluster.node_names();
+            let others: Vec<String> = nodes.into_iter().filter(|node| node.starts_with(kind)).collect();
             world.partition(&[leader.to_owned()], &others);
         };
         match self {
@@ -100,16 +100,16 @@ pub fn measure(masters: usize, death: Death, deaths: u64, jobs: usize) -> Result
         let shape = Shape { masters, ..Shape::default() };
         let count = FAILURES_PER_RUN.min(deaths - seed * FAILURES_PER_RUN);
         let options = cluster::options(&shape);
-        let told =
+        let outcome =
             runtime_sim::run(seed, options, async move |world| gaps(&world, &shape, death, count).await);
-        let gaps = told.result.map_err(|failure| format!("world {seed}: {failure}"))?;
+        let gaps = outcome.result.map_err(|failure| format!("world {seed}: {failure}"))?;
         gaps.map_err(|text| format!("world {seed}: {text}"))
     };
     let worlds = parallel::each(0..deaths.div_ceil(FAILURES_PER_RUN), jobs, world);
     let mut gaps = worlds.into_iter().collect::<Result<Vec<_>, String>>()?.concat();
     gaps.sort_unstable();
-    let at = |part: usize| gaps.get((gaps.len() * part / 100).min(gaps.len().saturating_sub(1)));
-    let ms = |part| at(part).copied().unwrap_or_default().as_ms();
+    let at = |percentile: usize| gaps.get((gaps.len() * percentile / 100).min(gaps.len().saturating_sub(1)));
+    let ms = |percentile| at(percentile).copied().unwrap_or_default().as_ms();
     Ok(Gaps { death, deaths: gaps.len(), median_ms: ms(50), p99_ms: ms(99), longest_ms: ms(100) })
 }
 
@@ -123,10 +123,10 @@ async fn gaps(world: &World, shape: &Shape, death: Death, count: u64) -> Result<
     for round in 0..count {
         world.sleep(Span(PAUSE.0 + rng.below(PAUSE.0))).await;
         let leader = cluster.leader();
-        let died = world.now();
-        death.injection(&cluster, &leader);
+        let failed_at = world.now();
+        death.inject(&cluster, &leader);
         while death == Death::Servers && cluster.leader() == leader {
-            if world.now().since(died) > FAILOVER_TIMEOUT {
+            if world.now().since(failed_at) > FAILOVER_TIMEOUT {
                 return Err(format!("{leader} is still the leader after 60 s without chunkservers"));
             }
             world.sleep(Span::from_ms(10)).await;
@@ -134,7 +134,7 @@ async fn gaps(world: &World, shape: &Shape, death: Death, count: u64) -> Result<
         let path = format!("/after-{round}");
         let change = MasterRequest::Mkdir { path, parents: false, mode: 0o755 };
         master(&cluster.clients[0], change).await.map_err(|error| format!("failure {round}: {error}"))?;
-        gaps.push(world.now().since(died));
+        gaps.push(world.now().since(failed_at));
         death.undo(&cluster, &leader);
     }
     Ok(gaps)

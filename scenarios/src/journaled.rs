@@ -51,16 +51,16 @@ fn overlay(range: Range<u64>, base: &[u8], pieces: impl Iterator<Item = (u64, Ve
 /// Returns the bytes of a chunk that a journal contains, with their offsets
 /// (`docs/internals/on-disk-format.md#journals`, op 9).
 fn logged_bytes(journal: &[u8], chunk: ChunkId) -> Vec<(u64, Vec<u8>)> {
-    let mut found = Vec::new();
-    let Some(mut scan) = scan(journal) else { return found };
+    let mut pieces = Vec::new();
+    let Some(mut scan) = scan(journal) else { return pieces };
     while let Some((_, op, payload)) = scan.next_record() {
         // Variant, chunk, version, offset, length.
         let number = |at: usize| payload[at..at + 8].try_into().map(u64::from_le_bytes).unwrap_or_default();
         if op == 9 && number(4) == chunk.0 {
-            found.push((number(16), payload[32..].to_vec()));
+            pieces.push((number(16), payload[32..].to_vec()));
         }
     }
-    found
+    pieces
 }
 
 #[cfg(test)]
@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn later_pieces_win_and_are_clipped_to_the_range() {
-        let found = overlaid("ab", &[(14, "efg"), (8, "xxA"), (12, "cdE"), (20, "x")]);
-        assert_eq!(found.as_deref(), Some(&b"AbcdEf"[..]));
+        let bytes = overlaid("ab", &[(14, "efg"), (8, "xxA"), (12, "cdE"), (20, "x")]);
+        assert_eq!(bytes.as_deref(), Some(&b"AbcdEf"[..]));
     }
 
     #[test]

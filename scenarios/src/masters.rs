@@ -19,7 +19,7 @@ use crate::workload::perform::master;
 const ABANDONED_RUN_TIME: Span = Span::from_ms(5_000);
 const OPERATOR_POLL_INTERVAL: Span = Span::from_ms(500);
 /// Attempts to add a master. The leader may not be ready for that at first.
-const TRIES: usize = 20;
+const MAX_ADD_ATTEMPTS: usize = 20;
 
 /// Records of a log by their index: op and payload.
 pub(crate) type Records = BTreeMap<u64, (u8, Vec<u8>)>;
@@ -42,7 +42,7 @@ pub(crate) fn is_master(node: &str) -> bool {
 }
 
 /// Starts a shape's masters. The first one creates the cluster and adds the others.
-pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
+pub(crate) async fn start_masters(world: &World, shape: &Shape, config: &MasterConfig) {
     let count = shape.masters;
     world.start_master(MASTER, config.clone());
     if count == 1 {
@@ -83,14 +83,14 @@ pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
     while cluster.is_restore_undecided() {
         cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
     }
-    let (world, given_up) = (&cluster.world, cluster.take_abandoned_masters());
-    for name in &given_up {
+    let (world, abandoned) = (&cluster.world, cluster.take_abandoned_masters());
+    for name in &abandoned {
         world.kill_and_wipe(name, 0);
         world.restart(name);
     }
-    for name in &given_up {
+    for name in &abandoned {
         let request = MasterRequest::AddMaster { address: Address::new(name), votes: true };
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ADD_ATTEMPTS {
             if master(client, request.clone()).await.is_ok() {
                 break;
             }
@@ -118,7 +118,7 @@ pub(crate) fn remaining_restore_steps(cluster: &Cluster) -> Vec<MasterRequest> {
         catalog.tails_after(FileId(0)).find(|(_, tail)| catalog.predates_accepted_backup(*tail))?;
         let lost = catalog
             .places()
-            .filter(|(id, place)| cluster.is_lost(&place.address.0) && !catalog.is_draining(*id));
+            .filter(|(id, location)| cluster.is_lost(&location.address.0) && !catalog.is_draining(*id));
         let drains = lost.map(|(server, _)| MasterRequest::Drain { server, draining: true });
         let finish = (!leader.is_restore_finished()).then_some(MasterRequest::FinishRestore);
         Some(drains.chain(finish).collect::<Vec<_>>())
@@ -134,36 +134,36 @@ impl Cluster {
 
     /// Returns the current leader, or the first master while there is none.
     pub fn leader(&self) -> String {
-        self.leads().unwrap_or_else(|| MASTER.to_owned())
+        self.current_leader().unwrap_or_else(|| MASTER.to_owned())
     }
 
     /// Returns the current leader, ignoring a deposed leader that has not noticed yet. Abandoned masters may still
     /// elect a leader, which serves no request once it hears of the accepted one.
-    fn leads(&self) -> Option<String> {
+    fn current_leader(&self) -> Option<String> {
         if self.shape.masters == 1 {
             return Some(MASTER.to_owned());
         }
         let term =
             |master: &Master| (master.is_ready() && master.standing().leads).then(|| master.standing().term);
-        let all = self.masters().into_iter();
+        let names = self.masters().into_iter();
         let rank = |name: String| Some((self.inspect_master(&name, term)??, name));
-        let leads = all.filter_map(rank).max_by_key(|(term, name)| (!self.is_abandoned(name), *term));
+        let leads = names.filter_map(rank).max_by_key(|(term, name)| (!self.is_abandoned(name), *term));
         leads.map(|(_, name)| name)
     }
 
     /// Inspects the leader between two inputs. Returns `None` while there is no leader.
-    pub fn master<R>(&self, look: impl FnOnce(&Master) -> R) -> Option<R> {
-        self.inspect_master(&self.leads()?, look)
+    pub fn master<R>(&self, inspect: impl FnOnce(&Master) -> R) -> Option<R> {
+        self.inspect_master(&self.current_leader()?, inspect)
     }
 
     /// Inspects the leader's catalog.
-    pub(crate) fn catalog<R>(&self, look: impl FnOnce(&Catalog) -> R) -> Option<R> {
-        self.master(|master| look(master.catalog()))
+    pub(crate) fn catalog<R>(&self, inspect: impl FnOnce(&Catalog) -> R) -> Option<R> {
+        self.master(|master| inspect(master.catalog()))
     }
 
     /// Inspects a master between two inputs. Returns `None` while it is down.
-    pub fn inspect_master<R>(&self, name: &str, look: impl FnOnce(&Master) -> R) -> Option<R> {
-        self.world.inspect(name, look)
+    pub fn inspect_master<R>(&self, name: &str, inspect: impl FnOnce(&Master) -> R) -> Option<R> {
+        self.world.inspect(name, inspect)
     }
 
     /// Returns a master's whole durable operation log, including the records that a checkpoint has made
@@ -198,7 +198,7 @@ pub(crate) fn read_segments(world: &World, master: &str, segments: &[(String, u6
 /// Returns the records up to `last` that precede the first gap. Corruption hides the rest of a segment, and a
 /// catalog cannot apply records that depend on missing ones.
 pub(crate) fn replayable(mut records: Records, last: u64) -> Records {
-    let count = records.keys().zip(1..=last).take_while(|(index, due)| *index == due).count();
+    let count = records.keys().zip(1..=last).take_while(|(index, expected)| *index == expected).count();
     records.split_off(&(count as u64 + 1));
     records
 }

@@ -16,7 +16,7 @@ const PURGE_DELAY: c_int = 15;
 /// 20% more inputs per CPU second. A purge delay would not work, because the allocator also reads madsim's
 /// clock.
 #[allow(unsafe_code, reason = "allocator options can be set only by this call or the environment")]
-pub(crate) fn keep() {
+pub(crate) fn retain_between_runs() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         for (option, value) in [(PURGE_DELAY, -1), (mi_option_large_os_pages, 1)] {

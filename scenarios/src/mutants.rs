@@ -32,17 +32,18 @@ pub struct Catch {
 
 /// Runs up to `seeds` seeds in sequence until one detects the mutant. A run that also fails without the
 /// mutant does not count. If a profile is passed, it replaces the mutant's own and is the only one used.
-pub fn hunt(defect: Defect, chaos: Option<Profile>, first: u64, seeds: u64) -> Verdict {
-    let own = chaos.unwrap_or_else(|| defect.profile());
+pub fn find_detecting_seed(defect: Defect, only_profile: Option<Profile>, first: u64, seeds: u64) -> Verdict {
+    let own_profile = only_profile.unwrap_or_else(|| defect.profile());
     let mut verdict = Verdict { defect: defect.name().into(), caught: None, runs: 0 };
     // Use half of the seeds for the mutant's own profile and the rest for `all`, except that `all` hardly
     // ever hits what only regression plans expose.
-    let one_kind = matches!(own, Profile::All | Profile::Kept) || chaos.is_some();
-    let own_seeds = if one_kind { seeds } else { seeds.div_ceil(2) };
-    let chaos_runs = (first..first + own_seeds)
-        .map(|seed| (own, seed))
+    let is_single_profile =
+        matches!(own_profile, Profile::All | Profile::Regressions) || only_profile.is_some();
+    let own_seeds = if is_single_profile { seeds } else { seeds.div_ceil(2) };
+    let runs = (first..first + own_seeds)
+        .map(|seed| (own_profile, seed))
         .chain((first..first + seeds - own_seeds).map(|seed| (Profile::All, seed)));
-    for (profile, seed) in chaos_runs {
+    for (profile, seed) in runs {
         let plan = Plan::draw(seed, profile);
         let report = run(&plan, Some(defect), TraceMode::Off);
         verdict.runs += 1;
@@ -60,14 +61,14 @@ pub fn hunt(defect: Defect, chaos: Option<Profile>, first: u64, seeds: u64) -> V
 /// of the mutants, and depend neither on the number of jobs nor on each other.
 pub fn test_all_mutants(
     defects: &[Defect],
-    chaos: Option<Profile>,
+    only_profile: Option<Profile>,
     first: u64,
     seeds: u64,
     jobs: usize,
     progress: impl Fn(&Verdict) + Sync,
 ) -> Vec<Verdict> {
     parallel::each(defects, jobs, |defect| {
-        let verdict = hunt(*defect, chaos, first, seeds);
+        let verdict = find_detecting_seed(*defect, only_profile, first, seeds);
         progress(&verdict);
         verdict
     })
@@ -87,8 +88,8 @@ mod tests {
     #[test]
     fn verdicts_do_not_depend_on_the_number_of_jobs() {
         let defects = ["read-off-by-one", "rename-keeps-source"].map(|name| Defect::by_name(name).unwrap());
-        let alone = test_all_mutants(&defects, None, 1, 4, 1, |_| {});
-        assert_eq!(alone, test_all_mutants(&defects, None, 1, 4, 2, |_| {}));
-        assert!(alone.iter().all(|verdict| verdict.caught.is_some()), "{alone:?}");
+        let sequential = test_all_mutants(&defects, None, 1, 4, 1, |_| {});
+        assert_eq!(sequential, test_all_mutants(&defects, None, 1, 4, 2, |_| {}));
+        assert!(sequential.iter().all(|verdict| verdict.caught.is_some()), "{sequential:?}");
     }
 }

@@ -50,10 +50,13 @@ pub(crate) async fn restore_write_quorum(cluster: &Cluster) {
     // Writers without storage options need the default quorum of two.
     let needed = cluster.shape.storages.iter().map(|storage| usize::from(storage.quorum)).fold(2, usize::max);
     let draining = cluster.catalog(|catalog| {
-        let present = catalog.places().filter(|(_, place)| !cluster.is_lost(&place.address.0));
+        let present = catalog.places().filter(|(_, location)| !cluster.is_lost(&location.address.0));
         present.map(|(server, _)| server).filter(|server| catalog.is_draining(*server)).collect::<Vec<_>>()
     });
-    for server in draining.filter(|all| cluster.server_count() < needed + all.len()).unwrap_or_default() {
+    for server in draining
+        .filter(|draining_servers| cluster.server_count() < needed + draining_servers.len())
+        .unwrap_or_default()
+    {
         // If the request fails, the checkers report what the drain blocks.
         let _ = master(client, MasterRequest::Drain { server, draining: false }).await;
     }

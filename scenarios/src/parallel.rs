@@ -15,7 +15,7 @@ pub(crate) fn each<T, R: Send>(
 ) -> Vec<R> {
     let items = &Mutex::new(items.into_iter().enumerate());
     let work = &work;
-    let mut done: Vec<(usize, R)> = std::thread::scope(|scope| {
+    let mut results: Vec<(usize, R)> = std::thread::scope(|scope| {
         let take = || {
             let (i, item) = lock(items).next()?;
             Some((i, work(item)))
@@ -25,6 +25,6 @@ pub(crate) fn each<T, R: Send>(
             .collect();
         workers.into_iter().flat_map(|worker| worker.join().expect("work does not panic")).collect()
     });
-    done.sort_by_key(|(i, _)| *i);
-    done.into_iter().map(|(_, result)| result).collect()
+    results.sort_by_key(|(i, _)| *i);
+    results.into_iter().map(|(_, result)| result).collect()
 }

@@ -23,20 +23,24 @@ impl<T: Default> PerNode<T> {
     /// Returns a node's value, inserting the default if there is none.
     pub(crate) fn of(&mut self, node: &str) -> &mut T {
         let address = node.as_ptr() as usize;
-        let is_it = |kept: &Slot<T>| kept.address == address && kept.node == node;
-        let at = self.0.iter().position(is_it).or_else(|| self.0.iter().position(|kept| kept.node == node));
+        let is_same_address = |slot: &Slot<T>| slot.address == address && slot.node == node;
+        let at = self
+            .0
+            .iter()
+            .position(is_same_address)
+            .or_else(|| self.0.iter().position(|slot| slot.node == node));
         let at = at.unwrap_or_else(|| {
             self.0.push(Slot { node: node.to_owned(), address, value: T::default() });
             self.0.len() - 1
         });
-        let kept = &mut self.0[at];
-        kept.address = address;
-        &mut kept.value
+        let slot = &mut self.0[at];
+        slot.address = address;
+        &mut slot.value
     }
 
     /// Returns a node's value, if any.
     pub(crate) fn get(&self, node: &str) -> Option<&T> {
-        self.0.iter().find(|kept| kept.node == node).map(|kept| &kept.value)
+        self.0.iter().find(|slot| slot.node == node).map(|slot| &slot.value)
     }
 }
 

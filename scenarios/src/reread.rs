@@ -7,7 +7,7 @@ use cairn_core::log::{FileHeader, HEADER_BYTES, MAX_RECORD, OP_BATCH, RECORD_OVE
 const BATCH_HEADERS: [[u8; 5]; 2] = [[OP_BATCH, 16, 0, 0, 0], [OP_BATCH, 24, 0, 0, 0]];
 
 fn begins_batch(rest: &[u8]) -> bool {
-    BATCH_HEADERS.iter().any(|group| rest.starts_with(group))
+    BATCH_HEADERS.iter().any(|batch| rest.starts_with(batch))
 }
 
 /// How an uncorrupted file ends.
@@ -23,19 +23,19 @@ pub(crate) struct Ending {
 pub(crate) fn ending(file: &[u8]) -> Option<Ending> {
     FileHeader::decode(file).ok()?;
     let records = records(file);
-    let bad = records.last().map_or(HEADER_BYTES as usize, |(_, end)| *end);
-    let is_marked = records.last().map_or(bad == file.len(), |(at, _)| file[*at] == OP_BATCH);
-    let rest = file.get(bad..)?;
-    let mut later = groups(file, bad + 1).peekable();
+    let valid_end = records.last().map_or(HEADER_BYTES as usize, |(_, end)| *end);
+    let is_marked = records.last().map_or(valid_end == file.len(), |(at, _)| file[*at] == OP_BATCH);
+    let rest = file.get(valid_end..)?;
+    let mut later = durable_ends(file, valid_end + 1).peekable();
     let is_holed = later.peek().is_some() || length(rest).is_some_and(|length| length <= rest.len());
-    let was_durable = later.any(|durable_end| durable_end > bad as u64);
+    let was_durable = later.any(|durable_end| durable_end > valid_end as u64);
     (!was_durable).then_some(Ending { is_marked, is_holed })
 }
 
 /// Returns the offset up to which the file's batch headers declare it durable. Corruption before it is
 /// distinguishable from a torn write.
 pub(crate) fn declared_durable_end(file: &[u8]) -> u64 {
-    groups(file, HEADER_BYTES as usize).max().unwrap_or(0)
+    durable_ends(file, HEADER_BYTES as usize).max().unwrap_or(0)
 }
 
 /// Returns the start and end of each valid record, up to the first invalid one.
@@ -50,10 +50,10 @@ pub(crate) fn records(file: &[u8]) -> Vec<(usize, usize)> {
 }
 
 /// Returns the durable ends declared by valid batch headers at any offset from `from` on.
-fn groups(file: &[u8], from: usize) -> impl Iterator<Item = u64> {
+fn durable_ends(file: &[u8], from: usize) -> impl Iterator<Item = u64> {
     (from..file.len()).filter(|at| begins_batch(&file[*at..]) && record(file, *at).is_some()).map(|at| {
-        let named = file[at + BATCH_HEADERS[0].len()..].first_chunk().copied();
-        u64::from_le_bytes(named.unwrap_or_default())
+        let bytes = file[at + BATCH_HEADERS[0].len()..].first_chunk().copied();
+        u64::from_le_bytes(bytes.unwrap_or_default())
     })
 }
 
@@ -71,8 +71,8 @@ fn record(file: &[u8], at: usize) -> Option<usize> {
 /// if the header is incomplete.
 fn length(rest: &[u8]) -> Option<usize> {
     let payload = u32::from_le_bytes(*rest.get(1..)?.first_chunk()?) as usize;
-    let is_one = payload <= MAX_RECORD && (rest[0] != OP_BATCH || begins_batch(rest));
-    Some(if is_one { payload + RECORD_OVERHEAD } else { 0 })
+    let is_valid = payload <= MAX_RECORD && (rest[0] != OP_BATCH || begins_batch(rest));
+    Some(if is_valid { payload + RECORD_OVERHEAD } else { 0 })
 }
 
 #[cfg(test)]
@@ -87,14 +87,14 @@ mod tests {
         let mut file = FileHeader { kind: LogKind::Journal, owner: 7, first_index: 1 }.encode().to_vec();
         for (first_index, records) in [(1, 2), (3, 1), (4, 3), (7, 0)] {
             let end = file.len() as u64;
-            let mut group = match first_index {
+            let mut batch = match first_index {
                 4 => BatchWriter::deciding(end, end, first_index, 3),
                 _ => BatchWriter::new(end, end, first_index),
             };
             for record in 0..records {
-                group.push(1 + record, &[record; 9]);
+                batch.push(1 + record, &[record; 9]);
             }
-            file.extend(group.finish());
+            file.extend(batch.finish());
         }
         file
     }
@@ -115,11 +115,11 @@ mod tests {
             assert_eq!(ending(&whole[..end]), scanned(&whole[..end]), "cut at {end}");
         }
         for bit in 0..whole.len() * 8 {
-            let mut rotten = whole.clone();
-            rotten[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(ending(&rotten), scanned(&rotten), "bit {bit}");
+            let mut corrupted = whole.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(ending(&corrupted), scanned(&corrupted), "bit {bit}");
             assert_eq!(
-                ending(&rotten).is_none(),
+                ending(&corrupted).is_none(),
                 (bit as u64) < declared_durable_end(&whole) * 8,
                 "bit {bit}"
             );

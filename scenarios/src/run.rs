@@ -11,7 +11,7 @@ use cairn_core::time::Span;
 use runtime_sim::{TraceMode, World};
 
 pub use self::report::{Figures, Report};
-use self::users::{Files, Watched, user};
+use self::users::{Models, UserContext, user};
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
     self, bounds, classes, committed, compaction, convergence, drain, early_deletion, end_marker,
@@ -51,36 +51,45 @@ pub fn run_watched(
     trace: TraceMode,
     watch: impl FnOnce(&Cluster) + Send + 'static,
 ) -> Report {
-    memory::keep();
+    memory::retain_between_runs();
     let options = runtime_sim::Options { trace, ..cluster::options(&plan.shape) };
-    let told = plan.clone();
+    let result = plan.clone();
     let violations = Violations::default();
-    let found = violations.clone();
+    let violations_handle = violations.clone();
     let (injected, exemptions) = (Injected::default(), Exemptions::default());
     let injected_handle = injected.clone();
     let exemptions_handle = exemptions.clone();
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
         // Each run has its own thread, so the mutant need not be disabled afterwards.
         switch(defect);
-        let broken = found.clone();
+        let broken = violations_handle.clone();
         broken
-            .none_during(execute_plan(world, told, found, injected_handle, exemptions_handle, watch))
+            .none_during(execute_plan(
+                world,
+                result,
+                violations_handle,
+                injected_handle,
+                exemptions_handle,
+                watch,
+            ))
             .await
             .unwrap_or_default()
     });
-    let mut all = violations.take();
+    let mut all_violations = violations.take();
     let mut figures =
         Figures { inputs: outcome.inputs, simulated_ms: outcome.simulated.as_ms(), ..Figures::default() };
     match outcome.result {
-        Ok(told) => figures = Figures { inputs: figures.inputs, simulated_ms: figures.simulated_ms, ..told },
-        Err(failure) if failure.limit => {
-            all.push(Violation { checker: bounds::NAME.into(), text: failure.message });
+        Ok(result) => {
+            figures = Figures { inputs: figures.inputs, simulated_ms: figures.simulated_ms, ..result }
         }
-        Err(failure) => all.push(Violation { checker: "panic".into(), text: failure.to_string() }),
+        Err(failure) if failure.limit => {
+            all_violations.push(Violation { checker: bounds::NAME.into(), text: failure.message });
+        }
+        Err(failure) => all_violations.push(Violation { checker: "panic".into(), text: failure.to_string() }),
     }
     Report {
         seed: plan.seed,
-        violations: all,
+        violations: all_violations,
         figures,
         trace_hash: outcome.trace_hash,
         trace: outcome.trace,
@@ -110,8 +119,8 @@ async fn execute_plan(
     cluster.injected = injected;
     cluster.exemptions = exemptions;
     watch(&cluster);
-    let told = world.clone();
-    violations.listen(move |violation| told.broken(&violation.checker, &violation.text));
+    let world_handle = world.clone();
+    violations.listen(move |violation| world_handle.broken(&violation.checker, &violation.text));
     census::watch(&cluster);
     checker::watch(&cluster, &violations);
     let purged = early_deletion::watch(&cluster, &violations);
@@ -145,7 +154,7 @@ async fn execute_plan(
         .enumerate()
         .map(|(i, steps)| {
             let account = Account::of(&plan, i, cluster.clients[i % cluster.clients.len()].clone());
-            let watched = Watched {
+            let context = UserContext {
                 user: i,
                 recorder: recorder.clone(),
                 progress: progress.clone(),
@@ -156,38 +165,38 @@ async fn execute_plan(
                 storage: plan.shape.storages[i % plan.shape.storages.len()],
                 quiescent_from: world.now() + Span::from_ms(plan.chaos_ms) + POSIX_WORKLOAD_OVERTIME,
             };
-            world.spawn(user(world.clone(), account, steps.clone(), watched))
+            world.spawn(user(world.clone(), account, steps.clone(), context))
         })
         .collect();
     let followers = logs::follow(&cluster, &plan, &ledger);
-    let made = snapshots::follow(&cluster, &plan, &shared_names, &recorder);
+    let snapshots_taken = snapshots::follow(&cluster, &plan, &shared_names, &recorder);
     let programs = locks::follow(&cluster, &plan, &violations);
     let hosts = hosts::follow(&cluster, &plan, &violations);
     let writer = writers::follow(&cluster, &plan, &violations);
     let compactions = nemesis::compactor::follow(&cluster, &plan);
     let tasks: Vec<_> =
-        plan.injections.iter().filter_map(|it| start_task(&cluster, it, &violations)).collect();
+        plan.injections.iter().filter_map(|injection| start_task(&cluster, injection, &violations)).collect();
     if let Some(upgrade_ms) = plan.upgrade_ms {
-        let upgraded = world.clone();
+        let world_handle = world.clone();
         world.spawn(async move {
-            upgraded.sleep(Span::from_ms(upgrade_ms)).await;
-            upgraded.set_max_level(levels::LATEST);
+            world_handle.sleep(Span::from_ms(upgrade_ms)).await;
+            world_handle.set_max_level(levels::LATEST);
         });
     }
     nemesis::chaos(&cluster, &plan.injections, plan.chaos_ms).await;
     halts::check(&cluster, &violations);
-    let begins = |phase| {
-        let has_it = plan.has_phase(phase);
-        if has_it && !violations.any() {
+    let begin_phase = |phase| {
+        let has_phase = plan.has_phase(phase);
+        if has_phase && !violations.any() {
             cluster.announce(format!("phase {phase:?}"));
         }
-        has_it
+        has_phase
     };
-    let absent = begins(Phase::Survivors).then(|| survivors::stop_minority(&cluster, &plan));
+    let absent = begin_phase(Phase::Survivors).then(|| survivors::stop_minority(&cluster, &plan));
     nemesis::heal(&cluster);
     cluster.announce("healed".into());
     if unwitnessed.has_forked() {
-        committed::settles(&cluster, &violations).await;
+        committed::await_settled(&cluster, &violations).await;
         return Figures::default();
     }
     masters::readd_abandoned_masters(&cluster).await;
@@ -198,29 +207,29 @@ async fn execute_plan(
         violations.clone(),
     ));
     let mut figures = Figures::default();
-    let mut all_files = Vec::new();
+    let mut all_models = Vec::new();
     for user in users {
         match user.await {
-            Ok((files, told)) => {
-                figures.done += told.done;
-                figures.refused += told.refused;
-                figures.failed += told.failed;
-                figures.unknown += told.unknown;
-                all_files.push(files);
+            Ok((files, world_handle)) => {
+                figures.done += world_handle.done;
+                figures.refused += world_handle.refused;
+                figures.failed += world_handle.failed;
+                figures.unknown += world_handle.unknown;
+                all_models.push(files);
             }
             Err(error) => violations.add(progress::NAME, format!("a user's task ended: {error}")),
         }
     }
     if plan.may_fork_history() {
-        committed::settles(&cluster, &violations).await;
+        committed::await_settled(&cluster, &violations).await;
         return figures;
     }
-    progress.over();
+    progress.finish();
     // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
     operator::restore_write_quorum(&cluster).await;
     if let Some(absent) = absent {
-        let files = all_files.iter().flat_map(|(model, ..)| model.certain_files());
+        let files = all_models.iter().flat_map(|(model, ..)| model.certain_files());
         let logs = ledger.paths().into_iter().filter(|path| !ledger.is_blank(path));
         let reads = files
             .map(|(path, _)| Operation::Get { path })
@@ -231,11 +240,11 @@ async fn execute_plan(
         task.await;
     }
     compactions.await;
-    let made = made.await;
+    let snapshots_taken = snapshots_taken.await;
     locks::check(&cluster, programs, &violations).await;
     writers::check(writer.await).await;
     let mut hosts = hosts.await;
-    figures.done += hosts::found(hosts.as_ref());
+    figures.done += hosts::entries_seen(hosts.as_ref());
     hosts::check(&mut hosts, &violations).await;
     logs::check_followers(&cluster, followers, &ledger, &violations).await;
     bounds::check_clients(&cluster, &violations);
@@ -245,7 +254,7 @@ async fn execute_plan(
         world.kill_and_restart(client.name());
     }
     convergence::check_after_writes(&cluster, &plan, &violations).await;
-    settle(&cluster, &mut all_files, &violations).await;
+    verify_files(&cluster, &mut all_models, &violations).await;
     if plan.small && plan.shape.members.is_some() {
         // The few operations of a small plan give an intruder little to work with before these reads.
         cluster
@@ -257,31 +266,31 @@ async fn execute_plan(
     // In half of the runs the users' snapshots are retained, and are read again after the full outage.
     let are_dropped = plan.seed.is_multiple_of(2);
     if are_dropped {
-        drop_snapshots(&cluster, &mut all_files, &violations).await;
+        drop_snapshots(&cluster, &mut all_models, &violations).await;
     }
-    snapshots::check(&cluster, &plan, &made, are_dropped, &violations).await;
+    snapshots::check(&cluster, &plan, &snapshots_taken, are_dropped, &violations).await;
     if cluster.master(|master| master.catalog().has_classes()) == Some(true) {
         classes::link_into_fewer_replicas(&cluster).await;
         // Data that was in those snapshots follows its storage class only now.
         convergence::check_after_writes(&cluster, &plan, &violations).await;
     }
-    if begins(Phase::Compaction) {
+    if begin_phase(Phase::Compaction) {
         compaction::check(&cluster, &violations).await;
     }
     if stripes::losses::check(&cluster, &plan, &violations).await {
-        settle(&cluster, &mut all_files, &violations).await;
+        verify_files(&cluster, &mut all_models, &violations).await;
     }
     figures.records = logs::check(&cluster, &ledger, &violations).await;
     identical::check(&cluster, &violations);
     // Several masters are jointly responsible for the log: if one disk is outdated or truncated, the others
     // have the rest. Stopping or restarting one also changes the leader, and with it what the others have
     // received.
-    let alone = plan.shape.masters == 1;
-    if !alone {
+    let has_one_master = plan.shape.masters == 1;
+    if !has_one_master {
         one_log::check(&cluster, &violations).await;
     }
     log_agreement::check(&cluster, &violations);
-    if alone && begins(Phase::EndMarker) {
+    if has_one_master && begin_phase(Phase::EndMarker) {
         end_marker::check(&cluster, &violations).await;
     }
     once::check(&cluster, &violations);
@@ -289,8 +298,8 @@ async fn execute_plan(
     if plan.features().contains(&Feature::Quotas) {
         quotas::check(&cluster, &violations);
     }
-    if begins(Phase::Held) {
-        let released = all_files.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
+    if begin_phase(Phase::Held) {
+        let released = all_models.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
         held::check(&cluster, plan.seed, released, &violations).await;
     }
     linearizability::read_all(&cluster, &shared_names, &recorder).await;
@@ -300,30 +309,33 @@ async fn execute_plan(
         let drawn = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
         let has_acls = plan.features().contains(&Feature::Acls);
         let (mut guarded, mut trashed) = (None, None);
-        if begins(Phase::Permissions) {
+        if begin_phase(Phase::Permissions) {
             guarded =
                 permissions::prepare(&cluster.clients[0], &unprivileged, drawn, has_acls, &violations).await;
         }
-        if begins(Phase::SlowWriter) {
+        if begin_phase(Phase::SlowWriter) {
             slow_writer::check(&cluster, plan.seed, &violations).await;
         }
         slow_server::check(&cluster, &plan, &violations).await;
-        if begins(Phase::Full) {
+        if begin_phase(Phase::Full) {
             full::check(&cluster, plan.seed, &violations).await;
         }
-        if begins(Phase::Trash) {
+        if begin_phase(Phase::Trash) {
             half_freed::watch(&cluster, &violations).await;
             trashed = trash::prepare(&cluster, &violations).await;
         }
-        let older =
-            if alone && begins(Phase::OlderLog) { older_log::prepare(&cluster, plan.seed) } else { None };
+        let older = if has_one_master && begin_phase(Phase::OlderLog) {
+            older_log::prepare(&cluster, plan.seed)
+        } else {
+            None
+        };
         cluster.announce("full restart".into());
         if !restart_whole_cluster(&cluster, plan.shape.is_relaxed()).await {
             violations.add(progress::NAME, "the cluster is not ready again after a full outage");
         }
         let restarted = cluster.world.now();
         halts::check(&cluster, &violations);
-        settle(&cluster, &mut all_files, &violations).await;
+        verify_files(&cluster, &mut all_models, &violations).await;
         hosts::check(&mut hosts, &violations).await;
         logs::check(&cluster, &ledger, &violations).await;
         if let Some(guarded) = guarded {
@@ -332,35 +344,36 @@ async fn execute_plan(
         if let Some(trashed) = trashed {
             trash::check(&cluster, &unprivileged, &trashed, restarted, &violations).await;
         }
-        if !alone {
+        if !has_one_master {
             one_log::check(&cluster, &violations).await;
         }
         log_agreement::check(&cluster, &violations);
         figures.count(linearizability::check(&cluster, &shared_names, &recorder, &violations).await);
-        if alone && begins(Phase::Drain) && drain::check(&cluster, plan.seed, &violations).await {
-            settle(&cluster, &mut all_files, &violations).await;
+        if has_one_master && begin_phase(Phase::Drain) && drain::check(&cluster, plan.seed, &violations).await
+        {
+            verify_files(&cluster, &mut all_models, &violations).await;
         } else if let Some(older) = older {
             older_log::check(&cluster, &older, STARTUP_TIMEOUT, &violations).await;
-            settle(&cluster, &mut all_files, &violations).await;
+            verify_files(&cluster, &mut all_models, &violations).await;
         }
     } else if !violations.any() {
         figures.count(linearizability::check(&cluster, &shared_names, &recorder, &violations).await);
     }
     once::check(&cluster, &violations);
-    if begins(Phase::Forbidden) {
+    if begin_phase(Phase::Forbidden) {
         forbidden::check(&cluster, &violations).await;
     }
     // These come last, because the cluster does not return to its earlier state.
     stripes::shrinking::check(&cluster, &plan, &violations).await;
-    if begins(Phase::SplitBrain) && !violations.any() {
+    if begin_phase(Phase::SplitBrain) && !violations.any() {
         nemesis::split_brain::run(&cluster, plan.seed, &violations).await;
-        settle(&cluster, &mut all_files, &violations).await;
+        verify_files(&cluster, &mut all_models, &violations).await;
         hosts::check(&mut hosts, &violations).await;
         logs::check(&cluster, &ledger, &violations).await;
         identical::check(&cluster, &violations);
         halts::check(&cluster, &violations);
     }
-    if begins(Phase::ExcessDamage) {
+    if begin_phase(Phase::ExcessDamage) {
         // That phase has its own operator, who accepts a loss only after the checker has seen it reported.
         log_recovery.abort();
         excess_damage::check(&cluster, &violations).await;
@@ -408,9 +421,9 @@ async fn make_shared_directory(cluster: &Cluster, violations: &Violations) {
 }
 
 /// Reads all files and compares them with the models.
-async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
+async fn verify_files(cluster: &Cluster, all_models: &mut [Models], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
-    for (user, (model, editor, team)) in all_files.iter_mut().enumerate() {
+    for (user, (model, editor, team)) in all_models.iter_mut().enumerate() {
         namespace::check(client, user, model, violations).await;
         violations.add_err(posix::NAME, editor.settle(client).await);
         violations.add_err(access::NAME, team.settle(client).await);
@@ -418,21 +431,21 @@ async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violati
 }
 
 /// Deletes every user's snapshots.
-async fn drop_snapshots(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
+async fn drop_snapshots(cluster: &Cluster, all_models: &mut [Models], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
-    for (_, editor, team) in all_files {
+    for (_, editor, team) in all_models {
         team.forget_snapshot();
         violations.add_err(posix::NAME, editor.drop_snapshots(client).await);
     }
 }
 
-/// Cuts the power of all masters and chunkservers at once or, with `gently` (relaxed durability), only kills
+/// Cuts the power of all masters and chunkservers at once or, with `only_kills` (relaxed durability), only kills
 /// their processes. Returns whether the cluster is ready again in time.
-async fn restart_whole_cluster(cluster: &Cluster, gently: bool) -> bool {
+async fn restart_whole_cluster(cluster: &Cluster, only_kills: bool) -> bool {
     let world = &cluster.world;
     let nodes: Vec<String> = cluster.server_names().into_iter().chain(cluster.masters()).collect();
     for node in &nodes {
-        if gently {
+        if only_kills {
             world.kill(node);
         } else {
             world.power_cut(node);

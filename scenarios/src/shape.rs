@@ -286,13 +286,13 @@ mod tests {
     fn every_generated_shape_has_valid_settings() {
         for seed in 0..10_000 {
             let shape = Shape::draw(&mut Rng::new(seed));
-            let refused = [
+            let results = [
                 shape.master.validate(),
                 shape.chunkserver.validate(shape.client.frame_bytes),
                 shape.client.validate(),
             ];
-            for refused in refused {
-                assert_eq!(refused, Ok(()), "seed {seed}");
+            for result in results {
+                assert_eq!(result, Ok(()), "seed {seed}");
             }
         }
     }

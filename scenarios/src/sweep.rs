@@ -98,38 +98,38 @@ pub struct Summary {
 }
 
 /// Runs all seeds, and calls `progress` with each report.
-pub fn sweep(what: Sweep, progress: impl Fn(&Report) + Sync) -> Summary {
-    sweep_traced(what, TraceMode::Off, progress)
+pub fn sweep(settings: Sweep, progress: impl Fn(&Report) + Sync) -> Summary {
+    sweep_traced(settings, TraceMode::Off, progress)
 }
 
 /// Like [`sweep`], but starts no more seeds once `is_stopped` returns true.
 pub fn sweep_until(
-    what: Sweep,
+    settings: Sweep,
     is_stopped: impl Fn() -> bool + Sync,
     progress: impl Fn(&Report) + Sync,
 ) -> Summary {
-    run_seeds(what, TraceMode::Off, is_stopped, progress)
+    run_seeds(settings, TraceMode::Off, is_stopped, progress)
 }
 
 /// Runs all seeds with their traces hashed or recorded, and calls `progress` with each report.
-pub fn sweep_traced(what: Sweep, trace: TraceMode, progress: impl Fn(&Report) + Sync) -> Summary {
-    run_seeds(what, trace, || false, progress)
+pub fn sweep_traced(settings: Sweep, trace: TraceMode, progress: impl Fn(&Report) + Sync) -> Summary {
+    run_seeds(settings, trace, || false, progress)
 }
 
 fn run_seeds(
-    what: Sweep,
+    settings: Sweep,
     trace: TraceMode,
     is_stopped: impl Fn() -> bool + Sync,
     progress: impl Fn(&Report) + Sync,
 ) -> Summary {
     let started = Instant::now();
-    let sum = Mutex::new(Totals { seeds: what.seeds, ..Totals::default() });
-    parallel::each((0..what.seeds).take_while(|_| !is_stopped()), what.jobs, |i| {
-        let report = run(&Plan::draw(what.first + i, what.profile), None, trace);
+    let totals = Mutex::new(Totals { seeds: settings.seeds, ..Totals::default() });
+    parallel::each((0..settings.seeds).take_while(|_| !is_stopped()), settings.jobs, |i| {
+        let report = run(&Plan::draw(settings.first + i, settings.profile), None, trace);
         progress(&report);
-        lock(&sum).add(report, what.profile);
+        lock(&totals).add(report, settings.profile);
     });
-    sum.into_inner().unwrap_or_else(PoisonError::into_inner).finish(started.elapsed())
+    totals.into_inner().unwrap_or_else(PoisonError::into_inner).finish(started.elapsed())
 }
 
 /// The command that runs one seed again.
@@ -139,10 +139,10 @@ pub fn replay_command(seed: u64, profile: Profile) -> String {
 
 /// Returns the commit of the sources that this program was built from, as they are now, or "unknown" outside a repository.
 pub fn commit() -> String {
-    let asked = std::process::Command::new("git")
+    let result = std::process::Command::new("git")
         .args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "--short=12", "HEAD"])
         .output();
-    match asked {
+    match result {
         Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         _ => "unknown".to_owned(),
     }
@@ -226,7 +226,7 @@ impl Totals {
         self.summary.failing.sort_by_key(|f| f.seed);
         self.summary.faults = self.faults.list().into_iter().map(|(name, n)| (name.to_owned(), n)).collect();
         self.summary.combinations = self.combinations.gaps();
-        self.summary.marks = census::all();
+        self.summary.marks = census::use_counts();
         self.summary.simulated_seconds = self.simulated_ms / 1000;
         self.summary.cpu_ms = self.cpu.as_millis() as u64;
         self.summary.cluster_hours_per_cpu_hour = self.simulated_ms / self.summary.cpu_ms.max(1);

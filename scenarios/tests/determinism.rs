@@ -5,7 +5,7 @@ use super::*;
 
 /// Returns a plan that is long enough to use every source of randomness, and short enough to record whole
 /// traces.
-fn short(seed: u64) -> Plan {
+fn short_plan(seed: u64) -> Plan {
     let mut plan = Plan::draw(seed, Profile::All);
     plan.users.iter_mut().for_each(|steps| steps.truncate(15));
     plan.chaos_ms = 6_000;
@@ -15,8 +15,8 @@ fn short(seed: u64) -> Plan {
 #[test]
 fn same_seed_produces_an_identical_trace() {
     for seed in [1, 2] {
-        let first = run(&short(seed), None, TraceMode::Full);
-        let second = run(&short(seed), None, TraceMode::Full);
+        let first = run(&short_plan(seed), None, TraceMode::Full);
+        let second = run(&short_plan(seed), None, TraceMode::Full);
         if let Some((i, (a, b))) =
             first.trace.lines().zip(second.trace.lines()).enumerate().find(|(_, (a, b))| a != b)
         {
@@ -31,30 +31,30 @@ fn same_seed_produces_an_identical_trace() {
 /// A reference cycle between a checker and the world would leak a megabyte per run.
 #[test]
 fn finished_run_frees_its_world() {
-    let (tell, told) = mpsc::channel();
-    let report = run_watched(&short(1), None, TraceMode::Hash, move |cluster| {
-        tell.send(cluster.world.remains()).unwrap();
+    let (sender, receiver) = mpsc::channel();
+    let report = run_watched(&short_plan(1), None, TraceMode::Hash, move |cluster| {
+        sender.send(cluster.world.remains()).unwrap();
     });
     assert_eq!(report.violations, []);
-    let remains = told.recv().unwrap();
+    let remains = receiver.recv().unwrap();
     assert!(!remains(), "the world of a finished run is still referenced");
 }
 
 #[test]
 fn recording_the_trace_does_not_change_the_run() {
-    let hashed = run(&short(3), None, TraceMode::Hash);
-    let kept = run(&short(3), None, TraceMode::Full);
-    assert_eq!(hashed.trace_hash, kept.trace_hash);
-    assert_eq!(hashed.figures, kept.figures);
+    let hashed = run(&short_plan(3), None, TraceMode::Hash);
+    let recorded = run(&short_plan(3), None, TraceMode::Full);
+    assert_eq!(hashed.trace_hash, recorded.trace_hash);
+    assert_eq!(hashed.figures, recorded.figures);
 }
 
 #[test]
 #[ignore = "slow"]
 fn run_is_independent_of_other_seeds_and_job_count() {
     let swept = |first, seeds, jobs| {
-        let what = Sweep { first, seeds, jobs, profile: Profile::All };
+        let settings = Sweep { first, seeds, jobs, profile: Profile::All };
         let hashes = Mutex::new(BTreeMap::new());
-        sweep_traced(what, TraceMode::Hash, |report| {
+        sweep_traced(settings, TraceMode::Hash, |report| {
             hashes.lock().unwrap().insert(report.seed, report.trace_hash);
         });
         hashes.into_inner().unwrap()

@@ -26,18 +26,21 @@ fn embedded(html: &str) -> serde_json::Value {
 }
 
 #[test]
-fn a_tiny_run_is_told_in_sentences() {
+fn fault_free_run_has_a_plain_narrative() {
     let (run, data) = explained(&Plan::tiny(1), None);
     assert_eq!(run.report.violations, []);
-    assert!(data.broken.is_empty());
-    let told: Vec<_> = data.story.iter().map(|step| format!("{:?}: {}", step.tone, step.text)).collect();
-    let well = |step: &Step| matches!(step.tone, Tone::Plain | Tone::Fault);
-    assert!(data.story.iter().all(well), "nothing is suspicious in a fault-free run: {told:#?}");
+    assert!(data.violations.is_empty());
+    let steps: Vec<_> = data.narrative.iter().map(|step| format!("{:?}: {}", step.tone, step.text)).collect();
+    let is_unsuspicious = |step: &Step| matches!(step.tone, Tone::Plain | Tone::Fault);
+    assert!(
+        data.narrative.iter().all(is_unsuspicious),
+        "nothing is suspicious in a fault-free run: {steps:#?}"
+    );
     // The order of steps changes with any change to a state machine, but the set of sentences only with its
     // behavior.
-    let said: BTreeSet<_> =
-        data.story.iter().map(|step| step.text.split(" cs").next().unwrap_or_default()).collect();
-    insta::assert_snapshot!(said.into_iter().collect::<Vec<_>>().join("\n"));
+    let sentences: BTreeSet<_> =
+        data.narrative.iter().map(|step| step.text.split(" cs").next().unwrap_or_default()).collect();
+    insta::assert_snapshot!(sentences.into_iter().collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
@@ -66,13 +69,14 @@ fn page_is_deterministic_and_its_columns_have_equal_length() {
 #[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
 fn with_mutant_violation_links_back_to_the_step_that_caused_it() {
     let (run, data) = explained(&Plan::tiny(1), Defect::by_name("ack-before-data-sync"));
-    let broken = data.broken.first().expect("the premature acknowledgement is detected");
-    assert_eq!((broken.checker.as_str(), broken.number.as_str()), ("ack-durability", "3"));
-    assert!(broken.promise.contains("is held by W replicas"), "{}", broken.promise);
-    assert!(broken.id >= 0 && data.events.kind.as_bytes()[broken.id as usize] == b':');
+    let violation = data.violations.first().expect("the premature acknowledgement is detected");
+    assert_eq!((violation.checker.as_str(), violation.number.as_str()), ("ack-durability", "3"));
+    assert!(violation.statement.contains("is held by W replicas"), "{}", violation.statement);
+    assert!(violation.id >= 0 && data.events.kind.as_bytes()[violation.id as usize] == b':');
     assert!(run.focus.chunk.is_some() && run.focus.file.is_some(), "{:?}", run.focus);
-    assert_eq!(data.story.last().map(|step| step.tone), Some(Tone::Broken));
-    let odd = data.story.iter().find(|step| step.tone == Tone::Odd).expect("the faulty step is highlighted");
+    assert_eq!(data.narrative.last().map(|step| step.tone), Some(Tone::Broken));
+    let odd =
+        data.narrative.iter().find(|step| step.tone == Tone::Odd).expect("the faulty step is highlighted");
     assert!(odd.text.contains("are committed, but none"), "{odd:?}");
     let mut at = run.focus.event;
     let mut chain = Vec::new();
@@ -111,26 +115,26 @@ fn file_names_are_escaped_in_the_page() {
 #[test]
 fn trace_can_be_filtered_by_chunk_file_or_node() {
     let run = Run::of(&Plan::tiny(1), None);
-    let kept = |filter: Filter| -> Vec<String> {
+    let filtered = |filter: Filter| -> Vec<String> {
         let lines = filter.lines(&run.report.trace, &run.record, &run.subjects).expect("the run has it");
         lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
     };
-    let all = kept(Filter::default());
+    let all = filtered(Filter::default());
     assert_eq!(all.concat(), run.report.trace);
-    let chunk = kept(Filter { chunk: Some(ChunkId(1)), ..Filter::default() });
+    let chunk = filtered(Filter { chunk: Some(ChunkId(1)), ..Filter::default() });
     assert!(chunk.len() > 20 && chunk.len() < all.len() / 2, "{} of {}", chunk.len(), all.len());
     assert!(chunk.iter().any(|line| line.contains("ChunkAppend chunk=1 ")), "{chunk:#?}");
     assert!(!chunk.iter().any(|line| line.contains("chunk=2 ")), "{chunk:#?}");
     assert!(chunk.iter().any(|line| line.contains("<- disk")), "{chunk:#?}");
     let both = Filter { chunk: Some(ChunkId(1)), node: Some("cs1".into()), ..Filter::default() };
-    assert!(kept(both).iter().all(|line| line.contains("cs1") || line.contains("world")));
-    let file = kept(Filter { file: Some("/user0/f".into()), ..Filter::default() });
+    assert!(filtered(both).iter().all(|line| line.contains("cs1") || line.contains("world")));
+    let file = filtered(Filter { file: Some("/user0/f".into()), ..Filter::default() });
     assert!(
         file.iter().any(|line| line.contains("OpenChunk")) && file.iter().any(|line| line.contains("Rename"))
     );
-    let client = kept(Filter { client: Some(0), ..Filter::default() });
+    let client = filtered(Filter { client: Some(0), ..Filter::default() });
     assert!(client.iter().any(|line| line.contains("client0  <- user")));
-    let middle = kept(Filter { from: Some(1.0), until: Some(1.5), ..Filter::default() });
+    let middle = filtered(Filter { from: Some(1.0), until: Some(1.5), ..Filter::default() });
     assert!(!middle.is_empty() && middle.iter().all(|line| line.trim_start().starts_with("1.")));
     let absent = Filter { node: Some("cs9".into()), ..Filter::default() };
     assert!(matches!(

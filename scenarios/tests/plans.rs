@@ -71,11 +71,11 @@ fn server_with_a_blocked_port_reaches_the_master_but_receives_nothing_from_clien
         .take_while(|line| !line.contains("cs1 is unblocked"))
         .filter_map(|line| line.split_once("<- "))
         .collect();
-    let hears = |to: &str, from: &str| {
+    let receives = |to: &str, from: &str| {
         inputs.iter().any(|(node, input)| node.contains(to) && input.starts_with(from))
     };
-    assert!(hears("master", "cs1") && hears("cs1", "master"));
-    assert!(!hears("cs1", "client0"));
+    assert!(receives("master", "cs1") && receives("cs1", "master"));
+    assert!(!receives("cs1", "client0"));
 }
 
 #[test]

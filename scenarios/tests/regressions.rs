@@ -20,7 +20,7 @@ fn violations(plan: &Plan, world: u64, defect: Option<Defect>) -> Vec<Violation>
 }
 
 /// Returns the problem with a plan file, if any.
-fn complaint(path: &Path) -> Option<String> {
+fn find_problem(path: &Path) -> Option<String> {
     let file = match PlanFile::load(path) {
         Ok(file) => file,
         Err(error) => return Some(error.to_string()),
@@ -46,9 +46,11 @@ fn complaint(path: &Path) -> Option<String> {
 fn regression_plans_pass_and_expose_their_mutants() {
     let files = files();
     assert!(!files.is_empty(), "no plan in scenarios/regressions");
-    let complaints: Vec<String> =
-        files.iter().filter_map(|path| Some(format!("{}: {}", path.display(), complaint(path)?))).collect();
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+    let problems: Vec<String> = files
+        .iter()
+        .filter_map(|path| Some(format!("{}: {}", path.display(), find_problem(path)?)))
+        .collect();
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 #[test]
@@ -61,7 +63,7 @@ fn with_mutant_plan_that_no_longer_exposes_its_mutant_is_reported() {
     };
     let path = std::env::temp_dir().join(format!("cairn-regression-{}.json", std::process::id()));
     std::fs::write(&path, quiet.to_json()).unwrap();
-    let told = complaint(&path).unwrap();
+    let problem = find_problem(&path).unwrap();
     std::fs::remove_file(&path).unwrap();
-    assert_eq!(told, "namespace detects rename-keeps-source in none of 20 worlds");
+    assert_eq!(problem, "namespace detects rename-keeps-source in none of 20 worlds");
 }

@@ -5,12 +5,12 @@ use super::*;
 /// Times, ids and disk operations are omitted, because they change with any change to a state machine. The
 /// messages change only with its behavior.
 #[test]
-fn a_trace_tells_what_a_client_and_its_cluster_say() {
+fn trace_shows_the_messages_of_a_client() {
     let report = run(&Plan::tiny(1), None, TraceMode::Full);
     assert_eq!(report.violations, []);
     let volatile =
         |word: &&str| !["conn-", "request=", "writer-", "crc=", "read="].iter().any(|v| word.starts_with(v));
-    let said: Vec<String> = report
+    let messages: Vec<String> = report
         .trace
         .lines()
         .filter(|line| line.contains("client0") && line.contains("<- ") && !line.contains("<- user"))
@@ -19,7 +19,7 @@ fn a_trace_tells_what_a_client_and_its_cluster_say() {
         .skip_while(|line| !line.contains("Mkdir"))
         .take_while(|line| !line.contains("lost"))
         .collect();
-    insta::assert_snapshot!(said.join("\n"));
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]

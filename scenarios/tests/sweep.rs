@@ -13,28 +13,32 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Returns a profile's share of all seeds.
-fn share(profile: Profile, all: u64) -> u64 {
+fn share(profile: Profile, total: u64) -> u64 {
     let kinds = Profile::EACH.len() as u64 - 1;
-    if profile == Profile::All { all.div_ceil(2) } else { (all / 2).div_ceil(kinds) }
+    if profile == Profile::All { total.div_ceil(2) } else { (total / 2).div_ceil(kinds) }
 }
 
 fn run_profile(profile: Profile, seeds: u64) {
     if let Some(seed) = number("SEED") {
         let run = Run::of(&Plan::draw(seed, profile), None);
-        let broken: Vec<String> = run.report.violations.iter().map(ToString::to_string).collect();
+        let violations: Vec<String> = run.report.violations.iter().map(ToString::to_string).collect();
         let (digest, replay) = (run.digest(), replay_command(seed, profile));
         assert!(
-            broken.is_empty(),
+            violations.is_empty(),
             "{digest}seed {seed}, commit {}:\n{}\n{replay} --full",
             commit(),
-            broken.join("\n")
+            violations.join("\n")
         );
         return;
     }
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    let what =
-        Sweep { first: 1, seeds: number("SEEDS").map_or(seeds, |all| share(profile, all)), jobs, profile };
-    let summary = sweep(what, |_| {});
+    let settings = Sweep {
+        first: 1,
+        seeds: number("SEEDS").map_or(seeds, |total| share(profile, total)),
+        jobs,
+        profile,
+    };
+    let summary = sweep(settings, |_| {});
     let count = |fault: &str| summary.faults[fault];
     // The test harness would capture `eprintln!`.
     let line = format!(
@@ -51,8 +55,14 @@ fn run_profile(profile: Profile, seeds: u64) {
         .failing
         .iter()
         .map(|f| {
-            let broken: Vec<String> = f.violations.iter().map(ToString::to_string).collect();
-            format!("seed {}, commit {}:\n  {}\n  {}", f.seed, summary.commit, broken.join("\n  "), f.replay)
+            let violations: Vec<String> = f.violations.iter().map(ToString::to_string).collect();
+            format!(
+                "seed {}, commit {}:\n  {}\n  {}",
+                f.seed,
+                summary.commit,
+                violations.join("\n  "),
+                f.replay
+            )
         })
         .collect();
     assert!(failing.is_empty(), "{} of {} seeds failed\n{}", failing.len(), summary.runs, failing.join("\n"));
@@ -126,7 +136,7 @@ fn space() {
 
 #[test]
 fn kept() {
-    run_profile(Profile::Kept, 10);
+    run_profile(Profile::Regressions, 10);
 }
 
 #[test]

@@ -12,13 +12,13 @@ use crate::violation::Violations;
 pub const NAME: &str = "bounds";
 
 /// The client's tables for reads in progress.
-const READING: [&str; 4] = ["readers", "reads", "reads of chunkservers", "busy servers"];
+const READ_TABLES: [&str; 4] = ["readers", "reads", "reads of chunkservers", "busy servers"];
 
 /// Extra entries allowed in a table, for those that housekeeping has not removed yet.
 const SLACK: usize = 16;
 
 /// The valid token keys, and the next one.
-const KEYS: usize = 4;
+const MAX_KEYS: usize = 4;
 
 /// Returns an error that names the first oversized table.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
@@ -26,14 +26,14 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
     // A wiped server returns under a new id. The master forgets the old one only while the new one is live.
     let damage = cluster.world.damage_injected();
     let former_ids = damage.iter().filter(|d| d.kind == DamageKind::Wipe && cluster.is_lost(&d.node)).count();
-    let (chunks, given_out, sizes) = cluster
+    let (chunks, allocated_chunks, sizes) = cluster
         .master(|master| {
             let catalog = master.catalog();
             (catalog.counts().chunks as usize, catalog.next_chunk().0 as usize, master.table_sizes())
         })
         .ok_or("the master is down")?;
     // The master lists strays for operators, so it must know where they are.
-    let strays = cluster.places().into_keys().filter(|chunk| is_stray(cluster, *chunk)).count();
+    let strays = cluster.chunk_locations().into_keys().filter(|chunk| is_stray(cluster, *chunk)).count();
     for (table, size) in sizes {
         let max = match table {
             "locations" => chunks + strays + SLACK,
@@ -42,11 +42,11 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             "clients" | "clients by use" => cluster.shape.master.remembered_clients as usize,
             "failed copies" | "delayed repairs" => chunks * servers,
             // A lost server never responds, and the master remembers a dead server for days.
-            "unacknowledged drops" => given_out * (servers - cluster.server_count() + former_ids),
+            "unacknowledged drops" => allocated_chunks * (servers - cluster.server_count() + former_ids),
             // All requests, seals, copies and queued work have finished.
             _ => 0,
         };
-        fits("the master", table, size, max)?;
+        check_size("the master", table, size, max)?;
     }
     for server in cluster.server_names() {
         let (replicas, sizes) = cluster
@@ -60,14 +60,14 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
                 "replicas" => chunks + strays + SLACK,
                 "open replicas" if size > 0 => stray_files(),
                 "changes" | "block checksums" | "quarantine" | "checks" => replicas + SLACK,
-                "tombstones" | "tails" | "upload chunks" => given_out,
-                "keys" => KEYS,
+                "tombstones" | "tails" | "upload chunks" => allocated_chunks,
+                "keys" => MAX_KEYS,
                 "shard sources" => servers + SLACK,
-                "shard locations" => given_out,
+                "shard locations" => allocated_chunks,
                 "proven connections" => servers + cluster.clients.len() + SLACK,
                 _ => 0,
             };
-            fits(&server, table, size, max)?;
+            check_size(&server, table, size, max)?;
         }
     }
     for client in &cluster.clients {
@@ -82,7 +82,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
                 _ => 0,
             };
             // The request for this status itself is in flight.
-            fits(client.name(), table, size, max)?;
+            check_size(client.name(), table, size, max)?;
         }
     }
     Ok(())
@@ -93,16 +93,16 @@ pub fn check_clients(cluster: &Cluster, violations: &Violations) {
     for client in &cluster.clients {
         let sizes = cluster.world.inspect(client.name(), Client::table_sizes).unwrap_or_default();
         for (table, size) in sizes {
-            if READING.contains(&table) {
-                violations.add_err(NAME, fits(client.name(), table, size, 0));
+            if READ_TABLES.contains(&table) {
+                violations.add_err(NAME, check_size(client.name(), table, size, 0));
             }
         }
     }
 }
 
-fn fits(caller: &str, table: &str, size: usize, max: usize) -> Result<(), String> {
+fn check_size(node: &str, table: &str, size: usize, max: usize) -> Result<(), String> {
     if size <= max {
         return Ok(());
     }
-    Err(format!("{caller} holds {size} {table}, but at most {max} are expected"))
+    Err(format!("{node} holds {size} {table}, but at most {max} are expected"))
 }

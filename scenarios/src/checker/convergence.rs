@@ -27,28 +27,29 @@ const POLL_INTERVAL: Span = Span::from_ms(500);
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
     let start = world.now();
-    let (mut until, mut left) = (start + WITHIN + rounds(cluster), u64::MAX);
-    let mut last;
+    let (mut until, mut remaining_before) = (start + WITHIN + scan_time(cluster), u64::MAX);
+    let mut result;
     let mut suspect = None;
     loop {
         // A poll that may be the last runs the checks in order, so that it reports the most basic violation.
         let first = suspect.filter(|_| world.now() + REQUEST_TIMEOUT < until);
-        last = cluster.world.within(REQUEST_TIMEOUT, whole(cluster, first)).await.unwrap_or_else(|| {
-            Err((progress::NAME, format!("no response to a status request within {REQUEST_TIMEOUT:?}")))
-        });
-        let Err((checker, _)) = &last else { break };
+        result =
+            cluster.world.within(REQUEST_TIMEOUT, check_once(cluster, first)).await.unwrap_or_else(|| {
+                Err((progress::NAME, format!("no response to a status request within {REQUEST_TIMEOUT:?}")))
+            });
+        let Err((checker, _)) = &result else { break };
         suspect = Some(*checker);
         if world.now() > until {
-            let short = short(cluster).await;
-            if short == 0 || short.saturating_add(MIN_COPIES_PER_INTERVAL) > left {
+            let remaining = under_replicated(cluster).await;
+            if remaining == 0 || remaining.saturating_add(MIN_COPIES_PER_INTERVAL) > remaining_before {
                 break;
             }
             until = world.now() + PROGRESS_INTERVAL;
-            left = short;
+            remaining_before = remaining;
         }
         world.sleep(POLL_INTERVAL).await;
     }
-    if let Err((checker, mut text)) = last {
+    if let Err((checker, mut text)) = result {
         if checker == health::NAME
             && let Some(client) = cluster.clients.first()
             && let Some(findings) = cluster.world.within(REQUEST_TIMEOUT, health::findings(client)).await
@@ -75,14 +76,14 @@ pub async fn check_after_writes(cluster: &Cluster, plan: &Plan, violations: &Vio
 
 /// Returns the time that the master needs for three passes over all chunks. The first finds misplaced
 /// replicas, and the last confirms that none remain.
-fn rounds(cluster: &Cluster) -> Span {
+fn scan_time(cluster: &Cluster) -> Span {
     let config = &cluster.shape.master;
     let chunks = cluster.catalog(|catalog| catalog.counts().chunks).unwrap_or(0);
     Span::from_ms(3 * chunks / u64::from(config.step_budget) * config.heartbeat_ms / 4)
 }
 
 /// Returns the number of under-replicated chunks, or 0 if it is unavailable.
-async fn short(cluster: &Cluster) -> u64 {
+async fn under_replicated(cluster: &Cluster) -> u64 {
     let Some(client) = cluster.clients.first() else { return 0 };
     let status = cluster.world.within(REQUEST_TIMEOUT, health::status(client)).await;
     status.and_then(Result::ok).map_or(0, |status| status.under_replicated)
@@ -95,40 +96,42 @@ async fn cancel_drains(
     status: &ClusterStatus,
 ) -> Result<(), String> {
     let mut draining = status.servers.iter().filter(|server| server.draining);
-    let Some(leaver) = draining.find(|server| !cluster.is_lost(&server.address.0)) else { return Ok(()) };
-    let (server, draining) = (leaver.server, false);
-    let kept = master(client, MasterRequest::Drain { server, draining }).await;
-    Err(format!("{} was still draining; cancelling the drain returned {kept:?}", leaver.address))
+    let Some(draining_server) = draining.find(|server| !cluster.is_lost(&server.address.0)) else {
+        return Ok(());
+    };
+    let (server, draining) = (draining_server.server, false);
+    let result = master(client, MasterRequest::Drain { server, draining }).await;
+    Err(format!("{} was still draining; cancelling the drain returned {result:?}", draining_server.address))
 }
 
 /// Checks whether the cluster has converged. If not, returns the checker that is not yet satisfied, and why.
 /// The checker `suspect` runs before the others that read all disks, because it will probably fail again.
-async fn whole(cluster: &Cluster, suspect: Option<&str>) -> Result<(), (&'static str, String)> {
+async fn check_once(cluster: &Cluster, suspect: Option<&str>) -> Result<(), (&'static str, String)> {
     for node in cluster.node_names() {
         let state = cluster.world.state(&node);
         if state != runtime_sim::NodeState::Up {
             return Err((NAME, format!("{node} is {state:?}")));
         }
     }
-    let of = |checker: &'static str| move |text: String| (checker, text);
+    let blame = |checker: &'static str| move |text: String| (checker, text);
     let client = cluster.clients.first().ok_or((NAME, "no client".to_owned()))?;
-    let status = health::status(client).await.map_err(of(NAME))?;
-    cancel_drains(cluster, client, &status).await.map_err(of(NAME))?;
-    health::check_healthy(&status, cluster.server_count()).map_err(of(health::NAME))?;
+    let status = health::status(client).await.map_err(blame(NAME))?;
+    cancel_drains(cluster, client, &status).await.map_err(blame(NAME))?;
+    health::check_healthy(&status, cluster.server_count()).map_err(blame(health::NAME))?;
     match suspect {
-        Some(replication::NAME) => replication::check(cluster).map_err(of(replication::NAME))?,
-        Some(classes::NAME) => classes::check(cluster, &status).map_err(of(classes::NAME))?,
-        Some(stripes::NAME) => stripes::check(cluster, &status).map_err(of(stripes::NAME))?,
-        Some(bounds::NAME) => bounds::check(cluster).map_err(of(bounds::NAME))?,
+        Some(replication::NAME) => replication::check(cluster).map_err(blame(replication::NAME))?,
+        Some(classes::NAME) => classes::check(cluster, &status).map_err(blame(classes::NAME))?,
+        Some(stripes::NAME) => stripes::check(cluster, &status).map_err(blame(stripes::NAME))?,
+        Some(bounds::NAME) => bounds::check(cluster).map_err(blame(bounds::NAME))?,
         _ => {}
     }
-    leaks::check(cluster).map_err(of(leaks::NAME))?;
-    replication::check(cluster).map_err(of(replication::NAME))?;
-    status_accuracy::servers(cluster, &status).map_err(of(health::NAME))?;
-    status_accuracy::masters(cluster, &status).map_err(of(health::NAME))?;
-    classes::check(cluster, &status).map_err(of(classes::NAME))?;
-    stripes::check(cluster, &status).map_err(of(stripes::NAME))?;
-    bounds::check(cluster).map_err(of(bounds::NAME))?;
-    status_accuracy::findings(cluster, client).await.map_err(of(health::NAME))?;
-    status_accuracy::names(client, &status).await.map_err(of(health::NAME))
+    leaks::check(cluster).map_err(blame(leaks::NAME))?;
+    replication::check(cluster).map_err(blame(replication::NAME))?;
+    status_accuracy::servers(cluster, &status).map_err(blame(health::NAME))?;
+    status_accuracy::masters(cluster, &status).map_err(blame(health::NAME))?;
+    classes::check(cluster, &status).map_err(blame(classes::NAME))?;
+    stripes::check(cluster, &status).map_err(blame(stripes::NAME))?;
+    bounds::check(cluster).map_err(blame(bounds::NAME))?;
+    status_accuracy::findings(cluster, client).await.map_err(blame(health::NAME))?;
+    status_accuracy::names(client, &status).await.map_err(blame(health::NAME))
 }

@@ -25,49 +25,49 @@ pub struct Progress(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    doing: BTreeMap<usize, Doing>,
-    over: bool,
+    pending: BTreeMap<usize, PendingOperation>,
+    is_finished: bool,
 }
 
 #[derive(Debug)]
-struct Doing {
-    what: String,
+struct PendingOperation {
+    description: String,
     since: Time,
 }
 
 impl Progress {
-    /// Records that a user has started the operation described by `what`.
-    pub fn begins(&self, user: usize, what: String, since: Time) {
-        self.lock().doing.insert(user, Doing { what, since });
+    /// Records that a user has started the operation described by `description`.
+    pub fn on_start(&self, user: usize, description: String, since: Time) {
+        self.lock().pending.insert(user, PendingOperation { description, since });
     }
 
     /// Records that a user's operation has ended.
-    pub fn ended(&self, user: usize) {
-        self.lock().doing.remove(&user);
+    pub fn on_end(&self, user: usize) {
+        self.lock().pending.remove(&user);
     }
 
     /// Records that no more operations will start.
-    pub fn over(&self) {
-        self.lock().over = true;
+    pub fn finish(&self) {
+        self.lock().is_finished = true;
     }
 
     /// Polls until the workload is over. Must be started after the faults have ended.
     pub async fn watchdog(self, world: World, deadline_ms: u64, violations: Violations) {
         let healed = world.now();
         let limit = WITHIN.max(Span::from_ms(MIN_DEADLINES * deadline_ms));
-        while !self.lock().over {
+        while !self.lock().is_finished {
             self.check(healed, world.now(), limit, &violations);
             world.sleep(POLL_INTERVAL).await;
         }
     }
 
     fn check(&self, healed: Time, now: Time, limit: Span, violations: &Violations) {
-        for (user, doing) in &self.lock().doing {
-            if now.since(doing.since.max(healed)) > limit {
+        for (user, pending) in &self.lock().pending {
+            if now.since(pending.since.max(healed)) > limit {
                 let seconds = limit.as_ms() / 1000;
                 violations.add(
                     NAME,
-                    format!("user {user} has waited for more than {seconds} s for {}", doing.what),
+                    format!("user {user} has waited for more than {seconds} s for {}", pending.description),
                 );
             }
         }

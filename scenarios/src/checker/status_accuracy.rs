@@ -14,15 +14,18 @@ use crate::workload::perform::{PAGE, list, master};
 /// Compares each server's reported status with its disks.
 pub fn servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     for name in cluster.server_names() {
-        let Some(shown) = status.servers.iter().find(|s| *s.address.0 == *name) else {
+        let Some(reported) = status.servers.iter().find(|s| *s.address.0 == *name) else {
             return Err(format!("{name} is not shown"));
         };
-        let held = cluster.chunks_on(&name).len() as u64;
-        if shown.replicas != held {
-            return Err(format!("{name} is shown with {} replicas, its disks hold {held}", shown.replicas));
+        let on_disk = cluster.chunks_on(&name).len() as u64;
+        if reported.replicas != on_disk {
+            return Err(format!(
+                "{name} is shown with {} replicas, its disks hold {on_disk}",
+                reported.replicas
+            ));
         }
-        if shown.volumes.len() != usize::from(cluster.volumes(&name)) {
-            return Err(format!("{name} is shown with {} volumes", shown.volumes.len()));
+        if reported.volumes.len() != usize::from(cluster.volumes(&name)) {
+            return Err(format!("{name} is shown with {} volumes", reported.volumes.len()));
         }
     }
     Ok(())
@@ -30,15 +33,15 @@ pub fn servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
 
 /// Compares the reported leader and live masters with the actual ones.
 pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
-    let shown = |of: fn(&MasterStatus) -> bool| {
-        let those = status.masters.iter().filter(|master| of(master));
-        those.map(|master| master.address.0.to_string()).collect::<BTreeSet<String>>()
+    let reported = |predicate: fn(&MasterStatus) -> bool| {
+        let selected = status.masters.iter().filter(|master| predicate(master));
+        selected.map(|master| master.address.0.to_string()).collect::<BTreeSet<String>>()
     };
-    let leads = shown(|master| master.leads);
-    let live = shown(|master| master.live && master.votes && !master.full);
+    let leads = reported(|master| master.leads);
+    let live = reported(|master| master.live && master.votes && !master.full);
     let leader = cluster.leader();
-    let all = cluster.masters().into_iter().collect();
-    if cluster.shape.masters == 1 || leads == BTreeSet::from([leader.clone()]) && live == all {
+    let actual = cluster.masters().into_iter().collect();
+    if cluster.shape.masters == 1 || leads == BTreeSet::from([leader.clone()]) && live == actual {
         return Ok(());
     }
     Err(format!("{leader} is the leader, but the status shows {leads:?} as leader and {live:?} as live"))
@@ -46,9 +49,9 @@ pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
 
 /// Requests all reported problems. A healthy cluster has none.
 pub async fn findings(cluster: &Cluster, client: &ClientHandle) -> Result<(), String> {
-    let found = health::findings(client).await;
-    if !found.is_empty() {
-        return Err(format!("`cairn fsck` lists {found}"));
+    let problems = health::findings(client).await;
+    if !problems.is_empty() {
+        return Err(format!("`cairn fsck` lists {problems}"));
     }
     match master(client, MasterRequest::ListStrays { after: None, limit: PAGE }).await {
         Ok(MasterReply::Strays { strays, .. })
@@ -63,15 +66,15 @@ pub async fn findings(cluster: &Cluster, client: &ClientHandle) -> Result<(), St
 /// Compares the numbers of files and directories with what listings show.
 pub async fn names(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
     let (mut files, mut directories) = (0, 0);
-    let mut open = vec![String::new()];
-    while let Some(directory) = open.pop() {
+    let mut pending = vec![String::new()];
+    while let Some(directory) = pending.pop() {
         let path = if directory.is_empty() { "/" } else { &directory };
         for (name, is_directory, _) in
             list(client, path, PAGE).await.map_err(|error| format!("{path}: {error}"))?
         {
             if is_directory {
                 directories += 1;
-                open.push(format!("{directory}/{name}"));
+                pending.push(format!("{directory}/{name}"));
             } else {
                 files += 1;
             }

@@ -15,21 +15,21 @@ pub(super) fn snapshots(catalog: &Catalog) -> Vec<SnapshotStatus> {
 }
 
 /// Returns the path of a snapshot's directory.
-pub(super) fn top(snapshot: &SnapshotStatus) -> String {
+pub(super) fn snapshot_path(snapshot: &SnapshotStatus) -> String {
     format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name)
 }
 
 /// Returns the path, attributes and extents of each regular file below a directory. The root is the empty string.
 pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileStatus, Vec<ExtentPlan>)> {
     let root = root();
-    let mut open = vec![top];
-    let mut found = Vec::new();
-    while let Some(directory) = open.pop() {
-        let at = if directory.is_empty() { "/" } else { &directory };
-        for status in catalog.list(&root, at, None, u32::MAX).map_or(Vec::new(), |(page, _)| page) {
+    let mut pending = vec![top];
+    let mut files = Vec::new();
+    while let Some(directory) = pending.pop() {
+        let listed_path = if directory.is_empty() { "/" } else { &directory };
+        for status in catalog.list(&root, listed_path, None, u32::MAX).map_or(Vec::new(), |(page, _)| page) {
             let path = format!("{directory}/{}", status.path);
             if status.directory {
-                open.push(path);
+                pending.push(path);
                 continue;
             }
             // `plan` follows a symbolic link, which would count its target's extents twice.
@@ -37,8 +37,8 @@ pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileSt
                 continue;
             }
             let plan = catalog.plan(&root, &path, 0, u64::MAX, usize::MAX);
-            found.push((path, status, plan.map_or(Vec::new(), |plan| plan.extents)));
+            files.push((path, status, plan.map_or(Vec::new(), |plan| plan.extents)));
         }
     }
-    found
+    files
 }

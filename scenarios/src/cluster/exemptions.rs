@@ -32,17 +32,17 @@ impl Cluster {
         applies
     }
 
-    /// Returns whether damage that matches `how` was ever injected into a node's disks.
+    /// Returns whether damage that matches `predicate` was ever injected into a node's disks.
     #[track_caller]
-    pub(crate) fn was_damaged(&self, node: &str, how: impl Fn(&Damage) -> bool) -> bool {
-        let is_it = |damage: &Damage| damage.node == node && how(damage);
-        self.exempts("damaged disk", self.world.damage_injected().iter().any(is_it))
+    pub(crate) fn was_damaged(&self, node: &str, predicate: impl Fn(&Damage) -> bool) -> bool {
+        let matches = |damage: &Damage| damage.node == node && predicate(damage);
+        self.exempts("damaged disk", self.world.damage_injected().iter().any(matches))
     }
 
-    /// Returns whether an injected error that matches `how` ever failed a node's disk operation.
+    /// Returns whether an injected error that matches `predicate` ever failed a node's disk operation.
     #[track_caller]
-    pub(crate) fn had_io_error(&self, node: &str, how: impl Fn(&IoError) -> bool) -> bool {
-        self.exempts("I/O error", self.world.any_failed(node, how))
+    pub(crate) fn had_io_error(&self, node: &str, predicate: impl Fn(&IoError) -> bool) -> bool {
+        self.exempts("I/O error", self.world.any_failed(node, predicate))
     }
 
     /// Returns whether a node may have lost `async` data in a power cut at or after `since`.
@@ -54,14 +54,14 @@ impl Cluster {
     /// Returns whether a fault set a node's clock ahead at or after `since`.
     #[track_caller]
     pub(crate) fn clock_jumped(&self, node: &str, since: Time) -> bool {
-        self.exempts("clock jump", lock(&self.memory).faults.jumps.get(node) >= Some(&since))
+        self.exempts("clock jump", lock(&self.shared).faults.jumps.get(node) >= Some(&since))
     }
 
     /// Returns whether a bit of a node's journal was flipped after `since`, so close to the end that it is
     /// indistinguishable from a torn write.
     #[track_caller]
     pub(crate) fn is_journal_torn(&self, node: &str, since: Time) -> bool {
-        let torn = lock(&self.memory).faults.torn_journals.get(node).copied();
+        let torn = lock(&self.shared).faults.torn_journals.get(node).copied();
         self.exempts(
             "torn journal",
             torn.is_some_and(|(at, boot)| at >= since && boot != Some(self.world.boot(node))),

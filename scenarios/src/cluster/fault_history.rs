@@ -22,43 +22,43 @@ pub(super) struct FaultHistory {
     /// When a bit near the end of a node's journal was flipped, and the boot during which that can be
     /// distinguished from a torn write.
     pub(super) torn_journals: BTreeMap<String, (Time, Option<BootId>)>,
-    struck: bool,
+    is_any_injected: bool,
 }
 
 impl Cluster {
     pub(crate) fn record_power_cut(&self, node: &str) {
-        lock(&self.memory).faults.power_cuts.insert(node.to_owned(), self.world.now());
+        lock(&self.shared).faults.power_cuts.insert(node.to_owned(), self.world.now());
     }
 
     /// Returns the time of a node's last injected power loss.
     pub(crate) fn power_cut_at(&self, node: &str) -> Option<Time> {
-        lock(&self.memory).faults.power_cuts.get(node).copied()
+        lock(&self.shared).faults.power_cuts.get(node).copied()
     }
 
     pub(crate) fn record_disk_errors(&self, node: &str) {
-        lock(&self.memory).faults.disk_errors.insert(node.to_owned());
+        lock(&self.shared).faults.disk_errors.insert(node.to_owned());
     }
 
     pub(crate) fn record_clock_jump(&self, node: &str) {
-        lock(&self.memory).faults.jumps.insert(node.to_owned(), self.world.now());
+        lock(&self.shared).faults.jumps.insert(node.to_owned(), self.world.now());
     }
 
     /// Returns when a fault last set any master's clock ahead.
     pub(crate) fn masters_jumped_at(&self) -> Option<Time> {
-        lock(&self.memory).faults.jumps.iter().filter(|(node, _)| is_master(node)).map(|(_, at)| *at).max()
+        lock(&self.shared).faults.jumps.iter().filter(|(node, _)| is_master(node)).map(|(_, at)| *at).max()
     }
 
     /// Records that a node has given a new journal its final name.
     pub(crate) fn record_new_journal(&self, node: &str, path: &DiskPath) {
         let boot = self.world.boot(node);
         let begun = (path.name.clone(), boot);
-        lock(&self.memory).faults.journal_boots.insert((node.to_owned(), path.volume), begun);
+        lock(&self.shared).faults.journal_boots.insert((node.to_owned(), path.volume), begun);
     }
 
     /// Returns the boot in which a journal was created, if it is its volume's latest.
     pub(crate) fn journal_boot(&self, node: &str, volume: u16, path: &str) -> Option<BootId> {
-        let memory = lock(&self.memory);
-        let (latest, boot) = memory.faults.journal_boots.get(&(node.to_owned(), volume))?;
+        let shared = lock(&self.shared);
+        let (latest, boot) = shared.faults.journal_boots.get(&(node.to_owned(), volume))?;
         (**latest == *path).then_some(*boot)
     }
 
@@ -67,21 +67,21 @@ impl Cluster {
     pub(crate) fn record_torn_journal(&self, node: &str, volume: u16, path: &str, holed: bool) {
         let boot = if holed { self.journal_boot(node, volume, path) } else { None };
         let now = self.world.now();
-        let torn = &mut lock(&self.memory).faults.torn_journals;
+        let torn = &mut lock(&self.shared).faults.torn_journals;
         let boot = if torn.get(node).is_some_and(|(_, boot)| boot.is_none()) { None } else { boot };
         torn.insert(node.to_owned(), (now, boot));
     }
 
     pub(crate) fn record_injection(&self) {
-        lock(&self.memory).faults.struck = true;
+        lock(&self.shared).faults.is_any_injected = true;
     }
 
     /// Returns whether any fault has been injected yet.
     pub(crate) fn any_fault_injected(&self) -> bool {
-        lock(&self.memory).faults.struck
+        lock(&self.shared).faults.is_any_injected
     }
 
     pub(crate) fn disk_errors(&self) -> BTreeSet<String> {
-        lock(&self.memory).faults.disk_errors.clone()
+        lock(&self.shared).faults.disk_errors.clone()
     }
 }

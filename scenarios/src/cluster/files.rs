@@ -9,7 +9,7 @@ use runtime_sim::World;
 use super::Cluster;
 
 /// The location of a file: server, volume and path.
-pub(crate) type Place = (String, u16, String);
+pub(crate) type FileLocation = (String, u16, String);
 
 /// The suffix that turns a chunk file's path into its sidecar's path.
 pub(crate) const SIDECAR: &str = ".meta";
@@ -17,15 +17,15 @@ pub(crate) const SIDECAR: &str = ".meta";
 impl Cluster {
     /// All chunk files in use on a server: `(volume, path, length, chunk)`.
     pub fn chunk_files(&self, server: &str) -> Vec<(u16, String, u64, ChunkId)> {
-        let mut found = Vec::new();
+        let mut files = Vec::new();
         for volume in 0..self.volumes(server) {
             for (path, length) in self.world.files_where(server, volume, |path| !path.ends_with(SIDECAR)) {
                 if let Some(chunk) = chunk_of(&path) {
-                    found.push((volume, path, length, chunk));
+                    files.push((volume, path, length, chunk));
                 }
             }
         }
-        found
+        files
     }
 
     /// The chunks of which a server has files in use.
@@ -34,14 +34,14 @@ impl Cluster {
     }
 
     /// Where each chunk has files in use: `(server, volume, path)`.
-    pub(crate) fn places(&self) -> BTreeMap<ChunkId, Vec<Place>> {
-        let mut places: BTreeMap<ChunkId, Vec<Place>> = BTreeMap::new();
+    pub(crate) fn chunk_locations(&self) -> BTreeMap<ChunkId, Vec<FileLocation>> {
+        let mut locations: BTreeMap<ChunkId, Vec<FileLocation>> = BTreeMap::new();
         for server in self.server_names() {
             for (volume, path, _, chunk) in self.chunk_files(&server) {
-                places.entry(chunk).or_default().push((server.clone(), volume, path));
+                locations.entry(chunk).or_default().push((server.clone(), volume, path));
             }
         }
-        places
+        locations
     }
 }
 

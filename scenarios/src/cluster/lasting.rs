@@ -19,20 +19,20 @@ pub(super) struct Lasting {
 
 impl Cluster {
     pub(crate) fn record_lost_server(&self, server: &str) {
-        lock(&self.memory).lasting.lost.insert(server.to_owned());
+        lock(&self.shared).lasting.lost.insert(server.to_owned());
     }
 
     /// Allows a node to start again.
     pub(crate) fn forget_loss(&self, node: &str) {
-        lock(&self.memory).lasting.lost.remove(node);
+        lock(&self.shared).lasting.lost.remove(node);
     }
 
     pub(crate) fn is_lost(&self, node: &str) -> bool {
-        lock(&self.memory).lasting.lost.contains(node)
+        lock(&self.shared).lasting.lost.contains(node)
     }
 
     pub(super) fn lost_servers(&self) -> usize {
-        lock(&self.memory).lasting.lost.iter().filter(|node| !is_master(node)).count()
+        lock(&self.shared).lasting.lost.iter().filter(|node| !is_master(node)).count()
     }
 
     /// Starts a node that is down, unless it is lost.
@@ -43,18 +43,18 @@ impl Cluster {
     }
 
     pub(crate) fn begin_long_pause(&self, node: &str) {
-        *lock(&self.memory).lasting.long_pauses.entry(node.to_owned()).or_default() += 1;
+        *lock(&self.shared).lasting.long_pauses.entry(node.to_owned()).or_default() += 1;
         self.world.pause(node);
     }
 
     pub(crate) fn end_long_pause(&self, node: &str) {
-        lock(&self.memory).lasting.long_pauses.entry(node.to_owned()).and_modify(|count| *count -= 1);
+        lock(&self.shared).lasting.long_pauses.entry(node.to_owned()).and_modify(|count| *count -= 1);
         self.end_short_pause(node);
     }
 
     /// Resumes a node, unless it is in a long pause.
     pub(crate) fn end_short_pause(&self, node: &str) {
-        let is_free = lock(&self.memory).lasting.long_pauses.get(node).is_none_or(|count| *count == 0);
+        let is_free = lock(&self.shared).lasting.long_pauses.get(node).is_none_or(|count| *count == 0);
         if is_free {
             self.world.resume(node);
         }
@@ -62,26 +62,26 @@ impl Cluster {
 
     /// Changes the rack in a server's settings. It takes effect at the next start.
     pub(crate) fn set_rack(&self, server: &str, rack: &str) {
-        lock(&self.memory).lasting.racks.insert(server.to_owned(), rack.to_owned());
+        lock(&self.shared).lasting.racks.insert(server.to_owned(), rack.to_owned());
         self.world.set_rack(server, rack);
     }
 
     pub(super) fn changed_rack(&self, server: &str) -> Option<String> {
-        lock(&self.memory).lasting.racks.get(server).cloned()
+        lock(&self.shared).lasting.racks.get(server).cloned()
     }
 
     pub(crate) fn record_capacity(&self, server: &str, volume: u16, bytes: u64) {
-        lock(&self.memory).lasting.capacities.insert((server.to_owned(), volume), bytes);
+        lock(&self.shared).lasting.capacities.insert((server.to_owned(), volume), bytes);
     }
 
     /// Returns the size of a volume that is nearly full.
     pub(crate) fn capacity(&self, server: &str, volume: u16) -> Option<u64> {
-        lock(&self.memory).lasting.capacities.get(&(server.to_owned(), volume)).copied()
+        lock(&self.shared).lasting.capacities.get(&(server.to_owned(), volume)).copied()
     }
 
     /// Forgets long pauses and nearly full disks. Lost servers and changed racks are permanent.
     pub(crate) fn clear_lasting_faults(&self) {
-        let lasting = &mut lock(&self.memory).lasting;
+        let lasting = &mut lock(&self.shared).lasting;
         lasting.long_pauses.clear();
         lasting.capacities.clear();
     }

@@ -7,7 +7,7 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::master::{Master, segment_index};
 use runtime_sim::World;
 
-use super::{Cluster, Memory, is_log_segment, lock, log_segments};
+use super::{Cluster, SharedState, is_log_segment, lock, log_segments};
 use crate::masters::{Records, is_master, read_segments};
 
 #[derive(Default)]
@@ -15,12 +15,12 @@ pub(super) struct MasterHistory {
     /// Operation log records that a master has removed because a checkpoint covers them.
     removed_log: Records,
     /// Masters that an operator has abandoned by forcing the cluster to continue without them.
-    given_up: BTreeSet<String>,
+    abandoned: BTreeSet<String>,
     /// The runs of `--accept-backup` that the abandoned masters may still reject or overrule.
     undecided_restores: usize,
 }
 
-pub(super) fn watch_removed_segments(world: &World, memory: Arc<Mutex<Memory>>) {
+pub(super) fn watch_removed_segments(world: &World, shared: Arc<Mutex<SharedState>>) {
     let world_handle = world.clone();
     world.observe_disks(move |_, node, request| match request {
         DiskRequest::Remove(path) if is_master(node) && is_log_segment(&path.name) => {
@@ -33,7 +33,7 @@ pub(super) fn watch_removed_segments(world: &World, memory: Arc<Mutex<Memory>>) 
             let next = later.and_then(|(name, _)| segment_index(name)).unwrap_or(u64::MAX);
             let (mut records, complete_from) = read_segments(&world_handle, node, &segments);
             records.split_off(&next.min(applied + 1));
-            let removed = &mut lock(&memory).masters.removed_log;
+            let removed = &mut lock(&shared).masters.removed_log;
             for (index, record) in records {
                 if index >= complete_from || !removed.contains_key(&index) {
                     removed.insert(index, record);
@@ -47,34 +47,34 @@ pub(super) fn watch_removed_segments(world: &World, memory: Arc<Mutex<Memory>>) 
 impl Cluster {
     /// Returns the log records that may no longer be on any master's disk.
     pub(crate) fn removed_log(&self) -> Records {
-        lock(&self.memory).masters.removed_log.clone()
+        lock(&self.shared).masters.removed_log.clone()
     }
 
     /// Records that an operator forced the cluster to continue without these masters.
     pub(crate) fn record_abandoned_masters(&self, masters: &[String]) {
-        lock(&self.memory).masters.given_up.extend(masters.iter().cloned());
+        lock(&self.shared).masters.abandoned.extend(masters.iter().cloned());
     }
 
     /// Runs `decide`, which finds out which side of an `--accept-backup` survives, in the background.
     pub(crate) fn decide_restore(&self, decide: impl Future<Output = ()> + Send + 'static) {
-        let memory = self.memory.clone();
-        lock(&memory).masters.undecided_restores += 1;
+        let shared = self.shared.clone();
+        lock(&shared).masters.undecided_restores += 1;
         self.world.spawn(async move {
             decide.await;
-            lock(&memory).masters.undecided_restores -= 1;
+            lock(&shared).masters.undecided_restores -= 1;
         });
     }
 
     pub(crate) fn is_restore_undecided(&self) -> bool {
-        lock(&self.memory).masters.undecided_restores > 0
+        lock(&self.shared).masters.undecided_restores > 0
     }
 
     pub(crate) fn is_abandoned(&self, master: &str) -> bool {
-        lock(&self.memory).masters.given_up.contains(master)
+        lock(&self.shared).masters.abandoned.contains(master)
     }
 
     /// Returns the masters that were abandoned since the last call.
     pub(crate) fn take_abandoned_masters(&self) -> BTreeSet<String> {
-        std::mem::take(&mut lock(&self.memory).masters.given_up)
+        std::mem::take(&mut lock(&self.shared).masters.abandoned)
     }
 }

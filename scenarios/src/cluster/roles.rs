@@ -7,8 +7,8 @@ use cairn_core::id::ChunkId;
 use cairn_core::message::Grant;
 use runtime_sim::World;
 
-use super::{Cluster, Memory, client_name, lock, server_name};
-use crate::checker::grants::granted;
+use super::{Cluster, SharedState, client_name, lock, server_name};
+use crate::checker::grants::grant_in;
 use crate::masters::master_name;
 use crate::nemesis::Target;
 
@@ -20,10 +20,10 @@ pub(super) struct Roles {
     cued_chunk: Option<ChunkId>,
 }
 
-pub(super) fn watch_grants(world: &World, memory: Arc<Mutex<Memory>>) {
+pub(super) fn watch_grants(world: &World, shared: Arc<Mutex<SharedState>>) {
     world.observe_messages(move |_, _, _, message| {
-        if let Some(grant) = granted(message) {
-            let roles = &mut lock(&memory).roles;
+        if let Some(grant) = grant_in(message) {
+            let roles = &mut lock(&shared).roles;
             if let Some(primary) = grant.addresses.first() {
                 roles.primaries.insert(grant.chunk, primary.0.to_string());
             }
@@ -35,7 +35,7 @@ pub(super) fn watch_grants(world: &World, memory: Arc<Mutex<Memory>>) {
 impl Cluster {
     /// Returns the grant that was most recently sent to a client.
     pub fn last_grant(&self) -> Option<Grant> {
-        lock(&self.memory).roles.last_grant.clone()
+        lock(&self.shared).roles.last_grant.clone()
     }
 
     /// Returns the node that currently has the role, or the first chunkserver if none has.
@@ -45,14 +45,14 @@ impl Cluster {
 
     /// Returns the chunks of the file at `path` and of uploads to that path, in the order they were granted.
     fn chunks_at(&self, path: &str) -> Vec<ChunkId> {
-        let is_it = |found: Option<String>| {
-            found.is_some_and(|found| {
-                found == path || found.strip_prefix(path).is_some_and(|rest| rest.starts_with(" ("))
+        let matches = |chunk_path: Option<String>| {
+            chunk_path.is_some_and(|chunk_path| {
+                chunk_path == path || chunk_path.strip_prefix(path).is_some_and(|rest| rest.starts_with(" ("))
             })
         };
         let chunks = self.catalog(|catalog| {
-            let all = catalog.chunks_after(None).map(|(chunk, _)| chunk);
-            all.filter(|chunk| is_it(catalog.chunk_path(*chunk))).collect()
+            let chunk_ids = catalog.chunks_after(None).map(|(chunk, _)| chunk);
+            chunk_ids.filter(|chunk| matches(catalog.chunk_path(*chunk))).collect()
         });
         chunks.unwrap_or_default()
     }
@@ -60,13 +60,13 @@ impl Cluster {
     /// Returns the node that currently has the role, or `None` if the file or replica that defines the role
     /// does not exist.
     pub fn find(&self, target: &Target) -> Option<String> {
-        let member = |place: usize| {
+        let member = |position: usize| {
             let grant = self.last_grant();
             let mut addresses = grant.map(|g| g.addresses).unwrap_or_default();
             // A master that has just started may not know a replica's address yet.
             addresses.retain(|a| self.volumes(&a.0) > 0);
-            let place = place.min(addresses.len().saturating_sub(1));
-            addresses.get(place).map_or_else(|| server_name(0), |a| a.0.to_string())
+            let position = position.min(addresses.len().saturating_sub(1));
+            addresses.get(position).map_or_else(|| server_name(0), |a| a.0.to_string())
         };
         Some(match target {
             Target::Master => self.leader(),
@@ -74,32 +74,32 @@ impl Cluster {
             Target::Server(i) => server_name(i % self.shape.servers.len().max(1)),
             Target::Client(i) => client_name(i % self.shape.clients.max(1)),
             Target::Primary => member(0),
-            Target::Cued => lock(&self.memory).roles.cued.clone().unwrap_or_else(|| server_name(0)),
-            Target::Member(place) => member(*place),
+            Target::Cued => lock(&self.shared).roles.cued.clone().unwrap_or_else(|| server_name(0)),
+            Target::Member(position) => member(*position),
             Target::PrimaryOf(path) => {
                 let chunks = self.chunks_at(path);
-                let memory = lock(&self.memory);
-                chunks.iter().rev().find_map(|chunk| memory.roles.primaries.get(chunk).cloned())?
+                let shared = lock(&self.shared);
+                chunks.iter().rev().find_map(|chunk| shared.roles.primaries.get(chunk).cloned())?
             }
-            Target::Holder { path, chunk, place } => {
+            Target::Holder { path, chunk, place: position } => {
                 let chunks = self.chunks_at(path);
-                let wanted = chunk.map_or_else(|| chunks.last(), |i| chunks.get(i)).copied()?;
-                let holds = |server: &String| self.chunks_on(server).contains(&wanted);
+                let target_chunk = chunk.map_or_else(|| chunks.last(), |i| chunks.get(i)).copied()?;
+                let holds = |server: &String| self.chunks_on(server).contains(&target_chunk);
                 let holders: Vec<String> = self.server_names().into_iter().filter(holds).collect();
-                holders.get((*place).min(holders.len().checked_sub(1)?)).cloned()?
+                holders.get((*position).min(holders.len().checked_sub(1)?)).cloned()?
             }
         })
     }
 
     /// Records the node and chunk of a cue. A cue without a chunk leaves the previous chunk in place.
     pub(crate) fn record_cue(&self, node: String, chunk: Option<ChunkId>) {
-        let mut memory = lock(&self.memory);
-        memory.roles.cued = Some(node);
-        memory.roles.cued_chunk = chunk.or(memory.roles.cued_chunk);
+        let mut shared = lock(&self.shared);
+        shared.roles.cued = Some(node);
+        shared.roles.cued_chunk = chunk.or(shared.roles.cued_chunk);
     }
 
     /// Returns the chunk of the last cue that a fault waited for.
     pub(crate) fn cued_chunk(&self) -> Option<ChunkId> {
-        lock(&self.memory).roles.cued_chunk
+        lock(&self.shared).roles.cued_chunk
     }
 }

@@ -10,9 +10,9 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, bail};
 use serde::Deserialize;
 
-use super::copy::{planted, workspace, write};
-use super::inject::Planted;
-use super::{Defect, changes, complaints};
+use super::copy::{mutate_sources, workspace, write};
+use super::inject::MutatedSource;
+use super::{Defect, changes, definition_errors};
 
 /// The name of the copy that contains the hand-written mutants, and the cargo arguments for the package that
 /// can enable them.
@@ -109,7 +109,11 @@ pub struct Built {
 ///
 /// # Errors
 /// A file cannot be written, or cargo cannot be started.
-pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]) -> anyhow::Result<Built> {
+pub fn compile(
+    copy: &str,
+    sources: &BTreeMap<&str, MutatedSource>,
+    arguments: &[&str],
+) -> anyhow::Result<Built> {
     let directory = directory();
     fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
     // A concurrent process waits here, and then finds the copy already built.
@@ -126,15 +130,15 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
         .stdout(Stdio::piped())
         .spawn()
         .context("starting cargo to build the copy")?;
-    let told = running.stdout.take().context("cargo has no output")?;
+    let output = running.stdout.take().context("cargo has no output")?;
     let mut built = Built::default();
-    for line in BufReader::new(told).lines() {
+    for line in BufReader::new(output).lines() {
         let line: Line = serde_json::from_str(&line?).unwrap_or_default();
         if let (Some(target), Some(executable)) = (line.target, line.executable) {
             built.executables.push((target.name, executable));
         }
         if let Some(message) = line.message.filter(|message| message.level.starts_with("error")) {
-            built.errors.push((blamed(&message, sources), message.rendered.unwrap_or_default()));
+            built.errors.push((responsible_mutant(&message, sources), message.rendered.unwrap_or_default()));
         }
     }
     built.succeeded = running.wait()?.success();
@@ -144,17 +148,17 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
 /// Writes the copy with all hand-written mutants and builds it.
 fn build(arguments: &[&str]) -> anyhow::Result<Built> {
     let (_, changes) = changes();
-    let Ok(sources) = planted(&changes) else {
+    let Ok(sources) = mutate_sources(&changes) else {
         bail!(
             "some mutants do not apply to the sources; update their definitions:\n{}",
-            complaints().join("\n")
+            definition_errors().join("\n")
         );
     };
     let built = compile(DEFECTS, &sources, arguments)?;
     let mut err = std::io::stderr().lock();
     for (number, text) in &built.errors {
         if let Some(defect) = number.map(Defect::numbered) {
-            writeln!(err, "\n{}: {} does not compile:", defect.text().at, defect.name())?;
+            writeln!(err, "\n{}: {} does not compile:", defect.definition().at, defect.name())?;
         }
         write!(err, "{text}")?;
     }
@@ -195,7 +199,7 @@ struct Span {
 }
 
 /// Returns the number of the mutant whose function body contains the error.
-fn blamed(message: &Message, sources: &BTreeMap<&str, Planted>) -> Option<u32> {
+fn responsible_mutant(message: &Message, sources: &BTreeMap<&str, MutatedSource>) -> Option<u32> {
     let mut spans: Vec<&Span> = message.spans.iter().collect();
     spans.sort_by_key(|span| !span.is_primary);
     spans.into_iter().find_map(|span| {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::inject::{Change, Planted, plant};
+use super::inject::{Change, MutatedSource, mutate};
 
 /// Returns the root of the workspace that this program was built from.
 pub fn workspace() -> &'static Path {
@@ -68,25 +68,27 @@ const ROOT: &str = "core/types/src/lib.rs";
 
 /// A change that cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Complaint {
+pub struct DefinitionError {
     /// Index in the list of changes.
     pub change: usize,
     /// The reason, and how to fix it.
-    pub why: String,
+    pub reason: String,
 }
 
 /// Applies `changes` to the workspace's sources in memory, and returns each mutated file by its path.
 ///
 /// # Errors
 /// Some changes cannot be applied.
-pub fn planted<'a>(changes: &[Change<'a>]) -> Result<BTreeMap<&'a str, Planted>, Vec<Complaint>> {
+pub fn mutate_sources<'a>(
+    changes: &[Change<'a>],
+) -> Result<BTreeMap<&'a str, MutatedSource>, Vec<DefinitionError>> {
     let mut by_file: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (i, change) in changes.iter().enumerate() {
         by_file.entry(change.file).or_default().push(i);
     }
-    let mut planted = BTreeMap::new();
-    let mut complaints = Vec::new();
-    for (file, places) in by_file {
+    let mut mutated = BTreeMap::new();
+    let mut errors = Vec::new();
+    for (file, indexes) in by_file {
         let switch = if file.starts_with("core/types/") {
             "crate::planted::is"
         } else if file.starts_with("core/") {
@@ -94,21 +96,23 @@ pub fn planted<'a>(changes: &[Change<'a>]) -> Result<BTreeMap<&'a str, Planted>,
         } else {
             "cairn_core::planted::is"
         };
-        let own: Vec<Change<'_>> = places.iter().map(|i| changes[*i]).collect();
+        let own: Vec<Change<'_>> = indexes.iter().map(|i| changes[*i]).collect();
         let result = match fs::read_to_string(workspace().join(file)) {
-            Ok(source) => plant(&source, switch, &own),
+            Ok(source) => mutate(&source, switch, &own),
             Err(error) => {
                 Err(vec![(0, format!("cannot read the file ({error}); name an existing source file"))])
             }
         };
         match result {
-            Ok(source) => drop(planted.insert(file, source)),
-            Err(whys) => {
-                complaints.extend(whys.into_iter().map(|(i, why)| Complaint { change: places[i], why }));
+            Ok(source) => drop(mutated.insert(file, source)),
+            Err(reasons) => {
+                errors.extend(
+                    reasons.into_iter().map(|(i, reason)| DefinitionError { change: indexes[i], reason }),
+                );
             }
         }
     }
-    if complaints.is_empty() { Ok(planted) } else { Err(complaints) }
+    if errors.is_empty() { Ok(mutated) } else { Err(errors) }
 }
 
 /// Updates `to` to be a copy of the workspace with the mutated sources, and returns whether anything changed.
@@ -116,12 +120,12 @@ pub fn planted<'a>(changes: &[Change<'a>]) -> Result<BTreeMap<&'a str, Planted>,
 ///
 /// # Errors
 /// A file cannot be read or written.
-pub fn write(to: &Path, planted: &BTreeMap<&str, Planted>) -> io::Result<bool> {
+pub fn write(to: &Path, mutated: &BTreeMap<&str, MutatedSource>) -> io::Result<bool> {
     let workspace = workspace();
     let (mut files, mut differs) = (BTreeSet::new(), false);
     list(workspace, Path::new(""), &mut files)?;
     for file in &files {
-        let mut bytes = match file.to_str().and_then(|file| planted.get(file)) {
+        let mut bytes = match file.to_str().and_then(|file| mutated.get(file)) {
             Some(source) => source.text.clone().into_bytes(),
             None => fs::read(workspace.join(file))?,
         };
@@ -136,9 +140,9 @@ pub fn write(to: &Path, planted: &BTreeMap<&str, Planted>) -> io::Result<bool> {
     }
     differs |= write_if_new(&to.join(SWITCH.0), SWITCH.1.as_bytes())?;
     files.insert(SWITCH.0.into());
-    let mut there = BTreeSet::new();
-    list(to, Path::new(""), &mut there)?;
-    for file in there.difference(&files) {
+    let mut existing = BTreeSet::new();
+    list(to, Path::new(""), &mut existing)?;
+    for file in existing.difference(&files) {
         fs::remove_file(to.join(file))?;
         differs = true;
     }
@@ -146,7 +150,7 @@ pub fn write(to: &Path, planted: &BTreeMap<&str, Planted>) -> io::Result<bool> {
 }
 
 fn write_if_new(path: &Path, bytes: &[u8]) -> io::Result<bool> {
-    if fs::read(path).is_ok_and(|there| there == bytes) {
+    if fs::read(path).is_ok_and(|existing| existing == bytes) {
         return Ok(false);
     }
     path.parent().map_or(Ok(()), fs::create_dir_all)?;

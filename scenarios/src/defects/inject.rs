@@ -20,14 +20,14 @@ pub struct Change<'a> {
 
 /// A source file with its mutants inserted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Planted {
+pub struct MutatedSource {
     /// The new text.
     pub text: String,
     /// The line ranges, counted from 1, that belong to each mutant number.
     pub lines: Vec<(Range<usize>, u32)>,
 }
 
-impl Planted {
+impl MutatedSource {
     fn push(&mut self, line: &str) {
         self.text.push_str(line);
         self.text.push('\n');
@@ -49,106 +49,113 @@ type Body = (usize, usize);
 ///
 /// # Errors
 /// Returns the index of each change that cannot be applied, with the reason.
-pub fn plant(source: &str, switch: &str, changes: &[Change<'_>]) -> Result<Planted, Vec<(usize, String)>> {
+pub fn mutate(
+    source: &str,
+    switch: &str,
+    changes: &[Change<'_>],
+) -> Result<MutatedSource, Vec<(usize, String)>> {
     let lines: Vec<&str> = source.lines().collect();
     let mut bodies: BTreeMap<Body, BTreeMap<u32, Vec<Edit<'_>>>> = BTreeMap::new();
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     for (i, change) in changes.iter().enumerate() {
         match find(&lines, change).and_then(|edit| Ok((body(&lines, &edit.lines)?, edit))) {
             Ok((body, edit)) => {
                 bodies.entry(body).or_default().entry(change.number).or_default().push(edit);
             }
-            Err(why) => complaints.push((i, why)),
+            Err(reason) => errors.push((i, reason)),
         }
     }
-    if !complaints.is_empty() {
-        return Err(complaints);
+    if !errors.is_empty() {
+        return Err(errors);
     }
-    let mut planted = Planted::default();
+    let mut mutated = MutatedSource::default();
     let mut from = 0;
     let mut count = 0;
     for ((start, end), variants) in bodies {
-        lines[from..start].iter().for_each(|line| planted.push(line));
+        lines[from..start].iter().for_each(|line| mutated.push(line));
         count = count + start - from;
         from = start;
         for (number, mut edits) in variants {
             edits.sort_by_key(|edit| edit.lines.start);
             let changed = changed(&lines, start..end, &edits);
-            planted.push(&format!("if {switch}({number}) {{ return {{"));
-            changed.iter().for_each(|line| planted.push(line));
-            planted.push("}; }");
-            planted.lines.push((count + 1..count + changed.len() + 3, number));
+            mutated.push(&format!("if {switch}({number}) {{ return {{"));
+            changed.iter().for_each(|line| mutated.push(line));
+            mutated.push("}; }");
+            mutated.lines.push((count + 1..count + changed.len() + 3, number));
             count += changed.len() + 2;
         }
     }
-    lines[from..].iter().for_each(|line| planted.push(line));
-    Ok(planted)
+    lines[from..].iter().for_each(|line| mutated.push(line));
+    Ok(mutated)
 }
 
 /// Locates a change in the source, and strips its unchanged context lines.
 fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
     let (old, new) = (change.old, change.new);
     // Empty lines are ignored.
-    let there: Vec<(usize, &str)> = lines
+    let existing: Vec<(usize, &str)> = lines
         .iter()
         .enumerate()
         .map(|(at, line)| (at, line.trim()))
         .filter(|(_, line)| !line.is_empty())
         .collect();
-    let stands = |window: &&[(usize, &str)]| window.iter().map(|(_, line)| line).eq(old);
+    let matches = |window: &&[(usize, &str)]| window.iter().map(|(_, line)| line).eq(old);
     let Some(last) = old.len().checked_sub(1) else {
         return Err("it quotes no existing line; add a context line".into());
     };
-    let found: Vec<&[(usize, &str)]> = there.windows(old.len()).filter(stands).collect();
-    let window = match &found[..] {
+    let candidates: Vec<&[(usize, &str)]> = existing.windows(old.len()).filter(matches).collect();
+    let window = match &candidates[..] {
         [window] => window,
         [] => {
-            let missing = old.iter().find(|line| !there.iter().any(|(_, there)| there == *line));
+            let missing = old.iter().find(|line| !existing.iter().any(|(_, existing)| existing == *line));
             return Err(match missing {
                 Some(line) => format!("there is no line `{line}`; quote the current source"),
                 None => "its lines are not consecutive; quote the current source".into(),
             });
         }
         several => {
-            let places: Vec<String> = several.iter().map(|window| (window[0].0 + 1).to_string()).collect();
+            let indexes: Vec<String> = several.iter().map(|window| (window[0].0 + 1).to_string()).collect();
             return Err(format!(
                 "its lines occur more than once (lines {}); add a context line",
-                places.join(", ")
+                indexes.join(", ")
             ));
         }
     };
-    let same = |(a, b): &(&&str, &&str)| a == b;
-    let before = old.iter().zip(new).take_while(same).count();
-    let left = old.len().min(new.len()) - before;
-    let after = old.iter().rev().zip(new.iter().rev()).take(left).take_while(same).count();
-    let gone = before..old.len() - after;
+    let is_same = |(a, b): &(&&str, &&str)| a == b;
+    let before = old.iter().zip(new).take_while(is_same).count();
+    let unmatched = old.len().min(new.len()) - before;
+    let after = old.iter().rev().zip(new.iter().rev()).take(unmatched).take_while(is_same).count();
+    let removed = before..old.len() - after;
     let new = &new[before..new.len() - after];
-    if gone.is_empty() && new.is_empty() {
+    if removed.is_empty() && new.is_empty() {
         return Err("it changes nothing".into());
     }
-    let start = if gone.start > last { window[last].0 + 1 } else { window[gone.start].0 };
-    let end = if gone.is_empty() { start } else { window[gone.end - 1].0 + 1 };
+    let start = if removed.start > last { window[last].0 + 1 } else { window[removed.start].0 };
+    let end = if removed.is_empty() { start } else { window[removed.end - 1].0 + 1 };
     Ok(Edit { lines: start..end, new })
 }
 
 /// The body of the innermost function around `changed`.
 fn body(lines: &[&str], changed: &Range<usize>) -> Result<Body, String> {
-    let around = (0..changed.start).rev().filter(|at| is_function(lines[*at])).find_map(|first| {
+    let enclosing = (0..changed.start).rev().filter(|at| is_function(lines[*at])).find_map(|first| {
         let indentation = indentation(lines[first]);
-        let beside = |at: &usize| !lines[*at].is_empty() && self::indentation(lines[*at]) == indentation;
-        let open = (first..lines.len()).filter(beside).find(|at| lines[*at].ends_with(['{', ';', '}']))?;
-        let close =
-            (open + 1..lines.len()).filter(beside).find(|at| lines[*at].trim_start().starts_with('}'))?;
+        let is_same_level =
+            |at: &usize| !lines[*at].is_empty() && self::indentation(lines[*at]) == indentation;
+        let open =
+            (first..lines.len()).filter(is_same_level).find(|at| lines[*at].ends_with(['{', ';', '}']))?;
+        let close = (open + 1..lines.len())
+            .filter(is_same_level)
+            .find(|at| lines[*at].trim_start().starts_with('}'))?;
         let is_around = lines[open].ends_with('{') && open < changed.start && changed.end <= close;
         is_around.then_some((first, open, close))
     });
-    let Some((first, open, close)) = around else {
+    let Some((first, open, close)) = enclosing else {
         return Err(format!("line {} is in no function body; choose another place", changed.start + 1));
     };
     let head = lines[first..=open].join(" ");
-    let returns_hidden = head.rsplit_once("-> ").is_some_and(|(_, returned)| returned.contains("impl "));
+    let returns_impl = head.rsplit_once("-> ").is_some_and(|(_, returned)| returned.contains("impl "));
     if lines[first].trim_start().split("fn ").next().is_some_and(|before| before.contains("const "))
-        || returns_hidden
+        || returns_impl
     {
         let name = lines[first].trim();
         return Err(format!(
@@ -226,7 +233,7 @@ impl Buffer {
             change(2, &["true"], &["false"]),
             change(1, &["self.count = 0;"], &["self.count = 0;", "self.full = true;"]),
         ];
-        let planted = plant(SOURCE, "crate::planted::is", &changes).unwrap();
+        let mutated = mutate(SOURCE, "crate::planted::is", &changes).unwrap();
         let expected = SOURCE
             .replace(
                 ") -> bool {\n",
@@ -257,24 +264,25 @@ self.full = true;
 }; }
 ",
             );
-        assert_eq!(planted.text, expected);
-        for (lines, number) in planted.lines {
-            let first = planted.text.lines().nth(lines.start - 1).unwrap();
+        assert_eq!(mutated.text, expected);
+        for (lines, number) in mutated.lines {
+            let first = mutated.text.lines().nth(lines.start - 1).unwrap();
             assert_eq!(first, format!("if crate::planted::is({number}) {{ return {{"));
-            assert_eq!(planted.text.lines().nth(lines.end - 2), Some("}; }"));
+            assert_eq!(mutated.text.lines().nth(lines.end - 2), Some("}; }"));
         }
     }
 
     #[test]
     fn inapplicable_change_is_reported_with_a_remedy() {
-        let told =
-            |old: &[&str], new: &[&str]| plant(SOURCE, "is", &[change(1, old, new)]).unwrap_err().remove(0).1;
-        assert_eq!(told(&["gone();"], &[]), "there is no line `gone();`; quote the current source");
-        assert!(told(&["true", "}", "}"], &[]).contains("not consecutive"));
-        assert!(told(&["}"], &[]).contains("more than once (lines 9, 13, 17, 21, 22)"));
-        assert!(told(&[], &["x();"]).contains("add a context line"));
-        assert_eq!(told(&["true"], &["true"]), "it changes nothing");
-        assert!(told(&["7"], &["8"]).contains("`const fn size() -> u8 {`"));
-        assert!(told(&["&mut self,"], &["self,"]).contains("line 5 is in no function"));
+        let error_for = |old: &[&str], new: &[&str]| {
+            mutate(SOURCE, "is", &[change(1, old, new)]).unwrap_err().remove(0).1
+        };
+        assert_eq!(error_for(&["gone();"], &[]), "there is no line `gone();`; quote the current source");
+        assert!(error_for(&["true", "}", "}"], &[]).contains("not consecutive"));
+        assert!(error_for(&["}"], &[]).contains("more than once (lines 9, 13, 17, 21, 22)"));
+        assert!(error_for(&[], &["x();"]).contains("add a context line"));
+        assert_eq!(error_for(&["true"], &["true"]), "it changes nothing");
+        assert!(error_for(&["7"], &["8"]).contains("`const fn size() -> u8 {`"));
+        assert!(error_for(&["&mut self,"], &["self,"]).contains("line 5 is in no function"));
     }
 }

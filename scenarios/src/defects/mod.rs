@@ -10,9 +10,9 @@ pub mod text;
 use std::fmt;
 use std::sync::LazyLock;
 
-use self::copy::Complaint;
+use self::copy::DefinitionError;
 use self::inject::Change;
-use self::text::{Hunk, Text};
+use self::text::{Definition, Hunk};
 use crate::profile::Profile;
 
 include!(concat!(env!("OUT_DIR"), "/defects.rs"));
@@ -21,8 +21,9 @@ include!(concat!(env!("OUT_DIR"), "/defects.rs"));
 pub const HAS_MUTANTS: bool = cfg!(feature = "planted");
 
 /// All mutant definitions. A malformed one causes a panic on first use; the tests parse them all.
-static TEXTS: LazyLock<Vec<Text<'static>>> = LazyLock::new(|| {
-    let read = FILES.iter().map(|(file, text)| text::parse(file, text).unwrap_or_else(|why| panic!("{why}")));
+static DEFINITIONS: LazyLock<Vec<Definition<'static>>> = LazyLock::new(|| {
+    let read =
+        FILES.iter().map(|(file, text)| text::parse(file, text).unwrap_or_else(|reason| panic!("{reason}")));
     read.flatten().collect()
 });
 
@@ -32,7 +33,7 @@ pub struct Defect(u16);
 
 impl Defect {
     pub fn all() -> impl ExactSizeIterator<Item = Defect> {
-        (0..TEXTS.len() as u16).map(Defect)
+        (0..DEFINITIONS.len() as u16).map(Defect)
     }
 
     /// Returns the mutants that simulation runs must detect.
@@ -47,26 +48,26 @@ impl Defect {
 
     /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
-        self.text().name
+        self.definition().name
     }
 
     /// Returns a one-sentence description of the bug.
     pub fn about(self) -> &'static str {
-        self.text().about
+        self.definition().about
     }
 
     /// Returns the fault profile that exposes the mutant fastest.
     pub fn profile(self) -> Profile {
-        self.text().chaos.and_then(|chaos| chaos.parse().ok()).unwrap_or(Profile::All)
+        self.definition().profile.and_then(|profile| profile.parse().ok()).unwrap_or(Profile::All)
     }
 
     /// Returns the `core` test that detects the mutant, if no simulation run can.
     pub fn test(self) -> Option<&'static str> {
-        self.text().test
+        self.definition().test
     }
 
-    fn text(self) -> &'static Text<'static> {
-        &TEXTS[usize::from(self.0)]
+    fn definition(self) -> &'static Definition<'static> {
+        &DEFINITIONS[usize::from(self.0)]
     }
 
     /// Returns the number that enables the mutant. 0 means no mutant.
@@ -99,7 +100,7 @@ pub fn switch(defect: Option<Defect>) {
 
 /// Returns all hunks in the order of their mutants, and the corresponding changes.
 fn changes() -> (Vec<&'static Hunk<'static>>, Vec<Change<'static>>) {
-    let numbered = |defect: Defect| defect.text().hunks.iter().map(move |hunk| (hunk, defect.number()));
+    let numbered = |defect: Defect| defect.definition().hunks.iter().map(move |hunk| (hunk, defect.number()));
     let change = |(hunk, number): (&'static Hunk<'static>, u32)| {
         (hunk, Change { number, file: hunk.file, old: &hunk.old, new: &hunk.new })
     };
@@ -108,23 +109,25 @@ fn changes() -> (Vec<&'static Hunk<'static>>, Vec<Change<'static>>) {
 
 /// Returns the problems with the mutant definitions, each with its location and a remedy. The list is empty
 /// if all apply to the sources.
-pub fn complaints() -> Vec<String> {
+pub fn definition_errors() -> Vec<String> {
     let (hunks, changes) = changes();
-    let told = |complaint: Complaint| {
-        let hunk = hunks[complaint.change];
-        format!("{}: {}: {}", hunk.at, hunk.file, complaint.why)
+    let describe = |error: DefinitionError| {
+        let hunk = hunks[error.change];
+        format!("{}: {}: {}", hunk.at, hunk.file, error.reason)
     };
     let names = Defect::all().filter(|defect| Defect::by_name(defect.name()) != Some(*defect));
-    let mut all: Vec<String> = names
-        .map(|defect| format!("{}: another mutant is already named {}", defect.text().at, defect.name()))
+    let mut errors: Vec<String> = names
+        .map(|defect| {
+            format!("{}: another mutant is already named {}", defect.definition().at, defect.name())
+        })
         .collect();
-    let chaos_runs = Defect::all().filter_map(|defect| {
-        let why = defect.text().chaos?.parse::<Profile>().err()?;
-        Some(format!("{}: storm: {why}", defect.text().at))
+    let bad_profiles = Defect::all().filter_map(|defect| {
+        let reason = defect.definition().profile?.parse::<Profile>().err()?;
+        Some(format!("{}: storm: {reason}", defect.definition().at))
     });
-    all.extend(chaos_runs);
-    all.extend(copy::planted(&changes).err().into_iter().flatten().map(told));
-    all
+    errors.extend(bad_profiles);
+    errors.extend(copy::mutate_sources(&changes).err().into_iter().flatten().map(describe));
+    errors
 }
 
 #[cfg(test)]
@@ -136,18 +139,18 @@ mod tests {
     /// Keeps the mutant definitions in step with the code.
     #[test]
     fn every_planted_defect_fits_the_sources() {
-        let complaints = complaints();
-        assert!(complaints.is_empty(), "update these mutant definitions:\n{}", complaints.join("\n"));
+        let errors = definition_errors();
+        assert!(errors.is_empty(), "update these mutant definitions:\n{}", errors.join("\n"));
     }
 
     #[test]
     fn regression_plans_name_existing_mutants() {
-        let kept = std::fs::read_dir(copy::workspace().join("scenarios/regressions")).unwrap();
+        let entries = std::fs::read_dir(copy::workspace().join("scenarios/regressions")).unwrap();
         let plans =
-            kept.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("json".as_ref()));
+            entries.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("json".as_ref()));
         let unknown: Vec<String> =
             plans.filter_map(|path| Some(PlanFile::load(&path).err()?.to_string())).collect();
-        let ways = "rename them in the plans or in scenarios/defects";
-        assert!(unknown.is_empty(), "plans name unknown mutants; {ways}:\n{}", unknown.join("\n"));
+        let remedy = "rename them in the plans or in scenarios/defects";
+        assert!(unknown.is_empty(), "plans name unknown mutants; {remedy}:\n{}", unknown.join("\n"));
     }
 }

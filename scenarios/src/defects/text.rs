@@ -4,17 +4,17 @@ use std::fmt;
 
 /// The definition of one mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Text<'a> {
+pub struct Definition<'a> {
     /// The name used on the command line.
     pub name: &'a str,
     /// A one-sentence description of the bug.
     pub about: &'a str,
     /// The fault profile that exposes the mutant fastest, unless that is `all`.
-    pub chaos: Option<&'a str>,
+    pub profile: Option<&'a str>,
     /// The `core` test that detects the mutant, if no simulation run can.
     pub test: Option<&'a str>,
     /// Location of the definition.
-    pub at: Place<'a>,
+    pub at: Location<'a>,
     pub hunks: Vec<Hunk<'a>>,
 }
 
@@ -22,7 +22,7 @@ pub struct Text<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hunk<'a> {
     /// Location of the hunk in the definition file.
-    pub at: Place<'a>,
+    pub at: Location<'a>,
     /// The source's path within the workspace.
     pub file: &'a str,
     /// Whole lines without their indentation.
@@ -32,14 +32,14 @@ pub struct Hunk<'a> {
 
 /// A line in a definition file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place<'a> {
+pub struct Location<'a> {
     /// The file's path within the workspace.
     pub file: &'a str,
     /// Counted from 1.
     pub line: usize,
 }
 
-impl fmt::Display for Place<'_> {
+impl fmt::Display for Location<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }
@@ -49,52 +49,52 @@ impl fmt::Display for Place<'_> {
 ///
 /// # Errors
 /// Returns the location of the first malformed line, and what was expected there.
-pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Text<'a>>, String> {
-    let mut texts: Vec<Text<'a>> = Vec::new();
-    let mut goes_on = false;
+pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Definition<'a>>, String> {
+    let mut definitions: Vec<Definition<'a>> = Vec::new();
+    let mut is_in_definition = false;
     for (number, line) in (1..).zip(text.lines()) {
-        let at = Place { file, line: number };
-        let wrong = |what: &str| Err(format!("{at}: {what}"));
+        let at = Location { file, line: number };
+        let malformed = |problem: &str| Err(format!("{at}: {problem}"));
         if line.starts_with('#') {
             continue;
         }
         if line.trim().is_empty() {
-            goes_on = false;
+            is_in_definition = false;
             continue;
         }
-        let Some(text) = texts.last_mut().filter(|_| goes_on) else {
+        let Some(text) = definitions.last_mut().filter(|_| is_in_definition) else {
             let Some((name, about)) = line.split_once(": ") else {
-                return wrong("a defect begins with `name: What is wrong with it.`");
+                return malformed("a defect begins with `name: What is wrong with it.`");
             };
-            texts.push(Text { name, about, chaos: None, test: None, at, hunks: Vec::new() });
-            goes_on = true;
+            definitions.push(Definition { name, about, profile: None, test: None, at, hunks: Vec::new() });
+            is_in_definition = true;
             continue;
         };
         let (sign, rest) = line.split_at_checked(1).unwrap_or((line, ""));
         let source = rest.trim();
         match (sign, text.hunks.last_mut()) {
-            (" " | "-" | "+", None) => return wrong("the path of a source must come before its lines"),
+            (" " | "-" | "+", None) => return malformed("the path of a source must come before its lines"),
             (" ", Some(hunk)) => {
                 hunk.old.push(source);
                 hunk.new.push(source);
             }
             ("-", Some(hunk)) => hunk.old.push(source),
             ("+", Some(hunk)) => hunk.new.push(source),
-            (_, None) if let Some(chaos) = line.strip_prefix("storm: ") => text.chaos = Some(chaos),
+            (_, None) if let Some(profile) = line.strip_prefix("storm: ") => text.profile = Some(profile),
             (_, None) if let Some(test) = line.strip_prefix("test: ") => text.test = Some(test),
             _ if line.ends_with(".rs") => {
                 text.hunks.push(Hunk { at, file: line, old: Vec::new(), new: Vec::new() })
             }
             _ => {
-                return wrong(
+                return malformed(
                     "this is neither the path of a source nor a line with a sign (two spaces, `- ` or `+ `)",
                 );
             }
         }
     }
-    match texts.iter().find(|text| text.hunks.is_empty()) {
+    match definitions.iter().find(|text| text.hunks.is_empty()) {
         Some(text) => Err(format!("{}: {} changes nothing; name a source and its lines", text.at, text.name)),
-        None => Ok(texts),
+        None => Ok(definitions),
     }
 }
 
@@ -105,10 +105,10 @@ mod tests {
     #[test]
     fn definitions_are_parsed_with_their_locations() {
         let text = "# Two.\nsticky: The bit is ignored.\nstorm: power\na/b.rs\n  if x {\n- y();\n+ z();\n\nother: So.\na/c.rs\n+ q();\n  r();\n";
-        let texts = parse("d.txt", text).unwrap();
-        let [sticky, other] = &texts[..] else { panic!("{texts:?}") };
+        let definitions = parse("d.txt", text).unwrap();
+        let [sticky, other] = &definitions[..] else { panic!("{definitions:?}") };
         assert_eq!(
-            (sticky.name, sticky.about, sticky.chaos),
+            (sticky.name, sticky.about, sticky.profile),
             ("sticky", "The bit is ignored.", Some("power"))
         );
         assert_eq!(sticky.hunks[0].at.to_string(), "d.txt:4");
@@ -121,14 +121,14 @@ mod tests {
 
     #[test]
     fn malformed_definition_is_rejected_with_its_line() {
-        for (text, told) in [
+        for (text, expected) in [
             ("name\n", "d.txt:1: a defect begins with"),
             ("a: B.\n- x\n", "d.txt:2: the path of a source"),
             ("a: B.\nx.rs\nx();\n", "d.txt:3: this is neither"),
             ("a: B.\n\nb: C.\nx.rs\n- x\n", "d.txt:1: a changes nothing"),
         ] {
-            let said = parse("d.txt", text).unwrap_err();
-            assert!(said.starts_with(told), "{said}");
+            let error = parse("d.txt", text).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use runtime_sim::record::{Record, TraceEvent, TraceEventId, What};
 
-use super::event_text::words;
+use super::event_text::describe_event;
 use super::focus::Focus;
 use super::subject::Subjects;
 
@@ -13,7 +13,7 @@ const MAX_CALLS_SHOWN: (usize, usize) = (4, 40);
 const DATA_CALLS: [&str; 3] = ["Read ", "Write ", "Release "];
 
 /// Returns the last calls and results of the client whose response revealed the violation.
-pub fn asked(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<(TraceEventId, String)> {
+pub fn recent_calls(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<(TraceEventId, String)> {
     let Some(TraceEvent { what: What::Broken { .. }, cause: Some(cause), .. }) =
         record.trace_events.get(focus.event as usize)
     else {
@@ -25,27 +25,28 @@ pub fn asked(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<(TraceE
         return Vec::new();
     };
     // Only checkers request the cluster status, not users.
-    if words(record, subjects, &record.trace_events[*cause as usize]).starts_with("Cluster ") {
+    if describe_event(record, subjects, &record.trace_events[*cause as usize]).starts_with("Cluster ") {
         return Vec::new();
     }
-    let many = if focus.chunk.is_some() { MAX_CALLS_SHOWN.0 } else { MAX_CALLS_SHOWN.1 };
+    let limit = if focus.chunk.is_some() { MAX_CALLS_SHOWN.0 } else { MAX_CALLS_SHOWN.1 };
     let name = &record.nodes[usize::from(*node)];
-    let until = record.trace_events.iter().enumerate().take(focus.event as usize).rev();
-    let mut told: Vec<_> = until
-        .filter_map(|(id, happening)| match happening.what {
+    let earlier_events = record.trace_events.iter().enumerate().take(focus.event as usize).rev();
+    let mut calls: Vec<_> = earlier_events
+        .filter_map(|(id, trace_event)| match trace_event.what {
             What::Replied { called: Some(called), response: Some(_), .. }
-                if happening.node == Some(*node) =>
+                if trace_event.node == Some(*node) =>
             {
-                let call = words(record, subjects, &record.trace_events[called as usize]);
-                let answer = words(record, subjects, happening);
-                let dull = focus.chunk.is_none() && DATA_CALLS.iter().any(|verb| call.starts_with(verb));
-                (!dull && call != "ClusterStatus")
-                    .then(|| (id as TraceEventId, format!("A user calls {name}: {call} — result: {answer}.")))
+                let call = describe_event(record, subjects, &record.trace_events[called as usize]);
+                let result = describe_event(record, subjects, trace_event);
+                let is_data_call =
+                    focus.chunk.is_none() && DATA_CALLS.iter().any(|verb| call.starts_with(verb));
+                (!is_data_call && call != "ClusterStatus")
+                    .then(|| (id as TraceEventId, format!("A user calls {name}: {call} — result: {result}.")))
             }
             _ => None,
         })
-        .take(many)
+        .take(limit)
         .collect();
-    told.reverse();
-    told
+    calls.reverse();
+    calls
 }

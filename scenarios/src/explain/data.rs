@@ -10,9 +10,9 @@ use runtime_sim::record::{Part, TraceEventId, What};
 use serde::Serialize;
 
 use super::Run;
-use super::event_text::words;
-use super::invariant::promise;
-use super::narrative::{Step, count, story};
+use super::event_text::describe_event;
+use super::invariant::invariant_of;
+use super::narrative::{Step, count, narrate};
 use crate::plan::Plan;
 
 /// The number of events before the focus that a page includes in full.
@@ -23,13 +23,15 @@ const EVENTS_MAX: usize = 110_000;
 pub struct Data {
     pub head: Head,
     /// Invariant violations.
-    pub broken: Vec<Broken>,
+    #[serde(rename = "broken")]
+    pub violations: Vec<ShownViolation>,
     /// Nodes, in order of their lanes.
     pub nodes: Vec<String>,
     /// File paths.
     pub files: Vec<String>,
     /// The number of omitted events.
-    pub left_out: usize,
+    #[serde(rename = "left_out")]
+    pub omitted_events: usize,
     /// Texts, with U+0001 for each number.
     pub templates: Vec<String>,
     /// Events, by column.
@@ -41,7 +43,8 @@ pub struct Data {
     /// Where to look first: event, chunk or -1, file or -1.
     pub focus: (u32, i64, i64),
     /// The narrative of what happened to the focus.
-    pub story: Vec<Step>,
+    #[serde(rename = "story")]
+    pub narrative: Vec<Step>,
 }
 
 /// Identifies the run.
@@ -59,7 +62,7 @@ pub struct Head {
 
 /// An invariant violation.
 #[derive(Clone, Debug, Serialize)]
-pub struct Broken {
+pub struct ShownViolation {
     /// The checker that found it.
     pub checker: String,
     /// The checker's message.
@@ -67,7 +70,8 @@ pub struct Broken {
     /// Number in `docs/internals/testing/invariants.md`; empty if it is not there.
     pub number: String,
     /// The statement of the invariant.
-    pub promise: String,
+    #[serde(rename = "promise")]
+    pub statement: String,
     /// When the invariant must hold.
     pub when: String,
     /// The event of the violation, or -1.
@@ -121,83 +125,84 @@ pub struct Chunk {
 /// included one before it.
 fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
     let trace_events = &run.record.trace_events;
-    let mut kept: Vec<bool> = trace_events.iter().map(|h| !matches!(h.what, What::Woken { .. })).collect();
-    for happening in trace_events {
-        if let Some(cause) = happening.cause {
-            kept[cause as usize] = true;
+    let mut is_included: Vec<bool> =
+        trace_events.iter().map(|event| !matches!(event.what, What::Woken { .. })).collect();
+    for trace_event in trace_events {
+        if let Some(cause) = trace_event.cause {
+            is_included[cause as usize] = true;
         }
     }
     // If the run is too long for one page, keep only the events that are close to the focus in time or
     // concern it.
-    let far = (run.focus.event as usize).saturating_sub(EVENTS_MAX);
-    for (at, happening) in trace_events.iter().enumerate().take(far) {
+    let first_near = (run.focus.event as usize).saturating_sub(EVENTS_MAX);
+    for (at, trace_event) in trace_events.iter().enumerate().take(first_near) {
         let about = run.subjects.about[at];
-        kept[at] &= matches!(happening.what, What::World { .. } | What::Broken { .. })
+        is_included[at] &= matches!(trace_event.what, What::World { .. } | What::Broken { .. })
             || run.focus.chunk.is_some() && about.chunk == run.focus.chunk
             || run.focus.file.is_some() && about.files.contains(&run.focus.file);
     }
     let mut count = 0_u32;
-    let places = kept.iter().map(|kept| {
-        count += u32::from(*kept);
+    let new_ids = is_included.iter().map(|is_included| {
+        count += u32::from(*is_included);
         count.saturating_sub(1)
     });
-    let places = places.collect();
-    (kept, places)
+    let new_ids = new_ids.collect();
+    (is_included, new_ids)
 }
 
 impl Data {
     pub fn of(run: &Run, plan: &Plan, head: Head) -> Data {
-        let (kept, places) = renumber(run);
-        let place = |id: TraceEventId| places.get(id as usize).copied().unwrap_or(0);
-        let mut story = story(&run.record, &run.subjects, &run.chronicle, &run.focus);
-        for step in &mut story {
-            step.id = place(step.id);
+        let (is_included, new_ids) = renumber(run);
+        let new_id = |id: TraceEventId| new_ids.get(id as usize).copied().unwrap_or(0);
+        let mut narrative = narrate(&run.record, &run.subjects, &run.timeline, &run.focus);
+        for step in &mut narrative {
+            step.id = new_id(step.id);
         }
-        let (events, templates) = events(run, &kept, &places);
-        let conditions = run.record.conditions.iter().map(|c| {
-            let part = match c.part {
+        let (events, templates) = events(run, &is_included, &new_ids);
+        let conditions = run.record.conditions.iter().map(|condition| {
+            let part = match condition.part {
                 Part::Process => "process".to_owned(),
                 Part::Cut => "cut".to_owned(),
                 Part::Link => "link".to_owned(),
                 Part::Disk(volume) => format!("disk {volume}"),
             };
-            let cause = c.cause.map_or(-1, |cause| i64::from(place(cause)));
-            (c.node, part, c.text.clone(), c.from.0, c.until.0, cause)
+            let cause = condition.cause.map_or(-1, |cause| i64::from(new_id(cause)));
+            (condition.node, part, condition.text.clone(), condition.from.0, condition.until.0, cause)
         });
         let mut head = head;
         head.facts = facts(plan, run).into_iter().chain(head.facts).collect();
         Data {
             head,
-            broken: broken(run, &places),
+            violations: violations_of(run, &new_ids),
             nodes: run.record.nodes.clone(),
             files: run.subjects.files.clone(),
-            left_out: kept.iter().filter(|kept| !**kept).count(),
+            omitted_events: is_included.iter().filter(|is_included| !**is_included).count(),
             templates,
             events,
-            chunks: chunks(run, &places),
+            chunks: chunks(run, &new_ids),
             conditions: conditions.collect(),
             focus: (
-                place(run.focus.event),
+                new_id(run.focus.event),
                 run.focus.chunk.map_or(-1, |chunk| chunk.0 as i64),
                 run.focus.file.map_or(-1, i64::from),
             ),
-            story,
+            narrative,
         }
     }
 }
 
-fn broken(run: &Run, places: &[u32]) -> Vec<Broken> {
+fn violations_of(run: &Run, new_ids: &[u32]) -> Vec<ShownViolation> {
     let trace_events = &run.record.trace_events;
-    let found = run.report.violations.iter().map(|violation| {
-        let promise = promise(&violation.checker);
+    let violations = run.report.violations.iter().map(|violation| {
+        let invariant = invariant_of(&violation.checker);
         let at = trace_events.iter().position(
-            |h| matches!(&h.what, What::Broken { text, checker } if (text, checker) == (&violation.text, &violation.checker)),
+            |event| matches!(&event.what, What::Broken { text, checker } if (text, checker) == (&violation.text, &violation.checker)),
         );
-        let (number, promise, when) = promise.map_or_else(Default::default, |p| (p.number.to_string(), p.sentence, p.when));
-        let id = at.map_or(-1, |at| i64::from(places[at]));
-        Broken { checker: violation.checker.clone(), text: violation.text.clone(), number, promise, when, id }
+        let (number, statement, when) = invariant.map_or_else(Default::default, |p| (p.number.to_string(), p.sentence, p.when));
+        let id = at.map_or(-1, |at| i64::from(new_ids[at]));
+        ShownViolation { checker: violation.checker.clone(), text: violation.text.clone(), number, statement, when, id }
     });
-    found.collect()
+    violations.collect()
 }
 
 fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
@@ -238,32 +243,40 @@ fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
     ]
 }
 
-fn chunks(run: &Run, places: &[u32]) -> Vec<Chunk> {
-    let place = |id: TraceEventId| places.get(id as usize).copied().unwrap_or(0);
+fn chunks(run: &Run, new_ids: &[u32]) -> Vec<Chunk> {
+    let new_id = |id: TraceEventId| new_ids.get(id as usize).copied().unwrap_or(0);
     let about = run.subjects.about.iter().filter_map(|about| about.chunk);
-    let ids: BTreeSet<_> = about.chain(run.chronicle.entries.keys().copied()).collect();
-    let one = |id: &cairn_core::id::ChunkId| {
-        let replicas = run.chronicle.replicas.get(id).into_iter().flatten().map(|(server, changes)| {
+    let ids: BTreeSet<_> = about.chain(run.timeline.entries.keys().copied()).collect();
+    let encode_chunk = |id: &cairn_core::id::ChunkId| {
+        let replicas = run.timeline.replicas.get(id).into_iter().flatten().map(|(server, changes)| {
             let states = changes.iter().map(|change| match change.now {
-                Some(r) => {
-                    let state = format!("{:?}", r.state).to_lowercase();
-                    (place(change.after), state, r.version, r.staged, r.ready, r.committed, r.durable)
+                Some(replica) => {
+                    let state = format!("{:?}", replica.state).to_lowercase();
+                    (
+                        new_id(change.after),
+                        state,
+                        replica.version,
+                        replica.staged,
+                        replica.ready,
+                        replica.committed,
+                        replica.durable,
+                    )
                 }
-                None => (place(change.after), String::new(), 0, 0, 0, 0, 0),
+                None => (new_id(change.after), String::new(), 0, 0, 0, 0, 0),
             });
             (server.clone(), states.collect())
         });
-        let master = run.chronicle.entries.get(id).into_iter().flatten();
+        let master = run.timeline.entries.get(id).into_iter().flatten();
         Chunk {
             id: id.0,
             files: run.subjects.chunks.get(id).into_iter().flatten().copied().collect(),
             replicas: replicas.collect(),
             master: master
-                .map(|change| (place(change.after), describe_entry(run, change.now.as_ref())))
+                .map(|change| (new_id(change.after), describe_entry(run, change.now.as_ref())))
                 .collect(),
         }
     };
-    ids.iter().map(one).collect()
+    ids.iter().map(encode_chunk).collect()
 }
 
 fn describe_entry(run: &Run, entry: Option<&super::timeline::Entry>) -> String {
@@ -273,7 +286,7 @@ fn describe_entry(run: &Run, entry: Option<&super::timeline::Entry>) -> String {
         Some(length) => {
             format!(
                 "sealed v{} · {length} bytes · {} of {} replicas good{file}",
-                entry.version, entry.good, entry.goal
+                entry.version, entry.good, entry.target
             )
         }
         None => {
@@ -288,43 +301,44 @@ fn describe_entry(run: &Run, entry: Option<&super::timeline::Entry>) -> String {
     }
 }
 
-fn events(run: &Run, kept: &[bool], places: &[u32]) -> (Events, Vec<String>) {
+fn events(run: &Run, is_included: &[bool], new_ids: &[u32]) -> (Events, Vec<String>) {
     let mut out = Events::default();
     let mut templates: BTreeMap<String, u32> = BTreeMap::new();
     let mut before = 0;
-    for (at, happening) in run.record.trace_events.iter().enumerate().filter(|(at, _)| kept[*at]) {
-        let place = places[at];
-        let (kind, peer) = kind(&happening.what);
+    for (at, trace_event) in run.record.trace_events.iter().enumerate().filter(|(at, _)| is_included[*at]) {
+        let new_id = new_ids[at];
+        let (kind, peer) = kind(&trace_event.what);
         // A received message has the same text as its send event, so it is not repeated.
         let repeats =
-            matches!(happening.what, What::Received { message: None, .. }) && happening.cause.is_some();
-        let text = if repeats { String::new() } else { words(&run.record, &run.subjects, happening) };
-        let (template, numbers) = split(&text);
+            matches!(trace_event.what, What::Received { message: None, .. }) && trace_event.cause.is_some();
+        let text =
+            if repeats { String::new() } else { describe_event(&run.record, &run.subjects, trace_event) };
+        let (template, numbers) = split_numbers(&text);
         let count = templates.len() as u32;
         let about = run.subjects.about[at];
-        out.after.push(happening.at.0 - before);
-        before = happening.at.0;
-        out.node.push(digit(happening.node.map_or(0, |node| node + 1)));
+        out.after.push(trace_event.at.0 - before);
+        before = trace_event.at.0;
+        out.node.push(digit(trace_event.node.map_or(0, |node| node + 1)));
         out.kind.push(digit(kind));
-        let cause = happening.cause.filter(|cause| kept[*cause as usize]);
-        out.cause.push(cause.map_or(0, |cause| place - places[cause as usize]));
+        let cause = trace_event.cause.filter(|cause| is_included[*cause as usize]);
+        out.cause.push(cause.map_or(0, |cause| new_id - new_ids[cause as usize]));
         out.peer.push(digit(peer.map_or(0, |node| node + 1)));
         out.chunk.push(about.chunk.map_or(0, |chunk| chunk.0));
         out.file.push(about.files[0].map_or(-1, i64::from));
         out.text.push(*templates.entry(template).or_insert(count));
-        if place > 0 {
+        if new_id > 0 {
             out.numbers.push('|');
         }
         out.numbers.push_str(&numbers);
-        if let What::Replied { called: Some(called), .. } = happening.what
-            && kept[called as usize]
+        if let What::Replied { called: Some(called), .. } = trace_event.what
+            && is_included[called as usize]
         {
-            out.calls.insert(place, places[called as usize]);
+            out.calls.insert(new_id, new_ids[called as usize]);
         }
     }
     let mut listed = vec![String::new(); templates.len()];
-    for (template, place) in templates {
-        listed[place as usize] = template;
+    for (template, new_id) in templates {
+        listed[new_id as usize] = template;
     }
     (out, listed)
 }
@@ -351,7 +365,7 @@ fn kind(what: &What) -> (u16, Option<u16>) {
 }
 
 /// Splits a text into a template and its numbers, including checksums. Most texts differ only in those.
-fn split(text: &str) -> (String, String) {
+fn split_numbers(text: &str) -> (String, String) {
     let (mut template, mut numbers) = (String::new(), Vec::new());
     let mut rest = text;
     while let Some(at) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
@@ -367,15 +381,16 @@ fn split(text: &str) -> (String, String) {
             numbers.push(word);
             continue;
         }
-        let mut left = word;
-        while let Some(at) = left.find(|c: char| c.is_ascii_digit()) {
-            template.push_str(&left[..at]);
+        let mut unparsed = word;
+        while let Some(at) = unparsed.find(|c: char| c.is_ascii_digit()) {
+            template.push_str(&unparsed[..at]);
             template.push('\u{1}');
-            let digits = left.len() - at - left[at..].trim_start_matches(|c: char| c.is_ascii_digit()).len();
-            numbers.push(&left[at..at + digits]);
-            left = &left[at + digits..];
+            let digits =
+                unparsed.len() - at - unparsed[at..].trim_start_matches(|c: char| c.is_ascii_digit()).len();
+            numbers.push(&unparsed[at..at + digits]);
+            unparsed = &unparsed[at + digits..];
         }
-        template.push_str(left);
+        template.push_str(unparsed);
     }
     template.push_str(rest);
     (template, numbers.join(" "))
@@ -388,13 +403,17 @@ mod tests {
     #[test]
     fn text_round_trips_through_template_and_numbers() {
         let text = "Seal chunk=7 v=2 len=65536 crc=0a1b2c3d on cs1 é 12";
-        let (template, numbers) = split(text);
+        let (template, numbers) = split_numbers(text);
         assert_eq!(template, "Seal chunk=\u{1} v=\u{1} len=\u{1} crc=\u{1} on cs\u{1} é \u{1}");
         assert_eq!(numbers, "7 2 65536 0a1b2c3d 1 12");
         let mut parts = numbers.split(' ');
         let again: String = template
             .chars()
-            .map(|c| if c == '\u{1}' { parts.next().unwrap().into() } else { c.to_string() })
+            .map(
+                |condition| {
+                    if condition == '\u{1}' { parts.next().unwrap().into() } else { condition.to_string() }
+                },
+            )
             .collect();
         assert_eq!(again, text);
     }

@@ -9,23 +9,23 @@ use runtime_sim::record::{Record, TraceEvent, What};
 use super::subject::Subjects;
 
 /// Formats an event. A received message has the same text as its send event.
-pub fn words(record: &Record, subjects: &Subjects, happening: &TraceEvent) -> String {
-    let text = match &happening.what {
+pub fn describe_event(record: &Record, subjects: &Subjects, trace_event: &TraceEvent) -> String {
+    let text = match &trace_event.what {
         What::Woken { reason } => format!("wakes: {reason}"),
         What::Received { message: Some(message), .. } => shown(message),
         What::Received { message: None, .. } => {
-            match happening.cause.map(|c| &record.trace_events[c as usize].what) {
+            match trace_event.cause.map(|c| &record.trace_events[c as usize].what) {
                 Some(What::Sent { message, .. }) => shown(message),
                 _ => String::new(),
             }
         }
         What::DiskEnded { result, .. } => runtime_sim::disk_result(result),
-        What::Called { request: Some(request), .. } => call(request),
+        What::Called { request: Some(request), .. } => describe_call(request),
         What::Called { request: None, call } => format!("{call}"),
         What::PeerLost { .. } => "connection lost".into(),
         What::Sent { message, .. } => shown(message),
         What::DiskBegun { request, .. } => request.to_string(),
-        What::Replied { response: Some(response), .. } => answer(response),
+        What::Replied { response: Some(response), .. } => describe_result(response),
         What::Replied { response: None, call, .. } => format!("{call}"),
         What::Noted { text } | What::World { text } => text.clone(),
         What::Broken { checker, text } => format!("{checker}: {text}"),
@@ -36,9 +36,9 @@ pub fn words(record: &Record, subjects: &Subjects, happening: &TraceEvent) -> St
 }
 
 /// Formats a user's call.
-fn call(request: &ClientRequest) -> String {
+fn describe_call(request: &ClientRequest) -> String {
     match request {
-        ClientRequest::As { identity, request } => format!("{} as {}", call(request), identity.user),
+        ClientRequest::As { identity, request } => format!("{} as {}", describe_call(request), identity.user),
         ClientRequest::Master(request) => request.to_string(),
         ClientRequest::Create { path, replace, .. } => format!("Create path={path:?} replace={replace}"),
         ClientRequest::Write { handle, data } => format!("Write {handle} len={}", data.len()),
@@ -55,7 +55,7 @@ fn call(request: &ClientRequest) -> String {
         ClientRequest::Flush { handle } => format!("Flush {handle}"),
         ClientRequest::Follow { handle, offset, .. } => format!("Follow {handle} at={offset}"),
         ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),
-        ClientRequest::Delegations(asked) => format!("Delegations {asked:?}"),
+        ClientRequest::Delegations(delegation_call) => format!("Delegations {delegation_call:?}"),
         ClientRequest::PublishSmall { file, .. } => {
             format!("PublishSmall path={:?} len={}", file.path, file.data.len())
         }
@@ -67,7 +67,7 @@ fn call(request: &ClientRequest) -> String {
 }
 
 /// Formats the result of a user's call.
-fn answer(response: &ClientResult) -> String {
+fn describe_result(response: &ClientResult) -> String {
     match response {
         Ok(ClientResponse::Done) => "Done".into(),
         Ok(ClientResponse::Master(reply)) => reply.to_string(),
@@ -95,25 +95,25 @@ fn answer(response: &ClientResult) -> String {
 pub fn shorten<'a>(text: &str, node: impl Fn(ServerId) -> Option<&'a str>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some((at, mark)) = ["chunk-", "server-", "ServerId("]
+    while let Some((at, prefix)) = ["chunk-", "server-", "ServerId("]
         .into_iter()
-        .filter_map(|mark| rest.find(mark).map(|at| (at, mark)))
+        .filter_map(|prefix| rest.find(prefix).map(|at| (at, prefix)))
         .min()
     {
         let (before, from) = rest.split_at(at);
         out.push_str(before);
-        let body = &from[mark.len()..];
+        let body = &from[prefix.len()..];
         let digits = body.len() - body.trim_start_matches(|c: char| c.is_ascii_digit()).len();
         if let Some((_, chunk)) = body.get(..36).and_then(ChunkUuid::parse).and_then(ChunkUuid::parts) {
             out.push_str(&chunk.to_string());
             rest = &body[36..];
-        } else if mark != "chunk-"
+        } else if prefix != "chunk-"
             && let Some(name) = body[..digits].parse().ok().and_then(|id| node(ServerId(id)))
         {
             out.push_str(name);
             rest = body[digits..].strip_prefix(')').unwrap_or(&body[digits..]);
         } else {
-            out.push_str(mark);
+            out.push_str(prefix);
             rest = body;
         }
     }

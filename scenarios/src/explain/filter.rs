@@ -76,32 +76,32 @@ impl Filter {
             };
             nodes.push(node as u16);
         }
-        let kept: Vec<_> = (record.trace_events.iter().zip(&subjects.about))
-            .filter(|(happening, about)| {
-                self.in_time(happening)
-                    && (matches!(happening.what, What::World { .. } | What::Broken { .. })
+        let matching: Vec<_> = (record.trace_events.iter().zip(&subjects.about))
+            .filter(|(trace_event, about)| {
+                self.in_time(trace_event)
+                    && (matches!(trace_event.what, What::World { .. } | What::Broken { .. })
                         || self.chunk.is_none_or(|chunk| about.chunk == Some(chunk))
                             && file.is_none_or(|file: FileNumber| about.files.contains(&Some(file)))
-                            && nodes.iter().all(|node| concerns(happening, *node)))
+                            && nodes.iter().all(|node| concerns(trace_event, *node)))
             })
-            .map(|(happening, _)| &trace[happening.line.clone()])
+            .map(|(trace_event, _)| &trace[trace_event.line.clone()])
             .collect();
-        Ok(kept.into_iter())
+        Ok(matching.into_iter())
     }
 
-    fn in_time(&self, happening: &TraceEvent) -> bool {
-        let at = happening.at.0 as f64 / 1e9;
+    fn in_time(&self, trace_event: &TraceEvent) -> bool {
+        let at = trace_event.at.0 as f64 / 1e9;
         self.from.is_none_or(|from| at >= from) && self.until.is_none_or(|until| at <= until)
     }
 }
 
 /// Returns whether an event happened on `node` or has it as its peer.
-fn concerns(happening: &TraceEvent, node: u16) -> bool {
-    let other = match &happening.what {
+fn concerns(trace_event: &TraceEvent, node: u16) -> bool {
+    let other = match &trace_event.what {
         What::Received { from, .. } => *from,
         What::Sent { to, .. } => *to,
         What::PeerLost { other } => *other,
         _ => None,
     };
-    happening.node == Some(node) || other == Some(node)
+    trace_event.node == Some(node) || other == Some(node)
 }

@@ -23,28 +23,31 @@ pub struct Focus {
 
 impl Focus {
     /// Focuses on the first violation or, if the run passed, on the chunk with the most unusual events.
-    pub fn of(record: &Record, subjects: &Subjects, chronicle: &ChunkTimeline) -> Focus {
-        let broken =
-            record.trace_events.iter().enumerate().find_map(|(id, happening)| match &happening.what {
+    pub fn of(record: &Record, subjects: &Subjects, timeline: &ChunkTimeline) -> Focus {
+        let violation =
+            record.trace_events.iter().enumerate().find_map(|(id, trace_event)| match &trace_event.what {
                 What::Broken { text, checker } => Some((id as TraceEventId, text, checker)),
                 _ => None,
             });
-        let trouble = trouble(record, subjects);
-        let worst = |among: &[ChunkId]| {
+        let anomaly_scores = anomaly_scores(record, subjects);
+        let most_anomalous = |candidates: &[ChunkId]| {
             // Break ties in favor of the newest chunk, which is more likely to be the one that failed.
-            among.iter().copied().max_by_key(|chunk| (trouble.get(chunk).copied().unwrap_or(0), *chunk))
+            candidates
+                .iter()
+                .copied()
+                .max_by_key(|chunk| (anomaly_scores.get(chunk).copied().unwrap_or(0), *chunk))
         };
-        let Some((event, text, checker)) = broken else {
-            let chunk = worst(&trouble.keys().copied().collect::<Vec<_>>());
+        let Some((event, text, checker)) = violation else {
+            let chunk = most_anomalous(&anomaly_scores.keys().copied().collect::<Vec<_>>());
             let file = chunk.and_then(|chunk| subjects.chunks.get(&chunk)?.first().copied());
             return Focus { event: record.trace_events.len().saturating_sub(1) as TraceEventId, chunk, file };
         };
         let file = subjects.file_in(text);
         let named = chunks_in(text);
         let chunk = match file {
-            _ if !named.is_empty() => worst(&named),
-            None if CLUSTER_WIDE_CHECKERS.contains(&checker.as_str()) => chronicle.unsettled(event),
-            Some(file) => worst(&subjects.chunks_of(file, event)),
+            _ if !named.is_empty() => most_anomalous(&named),
+            None if CLUSTER_WIDE_CHECKERS.contains(&checker.as_str()) => timeline.unsettled(event),
+            Some(file) => most_anomalous(&subjects.chunks_of(file, event)),
             None => record.trace_events[event as usize]
                 .cause
                 .and_then(|cause| subjects.about[cause as usize].chunk),
@@ -55,18 +58,18 @@ impl Focus {
 }
 
 /// Returns a weighted count of each chunk's unusual events.
-fn trouble(record: &Record, subjects: &Subjects) -> BTreeMap<ChunkId, u32> {
-    let mut all: BTreeMap<ChunkId, u32> = BTreeMap::new();
-    for (happening, about) in record.trace_events.iter().zip(&subjects.about) {
+fn anomaly_scores(record: &Record, subjects: &Subjects) -> BTreeMap<ChunkId, u32> {
+    let mut scores: BTreeMap<ChunkId, u32> = BTreeMap::new();
+    for (trace_event, about) in record.trace_events.iter().zip(&subjects.about) {
         let Some(chunk) = about.chunk else { continue };
-        let weight = match &happening.what {
+        let weight = match &trace_event.what {
             What::Sent { message, .. } => weight(message),
             What::DiskEnded { result: Err(_), .. } | What::World { .. } => 3,
             _ => 0,
         };
-        *all.entry(chunk).or_default() += weight;
+        *scores.entry(chunk).or_default() += weight;
     }
-    all
+    scores
 }
 
 fn weight(message: &Message) -> u32 {

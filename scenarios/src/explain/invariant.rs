@@ -4,9 +4,9 @@ use crate::workload::invariant::{Invariant, invariants, watched_by};
 
 /// Returns the invariant that `checker` verifies, or `None` if the table has none, as for panics. An
 /// invariant that refers to others is expanded with their text.
-pub fn promise(checker: &str) -> Option<Invariant> {
-    let mut found = watched_by(checker)?;
-    let mut words = found.sentence.split(' ');
+pub fn invariant_of(checker: &str) -> Option<Invariant> {
+    let mut invariant = watched_by(checker)?;
+    let mut words = invariant.sentence.split(' ');
     if let (Some("Invariants"), Some(first), Some("to"), Some(last)) =
         (words.next(), words.next(), words.next(), words.next())
         && let (Ok(first), Ok(last)) = (first.parse::<u32>(), last.parse::<u32>())
@@ -15,9 +15,9 @@ pub fn promise(checker: &str) -> Option<Invariant> {
             .filter(|other| (first..=last).contains(&other.number))
             .map(|other| format!("{}: {}", other.number, other.sentence))
             .collect();
-        found.sentence += &format!(" ({})", others.join(" "));
+        invariant.sentence += &format!(" ({})", others.join(" "));
     }
-    Some(found)
+    Some(invariant)
 }
 
 #[cfg(test)]
@@ -26,8 +26,8 @@ mod tests {
 
     #[test]
     fn invariant_that_refers_to_others_includes_their_text() {
-        let about_others = promise("convergence").expect("the table lists this checker").sentence;
+        let about_others = invariant_of("convergence").expect("the table lists this checker").sentence;
         assert!(about_others.contains("Every sealed chunk meets its replication target"), "{about_others}");
-        assert_eq!(promise("panic"), None);
+        assert_eq!(invariant_of("panic"), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Explains a run with an HTML page that needs no knowledge of the code, and with filtered traces.
 //!
 //! [`Run::of`] executes a plan and records all its events ([`runtime_sim::record`]). `subject` determines
-//! what each event is about, `chronicle` tracks each chunk's state, `focus` chooses what to show first, and
+//! what each event is about, `timeline` tracks each chunk's state, `focus` chooses what to show first, and
 //! the narrative describes what happened there. `data` encodes all this, and `page` assembles the HTML.
 
 pub mod calls;
@@ -39,32 +39,32 @@ pub struct Run {
     /// What each event is about.
     pub subjects: Subjects,
     /// States of chunks.
-    pub chronicle: ChunkTimeline,
+    pub timeline: ChunkTimeline,
     /// Where to look first.
     pub focus: Focus,
 }
 
 impl Run {
     pub fn of(plan: &Plan, defect: Option<Defect>) -> Run {
-        let chronicle: Arc<Mutex<Option<Arc<Mutex<ChunkTimeline>>>>> = Arc::default();
-        let kept = chronicle.clone();
+        let timeline: Arc<Mutex<Option<Arc<Mutex<ChunkTimeline>>>>> = Arc::default();
+        let timeline_handle = timeline.clone();
         let mut report = run_watched(plan, defect, TraceMode::Events, move |cluster| {
-            *lock(&kept) = Some(ChunkTimeline::watch(&cluster.world));
+            *lock(&timeline_handle) = Some(ChunkTimeline::watch(&cluster.world));
         });
         let mut record = report.record.take().unwrap_or_default();
         record_panic(&report, &mut record);
         attribute_violations_to_responses(&mut record);
-        let chronicle = lock(&chronicle).take().unwrap_or_default();
-        let chronicle = std::mem::take(&mut *lock(&chronicle));
+        let timeline = lock(&timeline).take().unwrap_or_default();
+        let timeline = std::mem::take(&mut *lock(&timeline));
         let subjects = Subjects::of(&record);
-        let focus = Focus::of(&record, &subjects, &chronicle);
-        Run { report, record, subjects, chronicle, focus }
+        let focus = Focus::of(&record, &subjects, &timeline);
+        Run { report, record, subjects, timeline, focus }
     }
 }
 
 /// Records a panic as a violation, caused by the input that was being handled.
 fn record_panic(report: &Report, record: &mut Record) {
-    let inputs = |what: &What| {
+    let is_input = |what: &What| {
         matches!(
             what,
             What::Woken { .. }
@@ -75,8 +75,8 @@ fn record_panic(report: &Report, record: &mut Record) {
         )
     };
     for violation in report.violations.iter().filter(|violation| violation.checker == "panic") {
-        let cause = record.trace_events.iter().rposition(|happening| inputs(&happening.what));
-        let at = record.trace_events.last().map_or(Time::ZERO, |happening| happening.at);
+        let cause = record.trace_events.iter().rposition(|trace_event| is_input(&trace_event.what));
+        let at = record.trace_events.last().map_or(Time::ZERO, |trace_event| trace_event.at);
         let (checker, text) = (violation.checker.clone(), violation.text.clone());
         let what = What::Broken { checker, text };
         record.trace_events.push(TraceEvent {
@@ -92,13 +92,13 @@ fn record_panic(report: &Report, record: &mut Record) {
 /// Gives each violation without a cause the last response to a user as its cause. That is where users detect
 /// violations, and the test's own checks have no better cause.
 fn attribute_violations_to_responses(record: &mut Record) {
-    let mut answer = None;
+    let mut last_response = None;
     for id in 0..record.trace_events.len() {
         match &record.trace_events[id].what {
-            What::Replied { response: Some(_), .. } => answer = Some(id as TraceEventId),
+            What::Replied { response: Some(_), .. } => last_response = Some(id as TraceEventId),
             What::Broken { .. } => {
                 let cause = &mut record.trace_events[id].cause;
-                *cause = cause.or(answer);
+                *cause = cause.or(last_response);
             }
             _ => {}
         }

@@ -13,8 +13,8 @@ use cairn_core::time::{Span, Time};
 use runtime_sim::record::{NodeNumber, Record, TraceEvent, TraceEventId, What};
 use serde::Serialize;
 
-use super::calls::asked;
-use super::event_text::{shorten, words};
+use super::calls::recent_calls;
+use super::event_text::{describe_event, shorten};
 use super::focus::Focus;
 use super::subject::Subjects;
 use super::timeline::ChunkTimeline;
@@ -28,7 +28,7 @@ const STEPS_SHOWN: (usize, usize) = (40, 120);
 const IN_FLIGHT_WINDOW: Span = Span::from_ms(1_000);
 
 /// Maximum number of names listed in one step.
-const NAMES: usize = 6;
+const MAX_NAMES_SHOWN: usize = 6;
 
 /// How a step is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -52,37 +52,41 @@ pub struct Step {
     pub tone: Tone,
     pub text: String,
     /// The state of the replicas at this step; empty if it is not relevant.
-    pub holds: String,
+    #[serde(rename = "holds")]
+    pub replica_states: String,
 }
 
 /// Returns the narrative for the focus: the history of its chunk or, without a chunk, the calls of the user
 /// that detected the violation.
-pub fn story(record: &Record, subjects: &Subjects, chronicle: &ChunkTimeline, focus: &Focus) -> Vec<Step> {
-    let mut narrator = Narrator::new(record, subjects, chronicle);
-    let asked = asked(record, subjects, focus);
-    let mut asked = asked.into_iter().peekable();
-    for (id, happening) in record.trace_events.iter().enumerate().take(focus.event as usize + 1) {
+pub fn narrate(record: &Record, subjects: &Subjects, timeline: &ChunkTimeline, focus: &Focus) -> Vec<Step> {
+    let mut narrator = Narrator::new(record, subjects, timeline);
+    let calls = recent_calls(record, subjects, focus);
+    let mut calls = calls.into_iter().peekable();
+    for (id, trace_event) in record.trace_events.iter().enumerate().take(focus.event as usize + 1) {
         let id = id as TraceEventId;
-        if let Some((_, text)) = asked.next_if(|(at, _)| *at == id) {
+        if let Some((_, text)) = calls.next_if(|(at, _)| *at == id) {
             narrator.step(id, Tone::Plain, text);
         }
         if let Some(chunk) = focus.chunk {
-            narrator.narrate(id, happening, chunk);
+            narrator.narrate(id, trace_event, chunk);
         }
-        if let What::Broken { text, checker } = &happening.what {
+        if let What::Broken { text, checker } = &trace_event.what {
             narrator.flush();
             let text = format!("The checker “{checker}” reports a violation: {text}");
             narrator.push(id, Tone::Broken, text);
-            narrator.holds(focus.chunk);
+            narrator.attach_replica_states(focus.chunk);
         }
     }
     narrator.flush();
     let mut steps = narrator.steps;
     if steps.len() > STEPS_SHOWN.0 + STEPS_SHOWN.1 {
         let cut = steps.len() - STEPS_SHOWN.1;
-        let left = steps.drain(STEPS_SHOWN.0..cut).collect::<Vec<_>>();
-        let text = format!("… {} more steps, which the table of events shows …", left.len());
-        steps.insert(STEPS_SHOWN.0, Step { id: left[0].id, tone: Tone::Plain, text, holds: String::new() });
+        let omitted = steps.drain(STEPS_SHOWN.0..cut).collect::<Vec<_>>();
+        let text = format!("… {} more steps, which the table of events shows …", omitted.len());
+        steps.insert(
+            STEPS_SHOWN.0,
+            Step { id: omitted[0].id, tone: Tone::Plain, text, replica_states: String::new() },
+        );
     }
     steps
 }
@@ -115,7 +119,7 @@ pub(super) fn count(number: u64, noun: &str) -> String {
 struct Narrator<'a> {
     record: &'a Record,
     subjects: &'a Subjects,
-    chronicle: &'a ChunkTimeline,
+    timeline: &'a ChunkTimeline,
     steps: Vec<Step>,
     stream: Option<Stream>,
     list: Option<List>,
@@ -129,15 +133,15 @@ struct Narrator<'a> {
     /// The greatest length that each node acknowledged.
     promised: BTreeMap<NodeNumber, u64>,
     sealed: Option<u64>,
-    short: bool,
+    has_missed_quorum: bool,
 }
 
 impl<'a> Narrator<'a> {
-    fn new(record: &'a Record, subjects: &'a Subjects, chronicle: &'a ChunkTimeline) -> Narrator<'a> {
+    fn new(record: &'a Record, subjects: &'a Subjects, timeline: &'a ChunkTimeline) -> Narrator<'a> {
         Narrator {
             record,
             subjects,
-            chronicle,
+            timeline,
             steps: Vec::new(),
             stream: None,
             list: None,
@@ -147,7 +151,7 @@ impl<'a> Narrator<'a> {
             acknowledged: 0,
             promised: BTreeMap::new(),
             sealed: None,
-            short: false,
+            has_missed_quorum: false,
         }
     }
 
@@ -160,17 +164,20 @@ impl<'a> Narrator<'a> {
     }
 
     fn push(&mut self, id: TraceEventId, tone: Tone, text: String) {
-        self.steps.push(Step { id, tone, text, holds: String::new() });
+        self.steps.push(Step { id, tone, text, replica_states: String::new() });
     }
 
     /// Adds the current state of the replicas to the last step.
-    fn holds(&mut self, chunk: Option<ChunkId>) {
+    fn attach_replica_states(&mut self, chunk: Option<ChunkId>) {
         let (Some(chunk), Some(step)) = (chunk, self.steps.last_mut()) else { return };
-        let said = self.chronicle.holders(chunk, step.id).into_iter().map(|(server, r)| {
-            let state = format!("{:?}", r.state).to_lowercase();
-            format!("{server} {state} v{}: ready {}, on disk {}", r.version, r.ready, r.durable)
+        let summary = self.timeline.holders(chunk, step.id).into_iter().map(|(server, replica)| {
+            let state = format!("{:?}", replica.state).to_lowercase();
+            format!(
+                "{server} {state} v{}: ready {}, on disk {}",
+                replica.version, replica.ready, replica.durable
+            )
         });
-        step.holds = said.collect::<Vec<_>>().join("; ");
+        step.replica_states = summary.collect::<Vec<_>>().join("; ");
     }
 
     /// Emits the pending summary steps.
@@ -178,16 +185,16 @@ impl<'a> Narrator<'a> {
         if let Some(stream) = self.stream.take() {
             let Stream { id, writer, records, sent, acknowledged } = stream;
             let sends = format!("{writer} sends {}, up to byte {sent}", count(records, "record"));
-            let told = match (records, acknowledged) {
+            let text = match (records, acknowledged) {
                 (0, end) => format!("{writer} learns that bytes up to {end} are committed."),
                 (_, 0) => format!("{sends}; none is acknowledged yet."),
                 (_, end) => format!("{sends}, and learns that those up to {end} are committed."),
             };
-            self.push(id, Tone::Plain, told);
+            self.push(id, Tone::Plain, text);
         }
         if let Some(List { id, tone, before, mut names, after }) = self.list.take() {
-            let more = names.len().saturating_sub(NAMES);
-            names.truncate(NAMES);
+            let more = names.len().saturating_sub(MAX_NAMES_SHOWN);
+            names.truncate(MAX_NAMES_SHOWN);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             self.push(id, tone, format!("{before}{}{more}{after}", names.join(", ")));
         }
@@ -200,7 +207,7 @@ impl<'a> Narrator<'a> {
     }
 
     /// Adds a step, merging it with the preceding steps that have the same wording.
-    fn item(&mut self, id: TraceEventId, tone: Tone, before: &str, name: String, after: &str) {
+    fn add_list_item(&mut self, id: TraceEventId, tone: Tone, before: &str, name: String, after: &str) {
         if let Some(list) = &mut self.list
             && (list.tone, list.before.as_str(), list.after.as_str()) == (tone, before, after)
         {
@@ -214,7 +221,7 @@ impl<'a> Narrator<'a> {
         self.list = Some(List { id, tone, before, names: vec![name], after });
     }
 
-    fn gather(&mut self, id: TraceEventId, writer: &str) -> &mut Stream {
+    fn stream_of(&mut self, id: TraceEventId, writer: &str) -> &mut Stream {
         if self.list.is_some() || self.stream.as_ref().is_some_and(|stream| stream.writer != writer) {
             self.flush();
         }
@@ -222,36 +229,43 @@ impl<'a> Narrator<'a> {
         self.stream.get_or_insert(Stream { id, writer: writer.to_owned(), records: 0, sent: 0, acknowledged })
     }
 
-    fn narrate(&mut self, id: TraceEventId, happening: &TraceEvent, chunk: ChunkId) {
+    fn narrate(&mut self, id: TraceEventId, trace_event: &TraceEvent, chunk: ChunkId) {
         let about = self.subjects.about[id as usize];
-        match &happening.what {
+        match &trace_event.what {
             // With several masters, show each change of leader.
             What::Noted { text } if text.contains("serving cluster-") && self.masters() > 1 => {
-                let name = self.name(happening.node).to_owned();
+                let name = self.name(trace_event.node).to_owned();
                 self.step(id, Tone::Plain, format!("{name} becomes the leader."));
             }
             What::World { .. } if about.chunk.is_some_and(|other| other != chunk) => {}
-            What::World { text } => self.world(id, text, about.chunk == Some(chunk)),
+            What::World { text } => self.on_fault(id, text, about.chunk == Some(chunk)),
             _ if about.chunk != Some(chunk) => {}
-            What::Sent { to, message } => self.sent(id, happening.node, *to, message, chunk),
+            What::Sent { to, message } => self.on_sent(id, trace_event.node, *to, message, chunk),
             What::Received { .. } => {
                 if let Some(What::Sent { message, .. }) =
-                    happening.cause.map(|cause| &self.record.trace_events[cause as usize].what)
+                    trace_event.cause.map(|cause| &self.record.trace_events[cause as usize].what)
                 {
-                    self.received(id, happening, message);
+                    self.on_received(id, trace_event, message);
                 }
             }
             // Removing a file that does not exist is not a failure.
             What::DiskEnded { result: Err(error), .. } if *error != DiskError::NotFound => {
-                let what = happening.cause.map(|cause| &self.record.trace_events[cause as usize]);
-                let what = what.map_or_else(String::new, |what| words(self.record, self.subjects, what));
-                let name = self.name(happening.node).to_owned();
-                self.item(id, Tone::Fault, "Disk operations fail: ", format!("{name} {what} ({error})"), ".");
+                let what = trace_event.cause.map(|cause| &self.record.trace_events[cause as usize]);
+                let what =
+                    what.map_or_else(String::new, |what| describe_event(self.record, self.subjects, what));
+                let name = self.name(trace_event.node).to_owned();
+                self.add_list_item(
+                    id,
+                    Tone::Fault,
+                    "Disk operations fail: ",
+                    format!("{name} {what} ({error})"),
+                    ".",
+                );
             }
             What::Noted { .. } => {
-                let text = words(self.record, self.subjects, happening);
+                let text = describe_event(self.record, self.subjects, trace_event);
                 if text.starts_with("Alarm") || text.starts_with("Warn") {
-                    let name = self.name(happening.node).to_owned();
+                    let name = self.name(trace_event.node).to_owned();
                     self.step(id, Tone::Plain, format!("{name} logs: {text}"));
                 }
             }
@@ -260,8 +274,8 @@ impl<'a> Narrator<'a> {
     }
 
     /// Narrates a fault that affects a node involved with the chunk.
-    fn world(&mut self, id: TraceEventId, text: &str, harms: bool) {
-        let struck: Vec<_> = (self.nodes.iter().copied())
+    fn on_fault(&mut self, id: TraceEventId, text: &str, affects_chunk: bool) {
+        let affected: Vec<_> = (self.nodes.iter().copied())
             .filter(|node| {
                 let name = self.name(Some(*node));
                 text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == name)
@@ -269,14 +283,14 @@ impl<'a> Narrator<'a> {
             .collect();
         let flipped = text.starts_with("BitFlip") && !text.contains(SIDECAR);
         if let Some(byte) = text.rsplit(' ').next().and_then(|byte| byte.parse().ok())
-            && harms
+            && affects_chunk
             && flipped
         {
-            self.corrupted.extend(struck.iter().map(|node| (*node, byte)));
+            self.corrupted.extend(affected.iter().map(|node| (*node, byte)));
         }
         // Skip the line for the planned fault, which names roles. A later line describes the effect on each
         // node.
-        if (harms || !struck.is_empty()) && !text.contains('{') {
+        if (affects_chunk || !affected.is_empty()) && !text.contains('{') {
             let text = shorten(text, |_| None);
             let (text, tone) = match text.split_once(" starts under ") {
                 Some((name, _)) => (format!("{name} restarts."), Tone::Plain),
@@ -289,7 +303,7 @@ impl<'a> Narrator<'a> {
         }
     }
 
-    fn sent(
+    fn on_sent(
         &mut self,
         id: TraceEventId,
         from: Option<NodeNumber>,
@@ -297,7 +311,7 @@ impl<'a> Narrator<'a> {
         message: &Message,
         chunk: ChunkId,
     ) {
-        let (own, mut other) = (self.name(from), self.name(to).to_owned());
+        let (node_name, mut other) = (self.name(from), self.name(to).to_owned());
         self.nodes.extend(from);
         self.nodes.extend(to);
         let end = self.record.trace_events.last().map_or(Time::ZERO, |last| last.at);
@@ -306,20 +320,24 @@ impl<'a> Narrator<'a> {
             other += " (never arrives)";
         }
         match message {
-            Message::Append(AppendMessage::Data { payload, .. }) if own.starts_with("client") => {
-                let stream = self.gather(id, own);
+            Message::Append(AppendMessage::Data { payload, .. }) if node_name.starts_with("client") => {
+                let stream = self.stream_of(id, node_name);
                 stream.records += 1;
                 stream.sent = stream.sent.max(payload.end());
             }
             Message::Append(AppendMessage::Committed { end, .. }) if other.starts_with("client") => {
-                self.committed(id, own, self.name(to), *end, chunk);
+                self.on_committed(id, node_name, self.name(to), *end, chunk);
             }
             Message::Append(AppendMessage::Failed { error, .. }) => {
-                self.step(id, Tone::Plain, format!("{own} tells {other} that writing failed: {error}."));
+                self.step(
+                    id,
+                    Tone::Plain,
+                    format!("{node_name} tells {other} that writing failed: {error}."),
+                );
             }
             Message::MasterReply { result: Ok(MasterReply::Sealed(sealed)), .. } => {
-                self.sealed(id, sealed.length, sealed.version.0);
-                self.item(
+                self.on_sealed(id, sealed.length, sealed.version.0);
+                self.add_list_item(
                     id,
                     Tone::Plain,
                     &format!("The master reports the chunk as sealed at {} bytes to ", sealed.length),
@@ -330,13 +348,13 @@ impl<'a> Narrator<'a> {
             Message::MasterReply { result: Err(error), .. } => {
                 self.step(id, Tone::Plain, format!("The master rejects a request from {other}: {error}."));
             }
-            Message::ToServer(order) => self.ordered(id, other, order),
+            Message::ToServer(order) => self.on_order(id, other, order),
             Message::Read(ReadMessage::Reply { result: Err(error), .. }) => {
-                self.item(
+                self.add_list_item(
                     id,
                     Tone::Plain,
                     "Reads are rejected: ",
-                    format!("{own} to {other} ({error})"),
+                    format!("{node_name} to {other} ({error})"),
                     ".",
                 );
             }
@@ -344,20 +362,26 @@ impl<'a> Narrator<'a> {
                 let range = payload.offset..payload.end();
                 if self.corrupted.iter().any(|(node, byte)| Some(*node) == from && range.contains(byte)) {
                     let text = format!(
-                        "{own} returns to {other} bytes {} to {}, in which a bit was flipped at rest.",
+                        "{node_name} returns to {other} bytes {} to {}, in which a bit was flipped at rest.",
                         payload.offset,
                         payload.end()
                     );
                     self.step(id, Tone::Odd, text);
                 } else {
-                    self.item(id, Tone::Plain, "Reads succeed: ", format!("{own} to {other}"), ".");
+                    self.add_list_item(
+                        id,
+                        Tone::Plain,
+                        "Reads succeed: ",
+                        format!("{node_name} to {other}"),
+                        ".",
+                    );
                 }
             }
             _ => {}
         }
     }
 
-    fn ordered(&mut self, id: TraceEventId, other: String, order: &ToServer) {
+    fn on_order(&mut self, id: TraceEventId, other: String, order: &ToServer) {
         let (verb, what) = match order {
             ToServer::Fence { version, .. } => {
                 ("asks", format!("to stop accepting writes under version {} and to vote (fence)", version.0))
@@ -366,7 +390,7 @@ impl<'a> Narrator<'a> {
                 ("asks", format!("to fetch the missing bytes up to {length} (complete)"))
             }
             ToServer::Seal { sealed, .. } => {
-                self.sealed(id, sealed.length, sealed.version.0);
+                self.on_sealed(id, sealed.length, sealed.version.0);
                 ("tells", format!("that the chunk is sealed with {} bytes", sealed.length))
             }
             ToServer::Copy { sealed, .. } => ("asks", format!("to copy the chunk ({} bytes)", sealed.length)),
@@ -377,39 +401,39 @@ impl<'a> Narrator<'a> {
             }
             _ => return,
         };
-        self.item(id, Tone::Plain, &format!("The master {verb} "), other, &format!(" {what}."));
+        self.add_list_item(id, Tone::Plain, &format!("The master {verb} "), other, &format!(" {what}."));
     }
 
     /// Narrates an acknowledgement, and highlights it if no quorum holds the bytes.
-    fn committed(&mut self, id: TraceEventId, own: &str, other: &str, end: u64, chunk: ChunkId) {
+    fn on_committed(&mut self, id: TraceEventId, node_name: &str, other: &str, end: u64, chunk: ChunkId) {
         if let Some(grant) = &self.grant {
             let held = |replica: &super::timeline::Replica| match grant.durability {
                 Durability::Sync => replica.ready.min(replica.durable),
                 Durability::Async => replica.ready,
             };
             let members: Vec<&str> = grant.addresses.iter().map(|address| &*address.0).collect();
-            let holders = self.chronicle.holders(chunk, id);
+            let holders = self.timeline.holders(chunk, id);
             let holding =
                 holders.iter().filter(|(server, r)| members.contains(server) && held(r) >= end).count();
             let needed = usize::from(grant.quorum);
-            let few = if holding == 0 { "none".to_owned() } else { format!("only {holding}") };
-            if holding < needed && !self.short && self.sealed.is_none() {
-                self.short = true;
+            let holder_text = if holding == 0 { "none".to_owned() } else { format!("only {holding}") };
+            if holding < needed && !self.has_missed_quorum && self.sealed.is_none() {
+                self.has_missed_quorum = true;
                 let text = format!(
-                    "{own} tells {other} that bytes up to {end} are committed, but {few} of the \
+                    "{node_name} tells {other} that bytes up to {end} are committed, but {holder_text} of the \
             replicas held them; the quorum is {needed}."
                 );
                 self.step(id, Tone::Odd, text);
-                self.holds(Some(chunk));
+                self.attach_replica_states(Some(chunk));
                 return;
             }
         }
-        let stream = self.gather(id, other);
+        let stream = self.stream_of(id, other);
         stream.acknowledged = stream.acknowledged.max(end);
     }
 
     /// Narrates a seal, and highlights it if it loses acknowledged bytes.
-    fn sealed(&mut self, id: TraceEventId, length: u64, version: u32) {
+    fn on_sealed(&mut self, id: TraceEventId, length: u64, version: u32) {
         if self.sealed.is_none() {
             let seals = format!("The master seals the chunk with {length} bytes (version {version})");
             if length < self.acknowledged {
@@ -420,20 +444,20 @@ impl<'a> Narrator<'a> {
             }
             self.sealed = Some(length);
             let chunk = self.subjects.about[id as usize].chunk;
-            self.holds(chunk);
+            self.attach_replica_states(chunk);
         }
     }
 
     /// Narrates a grant, unless it repeats the previous one.
-    fn granted(&mut self, id: TraceEventId, own: &str, grant: &Grant) {
+    fn on_granted(&mut self, id: TraceEventId, node_name: &str, grant: &Grant) {
         if self.grant.as_ref().is_some_and(|known| known.version == grant.version) {
             return;
         }
-        let places: Vec<_> = grant.addresses.iter().map(|address| &*address.0).collect();
-        let (first, rest) = places.split_first().unwrap_or((&"nobody", &[]));
+        let servers: Vec<_> = grant.addresses.iter().map(|address| &*address.0).collect();
+        let (first, rest) = servers.split_first().unwrap_or((&"nobody", &[]));
         let rest = if rest.is_empty() { String::new() } else { format!(", {}", rest.join(", ")) };
         let text = format!(
-            "The master lets {own} write {} under version {} on {first} (primary){rest}, \
+            "The master lets {node_name} write {} under version {} on {first} (primary){rest}, \
             with a write quorum of {} ({}).",
             grant.chunk, grant.version.0, grant.quorum, grant.durability
         );
@@ -441,19 +465,19 @@ impl<'a> Narrator<'a> {
         self.grant = Some(grant.clone());
     }
 
-    fn received(&mut self, id: TraceEventId, happening: &TraceEvent, message: &Message) {
-        let own = self.name(happening.node).to_owned();
-        let from = happening.cause.and_then(|cause| self.record.trace_events[cause as usize].node);
+    fn on_received(&mut self, id: TraceEventId, trace_event: &TraceEvent, message: &Message) {
+        let node_name = self.name(trace_event.node).to_owned();
+        let from = trace_event.cause.and_then(|cause| self.record.trace_events[cause as usize].node);
         let sender = self.name(from).to_owned();
         match message {
             Message::MasterReply {
                 result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
                 ..
-            } if own.starts_with("client") => {
-                self.granted(id, &own, grant);
+            } if node_name.starts_with("client") => {
+                self.on_granted(id, &node_name, grant);
             }
             Message::Append(AppendMessage::Open { .. }) => {
-                self.item(id, Tone::Plain, "A replica is opened on ", own, ".");
+                self.add_list_item(id, Tone::Plain, "A replica is opened on ", node_name, ".");
             }
             Message::Append(AppendMessage::Ready { ends, .. }) => {
                 if let (Some(node), Some(end)) = (from, ends.first()) {
@@ -461,12 +485,12 @@ impl<'a> Narrator<'a> {
                     *max = (*max).max(*end);
                 }
             }
-            Message::Append(AppendMessage::Committed { end, .. }) if own.starts_with("client") => {
+            Message::Append(AppendMessage::Committed { end, .. }) if node_name.starts_with("client") => {
                 self.acknowledged = self.acknowledged.max(*end);
             }
             Message::FromServer(FromServer::Vote { vote, .. }) => {
                 let promised = from.and_then(|from| self.promised.get(&from)).copied().unwrap_or(0);
-                let said = match vote {
+                let summary = match vote {
                     Vote::Prefix { length, .. } => format!("{sender} holds {length} bytes"),
                     Vote::Absent => format!("{sender} never had it"),
                     Vote::Damaged => format!("{sender} is damaged and does not count"),
@@ -478,17 +502,17 @@ impl<'a> Narrator<'a> {
                         self.step(
                             id,
                             Tone::Odd,
-                            format!("{said} according to its vote, but it had acknowledged {promised}."),
+                            format!("{summary} according to its vote, but it had acknowledged {promised}."),
                         );
                     }
-                    _ => self.item(id, Tone::Plain, "Votes reach the master: ", said, "."),
+                    _ => self.add_list_item(id, Tone::Plain, "Votes reach the master: ", summary, "."),
                 }
             }
             Message::FromServer(FromServer::CopyDone { error, .. }) => match error {
                 None => {
                     // The corrupt replica on that node was quarantined.
                     self.corrupted.retain(|(node, _)| Some(*node) != from);
-                    self.item(id, Tone::Plain, "Copies complete on ", sender, ".");
+                    self.add_list_item(id, Tone::Plain, "Copies complete on ", sender, ".");
                 }
                 Some(error) => self.step(id, Tone::Plain, format!("{sender} could not copy: {error}.")),
             },
@@ -498,7 +522,13 @@ impl<'a> Narrator<'a> {
                     self.corrupted.retain(|(node, _)| Some(*node) != from);
                 }
                 let tone = if replica.state == ReplicaState::Damaged { Tone::Fault } else { Tone::Plain };
-                self.item(id, tone, "Servers report their replicas: ", format!("{sender} {state}"), ".");
+                self.add_list_item(
+                    id,
+                    tone,
+                    "Servers report their replicas: ",
+                    format!("{sender} {state}"),
+                    ".",
+                );
             }
             _ => {}
         }

@@ -17,7 +17,7 @@ pub fn page(data: &Data) -> Result<String, serde_json::Error> {
     let json = serde_json::to_string(data)?;
     // Only these characters could end the script element or start a comment in it.
     let json = json.replace('<', "\\u003c").replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029");
-    let outcome = if data.broken.is_empty() { "all invariants held" } else { "invariant violated" };
+    let outcome = if data.violations.is_empty() { "all invariants held" } else { "invariant violated" };
     let title = format!("Seed {}: {outcome}", data.head.seed);
     // Substitute the data last, so that placeholders inside it are not expanded.
     Ok(FRAME

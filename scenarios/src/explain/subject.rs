@@ -40,7 +40,7 @@ pub struct Subjects {
 /// State of the pass over the events.
 #[derive(Default)]
 struct Walk {
-    found: Subjects,
+    subjects: Subjects,
     numbers: BTreeMap<String, FileNumber>,
     uploads: BTreeMap<UploadId, FileNumber>,
     /// Each client's requests: their send events and their subjects.
@@ -54,18 +54,18 @@ impl Subjects {
     /// Analyzes a recorded run.
     pub fn of(record: &Record) -> Subjects {
         let mut walk = Walk::default();
-        walk.found.outcome = vec![None; record.trace_events.len()];
-        for (id, happening) in record.trace_events.iter().enumerate() {
+        walk.subjects.outcome = vec![None; record.trace_events.len()];
+        for (id, trace_event) in record.trace_events.iter().enumerate() {
             let id = id as TraceEventId;
-            let about = walk.about(id, happening);
-            walk.found.about.push(about);
+            let about = walk.about(id, trace_event);
+            walk.subjects.about.push(about);
             if let (What::Received { .. } | What::DiskEnded { .. }, Some(cause)) =
-                (&happening.what, happening.cause)
+                (&trace_event.what, trace_event.cause)
             {
-                walk.found.outcome[cause as usize] = Some(id);
+                walk.subjects.outcome[cause as usize] = Some(id);
             }
         }
-        walk.found
+        walk.subjects
     }
 
     /// The number of a path, if the run knows it.
@@ -75,23 +75,25 @@ impl Subjects {
 
     /// Returns the known path that occurs first in `text`, preferring a full path to its prefix.
     pub fn file_in(&self, text: &str) -> Option<FileNumber> {
-        let ends = |rest: &str| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '/' || c == '_');
-        let first =
-            |path: &str| text.match_indices(path).map(|(at, _)| at).find(|at| ends(&text[at + path.len()..]));
-        let found = self.files.iter().enumerate().filter(|(_, path)| path.len() > 1);
-        let found = found.filter_map(|(number, path)| Some((first(path)?, usize::MAX - path.len(), number)));
-        found.min().map(|(_, _, number)| number as FileNumber)
+        let is_path_end =
+            |rest: &str| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '/' || c == '_');
+        let first = |path: &str| {
+            text.match_indices(path).map(|(at, _)| at).find(|at| is_path_end(&text[at + path.len()..]))
+        };
+        let matches = self.files.iter().enumerate().filter(|(_, path)| path.len() > 1);
+        let matches =
+            matches.filter_map(|(number, path)| Some((first(path)?, usize::MAX - path.len(), number)));
+        matches.min().map(|(_, _, number)| number as FileNumber)
     }
 
     /// Returns the file's chunks as the master last reported them before `until`, or else all chunks that
     /// were written for it.
     pub fn chunks_of(&self, file: FileNumber, until: TraceEventId) -> Vec<ChunkId> {
-        let told = self
-            .located
-            .iter()
-            .rev()
-            .find(|(id, of, chunks)| *id <= until && *of == file && !chunks.is_empty());
-        match told {
+        let last_located =
+            self.located.iter().rev().find(|(id, located_file, chunks)| {
+                *id <= until && *located_file == file && !chunks.is_empty()
+            });
+        match last_located {
             Some((_, _, chunks)) => chunks.clone(),
             None => self
                 .chunks
@@ -108,8 +110,8 @@ impl Walk {
         if let Some(number) = self.numbers.get(path) {
             return *number;
         }
-        let number = self.found.files.len() as FileNumber;
-        self.found.files.push(path.to_owned());
+        let number = self.subjects.files.len() as FileNumber;
+        self.subjects.files.push(path.to_owned());
         self.numbers.insert(path.to_owned(), number);
         number
     }
@@ -118,49 +120,49 @@ impl Walk {
         About { chunk: None, files: [Some(self.number(path)), None] }
     }
 
-    fn of_cause(&self, happening: &TraceEvent) -> About {
-        happening.cause.map_or_else(About::default, |cause| self.found.about[cause as usize])
+    fn of_cause(&self, trace_event: &TraceEvent) -> About {
+        trace_event.cause.map_or_else(About::default, |cause| self.subjects.about[cause as usize])
     }
 
-    fn about(&mut self, id: TraceEventId, happening: &TraceEvent) -> About {
-        match &happening.what {
+    fn about(&mut self, id: TraceEventId, trace_event: &TraceEvent) -> About {
+        match &trace_event.what {
             What::Woken { .. } | What::PeerLost { .. } => About::default(),
-            What::Received { message: None, .. } | What::DiskEnded { .. } => self.of_cause(happening),
+            What::Received { message: None, .. } | What::DiskEnded { .. } => self.of_cause(trace_event),
             What::Received { from, message: Some(message) } => {
-                self.message(id, *from, happening.node, message)
+                self.message(id, *from, trace_event.node, message)
             }
-            What::Sent { to, message } => self.message(id, happening.node, *to, message),
+            What::Sent { to, message } => self.message(id, trace_event.node, *to, message),
             What::DiskBegun { request, .. } => match chunk_of_disk(request) {
                 Some(chunk) => self.about_chunk(chunk),
-                None => self.of_cause(happening),
+                None => self.of_cause(trace_event),
             },
-            What::Called { request, .. } => match (request, happening.node) {
+            What::Called { request, .. } => match (request, trace_event.node) {
                 (Some(request), Some(node)) => self.call(node, request),
                 _ => About::default(),
             },
             What::Replied { called, response, .. } => {
-                let about = called.map_or_else(About::default, |call| self.found.about[call as usize]);
+                let about = called.map_or_else(About::default, |call| self.subjects.about[call as usize]);
                 let opened = match response.as_deref() {
                     Some(Ok(
                         ClientResponse::Created { handle, .. } | ClientResponse::Opened { handle, .. },
                     )) => Some(*handle),
                     _ => None,
                 };
-                if let (Some(handle), Some(node)) = (opened, happening.node) {
+                if let (Some(handle), Some(node)) = (opened, trace_event.node) {
                     self.handles.insert((node, handle), about);
                 }
                 about
             }
             What::Noted { text } => match chunks_in(text).first() {
                 Some(chunk) => self.about_chunk(*chunk),
-                None => self.of_cause(happening),
+                None => self.of_cause(trace_event),
             },
             What::World { text } => {
                 chunks_in(text).first().map_or_else(About::default, |chunk| self.about_chunk(*chunk))
             }
             What::Broken { text, .. } => {
                 let mut about = chunks_in(text).first().map_or_else(About::default, |c| self.about_chunk(*c));
-                about.files[0] = self.found.file_in(text).or(about.files[0]);
+                about.files[0] = self.subjects.file_in(text).or(about.files[0]);
                 about
             }
         }
@@ -168,7 +170,7 @@ impl Walk {
 
     /// Returns a chunk as a subject, with its file if it has exactly one.
     fn about_chunk(&self, chunk: ChunkId) -> About {
-        let files = self.found.chunks.get(&chunk);
+        let files = self.subjects.chunks.get(&chunk);
         let file = files.filter(|files| files.len() == 1).and_then(|files| files.first().copied());
         About { chunk: Some(chunk), files: [file, None] }
     }
@@ -246,7 +248,7 @@ impl Walk {
                 about
             }
             Message::MasterReply { request, result } => {
-                let Some((sendings, mut about)) =
+                let Some((send_events, mut about)) =
                     to.and_then(|to| self.requests.get(&(to, *request)).cloned())
                 else {
                     return About::default();
@@ -264,16 +266,16 @@ impl Walk {
                 if let (Ok(MasterReply::Located(plan)), Some(file)) = (result, about.files[0]) {
                     let chunks: Vec<_> = plan.extents.iter().map(|extent| extent.chunk.chunk).collect();
                     for chunk in &chunks {
-                        self.found.chunks.entry(*chunk).or_default().insert(file);
+                        self.subjects.chunks.entry(*chunk).or_default().insert(file);
                     }
-                    self.found.located.push((id, file, chunks));
+                    self.subjects.located.push((id, file, chunks));
                 }
                 if let Some(chunk) = chunk {
                     about.chunk = Some(chunk);
                     if let Some(file) = about.files[0] {
-                        self.found.chunks.entry(chunk).or_default().insert(file);
+                        self.subjects.chunks.entry(chunk).or_default().insert(file);
                     }
-                    self.learn(&sendings, chunk);
+                    self.attribute_to_chunk(&send_events, chunk);
                 }
                 about
             }
@@ -298,7 +300,7 @@ impl Walk {
                 key.and_then(|key| self.reads.get(&key).copied()).unwrap_or_default()
             }
             Message::FromServer(FromServer::Register { server, .. }) => {
-                self.found.servers.extend(from.map(|from| (*server, from)));
+                self.subjects.servers.extend(from.map(|from| (*server, from)));
                 About::default()
             }
             _ => chunk_of_message(message).map_or_else(About::default, |chunk| self.about_chunk(chunk)),
@@ -306,11 +308,11 @@ impl Walk {
     }
 
     /// Attributes a request's events to the chunk that its reply names.
-    fn learn(&mut self, sendings: &[TraceEventId], chunk: ChunkId) {
-        for sending in sendings {
-            let arrival = self.found.outcome[*sending as usize];
-            for id in [Some(*sending), arrival].into_iter().flatten() {
-                if let Some(about) = self.found.about.get_mut(id as usize) {
+    fn attribute_to_chunk(&mut self, send_events: &[TraceEventId], chunk: ChunkId) {
+        for send_event in send_events {
+            let arrival = self.subjects.outcome[*send_event as usize];
+            for id in [Some(*send_event), arrival].into_iter().flatten() {
+                if let Some(about) = self.subjects.about.get_mut(id as usize) {
                     about.chunk.get_or_insert(chunk);
                 }
             }
@@ -352,17 +354,17 @@ fn chunk_of_disk(request: &DiskRequest) -> Option<ChunkId> {
 
 /// Chunks that a text names, as `chunk-7`, `chunk=7`, `ChunkId(7)` or by a file's name.
 pub fn chunks_in(text: &str) -> Vec<ChunkId> {
-    let mut found = Vec::new();
-    for mark in ["chunk-", "chunk=", "ChunkId("] {
-        for (at, _) in text.match_indices(mark) {
-            let rest = &text[at + mark.len()..];
+    let mut chunks = Vec::new();
+    for prefix in ["chunk-", "chunk=", "ChunkId("] {
+        for (at, _) in text.match_indices(prefix) {
+            let rest = &text[at + prefix.len()..];
             let uuid = rest.get(..36).and_then(ChunkUuid::parse).and_then(ChunkUuid::parts);
             let digits = &rest[..rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len()];
             let chunk = uuid.map(|(_, chunk)| chunk).or_else(|| digits.parse().ok().map(ChunkId));
-            found.extend(chunk.filter(|chunk| !found.contains(chunk)));
+            chunks.extend(chunk.filter(|chunk| !chunks.contains(chunk)));
         }
     }
-    found
+    chunks
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub struct Entry {
     /// Good replicas that the master knows of, once sealed.
     pub good: u8,
     /// The replication target.
-    pub goal: u8,
+    pub target: u8,
     /// The path of the chunk's file.
     pub file: Option<String>,
 }
@@ -72,16 +72,16 @@ pub struct ChunkTimeline {
 impl ChunkTimeline {
     /// Starts observing the chunkservers and the master of a world that records its events.
     pub fn watch(world: &World) -> Arc<Mutex<ChunkTimeline>> {
-        let chronicle = Arc::new(Mutex::new(ChunkTimeline::default()));
-        let seen = chronicle.clone();
-        let told = world.clone();
+        let timeline = Arc::new(Mutex::new(ChunkTimeline::default()));
+        let timeline_handle = timeline.clone();
+        let world_handle = world.clone();
         world.observe_master(move |_, master| {
-            lock(&seen).record_master_state(last(&told), master);
+            lock(&timeline_handle).record_master_state(last_event(&world_handle), master);
         });
-        let seen = chronicle.clone();
-        let told = world.clone();
+        let timeline_handle = timeline.clone();
+        let world_handle = world.clone();
         world.observe_chunkserver(move |_, name, server| {
-            let mut seen = lock(&seen);
+            let mut timeline = lock(&timeline_handle);
             let mut now = BTreeMap::new();
             for view in server.replicas() {
                 let mut replica = Replica {
@@ -92,7 +92,7 @@ impl ChunkTimeline {
                     committed: view.committed,
                     durable: 0,
                 };
-                replica.durable = match seen.now(view.chunk, name) {
+                replica.durable = match timeline.current_replica(view.chunk, name) {
                     // A sealed replica does not change.
                     Some(before)
                         if before.state == ReplicaState::Sealed
@@ -101,15 +101,16 @@ impl ChunkTimeline {
                         before.durable
                     }
                     _ => {
-                        let path = seen.path(view.chunk);
-                        path.and_then(|path| told.durable_length(name, view.volume_index, &path)).unwrap_or(0)
+                        let path = timeline.path(view.chunk);
+                        path.and_then(|path| world_handle.durable_length(name, view.volume_index, &path))
+                            .unwrap_or(0)
                     }
                 };
                 now.insert(view.chunk, replica);
             }
-            seen.record_server_state(last(&told), name, &now);
+            timeline.record_server_state(last_event(&world_handle), name, &now);
         });
-        chronicle
+        timeline
     }
 
     fn path(&self, chunk: ChunkId) -> Option<String> {
@@ -121,17 +122,17 @@ impl ChunkTimeline {
             if let Some(changes) = servers.get_mut(name)
                 && !now.contains_key(chunk)
             {
-                note(changes, after, None);
+                record_change(changes, after, None);
             }
         }
         for (chunk, replica) in now {
             let servers = self.replicas.entry(*chunk).or_default();
-            note(servers.entry(name.to_owned()).or_default(), after, Some(*replica));
+            record_change(servers.entry(name.to_owned()).or_default(), after, Some(*replica));
         }
     }
 
     /// Returns a server's current replica of a chunk.
-    fn now(&self, chunk: ChunkId, server: &str) -> Option<Replica> {
+    fn current_replica(&self, chunk: ChunkId, server: &str) -> Option<Replica> {
         self.replicas.get(&chunk)?.get(server)?.last()?.now
     }
 
@@ -148,7 +149,7 @@ impl ChunkTimeline {
         }
         for (id, changes) in &mut self.entries {
             if catalog.chunk(*id).is_none() {
-                note(changes, after, None);
+                record_change(changes, after, None);
             }
         }
         for (id, chunk) in catalog.chunks_after(None) {
@@ -159,7 +160,7 @@ impl ChunkTimeline {
                 quorum: 0,
                 durability: Durability::Sync,
                 good: 0,
-                goal: chunk.replicas(),
+                target: chunk.replicas(),
                 file: self.files.get(&id).cloned(),
             };
             match &chunk.state {
@@ -173,7 +174,7 @@ impl ChunkTimeline {
                     entry.good = master.good_replicas(id);
                 }
             }
-            note(self.entries.entry(id).or_default(), after, Some(entry));
+            record_change(self.entries.entry(id).or_default(), after, Some(entry));
         }
     }
 
@@ -191,7 +192,7 @@ impl ChunkTimeline {
     /// orphaned.
     pub fn unsettled(&self, at: TraceEventId) -> Option<ChunkId> {
         let settled = |chunk: ChunkId| match self.entry(chunk, at) {
-            Some(entry) => entry.sealed.is_some() && entry.good == entry.goal,
+            Some(entry) => entry.sealed.is_some() && entry.good == entry.target,
             None => self.holders(chunk, at).is_empty(),
         };
         self.replicas.keys().chain(self.entries.keys()).copied().find(|chunk| !settled(*chunk))
@@ -204,11 +205,11 @@ impl ChunkTimeline {
     }
 }
 
-fn last(world: &World) -> TraceEventId {
+fn last_event(world: &World) -> TraceEventId {
     world.trace_events().saturating_sub(1) as TraceEventId
 }
 
-fn note<T: PartialEq>(changes: &mut Vec<Change<T>>, after: TraceEventId, now: Option<T>) {
+fn record_change<T: PartialEq>(changes: &mut Vec<Change<T>>, after: TraceEventId, now: Option<T>) {
     let before = changes.last().and_then(|change| change.now.as_ref());
     if before != now.as_ref() || changes.is_empty() && now.is_some() {
         changes.push(Change { after, now });

@@ -9,56 +9,56 @@ use std::sync::Arc;
 use cairn_core::message::{AppendMessage, FromServer, Message};
 
 use super::state::{Budget, Late, MASTER, State};
-use super::step::{Explorer, Fate, LATE_CONNS, Next, Step};
-use super::world::{Done, Local, Variant, World};
+use super::step::{DiskOutcome, Explorer, LATE_CONNS, Step, Successor};
+use super::world::{InternedInput, StepResult, Variant, World};
 use super::writer::Act;
 
 /// A node and its input.
-type Event = (usize, Local);
+type Event = (usize, InternedInput);
 
 impl Explorer {
     /// Returns all successor states.
-    pub(super) fn successors(&mut self, state: &State) -> Vec<Next> {
-        let mut all = Vec::new();
-        for step in self.ordinary(state) {
+    pub(super) fn successors(&mut self, state: &State) -> Vec<Successor> {
+        let mut successors = Vec::new();
+        for step in self.ordinary_steps(state) {
             let mut begun = state.clone();
             let event = self.begin_step(&mut begun, &step);
             if let Some((node, local)) = event
                 && self.scope.prompt
             {
-                for fate in self.fates(&begun, node, local) {
-                    all.push(self.end_step(begun.clone(), step.clone(), event, fate));
+                for disk_outcome in self.disk_outcomes(&begun, node, local) {
+                    successors.push(self.end_step(begun.clone(), step.clone(), event, disk_outcome));
                 }
             }
-            all.push(self.end_step(begun, step, event, Fate::Plain));
+            successors.push(self.end_step(begun, step, event, DiskOutcome::Plain));
         }
         for step in self.fault_steps(state) {
-            all.push(self.take(state, step));
+            successors.push(self.take(state, step));
         }
-        all
+        successors
     }
 
     /// Returns the other possible outcomes of an input to a node with a prompt disk.
-    fn fates(&mut self, state: &State, node: usize, local: Local) -> Vec<Fate> {
+    fn disk_outcomes(&mut self, state: &State, node: usize, local: InternedInput) -> Vec<DiskOutcome> {
         let number = state.nodes[node];
-        let mut fates = Vec::new();
-        if state.left.slow > 0 {
-            let operations = self.world.happen(number, local, 0).operations;
-            fates.extend((1..=operations).map(Fate::Slow));
+        let mut disk_outcomes = Vec::new();
+        if state.remaining.slow > 0 {
+            let operations = self.world.handle_input(number, local, 0).operations;
+            disk_outcomes.extend((1..=operations).map(DiskOutcome::Slow));
         }
         for power in [false, true] {
             if self.may_die(state, node, power) {
                 let count = self.world.crashes_within(number, local, power).len();
-                fates.extend((0..count).map(|variant| Fate::Dies { power, variant }));
+                disk_outcomes.extend((0..count).map(|variant| DiskOutcome::Dies { power, variant }));
             }
         }
-        fates
+        disk_outcomes
     }
 
-    pub(super) fn take(&mut self, state: &State, step: Step) -> Next {
+    pub(super) fn take(&mut self, state: &State, step: Step) -> Successor {
         let mut next = state.clone();
         let event = self.begin_step(&mut next, &step);
-        self.end_step(next, step, event, Fate::Plain)
+        self.end_step(next, step, event, DiskOutcome::Plain)
     }
 
     /// Runs the first phase.
@@ -73,22 +73,22 @@ impl Explorer {
                     (usize::from(c.to), c.id() as u32)
                 };
                 next.close(conn, dialler);
-                Some((node, Local::Lost { peer }))
+                Some((node, InternedInput::Lost { peer }))
             }
-            Step::Own { node, local: Local::Act(act) } => self.act(next, node, act),
+            Step::Own { node, local: InternedInput::Act(act) } => self.act(next, node, act),
             Step::Own { node, local } => {
-                if local == Local::Tick {
-                    next.left.ticks -= 1;
+                if local == InternedInput::Tick {
+                    next.remaining.ticks -= 1;
                 }
                 Some((node, local))
             }
             Step::Reset { conn } => {
-                next.left.resets -= 1;
+                next.remaining.resets -= 1;
                 next.conns[conn].broken = true;
                 None
             }
             Step::HoldBack { conn, up } => {
-                next.left.late -= 1;
+                next.remaining.late -= 1;
                 let c = &next.conns[conn];
                 let (from, to) = if up { (c.to, c.from) } else { (c.from, c.to) };
                 next.late.push(Late { from, to, up, message: c.queue(up)[0] });
@@ -97,23 +97,29 @@ impl Explorer {
             Step::Late { at } => {
                 let late = next.late.remove(at);
                 let peer = self.late_peer(next, late)?;
-                Some((usize::from(late.to), Local::Message { peer, message: late.message }))
+                Some((usize::from(late.to), InternedInput::Message { peer, message: late.message }))
             }
             Step::Die { .. } | Step::Return { .. } => None,
         }
     }
 
     /// Runs the second phase.
-    fn end_step(&mut self, mut next: State, step: Step, event: Option<Event>, fate: Fate) -> Next {
+    fn end_step(
+        &mut self,
+        mut next: State,
+        step: Step,
+        event: Option<Event>,
+        disk_outcome: DiskOutcome,
+    ) -> Successor {
         let mut fault = None;
         if let Some((node, local)) = event {
-            fault = self.own(&mut next, node, local, fate);
+            fault = self.apply_local_input(&mut next, node, local, disk_outcome);
         }
         match step {
             Step::Die { node, power, variant } => {
                 self.spend_crash_budget(&mut next, node, power);
                 next.die(node);
-                next.nodes[node] = self.world.deaths(next.nodes[node], power)[variant].done.node;
+                next.nodes[node] = self.world.crashes(next.nodes[node], power)[variant].done.node;
             }
             Step::Return { node, variant } => {
                 let Variant { done, loss, died, .. } = self.variant(&next, node, variant);
@@ -121,18 +127,18 @@ impl Explorer {
                     self.spend_crash_budget(&mut next, node, power);
                 }
                 if loss {
-                    next.left.losses -= 1;
+                    next.remaining.losses -= 1;
                     next.lost += 1;
                     next.lost_early += u8::from(!self.is_sealing(&next));
                 }
-                fault = self.react(&mut next, node, done);
+                fault = self.apply_effects(&mut next, node, done);
                 self.connect_immediately(&mut next, node);
             }
             _ => {}
         }
-        self.hang_up(&mut next);
+        self.close_broken_writer_conns(&mut next);
         self.note_seal(&mut next);
-        Next { step, fate, state: next, fault }
+        Successor { step, disk_outcome, state: next, fault }
     }
 
     /// Takes the first message of a queue.
@@ -141,65 +147,75 @@ impl Explorer {
         let (receiver, sender) = (c.receiver(up), c.receiver(!up));
         let message = if up { c.up.take() } else { c.down.take() };
         let peer = if up { self.world.dialled(sender) } else { c.id() as u32 };
-        (receiver, Local::Message { peer, message })
+        (receiver, InternedInput::Message { peer, message })
     }
 
     /// Performs a writer's action and delivers its first message at once. A later delivery would be
     /// equivalent to a later action.
     fn act(&mut self, next: &mut State, writer: usize, act: Act) -> Option<Event> {
-        let done = self.world.happen(next.nodes[writer], Local::Act(act), 0);
+        let done = self.world.handle_input(next.nodes[writer], InternedInput::Act(act), 0);
         let first = done.sends.first().copied();
-        let fault = self.react(next, writer, done);
+        let fault = self.apply_effects(next, writer, done);
         assert!(fault.is_none(), "a writer script failed: {fault:?}");
         let conn = next.dialled(writer, World::target(first?.0).ok()?)?;
         let c = &next.conns[conn];
-        let now = !c.broken && c.down.first() == first.map(|(_, message)| message).as_ref();
-        (now && next.left.late == 0).then(|| self.receive(next, conn, false))
+        let is_deliverable = !c.broken && c.down.first() == first.map(|(_, message)| message).as_ref();
+        (is_deliverable && next.remaining.late == 0).then(|| self.receive(next, conn, false))
     }
 
     /// Connects a restarted server to the master at once, if connecting later cannot lead to other states:
     /// its messages can still be delayed arbitrarily.
     fn connect_immediately(&mut self, next: &mut State, node: usize) {
         let Budget { master, resets, .. } = self.scope.budget;
-        let sure = master == 0 && resets == 0 && !self.members.is_empty();
-        if sure && self.world.node(next.nodes[node]).wants_master() && next.dialled(node, MASTER).is_none() {
-            let done = self.world.happen(next.nodes[node], Local::Wake, 0);
-            let fault = self.react(next, node, done);
+        let is_equivalent = master == 0 && resets == 0 && !self.members.is_empty();
+        if is_equivalent
+            && self.world.node(next.nodes[node]).wants_master()
+            && next.dialled(node, MASTER).is_none()
+        {
+            let done = self.world.handle_input(next.nodes[node], InternedInput::Wake, 0);
+            let fault = self.apply_effects(next, node, done);
             assert!(fault.is_none(), "a server failed to register: {fault:?}");
         }
     }
 
     /// Closes the writers' broken connections at once. A break enables no action that a writer could not take
     /// anyway.
-    fn hang_up(&self, next: &mut State) {
+    fn close_broken_writer_conns(&self, next: &mut State) {
         let servers = self.servers();
-        let gone = |c: &super::state::Conn| usize::from(c.from) > servers && c.broken && c.from_open;
-        while let Some(conn) = next.conns.iter().position(gone) {
+        let is_broken_writer_conn =
+            |c: &super::state::Conn| usize::from(c.from) > servers && c.broken && c.from_open;
+        while let Some(conn) = next.conns.iter().position(is_broken_writer_conn) {
             next.close(conn, true);
         }
     }
 
     pub(super) fn variant(&mut self, state: &State, node: usize, variant: usize) -> Variant {
         let files = self.is_server(node).then(|| self.chunk_files.clone());
-        self.world.returns(state.nodes[node], node, files.as_deref())[variant].clone()
+        self.world.restarts(state.nodes[node], node, files.as_deref())[variant].clone()
     }
 
-    fn own(&mut self, state: &mut State, node: usize, local: Local, fate: Fate) -> Option<Arc<str>> {
+    fn apply_local_input(
+        &mut self,
+        state: &mut State,
+        node: usize,
+        local: InternedInput,
+        disk_outcome: DiskOutcome,
+    ) -> Option<Arc<str>> {
         let number = state.nodes[node];
-        match fate {
-            Fate::Plain => {
-                let done = self.world.happen(number, local, 0);
-                self.react(state, node, done)
+        match disk_outcome {
+            DiskOutcome::Plain => {
+                let done = self.world.handle_input(number, local, 0);
+                self.apply_effects(state, node, done)
             }
-            Fate::Slow(operation) => {
-                state.left.slow -= 1;
-                let done = self.world.happen(number, local, operation);
-                self.react(state, node, done)
+            DiskOutcome::Slow(operation) => {
+                state.remaining.slow -= 1;
+                let done = self.world.handle_input(number, local, operation);
+                self.apply_effects(state, node, done)
             }
-            Fate::Dies { power, variant } => {
+            DiskOutcome::Dies { power, variant } => {
                 self.spend_crash_budget(state, node, power);
                 let done = self.world.crashes_within(number, local, power)[variant].done.clone();
-                let fault = self.react(state, node, done);
+                let fault = self.apply_effects(state, node, done);
                 state.die(node);
                 fault
             }
@@ -207,7 +223,7 @@ impl Explorer {
     }
 
     /// Applies a node's effects immediately and in order.
-    fn react(&mut self, state: &mut State, node: usize, done: Done) -> Option<Arc<str>> {
+    fn apply_effects(&mut self, state: &mut State, node: usize, done: StepResult) -> Option<Arc<str>> {
         state.nodes[node] = done.node;
         for (peer, message) in done.sends {
             if self.changes_nothing(state, node, peer, message) {
@@ -221,7 +237,7 @@ impl Explorer {
                 }
                 Err(id) => {
                     if let Some(conn) = state.inbound(node, id) {
-                        self.answer(state, node, conn, message);
+                        self.send_to_dialler(state, node, conn, message);
                     }
                 }
             }
@@ -237,14 +253,14 @@ impl Explorer {
 
     /// Sends to the node that opened the connection. A writer receives the message at once, because an
     /// earlier acknowledgement only makes the invariants stricter.
-    fn answer(&mut self, state: &mut State, node: usize, conn: usize, message: u32) {
+    fn send_to_dialler(&mut self, state: &mut State, node: usize, conn: usize, message: u32) {
         let c = &state.conns[conn];
         let to = usize::from(c.from);
         if self.members.is_empty() || to <= self.servers() {
             state.push(conn, true, message);
         } else if !c.broken && c.from_open {
-            let local = Local::Message { peer: self.world.dialled(node), message };
-            state.nodes[to] = self.world.happen(state.nodes[to], local, 0).node;
+            let local = InternedInput::Message { peer: self.world.dialled(node), message };
+            state.nodes[to] = self.world.handle_input(state.nodes[to], local, 0).node;
         }
     }
 
@@ -262,16 +278,18 @@ impl Explorer {
                 !replicas.iter().any(|report| matches!(report.state, Open | Fenced))
             }
             Message::FromServer(FromServer::Heartbeat { .. }) => !self.scope.heartbeats,
-            Message::Append(AppendMessage::Failed { .. }) => self.writer_behind(state, from, peer).is_some(),
-            Message::Append(AppendMessage::Committed { end, .. }) => {
-                self.writer_behind(state, from, peer).is_some_and(|told| told >= *end)
+            Message::Append(AppendMessage::Failed { .. }) => {
+                self.acknowledged_to_writer(state, from, peer).is_some()
             }
+            Message::Append(AppendMessage::Committed { end, .. }) => self
+                .acknowledged_to_writer(state, from, peer)
+                .is_some_and(|acknowledged| acknowledged >= *end),
             _ => false,
         }
     }
 
     /// If the peer is a writer, returns the length that was acknowledged to it.
-    fn writer_behind(&self, state: &State, from: usize, peer: u32) -> Option<u64> {
+    fn acknowledged_to_writer(&self, state: &State, from: usize, peer: u32) -> Option<u64> {
         let conn = &state.conns[state.inbound(from, World::target(peer).err()?)?];
         Some(self.world.node(state.nodes[usize::from(conn.from)]).writer()?.acked)
     }
@@ -300,7 +318,7 @@ impl Explorer {
 
     fn note_seal(&self, state: &mut State) {
         if state.sealed.is_none()
-            && let Some(sealed) = self.logged(state)
+            && let Some(sealed) = self.logged_seal(state)
         {
             state.sealed = Some(sealed);
         }

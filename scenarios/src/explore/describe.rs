@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use super::state::State;
-use super::step::{Explorer, Fate, Next, Step};
-use super::world::Local;
+use super::step::{DiskOutcome, Explorer, Step, Successor};
+use super::world::InternedInput;
 
 impl Explorer {
     /// Returns a node's name, with its position in the pipeline.
@@ -19,7 +19,7 @@ impl Explorer {
     }
 
     /// Describes a step and its effects.
-    pub(super) fn describe(&mut self, state: &State, next: &Next) -> String {
+    pub(super) fn describe(&mut self, state: &State, next: &Successor) -> String {
         let mut text = match &next.step {
             Step::Deliver { conn, up } => {
                 let c = &state.conns[*conn];
@@ -38,13 +38,13 @@ impl Explorer {
             Step::Own { node, local } => {
                 let name = self.name(*node);
                 match local {
-                    Local::Completed(op) => {
+                    InternedInput::Completed(op) => {
                         let node = self.world.node(state.nodes[*node]);
                         let request = node.in_flight().nth(*op as usize).map(ToString::to_string);
                         format!("{name}: its disk completes {}", request.unwrap_or_default())
                     }
-                    Local::Act(act) => format!("{name} decides to {act:?}"),
-                    Local::Tick => format!("a long time passes at {name}"),
+                    InternedInput::Act(act) => format!("{name} decides to {act:?}"),
+                    InternedInput::Tick => format!("a long time passes at {name}"),
                     _ => format!("{name} reconnects to the master"),
                 }
             }
@@ -67,31 +67,31 @@ impl Explorer {
                 format!("FAULT: {} receives a late copy of: {message}", self.name(usize::from(late.to)))
             }
             Step::Die { node, power, variant } => {
-                let how = if *power { "loses power" } else { "is killed" };
-                let variant = self.world.deaths(state.nodes[*node], *power)[*variant].name.clone();
+                let cause = if *power { "loses power" } else { "is killed" };
+                let variant = self.world.crashes(state.nodes[*node], *power)[*variant].name.clone();
                 let sep = if variant.is_empty() { "" } else { "; " };
-                format!("FAULT: {} {how}{sep}{variant}", self.name(*node))
+                format!("FAULT: {} {cause}{sep}{variant}", self.name(*node))
             }
             Step::Return { node, variant } => {
                 let variant = self.variant(state, *node, *variant).name;
                 format!("{} restarts {variant}", self.name(*node)).trim_end().to_owned()
             }
         };
-        match next.fate {
-            Fate::Plain => {}
-            Fate::Slow(at) => {
+        match next.disk_outcome {
+            DiskOutcome::Plain => {}
+            DiskOutcome::Slow(at) => {
                 let _ = write!(text, "; disk operation {at} stays in flight");
             }
-            Fate::Dies { power, .. } => {
-                let how = if power { "power fails" } else { "process is killed" };
-                let _ = write!(text, "\n        FAULT: during this step its {how}");
+            DiskOutcome::Dies { power, .. } => {
+                let cause = if power { "power fails" } else { "process is killed" };
+                let _ = write!(text, "\n        FAULT: during this step its {cause}");
             }
         }
         self.describe_effects(state, next, &mut text);
         text
     }
 
-    fn describe_effects(&self, state: &State, next: &Next, text: &mut String) {
+    fn describe_effects(&self, state: &State, next: &Successor, text: &mut String) {
         for (at, (before, after)) in state.nodes.iter().zip(&next.state.nodes).enumerate() {
             let before = self.world.node(*before);
             let after = self.world.node(*after);
@@ -128,10 +128,10 @@ impl Explorer {
             let before =
                 state.conns.iter().find(|c| (c.from, c.to, c.serial) == (conn.from, conn.to, conn.serial));
             for up in [false, true] {
-                let had = before.map_or(0, |c| c.queue(up).len());
-                let took = matches!(&next.step, Step::Deliver { conn, up: direction } if *direction == up
+                let queued_before = before.map_or(0, |c| c.queue(up).len());
+                let was_delivered = matches!(&next.step, Step::Deliver { conn, up: direction } if *direction == up
                     && before.is_some_and(|b| b.id() == state.conns[*conn].id() && b.to == state.conns[*conn].to));
-                for message in conn.queue(up).iter().skip(had - usize::from(took)) {
+                for message in conn.queue(up).iter().skip(queued_before - usize::from(was_delivered)) {
                     let from = self.name(conn.receiver(!up));
                     let to = self.name(conn.receiver(up));
                     let _ = write!(text, "\n        {from} sends to {to}: {}", self.world.message(*message));

@@ -73,9 +73,9 @@ fn parent(name: &str) -> &str {
     name.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-fn within(names: &Names, directory: &str) -> Names {
+fn entries_in(names: &Names, directory: &str) -> Names {
     let inside = names.iter().filter(|(name, _)| !name.is_empty() && parent(name) == directory);
-    inside.map(|(name, what)| (name.clone(), what.clone())).collect()
+    inside.map(|(name, target)| (name.clone(), target.clone())).collect()
 }
 
 impl Disk {
@@ -102,7 +102,7 @@ impl Disk {
         let files = self
             .names
             .iter()
-            .filter(|(name, what)| matches!(what, Name::File(_)) && name.starts_with(prefix));
+            .filter(|(name, target)| matches!(target, Name::File(_)) && name.starts_with(prefix));
         files.map(|(name, _)| name.clone()).collect()
     }
 
@@ -113,7 +113,7 @@ impl Disk {
                 Ok(id) => Snapshot::File(id, self.files[&id].cached.clone()),
                 Err(_) => Snapshot::Nothing,
             },
-            DiskRequest::SyncDir(path) => Snapshot::Names(within(&self.names, &path.name)),
+            DiskRequest::SyncDir(path) => Snapshot::Names(entries_in(&self.names, &path.name)),
             DiskRequest::SyncAll { .. } => {
                 let files = self.files.iter().map(|(id, file)| (*id, file.cached.clone()));
                 Snapshot::All(self.names.clone(), files.collect())
@@ -124,7 +124,7 @@ impl Disk {
 
     /// Returns whether a request changes nothing, so that its order relative to other operations need not be
     /// explored.
-    pub(super) fn is_plain(&self, request: &DiskRequest) -> bool {
+    pub(super) fn is_read_only(&self, request: &DiskRequest) -> bool {
         match request {
             DiskRequest::Read { .. }
             | DiskRequest::List(_)
@@ -217,20 +217,20 @@ impl Disk {
         if !directory.is_empty() && !self.names.contains_key(directory) {
             return Err(DiskError::NotFound);
         }
-        let entry = |(name, what): (Arc<str>, Name)| {
+        let entry = |(name, target): (Arc<str>, Name)| {
             let name = name.rsplit('/').next().unwrap_or_default().to_owned();
-            match what {
+            match target {
                 Name::Directory => Entry { name, length: 0, directory: true },
                 Name::File(id) => {
                     Entry { name, length: self.files[&id].cached.len() as u64, directory: false }
                 }
             }
         };
-        Ok(DiskOk::Entries(within(&self.names, directory).into_iter().map(entry).collect()))
+        Ok(DiskOk::Entries(entries_in(&self.names, directory).into_iter().map(entry).collect()))
     }
 
     fn drop_unlinked_inodes(&mut self) {
-        let named = |names: &Names, id: u32| names.values().any(|what| *what == Name::File(id));
+        let named = |names: &Names, id: u32| names.values().any(|target| *target == Name::File(id));
         let (names, durable) = (&self.names, &self.durable);
         self.files.retain(|id, _| named(names, *id) || named(durable, *id));
     }
@@ -243,25 +243,26 @@ impl Disk {
             self.names.keys().chain(self.durable.keys()).map(|name| parent(name)).collect();
         directories.sort_unstable();
         directories.dedup();
-        let differs = |directory: &&str| within(&self.names, directory) != within(&self.durable, directory);
+        let differs =
+            |directory: &&str| entries_in(&self.names, directory) != entries_in(&self.durable, directory);
         units.extend(
             directories.into_iter().filter(differs).map(|directory| Unit::Names(Arc::from(directory))),
         );
         units
     }
 
-    /// Simulates a power loss. Of the unsynced state, only `kept` survives.
-    pub(super) fn cut(&mut self, kept: &[Unit]) {
+    /// Simulates a power loss. Of the unsynced state, only `surviving` survives.
+    pub(super) fn lose_power(&mut self, surviving: &[Unit]) {
         for (id, file) in &mut self.files {
-            if kept.contains(&Unit::File(*id)) {
+            if surviving.contains(&Unit::File(*id)) {
                 file.durable = file.cached.clone();
             } else {
                 file.cached = file.durable.clone();
             }
         }
-        for unit in kept {
+        for unit in surviving {
             if let Unit::Names(directory) = unit {
-                let names = within(&self.names, directory);
+                let names = entries_in(&self.names, directory);
                 self.durable.retain(|name, _| parent(name) != &**directory);
                 self.durable.extend(names);
             }
@@ -271,13 +272,13 @@ impl Disk {
     }
 
     /// Makes everything durable.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn make_durable(&mut self) {
         let all = self.unsynced();
-        self.cut(&all);
+        self.lose_power(&all);
     }
 
     /// Corrupts the first byte of a file. Returns false if the file is missing or empty.
-    pub(super) fn rot(&mut self, name: &str) -> bool {
+    pub(super) fn corrupt(&mut self, name: &str) -> bool {
         let Ok(file) = self.file(name) else { return false };
         for side in [&mut file.cached, &mut file.durable] {
             if let Some(byte) = Arc::make_mut(side).first_mut() {
@@ -294,9 +295,9 @@ impl Hash for Disk {
         let mut labels: BTreeMap<u32, usize> = BTreeMap::new();
         for names in [&self.names, &self.durable] {
             names.len().hash(state);
-            for (name, what) in names {
+            for (name, target) in names {
                 name.hash(state);
-                let Name::File(id) = what else { continue };
+                let Name::File(id) = target else { continue };
                 let fresh = labels.len();
                 let label = *labels.entry(*id).or_insert(fresh);
                 label.hash(state);

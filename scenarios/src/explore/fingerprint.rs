@@ -91,4 +91,4 @@ impl Hasher for PassThroughHasher {
 }
 
 /// For tables whose keys are fingerprints or small numbers.
-pub(super) type Direct = BuildHasherDefault<PassThroughHasher>;
+pub(super) type PassThrough = BuildHasherDefault<PassThroughHasher>;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_core::id::{ChunkId, Durability};
 use cairn_core::message::ReplicaState;
 
-use super::fingerprint::Direct;
+use super::fingerprint::PassThrough;
 use super::node::Node;
 use super::state::{MASTER, State};
 use super::step::Explorer;
@@ -19,7 +19,7 @@ pub(super) const CHUNK: ChunkId = ChunkId(1);
 
 /// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Broken {
+pub struct Violation {
     pub invariant: &'static str,
     /// The values that violate it.
     pub text: String,
@@ -27,40 +27,45 @@ pub struct Broken {
 
 /// Caches, by node state, the bytes that a server would still hold after the worst crash.
 #[derive(Default)]
-pub(super) struct Holdings(HashMap<u32, Option<Arc<[u8]>>, Direct>);
+pub(super) struct DurableBytesCache(HashMap<u32, Option<Arc<[u8]>>, PassThrough>);
 
-fn broken(invariant: &'static str, text: String) -> Option<Broken> {
-    Some(Broken { invariant, text })
+fn violation(invariant: &'static str, text: String) -> Option<Violation> {
+    Some(Violation { invariant, text })
 }
 
 impl Explorer {
     /// Returns the sealed length and checksum in the master's log, if the master is up.
-    pub(super) fn logged(&self, state: &State) -> Option<(u32, u32)> {
+    pub(super) fn logged_seal(&self, state: &State) -> Option<(u32, u32)> {
         let sealed = self.world.node(state.nodes[MASTER]).master()?.catalog().sealed(CHUNK)?;
         Some((sealed.length as u32, sealed.crc))
     }
 
     /// Returns the acknowledged bytes that a server would still have after losing all unsynced data (in
     /// `async` mode: after a process crash).
-    fn holding(&self, holdings: &mut Holdings, state: &State, server: usize) -> Option<Arc<[u8]>> {
+    fn durable_bytes(
+        &self,
+        cache: &mut DurableBytesCache,
+        state: &State,
+        server: usize,
+    ) -> Option<Arc<[u8]>> {
         let number = state.nodes[server];
-        if let Some(held) = holdings.0.get(&number) {
+        if let Some(held) = cache.0.get(&number) {
             return held.clone();
         }
         let node = self.world.node(number);
-        let bare = if node.is_down() {
+        let worst_crash = if node.is_down() {
             Node::clone(node)
         } else {
-            node.bare(self.scope.durability == Durability::Sync)
+            node.worst_crash(self.scope.durability == Durability::Sync)
         };
-        let (back, _) = bare.restarted(self.world.maker, &self.world.names[server].0);
-        let held = self.promised(&back);
-        holdings.0.insert(number, held.clone());
+        let (restarted, _) = worst_crash.restarted(self.world.factory, &self.world.names[server].0);
+        let held = self.voted_bytes(&restarted);
+        cache.0.insert(number, held.clone());
         held
     }
 
     /// Returns the bytes that a recovered server would report in its vote.
-    fn promised(&self, node: &Node) -> Option<Arc<[u8]>> {
+    fn voted_bytes(&self, node: &Node) -> Option<Arc<[u8]>> {
         let replica = node.server()?.replicas().find(|r| r.chunk == CHUNK)?;
         if replica.state == ReplicaState::Damaged {
             return None;
@@ -73,28 +78,28 @@ impl Explorer {
     }
 
     /// Returns the first violation in `state`.
-    pub(super) fn check(&self, holdings: &mut Holdings, state: &State) -> Option<Broken> {
+    pub(super) fn check(&self, cache: &mut DurableBytesCache, state: &State) -> Option<Violation> {
         let acked: Vec<(u8, u64)> = self.acknowledged(state).collect();
         if acked.len() > 1 {
             let text = format!(
                 "writers {} and {} were both told that their bytes are at offset 0",
                 acked[0].0, acked[1].0
             );
-            return broken("one primary, one stream (4)", text);
+            return violation("one primary, one stream (4)", text);
         }
         for (writer, end) in acked {
             let bytes = content(writer, end);
             let holds = |held: &[u8]| held.starts_with(&bytes);
-            let held = self.holders(holdings, state, holds);
-            let wanted = self.scope.quorum.saturating_sub(state.lost);
-            if held < wanted {
+            let held = self.holders(cache, state, holds);
+            let required = self.scope.quorum.saturating_sub(state.lost);
+            if held < required {
                 let text = format!(
-                    "{end} bytes were acknowledged; {held} replicas hold them durably, {wanted} must"
+                    "{end} bytes were acknowledged; {held} replicas hold them durably, {required} must"
                 );
-                return broken("acknowledged bytes are durable on W replicas (3)", text);
+                return violation("acknowledged bytes are durable on W replicas (3)", text);
             }
         }
-        self.check_seal(holdings, state)
+        self.check_seal(cache, state)
     }
 
     fn acknowledged<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (u8, u64)> + 'a {
@@ -103,33 +108,40 @@ impl Explorer {
         writers.filter(|writer| writer.acked > 0).map(|writer| (writer.number, writer.acked))
     }
 
-    fn holders(&self, holdings: &mut Holdings, state: &State, holds: impl Fn(&[u8]) -> bool) -> u8 {
+    fn holders(&self, cache: &mut DurableBytesCache, state: &State, holds: impl Fn(&[u8]) -> bool) -> u8 {
         let mut count = 0;
         for server in 1..=self.servers() {
-            count += u8::from(self.holding(holdings, state, server).is_some_and(|held| holds(&held)));
+            count += u8::from(self.durable_bytes(cache, state, server).is_some_and(|held| holds(&held)));
         }
         count
     }
 
-    fn check_seal(&self, holdings: &mut Holdings, state: &State) -> Option<Broken> {
+    fn check_seal(&self, cache: &mut DurableBytesCache, state: &State) -> Option<Violation> {
         let first = state.sealed;
-        if first.is_some() && !self.world.node(state.nodes[MASTER]).is_down() && self.logged(state) != first {
-            let text =
-                format!("it was first sealed as {first:?}, but the log now says {:?}", self.logged(state));
-            return broken("a chunk's seal never changes (4)", text);
+        if first.is_some()
+            && !self.world.node(state.nodes[MASTER]).is_down()
+            && self.logged_seal(state) != first
+        {
+            let text = format!(
+                "it was first sealed as {first:?}, but the log now says {:?}",
+                self.logged_seal(state)
+            );
+            return violation("a chunk's seal never changes (4)", text);
         }
         for number in &state.nodes[self.servers() + 1..] {
-            let told = self.world.node(*number).writer().and_then(|writer| writer.sealed());
-            if let Some(told) = told.filter(|told| Some((told.length as u32, told.crc)) != first) {
-                return broken(
+            let reported = self.world.node(*number).writer().and_then(|writer| writer.sealed());
+            if let Some(reported) =
+                reported.filter(|reported| Some((reported.length as u32, reported.crc)) != first)
+            {
+                return violation(
                     "the seal reported to a writer matches the log (4)",
-                    format!("reported {told:?}, logged {first:?}"),
+                    format!("reported {reported:?}, logged {first:?}"),
                 );
             }
         }
         let sealed = first.map(|(length, crc)| (u64::from(length), crc));
-        if let Some(odd) = self.inconsistent_replica(state, sealed) {
-            return Some(odd);
+        if let Some(inconsistency) = self.inconsistent_replica(state, sealed) {
+            return Some(inconsistency);
         }
         let (length, crc) = sealed?;
         for (writer, end) in self.acknowledged(state) {
@@ -137,20 +149,21 @@ impl Explorer {
                 let text = format!(
                     "{end} bytes of writer {writer} were acknowledged, the chunk is sealed at {length}"
                 );
-                return broken("the sealed chunk contains all acknowledged bytes (1)", text);
+                return violation("the sealed chunk contains all acknowledged bytes (1)", text);
             }
         }
-        let wanted = if length == 0 {
+        let required = if length == 0 {
             0
         } else {
             self.scope.quorum.min(2).saturating_sub(state.lost - state.lost_early)
         };
-        let same = |held: &[u8]| held.get(..length as usize).is_some_and(|held| crc32fast::hash(held) == crc);
-        let held = self.holders(holdings, state, same);
-        if held < wanted {
+        let matches_seal =
+            |held: &[u8]| held.get(..length as usize).is_some_and(|held| crc32fast::hash(held) == crc);
+        let held = self.holders(cache, state, matches_seal);
+        if held < required {
             let text =
-                format!("{length} bytes were sealed; {held} replicas hold them durably, {wanted} must");
-            return broken("sealed bytes are durable on min(W, 2) replicas (5)", text);
+                format!("{length} bytes were sealed; {held} replicas hold them durably, {required} must");
+            return violation("sealed bytes are durable on min(W, 2) replicas (5)", text);
         }
         None
     }
@@ -159,13 +172,13 @@ impl Explorer {
     fn was_granted_to(&self, state: &State, server: usize, node: &Node) -> bool {
         let writer = self.world.node(state.nodes[self.servers() + 1]).writer();
         let grant = writer.and_then(|writer| writer.grant.as_ref());
-        let place = self.members.iter().position(|member| *member == server);
-        let member = grant.zip(place).and_then(|(grant, place)| grant.members.get(place));
+        let position = self.members.iter().position(|member| *member == server);
+        let member = grant.zip(position).and_then(|(grant, position)| grant.members.get(position));
         member.is_none_or(|member| member.process == node.process())
     }
 
     /// Finds a replica that contradicts the log or the grant.
-    fn inconsistent_replica(&self, state: &State, sealed: Option<(u64, u32)>) -> Option<Broken> {
+    fn inconsistent_replica(&self, state: &State, sealed: Option<(u64, u32)>) -> Option<Violation> {
         for server in 1..=self.servers() {
             let node = self.world.node(state.nodes[server]);
             let replica = node.server().and_then(|s| s.replicas().find(|r| r.chunk == CHUNK));
@@ -173,14 +186,14 @@ impl Explorer {
             if replica.state == ReplicaState::Open && !self.was_granted_to(state, server, node) {
                 let text =
                     format!("{} accepts appends again after its restart: {replica:?}", self.name(server));
-                return broken("an open replica never outlives its process (rule 4)", text);
+                return violation("an open replica never outlives its process (rule 4)", text);
             }
             if replica.state != ReplicaState::Sealed {
                 continue;
             }
             if Some((replica.ready, replica.crc)) != sealed {
                 let text = format!("{} has {replica:?}, but the log says {sealed:?}", self.name(server));
-                return broken("sealed replicas are identical (5)", text);
+                return violation("sealed replicas are identical (5)", text);
             }
             let file = node.disk.find(&self.chunk_files).into_iter().find(|name| !name.ends_with(SIDECAR));
             let bytes = file.and_then(|name| node.disk.contents(&name)).unwrap_or_default();
@@ -192,7 +205,7 @@ impl Explorer {
                     self.name(server),
                     replica.ready
                 );
-                return broken("sealed replicas are identical (5)", text);
+                return violation("sealed replicas are identical (5)", text);
             }
         }
         None

@@ -3,7 +3,7 @@
 //! limits, see `docs/internals/testing/model-checking.md`.
 //!
 //! `scope` lists the models and `start` builds the initial state. `step` enumerates the possible steps,
-//! `take` applies one, and `describe` formats it. `node` runs one state machine with its disk, and `prompt`
+//! `apply` applies one, and `describe` formats it. `node` runs one state machine with its disk, and `prompt`
 //! does so with a disk that completes operations immediately. `invariant` checks each state, and `search` is
 //! the breadth-first search.
 
@@ -28,6 +28,6 @@ mod step;
 mod world;
 mod writer;
 
-pub use invariant::Broken;
+pub use invariant::Violation;
 pub use scope::{SCOPES, Scope};
 pub use search::{Counterexample, Outcome, explore};

@@ -29,7 +29,7 @@ const NEVER_MS: u64 = 1 << 40;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MachineFactory {
     /// Whether the master waits for more votes than it needs.
-    pub(super) patient: bool,
+    pub(super) waits_for_all_votes: bool,
 }
 
 impl MachineFactory {
@@ -40,7 +40,7 @@ impl MachineFactory {
             dead_after_ms: NEVER_MS,
             block_report_ms: NEVER_MS,
             lease_ms: NEVER_MS,
-            seal_grace_ms: if self.patient { 500 } else { 0 },
+            seal_grace_ms: if self.waits_for_all_votes { 500 } else { 0 },
             seal_timeout_ms: NEVER_MS,
             upload_expiry_ms: NEVER_MS,
             startup_grace_ms: NEVER_MS,
@@ -238,13 +238,13 @@ impl Node {
 
     /// Handles an input and runs a chain of disk operations to its end. A panic is reported as a fault of the
     /// state machine.
-    pub(super) fn happen(&mut self, happening: NodeInput) -> Reaction {
-        let chain = match &happening {
+    pub(super) fn handle_input(&mut self, input: NodeInput) -> Reaction {
+        let chain = match &input {
             NodeInput::Completed(at) => Chain::of(&self.pending[*at].request),
             _ => None,
         };
         let count = self.pending.len();
-        let mut reaction = self.apply_input(happening);
+        let mut reaction = self.apply_input(input);
         while self.chain_continues(chain, count, &reaction) {
             reaction = self.apply_input(NodeInput::Completed(count - 1));
         }
@@ -252,55 +252,55 @@ impl Node {
     }
 
     fn chain_continues(&self, chain: Option<Chain>, count: usize, reaction: &Reaction) -> bool {
-        let silent = reaction.sends.is_empty() && reaction.closes.is_empty() && reaction.fault.is_none();
+        let is_silent = reaction.sends.is_empty() && reaction.closes.is_empty() && reaction.fault.is_none();
         let (Some(chain), Some(next)) = (chain, self.pending.last()) else { return false };
-        silent && self.pending.len() == count && chain.continues_with(&next.request)
+        is_silent && self.pending.len() == count && chain.continues_with(&next.request)
     }
 
     /// Returns the crash points: the current node, and the node at each position within a chain that has
     /// started.
     fn crash_points(&self) -> Vec<Node> {
-        let mut places = vec![self.clone()];
+        let mut points = vec![self.clone()];
         let count = self.pending.len();
         for at in 0..count {
             let chain = Chain::of(&self.pending[at].request);
             let mut node = self.clone();
             let mut reaction = node.apply_input(NodeInput::Completed(at));
             while node.chain_continues(chain, count, &reaction) {
-                places.push(node.clone());
+                points.push(node.clone());
                 reaction = node.apply_input(NodeInput::Completed(count - 1));
             }
         }
-        places
+        points
     }
 
-    fn apply_input(&mut self, happening: NodeInput) -> Reaction {
-        caught(self, |node| node.step(happening, false))
+    fn apply_input(&mut self, input: NodeInput) -> Reaction {
+        catch_panic(self, |node| node.step(input, false))
     }
 
-    fn step(&mut self, happening: NodeInput, all: bool) -> Reaction {
+    fn step(&mut self, input: NodeInput, completes_all: bool) -> Reaction {
         if let Machine::Writer(writer) = &mut self.machine {
-            let sends = match happening {
+            let sends = match input {
                 NodeInput::Message(_, message) => writer.on_message(&message),
                 NodeInput::Act(act) => writer.act(act),
                 _ => Vec::new(),
             };
             return Reaction { sends, ..Reaction::default() };
         }
-        self.ticks += u64::from(matches!(happening, NodeInput::Tick));
+        self.ticks += u64::from(matches!(input, NodeInput::Tick));
         let now = Time(NOW.0 + TICK.0 * self.ticks);
         let Node { machine, disk, pending, .. } = self;
         match machine {
-            Machine::Master(master) => react(&mut **master, now, happening, disk, pending, all),
-            Machine::Server(server) => react(&mut **server, now, happening, disk, pending, all),
+            Machine::Master(master) => react(&mut **master, now, input, disk, pending, completes_all),
+            Machine::Server(server) => react(&mut **server, now, input, disk, pending, completes_all),
             Machine::Writer(_) | Machine::Down => Reaction::default(),
         }
     }
 
     /// Returns each state that a crash can leave, with a description. In-flight operations may or may not
     /// have completed, and with `power` unsynced data may or may not survive.
-    pub(super) fn deaths(&self, power: bool) -> Vec<(String, Node)> {
-        self.crash_points().iter().flat_map(|place| place.crash_states_here(power)).collect()
+    pub(super) fn crashes(&self, power: bool) -> Vec<(String, Node)> {
+        self.crash_points().iter().flat_map(|point| point.crash_states_here(power)).collect()
     }
 
     fn crash_states_here(&self, power: bool) -> Vec<(String, Node)> {
@@ -308,7 +308,7 @@ impl Node {
         // its completion.
         let writes: Vec<&Pending> =
             self.pending.iter().filter(|p| matches!(p.snapshot, Snapshot::Nothing)).collect();
-        let mut deaths = Vec::new();
+        let mut crashes = Vec::new();
         for done in 0..1_u32 << writes.len().min(4) {
             let mut disk = self.disk.clone();
             let mut names = Vec::new();
@@ -318,37 +318,37 @@ impl Node {
                 }
             }
             if !power {
-                deaths.push((names.join(", "), self.dead(disk, false)));
+                crashes.push((names.join(", "), self.crashed(disk, false)));
                 continue;
             }
             let units = disk.unsynced();
-            for kept in 0..1_u32 << units.len().min(4) {
+            for kept_mask in 0..1_u32 << units.len().min(4) {
                 let mut cut = disk.clone();
-                let left = units.iter().enumerate().filter(|(i, _)| kept & 1 << (*i).min(3) != 0);
-                let left: Vec<_> = left.map(|(_, unit)| unit.clone()).collect();
-                cut.cut(&left);
-                let kept = format!("{} of {} unsynced files and names kept", left.len(), units.len());
-                let name = names.iter().cloned().chain([kept]).collect::<Vec<_>>().join(", ");
-                deaths.push((name, self.dead(cut, true)));
+                let surviving = units.iter().enumerate().filter(|(i, _)| kept_mask & 1 << (*i).min(3) != 0);
+                let surviving: Vec<_> = surviving.map(|(_, unit)| unit.clone()).collect();
+                cut.lose_power(&surviving);
+                let summary = format!("{} of {} unsynced files and names kept", surviving.len(), units.len());
+                let name = names.iter().cloned().chain([summary]).collect::<Vec<_>>().join(", ");
+                crashes.push((name, self.crashed(cut, true)));
             }
         }
-        deaths
+        crashes
     }
 
     /// Returns the crashed node with this disk.
-    fn dead(&self, disk: Disk, power: bool) -> Node {
+    fn crashed(&self, disk: Disk, power: bool) -> Node {
         let (process, boot) = (self.process + 1, self.boot + u64::from(power));
         Node { machine: Machine::Down, disk, pending: Vec::new(), process, boot, ticks: self.ticks }
     }
 
     /// Returns the node after a power loss that kept no unsynced data, or after a crash that completed no
     /// further operation.
-    pub(super) fn bare(&self, power: bool) -> Node {
+    pub(super) fn worst_crash(&self, power: bool) -> Node {
         let mut disk = self.disk.clone();
         if power {
-            disk.cut(&[]);
+            disk.lose_power(&[]);
         }
-        self.dead(disk, power)
+        self.crashed(disk, power)
     }
 
     /// Returns the node with its disk replaced by a blank one.
@@ -357,17 +357,17 @@ impl Node {
     }
 
     /// Starts a new process and runs its recovery to completion.
-    pub(super) fn restarted(&self, maker: MachineFactory, name: &str) -> (Node, Reaction) {
+    pub(super) fn restarted(&self, factory: MachineFactory, name: &str) -> (Node, Reaction) {
         let mut node = self.clone();
-        node.machine = node.fresh(maker, name);
-        let reaction = caught(&mut node, |node| node.step(NodeInput::Wake, true));
+        node.machine = node.new_machine(factory, name);
+        let reaction = catch_panic(&mut node, |node| node.step(NodeInput::Wake, true));
         (node, reaction)
     }
 
-    fn fresh(&self, maker: MachineFactory, name: &str) -> Machine {
+    fn new_machine(&self, factory: MachineFactory, name: &str) -> Machine {
         match name {
-            "master" => Machine::Master(Box::new(maker.master())),
-            _ => Machine::Server(Box::new(maker.server(name, self.boot, self.process))),
+            "master" => Machine::Master(Box::new(factory.master())),
+            _ => Machine::Server(Box::new(factory.server(name, self.boot, self.process))),
         }
     }
 
@@ -375,36 +375,37 @@ impl Node {
     /// keeps no unsynced data, and a process crash keeps all.
     pub(super) fn interrupted_restarts(
         &self,
-        maker: MachineFactory,
+        factory: MachineFactory,
         name: &str,
         power: bool,
     ) -> Vec<(usize, Node)> {
-        let mut left = Vec::new();
+        let mut crashed_nodes = Vec::new();
         let mut node = self.clone();
-        node.machine = node.fresh(maker, name);
+        node.machine = node.new_machine(factory, name);
         let mut steps = 0;
-        let reaction = caught(&mut node, |node| node.step(NodeInput::Wake, false));
-        let mut over = reaction.fault.is_some();
-        while !over && !node.pending.is_empty() {
-            left.push((steps, node.bare(power)));
+        let reaction = catch_panic(&mut node, |node| node.step(NodeInput::Wake, false));
+        let mut has_failed = reaction.fault.is_some();
+        while !has_failed && !node.pending.is_empty() {
+            crashed_nodes.push((steps, node.worst_crash(power)));
             steps += 1;
-            over = caught(&mut node, |node| node.step(NodeInput::Completed(0), false)).fault.is_some();
+            has_failed =
+                catch_panic(&mut node, |node| node.step(NodeInput::Completed(0), false)).fault.is_some();
         }
-        left
+        crashed_nodes
     }
 }
 
 /// Feeds a state machine its input, and then completes the disk operations whose order is irrelevant, or with
-/// `all` every one.
+/// `completes_all` every one.
 fn react<M: cairn_core::machine::Machine>(
     machine: &mut M,
     now: Time,
-    happening: NodeInput,
+    node_input: NodeInput,
     disk: &mut Disk,
     pending: &mut Vec<Pending>,
-    all: bool,
+    completes_all: bool,
 ) -> Reaction {
-    let first = match happening {
+    let first = match node_input {
         NodeInput::Message(from, message) => Input::Message { from, message },
         NodeInput::Lost(peer) => Input::PeerLost { peer },
         NodeInput::Completed(at) => {
@@ -423,7 +424,7 @@ fn react<M: cairn_core::machine::Machine>(
                 Effect::Close { peer } => reaction.closes.push(peer),
                 Effect::Disk { op, request } => {
                     let snapshot = disk.snapshot(&request);
-                    if all || disk.is_plain(&request) {
+                    if completes_all || disk.is_read_only(&request) {
                         inputs.push_back(Input::DiskDone { op, result: disk.perform(&request, &snapshot) });
                     } else {
                         pending.push(Pending { op, request, snapshot });
@@ -437,7 +438,7 @@ fn react<M: cairn_core::machine::Machine>(
     reaction
 }
 
-fn caught(node: &mut Node, work: impl FnOnce(&mut Node) -> Reaction) -> Reaction {
+fn catch_panic(node: &mut Node, work: impl FnOnce(&mut Node) -> Reaction) -> Reaction {
     match catch_unwind(AssertUnwindSafe(|| work(node))) {
         Ok(reaction) => reaction,
         Err(panic) => {

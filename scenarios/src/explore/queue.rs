@@ -6,15 +6,15 @@
 pub(super) struct Queue {
     len: u8,
     /// Zero beyond `len`, so that equal queues compare as equal.
-    messages: [u32; Queue::MOST],
+    messages: [u32; Queue::CAPACITY],
 }
 
 impl Queue {
     /// No model has more messages in flight in one direction.
-    const MOST: usize = 7;
+    const CAPACITY: usize = 7;
 
     pub(super) fn push(&mut self, message: u32) {
-        assert!(self.len() < Queue::MOST, "a model has more messages in flight than a queue holds");
+        assert!(self.len() < Queue::CAPACITY, "a model has more messages in flight than a queue holds");
         self.messages[self.len()] = message;
         self.len += 1;
     }
@@ -23,7 +23,7 @@ impl Queue {
     pub(super) fn take(&mut self) -> u32 {
         let first = self[0];
         self.messages.copy_within(1.., 0);
-        self.messages[Queue::MOST - 1] = 0;
+        self.messages[Queue::CAPACITY - 1] = 0;
         self.len -= 1;
         first
     }

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-use super::fingerprint::{Direct, fingerprint};
-use super::invariant::{Broken, Holdings};
+use super::fingerprint::{PassThrough, fingerprint};
+use super::invariant::{DurableBytesCache, Violation};
 use super::scope::Scope;
 use super::state::State;
 use super::step::Explorer;
@@ -16,7 +16,7 @@ use crate::defects::{Defect, switch};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Counterexample {
     /// The violation at the end of the path.
-    pub broken: Broken,
+    pub broken: Violation,
     /// A description of each step.
     pub steps: Vec<String>,
 }
@@ -44,8 +44,8 @@ pub struct Outcome {
 
 /// All visited states, and how each was first reached.
 #[derive(Default)]
-struct Seen {
-    fingerprints: HashSet<u128, Direct>,
+struct Visited {
+    fingerprints: HashSet<u128, PassThrough>,
     /// Each state's parent, and the index of the step among the parent's successors.
     parents: Vec<(u32, u16)>,
 }
@@ -84,12 +84,12 @@ pub fn explore(scope: &Scope, defect: Option<Defect>, limit: u64) -> Outcome {
         wall_ms: 0,
         counterexample: None,
     };
-    let mut seen = Seen::default();
-    let found = run(&mut explorer, start.clone(), limit, &mut outcome, &mut seen);
-    outcome.states = seen.parents.len() as u64;
-    outcome.counterexample = found.map(|(at, last, broken)| {
-        let steps = retrace(&mut explorer, start, &seen, at, last);
-        Counterexample { broken, steps }
+    let mut visited = Visited::default();
+    let finding = run(&mut explorer, start.clone(), limit, &mut outcome, &mut visited);
+    outcome.states = visited.parents.len() as u64;
+    outcome.counterexample = finding.map(|(at, last, violation)| {
+        let steps = retrace(&mut explorer, start, &visited, at, last);
+        Counterexample { broken: violation, steps }
     });
     switch(None);
     outcome.node_states = explorer.world.node_count() as u64;
@@ -98,48 +98,50 @@ pub fn explore(scope: &Scope, defect: Option<Defect>, limit: u64) -> Outcome {
 }
 
 /// A violation, with its state and, if a step caused it, that step.
-type Found = (u32, Option<u16>, Broken);
+type Finding = (u32, Option<u16>, Violation);
 
 fn run(
     explorer: &mut Explorer,
     mut start: State,
     limit: u64,
     outcome: &mut Outcome,
-    seen: &mut Seen,
-) -> Option<Found> {
-    let mut holdings = Holdings::default();
+    visited: &mut Visited,
+) -> Option<Finding> {
+    let mut cache = DurableBytesCache::default();
     let (mut level, mut next) = (Level::default(), Level::default());
     start.encode(&mut level.words);
     level.ends.push(level.words.len());
-    seen.fingerprints.insert(fingerprint(&level.words[..]));
-    seen.parents.push((0, 0));
+    visited.fingerprints.insert(fingerprint(&level.words[..]));
+    visited.parents.push((0, 0));
     while level.len() > 0 {
-        next.first = seen.parents.len() as u32;
+        next.first = visited.parents.len() as u32;
         for at in 0..level.len() {
             let state = level.get(at);
             let number = level.first + at as u32;
-            for (place, mut successor) in explorer.successors(&state).into_iter().enumerate() {
+            for (step_index, mut successor) in explorer.successors(&state).into_iter().enumerate() {
                 outcome.transitions += 1;
-                let place = place as u16;
+                let step_index = step_index as u16;
                 if let Some(fault) = successor.fault {
-                    let broken =
-                        Broken { invariant: "state machines never panic or halt", text: fault.to_string() };
-                    return Some((number, Some(place), broken));
+                    let violation = Violation {
+                        invariant: "state machines never panic or halt",
+                        text: fault.to_string(),
+                    };
+                    return Some((number, Some(step_index), violation));
                 }
                 let before = next.words.len();
                 successor.state.encode(&mut next.words);
-                if !seen.fingerprints.insert(fingerprint(&next.words[before..])) {
+                if !visited.fingerprints.insert(fingerprint(&next.words[before..])) {
                     next.words.truncate(before);
                     continue;
                 }
                 next.ends.push(next.words.len());
-                seen.parents.push((number, place));
-                if let Some(broken) = explorer.check(&mut holdings, &successor.state) {
+                visited.parents.push((number, step_index));
+                if let Some(violation) = explorer.check(&mut cache, &successor.state) {
                     outcome.depth += 1;
-                    return Some((seen.parents.len() as u32 - 1, None, broken));
+                    return Some((visited.parents.len() as u32 - 1, None, violation));
                 }
             }
-            if seen.parents.len() as u64 >= limit {
+            if visited.parents.len() as u64 >= limit {
                 return None;
             }
         }
@@ -153,22 +155,28 @@ fn run(
 }
 
 /// Describes the steps that lead to a state.
-fn retrace(explorer: &mut Explorer, start: State, seen: &Seen, at: u32, last: Option<u16>) -> Vec<String> {
-    let mut places: Vec<u16> = last.into_iter().collect();
+fn retrace(
+    explorer: &mut Explorer,
+    start: State,
+    visited: &Visited,
+    at: u32,
+    last: Option<u16>,
+) -> Vec<String> {
+    let mut step_indexes: Vec<u16> = last.into_iter().collect();
     let mut at = at;
     while at != 0 {
-        let (parent, place) = seen.parents[at as usize];
-        places.push(place);
+        let (parent, step_index) = visited.parents[at as usize];
+        step_indexes.push(step_index);
         at = parent;
     }
     let mut state = start;
     let mut steps = Vec::new();
-    for place in places.into_iter().rev() {
+    for step_index in step_indexes.into_iter().rev() {
         // Step indexes refer to the state's canonical encoding, so re-encode it first.
         let mut words = Vec::new();
         state.encode(&mut words);
         state = State::decode(&words);
-        let Some(next) = explorer.successors(&state).into_iter().nth(usize::from(place)) else { break };
+        let Some(next) = explorer.successors(&state).into_iter().nth(usize::from(step_index)) else { break };
         steps.push(explorer.describe(&state, &next));
         state = next.state;
     }

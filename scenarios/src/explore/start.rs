@@ -9,7 +9,7 @@ use super::node::{Machine, MachineFactory, Node};
 use super::scope::Scope;
 use super::state::{MASTER, State};
 use super::step::{Explorer, Step};
-use super::world::{Local, World};
+use super::world::{InternedInput, World};
 use super::writer::Writer;
 
 /// The directory of the chunk's files. It exists from the start, as in a cluster that already holds data.
@@ -23,7 +23,11 @@ impl Explorer {
         names.extend((0..servers).map(|i| format!("cs{i}")));
         names.extend((0..scope.writers.len()).map(|i| format!("writer {i}")));
         let names: Vec<Address> = names.iter().map(|name| Address::new(name)).collect();
-        let world = World::new(names, MachineFactory { patient: scope.patient }, scope.prompt);
+        let world = World::new(
+            names,
+            MachineFactory { waits_for_all_votes: scope.waits_for_all_votes },
+            scope.prompt,
+        );
         let (members, chunk_files) = (Vec::new(), format!("{DIRECTORY}/chunk-"));
         let mut explorer = Explorer { scope, world, members, chunk_files };
         let mut state = State::default();
@@ -42,29 +46,29 @@ impl Explorer {
             state = explorer.take(&state, Step::Return { node, variant: 0 }).state;
             state = explorer.drain(state);
         }
-        state = explorer.begin(state);
-        state.left = scope.budget;
+        state = explorer.obtain_grant(state);
+        state.remaining = scope.budget;
         (explorer, state)
     }
 
     /// Returns a server with its disk as it is after the first start.
     fn formatted(&self, node: usize) -> Node {
         let name = &self.world.names[node].0;
-        let (mut first, _) = Node::new(Machine::Down).restarted(self.world.maker, name);
+        let (mut first, _) = Node::new(Machine::Down).restarted(self.world.factory, name);
         let directory = cairn_core::disk::DiskPath::new(0, DIRECTORY);
-        let made = first.disk.perform(&DiskRequest::MakeDir(directory), &Snapshot::Nothing);
-        assert!(made.is_ok(), "creating a directory succeeds");
-        first.disk.settle();
-        first.bare(false)
+        let created = first.disk.perform(&DiskRequest::MakeDir(directory), &Snapshot::Nothing);
+        assert!(created.is_ok(), "creating a directory succeeds");
+        first.disk.make_durable();
+        first.worst_crash(false)
     }
 
     /// Creates the upload and obtains the grant.
-    fn begin(&mut self, state: State) -> State {
+    fn obtain_grant(&mut self, state: State) -> State {
         let first = self.servers() + 1;
         let Scope { replication, quorum, durability, .. } = self.scope;
-        let ask =
+        let first_request =
             self.world.node(state.nodes[first]).writer().map(|w| w.begin(replication, quorum, durability));
-        let (_, request) = ask.expect("writers follow servers");
+        let (_, request) = first_request.expect("writers follow servers");
         let mut state = state;
         let conn = state.dial(first, MASTER, false);
         let request = self.world.intern_message(request);
@@ -72,8 +76,8 @@ impl Explorer {
         let mut state = self.drain(state);
         let granted = self.world.node(state.nodes[first]).writer().cloned().expect("a writer");
         let grant = granted.grant.clone().expect("the master granted the chunk");
-        let place = |address: &Address| self.world.names.iter().position(|name| name == address);
-        self.members = grant.addresses.iter().filter_map(place).collect();
+        let index_of = |address: &Address| self.world.names.iter().position(|name| name == address);
+        self.members = grant.addresses.iter().filter_map(index_of).collect();
         for node in first..state.nodes.len() {
             let mut writer = self.world.node(state.nodes[node]).writer().cloned().expect("a writer");
             writer.adopt(&granted);
@@ -81,7 +85,7 @@ impl Explorer {
         }
         for node in 0..first {
             let mut settled = Node::clone(self.world.node(state.nodes[node]));
-            settled.disk.settle();
+            settled.disk.make_durable();
             state.nodes[node] = self.world.intern(settled);
         }
         state
@@ -90,8 +94,10 @@ impl Explorer {
     /// Completes all in-flight messages and operations, in order.
     fn drain(&mut self, mut state: State) -> State {
         for _ in 0..10_000 {
-            let acts = |step: &Step| matches!(step, Step::Own { local: Local::Act(_), .. });
-            let Some(step) = self.ordinary(&state).into_iter().find(|step| !acts(step)) else { return state };
+            let acts = |step: &Step| matches!(step, Step::Own { local: InternedInput::Act(_), .. });
+            let Some(step) = self.ordinary_steps(&state).into_iter().find(|step| !acts(step)) else {
+                return state;
+            };
             let next = self.take(&state, step);
             assert!(next.fault.is_none(), "the fault-free setup failed: {:?}", next.fault);
             state = next.state;

@@ -81,7 +81,7 @@ pub(super) struct State {
     pub(super) nodes: SmallVec<[u32; 8]>,
     pub(super) conns: SmallVec<[Conn; 8]>,
     pub(super) late: SmallVec<[Late; 2]>,
-    pub(super) left: Budget,
+    pub(super) remaining: Budget,
     /// Disks lost so far.
     pub(super) lost: u8,
     /// How many of those were lost before the seal was requested. No vote may rely on them.
@@ -95,12 +95,12 @@ pub(super) struct State {
 /// Copies memory in bulk instead of element by element, because cloning dominates the search.
 impl Clone for State {
     fn clone(&self) -> State {
-        let State { nodes, conns, late, left, lost, lost_early, sealed, serials } = self;
+        let State { nodes, conns, late, remaining, lost, lost_early, sealed, serials } = self;
         State {
             nodes: SmallVec::from_slice(nodes),
             conns: SmallVec::from_slice(conns),
             late: SmallVec::from_slice(late),
-            left: *left,
+            remaining: *remaining,
             lost: *lost,
             lost_early: *lost_early,
             sealed: *sealed,
@@ -133,7 +133,7 @@ impl State {
         self.conns.sort_unstable();
         self.late.sort_unstable();
         self.serials.sort_unstable();
-        let Budget { kills, cuts, losses, master, resets, late, ticks, slow } = self.left;
+        let Budget { kills, cuts, losses, master, resets, late, ticks, slow } = self.remaining;
         into.push(word([kills, cuts, losses, master]));
         into.push(word([resets, late, ticks | slow << 4, self.lost | self.lost_early << 4]));
         let (length, crc) = self.sealed.map_or((u32::MAX, 0), |sealed| sealed);
@@ -161,7 +161,7 @@ impl State {
         let [resets, late, ticks, losses_so_far] = words.bytes();
         let (ticks, slow) = (ticks & 15, ticks >> 4);
         let (lost, lost_early) = (losses_so_far & 15, losses_so_far >> 4);
-        let left = Budget { kills, cuts, losses, master, resets, late, ticks, slow };
+        let remaining = Budget { kills, cuts, losses, master, resets, late, ticks, slow };
         let sealed = (words.next(), words.next());
         let sealed = (sealed.0 != u32::MAX).then_some(sealed);
         let [nodes, conns, late, serials] = words.bytes();
@@ -194,7 +194,7 @@ impl State {
                 (from, to, n)
             })
             .collect();
-        State { nodes, conns, late, left, lost, lost_early, sealed, serials }
+        State { nodes, conns, late, remaining, lost, lost_early, sealed, serials }
     }
 
     /// Returns the connection that `from` opened to `to` and still considers open.
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn state_round_trips_and_encoding_ignores_connection_order() {
         let mut state = State { nodes: (3..9).collect(), lost: 1, sealed: Some((8, 77)), ..State::default() };
-        state.left = Budget { kills: 1, ticks: 2, ..Budget::default() };
+        state.remaining = Budget { kills: 1, ticks: 2, ..Budget::default() };
         let first = state.dial(1, 0, false);
         let second = state.dial(4, 1, false);
         state.push(first, false, 12);

@@ -3,7 +3,7 @@
 
 use super::scope::Scope;
 use super::state::{MASTER, State};
-use super::world::{Local, World, may_come_late};
+use super::world::{InternedInput, World, may_come_late};
 use super::writer::Act;
 
 /// Connections of late copies are numbered from here.
@@ -17,7 +17,7 @@ pub(super) enum Step {
     /// A side learns that its connection broke.
     Lost { conn: usize, dialler: bool },
     /// A node acts spontaneously, or one of its disk operations completes.
-    Own { node: usize, local: Local },
+    Own { node: usize, local: InternedInput },
     /// A connection breaks.
     Reset { conn: usize },
     /// The network keeps a copy of a message for late delivery.
@@ -32,7 +32,7 @@ pub(super) enum Step {
 
 /// How a step continues on a node with a prompt disk.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Fate {
+pub(super) enum DiskOutcome {
     /// All disk operations complete.
     Plain,
     /// All complete except this one, counted from 1.
@@ -42,9 +42,9 @@ pub(super) enum Fate {
 }
 
 /// A successor state.
-pub(super) struct Next {
+pub(super) struct Successor {
     pub(super) step: Step,
-    pub(super) fate: Fate,
+    pub(super) disk_outcome: DiskOutcome,
     pub(super) state: State,
     pub(super) fault: Option<std::sync::Arc<str>>,
 }
@@ -69,7 +69,7 @@ impl Explorer {
     }
 
     /// Returns all possible steps other than faults.
-    pub(super) fn ordinary(&mut self, state: &State) -> Vec<Step> {
+    pub(super) fn ordinary_steps(&mut self, state: &State) -> Vec<Step> {
         let mut steps = Vec::new();
         for (at, conn) in state.conns.iter().enumerate() {
             for up in [false, true] {
@@ -84,8 +84,8 @@ impl Explorer {
             }
         }
         for at in 0..state.late.len() {
-            let twice = state.late[..at].contains(&state.late[at]);
-            if !twice && self.late_peer(state, state.late[at]).is_some() {
+            let is_duplicate = state.late[..at].contains(&state.late[at]);
+            if !is_duplicate && self.late_peer(state, state.late[at]).is_some() {
                 steps.push(Step::Late { at });
             }
         }
@@ -93,13 +93,14 @@ impl Explorer {
         for (at, number) in state.nodes.iter().enumerate() {
             let node = self.world.node(*number);
             let own = |local| Step::Own { node: at, local };
-            steps.extend((0..node.in_flight().len()).map(|op| own(Local::Completed(op as u32))));
+            steps.extend((0..node.in_flight().len()).map(|op| own(InternedInput::Completed(op as u32))));
             if let Some(writer) = node.writer() {
-                steps.extend(writer.acts().map(|act| own(Local::Act(act))));
+                steps.extend(writer.acts().map(|act| own(InternedInput::Act(act))));
             }
             if master_up && node.wants_master() && state.dialled(at, MASTER).is_none() {
-                let again = if node.writer().is_some() { Local::Act(Act::Seal) } else { Local::Wake };
-                steps.push(own(again));
+                let reconnect =
+                    if node.writer().is_some() { InternedInput::Act(Act::Seal) } else { InternedInput::Wake };
+                steps.push(own(reconnect));
             }
         }
         steps
@@ -108,13 +109,13 @@ impl Explorer {
     /// Returns all possible faults.
     pub(super) fn fault_steps(&mut self, state: &State) -> Vec<Step> {
         let mut steps = Vec::new();
-        let left = state.left;
+        let remaining = state.remaining;
         for (at, conn) in state.conns.iter().enumerate() {
-            if left.resets > 0 && !conn.broken {
+            if remaining.resets > 0 && !conn.broken {
                 steps.push(Step::Reset { conn: at });
             }
             for up in [false, true] {
-                let open = left.late > 0 && conn.is_open_at(up);
+                let open = remaining.late > 0 && conn.is_open_at(up);
                 if open && conn.queue(up).first().is_some_and(|m| may_come_late(self.world.message(*m))) {
                     steps.push(Step::HoldBack { conn: at, up });
                 }
@@ -125,13 +126,13 @@ impl Explorer {
             let server = self.is_server(at);
             if down {
                 let files = server.then(|| self.chunk_files.clone());
-                let returns = self.world.returns(*number, at, files.as_deref());
-                for (variant, back) in returns.iter().enumerate() {
-                    let again = match back.died {
+                let restarts = self.world.restarts(*number, at, files.as_deref());
+                for (variant, restart) in restarts.iter().enumerate() {
+                    let is_allowed = match restart.died {
                         None => true,
                         Some(power) => self.scope.die_in_recovery && self.may_die(state, at, power),
                     };
-                    if again && (!back.loss || left.losses > 0) {
+                    if is_allowed && (!restart.loss || remaining.losses > 0) {
                         steps.push(Step::Return { node: at, variant });
                     }
                 }
@@ -139,32 +140,32 @@ impl Explorer {
             }
             for power in [false, true] {
                 if self.may_die(state, at, power) {
-                    let count = self.world.deaths(*number, power).len();
+                    let count = self.world.crashes(*number, power).len();
                     steps.extend((0..count).map(|variant| Step::Die { node: at, power, variant }));
                 }
             }
-            if at == MASTER && left.ticks > 0 {
-                steps.push(Step::Own { node: at, local: Local::Tick });
+            if at == MASTER && remaining.ticks > 0 {
+                steps.push(Step::Own { node: at, local: InternedInput::Tick });
             }
         }
         steps
     }
 
     pub(super) fn may_die(&self, state: &State, node: usize, power: bool) -> bool {
-        let left = state.left;
+        let remaining = state.remaining;
         match (node == MASTER, power) {
-            (true, _) => left.master > 0,
+            (true, _) => remaining.master > 0,
             (false, _) if !self.is_server(node) => false,
-            (false, false) => left.kills > 0,
-            (false, true) => left.cuts > 0,
+            (false, false) => remaining.kills > 0,
+            (false, true) => remaining.cuts > 0,
         }
     }
 
     pub(super) fn spend_crash_budget(&self, state: &mut State, node: usize, power: bool) {
         match (node == MASTER, power) {
-            (true, _) => state.left.master -= 1,
-            (false, false) => state.left.kills -= 1,
-            (false, true) => state.left.cuts -= 1,
+            (true, _) => state.remaining.master -= 1,
+            (false, false) => state.remaining.kills -= 1,
+            (false, true) => state.remaining.cuts -= 1,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_core::id::{Address, ConnId, Peer};
 use cairn_core::message::{AppendMessage, FromServer, Message, ToServer};
 
-use super::fingerprint::{Direct, fingerprint};
+use super::fingerprint::{PassThrough, fingerprint};
 use super::node::{MachineFactory, Node, NodeInput, Reaction};
 use super::writer::Act;
 use crate::cluster::SIDECAR;
@@ -17,7 +17,7 @@ const DIALLED: u32 = 1 << 24;
 
 /// An input to a node, with its peer and message interned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Local {
+pub(super) enum InternedInput {
     Message { peer: u32, message: u32 },
     Lost { peer: u32 },
     Completed(u32),
@@ -28,7 +28,7 @@ pub(super) enum Local {
 
 /// The result of a local step.
 #[derive(Clone, Debug)]
-pub(super) struct Done {
+pub(super) struct StepResult {
     pub(super) node: u32,
     pub(super) sends: Vec<(u32, u32)>,
     pub(super) closes: Vec<u32>,
@@ -41,7 +41,7 @@ pub(super) struct Done {
 #[derive(Clone, Debug)]
 pub(super) struct Variant {
     pub(super) name: Arc<str>,
-    pub(super) done: Done,
+    pub(super) done: StepResult,
     /// Whether the disk was lost or corrupted.
     pub(super) loss: bool,
     /// Set if the node crashed again during recovery: killed (`false`) or by a power loss (`true`).
@@ -52,27 +52,27 @@ pub(super) struct Variant {
 #[derive(Default)]
 struct Tables {
     nodes: Vec<Arc<Node>>,
-    node_numbers: HashMap<u128, u32, Direct>,
+    node_numbers: HashMap<u128, u32, PassThrough>,
     messages: Vec<Message>,
-    message_numbers: HashMap<u128, u32, Direct>,
-    done: HashMap<(u32, Local, u8), Done, Direct>,
-    deaths: HashMap<(u32, bool), Arc<[Variant]>, Direct>,
-    crashes_within: HashMap<(u32, Local, bool), Arc<[Variant]>, Direct>,
-    returns: HashMap<(u32, u32), Arc<[Variant]>, Direct>,
+    message_numbers: HashMap<u128, u32, PassThrough>,
+    done: HashMap<(u32, InternedInput, u8), StepResult, PassThrough>,
+    crashes: HashMap<(u32, bool), Arc<[Variant]>, PassThrough>,
+    crashes_within: HashMap<(u32, InternedInput, bool), Arc<[Variant]>, PassThrough>,
+    restarts: HashMap<(u32, u32), Arc<[Variant]>, PassThrough>,
 }
 
 /// The nodes' names, and all states and messages seen so far.
 pub(super) struct World {
     pub(super) names: Vec<Address>,
-    pub(super) maker: MachineFactory,
+    pub(super) factory: MachineFactory,
     /// Whether disks are prompt.
     prompt: bool,
     tables: Tables,
 }
 
 impl World {
-    pub(super) fn new(names: Vec<Address>, maker: MachineFactory, prompt: bool) -> World {
-        World { names, maker, prompt, tables: Tables::default() }
+    pub(super) fn new(names: Vec<Address>, factory: MachineFactory, prompt: bool) -> World {
+        World { names, factory, prompt, tables: Tables::default() }
     }
 
     /// Returns the number of distinct node states.
@@ -132,7 +132,7 @@ impl World {
         number.checked_sub(DIALLED).map(|node| node as usize).ok_or(u64::from(number))
     }
 
-    fn done(&mut self, node: Node, reaction: Reaction) -> Done {
+    fn intern_result(&mut self, node: Node, reaction: Reaction) -> StepResult {
         let mut sends = Vec::new();
         for (peer, message) in reaction.sends {
             let peer = self.number_of(&peer);
@@ -140,50 +140,50 @@ impl World {
         }
         let closes = reaction.closes.iter().map(|peer| self.number_of(peer)).collect();
         let fault = reaction.fault.map(Arc::from);
-        Done { node: self.intern(node), sends, closes, fault, operations: 0 }
+        StepResult { node: self.intern(node), sends, closes, fault, operations: 0 }
     }
 
     /// Returns the result of an input to a node. With a prompt disk, operation number `slow`, counted from 1,
     /// stays in flight.
-    pub(super) fn happen(&mut self, node: u32, local: Local, slow: u8) -> Done {
+    pub(super) fn handle_input(&mut self, node: u32, local: InternedInput, slow: u8) -> StepResult {
         if let Some(done) = self.tables.done.get(&(node, local, slow)) {
             return done.clone();
         }
-        let happening = self.happening(local);
+        let input = self.resolve_input(local);
         let mut next = Node::clone(self.node(node));
         let (reaction, operations) = if self.prompt {
-            next.apply_input_and_disk_ops(happening, slow)
+            next.apply_input_and_disk_ops(input, slow)
         } else {
-            (next.happen(happening), 0)
+            (next.handle_input(input), 0)
         };
-        let done = Done { operations, ..self.done(next, reaction) };
+        let done = StepResult { operations, ..self.intern_result(next, reaction) };
         self.tables.done.insert((node, local, slow), done.clone());
         done
     }
 
-    fn happening(&self, local: Local) -> NodeInput {
+    fn resolve_input(&self, local: InternedInput) -> NodeInput {
         match local {
-            Local::Message { peer, message } => {
+            InternedInput::Message { peer, message } => {
                 NodeInput::Message(self.peer(peer), self.message(message).clone())
             }
-            Local::Lost { peer } => NodeInput::Lost(self.peer(peer)),
-            Local::Completed(at) => NodeInput::Completed(at as usize),
-            Local::Wake => NodeInput::Wake,
-            Local::Tick => NodeInput::Tick,
-            Local::Act(act) => NodeInput::Act(act),
+            InternedInput::Lost { peer } => NodeInput::Lost(self.peer(peer)),
+            InternedInput::Completed(at) => NodeInput::Completed(at as usize),
+            InternedInput::Wake => NodeInput::Wake,
+            InternedInput::Tick => NodeInput::Tick,
+            InternedInput::Act(act) => NodeInput::Act(act),
         }
     }
 
     /// Returns the ways in which a node can crash while its prompt disk completes the operations of an input.
-    pub(super) fn crashes_within(&mut self, node: u32, local: Local, power: bool) -> Arc<[Variant]> {
-        if let Some(deaths) = self.tables.crashes_within.get(&(node, local, power)) {
-            return deaths.clone();
+    pub(super) fn crashes_within(&mut self, node: u32, local: InternedInput, power: bool) -> Arc<[Variant]> {
+        if let Some(crashes) = self.tables.crashes_within.get(&(node, local, power)) {
+            return crashes.clone();
         }
         let mut variants = Vec::new();
-        for (name, left, reaction) in
-            Node::clone(self.node(node)).crashes_within(self.happening(local), power)
+        for (name, remaining, reaction) in
+            Node::clone(self.node(node)).crashes_within(self.resolve_input(local), power)
         {
-            add_distinct(&mut variants, self.variant(&name, left, reaction));
+            add_distinct(&mut variants, self.variant(&name, remaining, reaction));
         }
         let variants: Arc<[Variant]> = variants.into();
         self.tables.crashes_within.insert((node, local, power), variants.clone());
@@ -191,60 +191,63 @@ impl World {
     }
 
     /// The ways in which a node's process can die.
-    pub(super) fn deaths(&mut self, node: u32, power: bool) -> Arc<[Variant]> {
-        if let Some(deaths) = self.tables.deaths.get(&(node, power)) {
-            return deaths.clone();
+    pub(super) fn crashes(&mut self, node: u32, power: bool) -> Arc<[Variant]> {
+        if let Some(crashes) = self.tables.crashes.get(&(node, power)) {
+            return crashes.clone();
         }
         let mut variants: Vec<Variant> = Vec::new();
-        for (name, left) in self.node(node).clone().deaths(power) {
-            add_distinct(&mut variants, self.variant(&name, left, Reaction::default()));
+        for (name, remaining) in self.node(node).clone().crashes(power) {
+            add_distinct(&mut variants, self.variant(&name, remaining, Reaction::default()));
         }
         let variants: Arc<[Variant]> = variants.into();
-        self.tables.deaths.insert((node, power), variants.clone());
+        self.tables.crashes.insert((node, power), variants.clone());
         variants
     }
 
     /// Returns the ways in which a node can restart: unchanged, with a blank or corrupt disk, or crashing
     /// again during recovery.
-    pub(super) fn returns(&mut self, node: u32, at: usize, chunk_file: Option<&str>) -> Arc<[Variant]> {
-        if let Some(returns) = self.tables.returns.get(&(node, at as u32)) {
-            return returns.clone();
+    pub(super) fn restarts(&mut self, node: u32, at: usize, chunk_file: Option<&str>) -> Arc<[Variant]> {
+        if let Some(restarts) = self.tables.restarts.get(&(node, at as u32)) {
+            return restarts.clone();
         }
-        let (maker, name) = (self.maker, self.names[at].0.clone());
+        let (factory, name) = (self.factory, self.names[at].0.clone());
         let down = Node::clone(self.node(node));
         let mut variants = Vec::new();
-        let (back, reaction) = down.restarted(maker, &name);
-        add_distinct(&mut variants, self.variant("", back, reaction));
+        let (restarted, reaction) = down.restarted(factory, &name);
+        add_distinct(&mut variants, self.variant("", restarted, reaction));
         if let Some(prefix) = chunk_file {
-            let (back, reaction) = down.with_blank_disk().restarted(maker, &name);
+            let (restarted, reaction) = down.with_blank_disk().restarted(factory, &name);
             add_distinct(
                 &mut variants,
-                Variant { loss: true, ..self.variant("with a blank disk", back, reaction) },
+                Variant { loss: true, ..self.variant("with a blank disk", restarted, reaction) },
             );
             for file in down.disk.find(prefix).into_iter().chain(down.disk.find("journal-")) {
-                let mut rotten = down.clone();
-                if !file.ends_with(SIDECAR) && rotten.disk.rot(&file) {
-                    let (back, reaction) = rotten.restarted(maker, &name);
+                let mut corrupted = down.clone();
+                if !file.ends_with(SIDECAR) && corrupted.disk.corrupt(&file) {
+                    let (restarted, reaction) = corrupted.restarted(factory, &name);
                     let how = format!("with a corrupt byte in {file}");
-                    add_distinct(&mut variants, Variant { loss: true, ..self.variant(&how, back, reaction) });
+                    add_distinct(
+                        &mut variants,
+                        Variant { loss: true, ..self.variant(&how, restarted, reaction) },
+                    );
                 }
             }
         }
         for power in [false, true] {
-            for (steps, left) in down.interrupted_restarts(maker, &name, power) {
+            for (steps, remaining) in down.interrupted_restarts(factory, &name, power) {
                 let how = if power { "the power fails" } else { "it is killed" };
                 let name = format!("and after {steps} disk operations {how} again");
-                let variant = self.variant(&name, left, Reaction::default());
+                let variant = self.variant(&name, remaining, Reaction::default());
                 add_distinct(&mut variants, Variant { died: Some(power), ..variant });
             }
         }
         let variants: Arc<[Variant]> = variants.into();
-        self.tables.returns.insert((node, at as u32), variants.clone());
+        self.tables.restarts.insert((node, at as u32), variants.clone());
         variants
     }
 
     fn variant(&mut self, name: &str, node: Node, reaction: Reaction) -> Variant {
-        Variant { name: name.into(), done: self.done(node, reaction), loss: false, died: None }
+        Variant { name: name.into(), done: self.intern_result(node, reaction), loss: false, died: None }
     }
 }
 
@@ -271,7 +274,7 @@ pub(super) fn may_come_late(message: &Message) -> bool {
         Message::ToServer(order) => {
             matches!(order, ToServer::Fence { .. } | ToServer::Complete { .. } | ToServer::Seal { .. })
         }
-        Message::FromServer(told) => matches!(told, FromServer::Vote { .. }),
+        Message::FromServer(report) => matches!(report, FromServer::Vote { .. }),
         _ => false,
     }
 }

@@ -33,7 +33,7 @@ pub(super) enum Act {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Stage {
     /// During setup: requests the upload and then the chunk.
-    Asking,
+    Requesting,
     /// Has the grant.
     Ready,
     /// Asked for the seal.
@@ -82,7 +82,7 @@ pub(super) struct Script {
 impl Writer {
     pub(super) fn new(number: u8, script: Script) -> Writer {
         let Script { records, resends, reopens, seals, backwards } = script;
-        let stage = Stage::Asking;
+        let stage = Stage::Requesting;
         let upload = UploadId(0);
         let grant = None;
         Writer {
@@ -100,7 +100,7 @@ impl Writer {
         }
     }
 
-    fn ask(&self, request: u64, body: MasterRequest) -> (Peer, Message) {
+    fn request_to_master(&self, request: u64, body: MasterRequest) -> (Peer, Message) {
         let message = Message::MasterRequest {
             client: ClientId(u64::from(self.number) + 1),
             stale_ms: 0,
@@ -116,7 +116,10 @@ impl Writer {
     /// The first request: an upload with these options.
     pub(super) fn begin(&self, replication: u8, quorum: u8, durability: Durability) -> (Peer, Message) {
         let options = StorageOptions { replication, quorum, chunk_bytes: 4096, durability };
-        self.ask(1, MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o644, options })
+        self.request_to_master(
+            1,
+            MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o644, options },
+        )
     }
 
     /// Takes over another writer's grant.
@@ -130,7 +133,7 @@ impl Writer {
     /// the seal was requested and confirmed. They arrive at once, and model records that were sent earlier
     /// and delayed.
     pub(super) fn acts(&self) -> impl Iterator<Item = Act> {
-        let granted = self.stage != Stage::Asking;
+        let granted = self.stage != Stage::Requesting;
         [
             (granted && !self.started, Act::Start),
             (self.started && self.resends > 0, Act::Resend),
@@ -138,7 +141,7 @@ impl Writer {
             (self.stage == Stage::Ready && self.seals, Act::Seal),
         ]
         .into_iter()
-        .filter_map(|(can, act)| can.then_some(act))
+        .filter_map(|(is_possible, act)| is_possible.then_some(act))
     }
 
     /// Returns whether the writer is waiting for the master's response.
@@ -173,7 +176,12 @@ impl Writer {
             Act::Seal => {
                 self.stage = Stage::Sealing;
                 let (upload, chunk, version) = (self.upload, grant.chunk, grant.version);
-                vec![self.ask(3, MasterRequest::SealChunk { upload, chunk, version, length: None })]
+                vec![
+                    self.request_to_master(
+                        3,
+                        MasterRequest::SealChunk { upload, chunk, version, length: None },
+                    ),
+                ]
             }
         }
     }
@@ -213,7 +221,7 @@ impl Writer {
             Message::MasterReply { result: Ok(MasterReply::Upload { upload, .. }), .. } => {
                 self.upload = *upload;
                 let body = MasterRequest::OpenChunk { upload: *upload, ordinal: 0, avoid: Vec::new() };
-                return vec![self.ask(2, body)];
+                return vec![self.request_to_master(2, body)];
             }
             Message::MasterReply { result: Ok(MasterReply::Grant(grant)), .. } => {
                 self.grant = Some(Arc::new(grant.clone()));

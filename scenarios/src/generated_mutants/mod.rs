@@ -16,8 +16,8 @@ use serde::Serialize;
 
 pub use self::runner::{MutantTestSettings, Verdict};
 use crate::defects::cargo::{Built, STATE_MACHINES, compile};
-use crate::defects::copy::{planted, workspace};
-use crate::defects::inject::{Change, Planted};
+use crate::defects::copy::{mutate_sources, workspace};
+use crate::defects::inject::{Change, MutatedSource};
 
 /// Tests and formatting code are not mutated.
 const EXCLUDED_PATHS: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs", "model_tests.rs"];
@@ -27,7 +27,7 @@ const ROUNDS: usize = 12;
 
 /// A generated one-line mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Mistake {
+pub struct GeneratedMutant {
     pub file: String,
     pub line: usize,
     /// The original line.
@@ -39,9 +39,9 @@ pub struct Mistake {
     window: Vec<String>,
 }
 
-impl Mistake {
+impl GeneratedMutant {
     /// Returns the window with the mutation applied.
-    fn wrong(&self) -> Vec<&str> {
+    fn mutated_window(&self) -> Vec<&str> {
         let above = self.window.len() - 1;
         self.window[..above].iter().map(String::as_str).chain(self.new.as_deref()).collect()
     }
@@ -51,47 +51,51 @@ impl Mistake {
 ///
 /// # Errors
 /// A source cannot be read.
-pub fn draw(places: &[PathBuf], count: usize, seed: u64) -> anyhow::Result<Vec<Mistake>> {
-    let mut all = Vec::new();
-    for place in places {
-        let before = all.len();
-        read(place, &mut all)?;
-        if all.len() == before {
-            bail!("{}: nothing to mutate; name source files, or folders that contain some", place.display());
+pub fn draw(source_paths: &[PathBuf], count: usize, seed: u64) -> anyhow::Result<Vec<GeneratedMutant>> {
+    let mut candidates = Vec::new();
+    for source_path in source_paths {
+        let before = candidates.len();
+        read(source_path, &mut candidates)?;
+        if candidates.len() == before {
+            bail!(
+                "{}: nothing to mutate; name source files, or folders that contain some",
+                source_path.display()
+            );
         }
     }
     let mut rng = Rng::stream(seed, "mistakes");
     let mut drawn = Vec::new();
     let mut lines = BTreeSet::new();
-    while drawn.len() < count && !all.is_empty() {
-        let mistake: Mistake = all.swap_remove(rng.below(all.len() as u64) as usize);
-        if lines.insert((mistake.file.clone(), mistake.line)) {
-            drawn.push(mistake);
+    while drawn.len() < count && !candidates.is_empty() {
+        let mutant: GeneratedMutant = candidates.swap_remove(rng.below(candidates.len() as u64) as usize);
+        if lines.insert((mutant.file.clone(), mutant.line)) {
+            drawn.push(mutant);
         }
     }
     Ok(drawn)
 }
 
-/// Adds all possible mutants of a source file or folder to `found`.
-fn read(place: &Path, found: &mut Vec<Mistake>) -> anyhow::Result<()> {
-    let at = workspace().join(place);
-    if at.is_dir() {
-        let entries = fs::read_dir(&at).with_context(|| format!("reading {}", at.display()))?;
+/// Adds all possible mutants of a source file or folder to `mutants`.
+fn read(source_path: &Path, mutants: &mut Vec<GeneratedMutant>) -> anyhow::Result<()> {
+    let full_path = workspace().join(source_path);
+    if full_path.is_dir() {
+        let entries = fs::read_dir(&full_path).with_context(|| format!("reading {}", full_path.display()))?;
         let mut names =
             entries.map(|entry| entry.map(|entry| entry.file_name())).collect::<Result<Vec<_>, _>>()?;
         names.sort();
-        names.retain(|name| !EXCLUDED_PATHS.iter().any(|left_out| name == *left_out));
-        return names.iter().try_for_each(|name| read(&place.join(name), found));
+        names.retain(|name| !EXCLUDED_PATHS.iter().any(|excluded| name == *excluded));
+        return names.iter().try_for_each(|name| read(&source_path.join(name), mutants));
     }
-    if place.extension().is_none_or(|extension| extension != "rs") {
+    if source_path.extension().is_none_or(|extension| extension != "rs") {
         return Ok(());
     }
-    let source = fs::read_to_string(&at).with_context(|| format!("reading {}", at.display()))?;
+    let source =
+        fs::read_to_string(&full_path).with_context(|| format!("reading {}", full_path.display()))?;
     let lines: Vec<&str> = source.lines().map(str::trim).collect();
     for mutation in rules::mutations(&source) {
         let Some(window) = window(&lines, mutation.line) else { continue };
-        found.push(Mistake {
-            file: place.to_string_lossy().into_owned(),
+        mutants.push(GeneratedMutant {
+            file: source_path.to_string_lossy().into_owned(),
             line: mutation.line + 1,
             old: lines[mutation.line].to_owned(),
             new: mutation.new,
@@ -103,10 +107,10 @@ fn read(place: &Path, found: &mut Vec<Mistake>) -> anyhow::Result<()> {
 
 /// Returns a line with as many preceding lines as are needed to make the sequence unique.
 fn window(lines: &[&str], line: usize) -> Option<Vec<String>> {
-    let there: Vec<&str> = lines.iter().copied().filter(|line| !line.is_empty()).collect();
-    let place = lines[..line].iter().filter(|line| !line.is_empty()).count();
-    (0..=place).rev().map(|first| &there[first..=place]).take(30).find_map(|window| {
-        let count = there.windows(window.len()).filter(|other| *other == window).count();
+    let non_empty: Vec<&str> = lines.iter().copied().filter(|line| !line.is_empty()).collect();
+    let index = lines[..line].iter().filter(|line| !line.is_empty()).count();
+    (0..=index).rev().map(|first| &non_empty[first..=index]).take(30).find_map(|window| {
+        let count = non_empty.windows(window.len()).filter(|other| *other == window).count();
         (count == 1).then(|| window.iter().map(|line| (*line).to_owned()).collect())
     })
 }
@@ -116,7 +120,7 @@ fn window(lines: &[&str], line: usize) -> Option<Vec<String>> {
 #[derive(Debug)]
 pub struct Copy {
     /// The mutants that compile.
-    pub mistakes: Vec<Mistake>,
+    pub mutants: Vec<GeneratedMutant>,
     built: Built,
 }
 
@@ -125,24 +129,30 @@ impl Copy {
     ///
     /// # Errors
     /// The sources cannot be built.
-    pub fn build(mut mistakes: Vec<Mistake>, count: usize, told: impl Fn(&str)) -> anyhow::Result<Copy> {
+    pub fn build(
+        mut mutants: Vec<GeneratedMutant>,
+        count: usize,
+        log: impl Fn(&str),
+    ) -> anyhow::Result<Copy> {
         for _ in 0..ROUNDS {
-            let texts: Vec<(Vec<&str>, Vec<&str>)> =
-                mistakes.iter().map(|m| (m.window.iter().map(String::as_str).collect(), m.wrong())).collect();
-            let changes: Vec<Change<'_>> = (1..)
-                .zip(mistakes.iter().zip(&texts))
-                .map(|(number, (mistake, (old, new)))| Change { number, file: &mistake.file, old, new })
+            let texts: Vec<(Vec<&str>, Vec<&str>)> = mutants
+                .iter()
+                .map(|m| (m.window.iter().map(String::as_str).collect(), m.mutated_window()))
                 .collect();
-            let refused: BTreeSet<usize> = match planted(&changes) {
-                Err(complaints) => complaints.into_iter().map(|complaint| complaint.change).collect(),
+            let changes: Vec<Change<'_>> = (1..)
+                .zip(mutants.iter().zip(&texts))
+                .map(|(number, (mutant, (old, new)))| Change { number, file: &mutant.file, old, new })
+                .collect();
+            let rejected: BTreeSet<usize> = match mutate_sources(&changes) {
+                Err(definition_errors) => definition_errors.into_iter().map(|error| error.change).collect(),
                 Ok(sources) => {
-                    let built = build_all(&sources, mistakes.len() > count)?;
-                    if built.succeeded && mistakes.len() > count {
-                        mistakes.truncate(count);
+                    let built = build_all(&sources, mutants.len() > count)?;
+                    if built.succeeded && mutants.len() > count {
+                        mutants.truncate(count);
                         continue;
                     }
                     if built.succeeded {
-                        return Ok(Copy { mistakes, built });
+                        return Ok(Copy { mutants, built });
                     }
                     let blamed = built.errors.iter().filter_map(|(number, _)| Some((*number)? as usize - 1));
                     let blamed: BTreeSet<usize> = blamed.collect();
@@ -153,31 +163,31 @@ impl Copy {
                     blamed
                 }
             };
-            told(&format!("skipping {} of {} mutants, which do not compile", refused.len(), mistakes.len()));
-            let mut place = 0..;
-            mistakes.retain(|_| !refused.contains(&place.next().unwrap_or_default()));
+            log(&format!("skipping {} of {} mutants, which do not compile", rejected.len(), mutants.len()));
+            let mut index = 0..;
+            mutants.retain(|_| !rejected.contains(&index.next().unwrap_or_default()));
         }
         bail!("some mutants still do not compile after {ROUNDS} rounds; try another --draw")
     }
 }
 
 /// Builds `cairn-sim` and the state machines' tests, stopping at the first step that fails.
-fn build_all(sources: &BTreeMap<&str, Planted>, only_check: bool) -> anyhow::Result<Built> {
+fn build_all(sources: &BTreeMap<&str, MutatedSource>, only_check: bool) -> anyhow::Result<Built> {
     let steps = [
         // The fastest way to find what does not compile.
         [&["check"], STATE_MACHINES].concat(),
         ["build", "--package", "scenarios", "--bin", "cairn-sim"].to_vec(),
         [&["test", "--no-run"], STATE_MACHINES].concat(),
     ];
-    let mut all = Built::default();
+    let mut combined = Built::default();
     for arguments in steps {
         let built = compile("mistakes", sources, &arguments)?;
-        all.executables.extend(built.executables);
-        all.errors = built.errors;
-        all.succeeded = built.succeeded;
-        if !all.succeeded || only_check {
+        combined.executables.extend(built.executables);
+        combined.errors = built.errors;
+        combined.succeeded = built.succeeded;
+        if !combined.succeeded || only_check {
             break;
         }
     }
-    Ok(all)
+    Ok(combined)
 }

@@ -30,8 +30,8 @@ pub(super) struct Run {
 }
 
 pub(super) fn run(copy: &Copy, number: u32, profile: Profile, seed: u64) -> anyhow::Result<Run> {
-    let found = copy.built.executables.iter().find(|(name, _)| name == SIMULATOR);
-    let (_, program) = found.context("the simulator was not built")?;
+    let simulator = copy.built.executables.iter().find(|(name, _)| name == SIMULATOR);
+    let (_, program) = simulator.context("the simulator was not built")?;
     let output = command(program, number, MAX_RUN_SECONDS)
         .args(["hashes", "--first", &seed.to_string(), "--seeds", "1", "--jobs", "1"])
         .args(["--profile", profile.name()])

@@ -39,12 +39,12 @@ const NO_STATEMENT: &[&str] =
     &["let ", "return", "break", "continue", "use ", "const ", "static ", "type ", "//", "#", "}", ")"];
 
 /// Lines that contain one of these do not affect behavior.
-const IDLE: &[&str] = &["reached!(", "assert", "note(", "trace"];
+const NO_EFFECT: &[&str] = &["reached!(", "assert", "note(", "trace"];
 
 /// Returns all possible mutations of a source file, excluding its tests.
 pub(super) fn mutations(source: &str) -> Vec<Mutation> {
-    let mut found = Vec::new();
-    let mut is_shown = true;
+    let mut mutations = Vec::new();
+    let mut is_formatting = true;
     for (line, text) in source.lines().enumerate() {
         let text = text.trim();
         if text == "#[cfg(test)]" {
@@ -52,25 +52,25 @@ pub(super) fn mutations(source: &str) -> Vec<Mutation> {
         }
         if text.starts_with("fn ") || text.contains(" fn ") {
             // Formatting code is covered by other tests.
-            is_shown = text.contains("fn fmt(");
+            is_formatting = text.contains("fn fmt(");
         }
-        if is_shown
+        if is_formatting
             || text.starts_with("//")
             || text.starts_with('#')
-            || IDLE.iter().any(|idle| text.contains(idle))
+            || NO_EFFECT.iter().any(|idle| text.contains(idle))
         {
             continue;
         }
         let replaced = |(old, new): &(&str, &str)| replaced(text, old, new);
         let mut changed: Vec<String> = SWAPS.iter().chain(OFF_BY_ONE).filter_map(replaced).collect();
         changed.extend(without_condition(text));
-        changed.extend(never(text));
-        found.extend(changed.into_iter().map(|new| Mutation { line, new: Some(new) }));
+        changed.extend(disable_condition(text));
+        mutations.extend(changed.into_iter().map(|new| Mutation { line, new: Some(new) }));
         if is_statement(text) {
-            found.push(Mutation { line, new: None });
+            mutations.push(Mutation { line, new: None });
         }
     }
-    found
+    mutations
 }
 
 /// Replaces the first `old` in the line that is outside a string literal.
@@ -114,7 +114,7 @@ fn end_of(operand: &str) -> usize {
 }
 
 /// Disables a check by replacing its condition with `false`.
-fn never(line: &str) -> Option<String> {
+fn disable_condition(line: &str) -> Option<String> {
     let condition = line.strip_prefix("if ")?.strip_suffix(" {")?;
     (!condition.contains("let ")).then(|| "if false {".to_owned())
 }
@@ -135,7 +135,7 @@ fn is_statement(line: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn told(line: &str) -> Vec<String> {
+    fn mutations_of(line: &str) -> Vec<String> {
         let source = format!("fn f() {{\n    {line}\n}}\n#[cfg(test)]\nmod tests {{\n    {line}\n}}\n");
         let all = mutations(&source);
         assert!(all.iter().all(|mutation| mutation.line == 1), "{all:?}");
@@ -144,16 +144,16 @@ mod tests {
 
     #[test]
     fn rules_generate_the_expected_mutations_of_a_line() {
-        assert_eq!(told("if a < b {"), ["if a <= b {", "if false {"]);
-        assert_eq!(told("self.count += 1;"), ["-"]);
-        assert_eq!(told("self.end(at + 1);"), ["self.end(at);", "-"]);
-        assert_eq!(told("let end = at + 10;"), [""; 0]);
-        assert_eq!(told("if !a && b(c && d) {"), ["if a && b(c && d) {", "if !a {", "if false {"]);
-        assert_eq!(told("let is = f(a && b, c);"), ["let is = f(a, c);"]);
-        assert_eq!(told("&& file.is_none()"), ["&& file.is_some()", "-"]);
-        assert_eq!(told("if let Some(a) = b {"), [""; 0]);
-        assert_eq!(told(".filter(|a| a.c())"), ["-"]);
-        assert_eq!(told("f(\"a < b\")"), [""; 0]);
-        assert_eq!(told("reached!(\"a.b\");"), [""; 0]);
+        assert_eq!(mutations_of("if a < b {"), ["if a <= b {", "if false {"]);
+        assert_eq!(mutations_of("self.count += 1;"), ["-"]);
+        assert_eq!(mutations_of("self.end(at + 1);"), ["self.end(at);", "-"]);
+        assert_eq!(mutations_of("let end = at + 10;"), [""; 0]);
+        assert_eq!(mutations_of("if !a && b(c && d) {"), ["if a && b(c && d) {", "if !a {", "if false {"]);
+        assert_eq!(mutations_of("let is = f(a && b, c);"), ["let is = f(a, c);"]);
+        assert_eq!(mutations_of("&& file.is_none()"), ["&& file.is_some()", "-"]);
+        assert_eq!(mutations_of("if let Some(a) = b {"), [""; 0]);
+        assert_eq!(mutations_of(".filter(|a| a.c())"), ["-"]);
+        assert_eq!(mutations_of("f(\"a < b\")"), [""; 0]);
+        assert_eq!(mutations_of("reached!(\"a.b\");"), [""; 0]);
     }
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::programs::{Run, UnitTests, run};
-use super::{Copy, Mistake};
+use super::{Copy, GeneratedMutant};
 use crate::defects::copy::REPORT_ENTRIES;
 use crate::parallel;
 use crate::profile::Profile;
@@ -27,7 +27,7 @@ pub struct MutantTestSettings {
 /// The result for one mutant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Verdict {
-    pub mistake: Mistake,
+    pub mistake: GeneratedMutant,
     /// The test that failed.
     pub test: Option<String>,
     /// The seed that violated an invariant, and the checker that found it.
@@ -46,7 +46,7 @@ impl Verdict {
     }
 
     /// Returns whether the mutant was observed to change behavior.
-    pub fn matters(&self) -> bool {
+    pub fn is_effective(&self) -> bool {
         self.is_caught() || self.differed > 0
     }
 }
@@ -56,10 +56,9 @@ impl MutantTestSettings {
     ///
     /// # Errors
     /// A test or run fails without any mutant, or cannot be started.
-    pub fn of(self, copy: &Copy, progress: impl Fn(&Verdict) + Sync) -> anyhow::Result<Vec<Verdict>> {
+    pub fn test_all(self, copy: &Copy, progress: impl Fn(&Verdict) + Sync) -> anyhow::Result<Vec<Verdict>> {
         let tests = UnitTests::with_coverage(copy)?;
-        let mut profiles: Vec<Profile> =
-            copy.mistakes.iter().map(|mistake| self.profile_of(mistake)).collect();
+        let mut profiles: Vec<Profile> = copy.mutants.iter().map(|mutant| self.profile_of(mutant)).collect();
         profiles.sort_unstable();
         profiles.dedup();
         let seeds: Vec<(Profile, u64)> = profiles
@@ -69,14 +68,13 @@ impl MutantTestSettings {
         let unmutated =
             parallel::each(&seeds, self.jobs, |&(profile, seed)| run(copy, REPORT_ENTRIES, profile, seed));
         let unmutated: Vec<Run> = unmutated.into_iter().collect::<Result<_, _>>()?;
-        let numbered: Vec<(u32, &Mistake)> = (1..).zip(&copy.mistakes).collect();
-        let verdicts = parallel::each(&numbered, self.jobs, |(number, mistake)| {
+        let numbered: Vec<(u32, &GeneratedMutant)> = (1..).zip(&copy.mutants).collect();
+        let verdicts = parallel::each(&numbered, self.jobs, |(number, mutant)| {
             let test = tests.first_failure(*number)?;
-            let mut verdict =
-                Verdict { mistake: (*mistake).clone(), test, chaos: None, runs: 0, differed: 0 };
-            let own = self.profile_of(mistake);
+            let mut verdict = Verdict { mistake: (*mutant).clone(), test, chaos: None, runs: 0, differed: 0 };
+            let own_profile = self.profile_of(mutant);
             let relevant = seeds.iter().zip(&unmutated).filter(|((profile, _), before)| {
-                *profile == own && before.violated.is_none() && before.entered.contains(number)
+                *profile == own_profile && before.violated.is_none() && before.entered.contains(number)
             });
             for (&(profile, seed), before) in relevant {
                 if verdict.is_caught() || verdict.differed == 0 && verdict.runs == MAX_UNCHANGED_RUNS {
@@ -93,8 +91,8 @@ impl MutantTestSettings {
         verdicts.into_iter().collect()
     }
 
-    fn profile_of(self, mistake: &Mistake) -> Profile {
-        self.profile.unwrap_or(match &mistake.file {
+    fn profile_of(self, mutant: &GeneratedMutant) -> Profile {
+        self.profile.unwrap_or(match &mutant.file {
             file if file.contains("/raft/") || file.contains("/consensus/") => Profile::Masters,
             file if ["/groups", "/stripes", "/sum.rs"].iter().any(|name| file.contains(name)) => {
                 Profile::Cold

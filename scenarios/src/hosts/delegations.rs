@@ -24,44 +24,44 @@ pub(super) struct Changes {
     /// Changes since the file's last successful or definitely failed sync.
     unsynced: BTreeMap<Tag, Vec<usize>>,
     /// Changes since the file was opened.
-    of_open: BTreeMap<Tag, Vec<usize>>,
+    since_open: BTreeMap<Tag, Vec<usize>>,
     /// Files that were open during a loss.
-    doubtful: BTreeSet<Tag>,
+    open_during_loss: BTreeSet<Tag>,
 }
 
 impl Changes {
     /// Forgets a file whose last handle was closed.
     pub(super) fn closed(&mut self, file: Tag) {
-        self.of_open.remove(&file);
-        self.doubtful.remove(&file);
+        self.since_open.remove(&file);
+        self.open_during_loss.remove(&file);
     }
 }
 
 impl Hosts {
-    /// Updates the model with the fate of each host's unsent changes. Returns whether `asker` has unsent
+    /// Updates the model with the fate of each host's unsent changes. Returns whether `current_host` has unsent
     /// changes now.
-    pub(super) fn update_delegation_state(&mut self, asker: usize) -> Result<bool, String> {
+    pub(super) fn update_delegation_state(&mut self, current_host: usize) -> Result<bool, String> {
         for (name, revoked_at) in self.revocations.take_replays() {
             let host = self.clients.iter().position(|client| client.name() == name);
-            host.into_iter().for_each(|host| self.judge.replayed(host, revoked_at));
+            host.into_iter().for_each(|host| self.oracle.on_replay(host, revoked_at));
         }
         let mut is_unsent = false;
         for host in 0..self.hosts.len() {
             let state = self.cluster.world.inspect(self.clients[host].name(), Client::unsent);
             let Some((steps, losses)) = state.filter(|_| !self.has_died(host)) else {
-                self.judge.settled(host, true)?;
+                self.oracle.on_queue_empty(host, true)?;
                 continue;
             };
             let changes = &mut self.hosts[host].changes;
             let is_lost = std::mem::replace(&mut changes.losses, losses) < losses;
             if is_lost {
-                changes.doubtful.extend(changes.of_open.keys());
+                changes.open_during_loss.extend(changes.since_open.keys());
                 self.hosts[host].changed_everywhere();
             }
             if is_lost || steps == 0 {
-                self.judge.settled(host, is_lost)?;
+                self.oracle.on_queue_empty(host, is_lost)?;
             }
-            is_unsent |= host == asker && steps > 0;
+            is_unsent |= host == current_host && steps > 0;
         }
         Ok(is_unsent)
     }
@@ -101,10 +101,10 @@ impl Hosts {
 
     /// Lets programs that are unaware of a loss append to their files.
     async fn write_behind_loss(&mut self, host: usize) -> Result<(), String> {
-        for file in std::mem::take(&mut self.hosts[host].changes.doubtful) {
+        for file in std::mem::take(&mut self.hosts[host].changes.open_during_loss) {
             if self.write_on(host, file).await? {
-                let before = self.hosts[host].changes.of_open.get(&file).cloned().unwrap_or_default();
-                self.judge.synced(&before[..before.len().saturating_sub(1)])?;
+                let before = self.hosts[host].changes.since_open.get(&file).cloned().unwrap_or_default();
+                self.oracle.on_synced(&before[..before.len().saturating_sub(1)])?;
             }
         }
         Ok(())
@@ -112,16 +112,16 @@ impl Hosts {
 
     /// Records that the next call changes a file's contents.
     pub(super) fn note_change(&mut self, host: usize, file: Tag) {
-        let Changes { unsynced, of_open, .. } = &mut self.hosts[host].changes;
-        for all in [unsynced, of_open] {
-            all.entry(file).or_default().push(self.judge.next());
+        let Changes { unsynced, since_open, .. } = &mut self.hosts[host].changes;
+        for changes_by_file in [unsynced, since_open] {
+            changes_by_file.entry(file).or_default().push(self.oracle.next());
         }
     }
 
     /// Records that a clean stop has confirmed all of a host's changes as durable.
     pub(super) fn confirm_all_changes(&mut self, host: usize) -> Result<(), String> {
         let unsynced = std::mem::take(&mut self.hosts[host].changes.unsynced);
-        self.judge.synced(&unsynced.into_values().flatten().collect::<Vec<usize>>())
+        self.oracle.on_synced(&unsynced.into_values().flatten().collect::<Vec<usize>>())
     }
 
     /// Completes an `fsync` after all data has been sent.
@@ -136,7 +136,7 @@ impl Hosts {
         }
         let unsynced = &mut self.hosts[host].changes.unsynced;
         match synced {
-            Ok(_) => self.judge.synced(&unsynced.remove(&file).unwrap_or_default())?,
+            Ok(_) => self.oracle.on_synced(&unsynced.remove(&file).unwrap_or_default())?,
             Err(ClientError::Master(MasterError::Taken { .. })) => drop(unsynced.remove(&file)),
             Err(_) => {}
         }
@@ -165,10 +165,10 @@ impl Hosts {
         if copies.is_empty() || self.unsettled.contains(&file) || self.torn.contains(&file) {
             return Ok(());
         }
-        match self.hosts[host].mount.look(target.file.0, false).await {
-            Ok(seen) if !copies.contains(&(seen.length, seen.modified)) => {
-                Err(format!("a sync of {file:?} succeeded with {seen:?}, but the masters had {copies:?}"))
-            }
+        match self.hosts[host].mount.refresh_attributes(target.file.0, false).await {
+            Ok(attributes) if !copies.contains(&(attributes.length, attributes.modified)) => Err(format!(
+                "a sync of {file:?} succeeded with {attributes:?}, but the masters had {copies:?}"
+            )),
             _ => Ok(()),
         }
     }

@@ -19,16 +19,16 @@ use crate::workload::perform::master;
 const OUTLASTS_DELEGATIONS_MS: u64 = 11_000;
 
 /// The clients whose process has ended since the last check.
-pub(super) struct Lives(Arc<Mutex<BTreeSet<String>>>);
+pub(super) struct ExitedClients(Arc<Mutex<BTreeSet<String>>>);
 
-impl Lives {
-    pub(super) fn watch(world: &World) -> Lives {
+impl ExitedClients {
+    pub(super) fn watch(world: &World) -> ExitedClients {
         let ends = Arc::new(Mutex::new(BTreeSet::new()));
-        let noted = ends.clone();
+        let ends_handle = ends.clone();
         world.observe_ends(move |name, _: &Client| {
-            lock(&noted).insert(name.to_owned());
+            lock(&ends_handle).insert(name.to_owned());
         });
-        Lives(ends)
+        ExitedClients(ends)
     }
 }
 
@@ -38,7 +38,7 @@ impl Hosts {
         self.update_delegation_state(host)?;
         let world = self.cluster.world.clone();
         let client = self.clients[host].clone();
-        if lock(&self.lives.0).remove(client.name()) {
+        if lock(&self.exited_clients.0).remove(client.name()) {
             let away_until = self.hosts[host].away_until;
             self.hosts[host] =
                 Host::new(Mount::new(&self.cluster, client.clone(), self.identity.clone(), &self.root));
@@ -49,7 +49,7 @@ impl Hosts {
 
     /// Returns whether the process that the host's programs were using has ended.
     pub(super) fn has_died(&self, host: usize) -> bool {
-        lock(&self.lives.0).contains(self.clients[host].name())
+        lock(&self.exited_clients.0).contains(self.clients[host].name())
     }
 
     pub(super) fn reboot(&mut self, host: usize) -> Result<(), String> {
@@ -59,7 +59,7 @@ impl Hosts {
     }
 
     /// Occasionally crashes, freezes or partitions a host. All faults end by `until`.
-    pub(super) fn trouble(&mut self, host: usize, until: Time) -> Result<(), String> {
+    pub(super) fn maybe_inject_fault(&mut self, host: usize, until: Time) -> Result<(), String> {
         let is_unsent = self.update_delegation_state(host)?;
         if !self.rng.chance(1, if is_unsent { 2 } else { 12 }) || !self.is_available(host)? {
             return Ok(());
@@ -70,19 +70,19 @@ impl Hosts {
         let (min_ms, max_ms) =
             [(OUTLASTS_DELEGATIONS_MS, 14_000), (OUTLASTS_DELEGATIONS_MS, 14_000), (3_000, 9_000), (0, 500)]
                 [self.rng.below(4) as usize];
-        let lasts = Span::from_ms(self.rng.between(min_ms, max_ms)).min(until.since(world.now()));
-        self.disturbed_until = self.disturbed_until.max(Some(world.now() + lasts));
+        let duration = Span::from_ms(self.rng.between(min_ms, max_ms)).min(until.since(world.now()));
+        self.disturbed_until = self.disturbed_until.max(Some(world.now() + duration));
         if self.is_calm && self.rng.chance(1, 3) {
-            self.stall_masters(lasts);
+            self.stall_masters(duration);
             return Ok(());
         }
-        self.revocations.note_fault(&name, world.now() + lasts);
+        self.revocations.note_fault(&name, world.now() + duration);
         let others = self.cluster.node_names();
         let fault = self.rng.below(4);
         match fault {
             0 => self.cluster.injected.record("host-crash"),
             1 => self.cluster.injected.record("host-partition"),
-            _ if lasts >= Span::from_ms(OUTLASTS_DELEGATIONS_MS) => {
+            _ if duration >= Span::from_ms(OUTLASTS_DELEGATIONS_MS) => {
                 self.cluster.injected.record("long-pause-host")
             }
             _ => {}
@@ -94,9 +94,9 @@ impl Hosts {
             _ => world.pause(&name),
         }
         // Programs would keep running on a partitioned host, but would block the other hosts' turns.
-        self.hosts[host].away_until = world.now() + lasts;
+        self.hosts[host].away_until = world.now() + duration;
         world.clone().spawn(async move {
-            world.sleep(lasts).await;
+            world.sleep(duration).await;
             world.resume(&name);
             world.heal(&[&name], &others);
         });
@@ -107,15 +107,15 @@ impl Hosts {
     /// and another client needs its directories.
     pub(super) async fn stall_during_recall(&mut self, host: usize) -> Result<(), String> {
         let world = self.cluster.world.clone();
-        let lasts = Span::from_ms(OUTLASTS_DELEGATIONS_MS);
+        let duration = Span::from_ms(OUTLASTS_DELEGATIONS_MS);
         // The host must stay healthy until the master has worked off its backlog.
-        let ends = world.now() + lasts + Span::from_ms(500);
+        let ends = world.now() + duration + Span::from_ms(500);
         if !self.is_stall_due || ends > self.until || !self.update_delegation_state(host)? {
             return Ok(());
         }
         self.is_stall_due = false;
         self.disturbed_until = self.disturbed_until.max(Some(ends));
-        self.stall_masters(lasts);
+        self.stall_masters(duration);
         // This conflicts with every delegation, and usually reaches the master before the next renewal.
         let _ = master(&self.cluster.clients[0], MasterRequest::ListTrash { after: None, limit: 1 }).await;
         world.sleep(ends.since(world.now())).await;
@@ -123,11 +123,11 @@ impl Hosts {
     }
 
     /// Freezes all masters, as when their virtual machines are paused. The hosts stay healthy.
-    fn stall_masters(&self, lasts: Span) {
+    fn stall_masters(&self, duration: Span) {
         let (world, masters) = (self.cluster.world.clone(), self.cluster.masters());
         masters.iter().for_each(|master| world.pause(master));
         world.clone().spawn(async move {
-            world.sleep(lasts).await;
+            world.sleep(duration).await;
             masters.iter().for_each(|master| world.resume(master));
         });
     }

@@ -3,7 +3,7 @@
 //!
 //! The programs take turns, so the expected result of each call is known, and they keep files and directories
 //! open in between. `mount` is the product's side of a host, `program` generates calls, `model` gives a local
-//! disk's results, and `judge` handles calls with an unknown outcome.
+//! disk's results, and `oracle` handles calls with an unknown outcome.
 
 mod delegations;
 mod faults;
@@ -25,7 +25,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::ClientHandle;
 
-use self::faults::Lives;
+use self::faults::ExitedClients;
 use self::model::{Call, CallResult, TOP, Tag};
 use self::mount::Mount;
 use self::oracle::TreeOracle;
@@ -59,9 +59,9 @@ pub struct Hosts {
     identity: Identity,
     names: [&'static str; 3],
     clients: Vec<ClientHandle>,
-    lives: Lives,
+    exited_clients: ExitedClients,
     hosts: Vec<Host>,
-    judge: TreeOracle,
+    oracle: TreeOracle,
     revocations: Revocations,
     /// The plan has no faults besides those of the hosts.
     is_calm: bool,
@@ -70,7 +70,7 @@ pub struct Hosts {
     /// The masters have yet to stall during a recall.
     is_stall_due: bool,
     /// Whether files that are deleted while open must stay readable, even if the disks fill up.
-    keeps: bool,
+    retains_open_files: bool,
     /// For each host, whether its mount uses directory delegations.
     write_back: Vec<bool>,
     /// Whether the programs concentrate on two files, and take shorter turns.
@@ -80,7 +80,7 @@ pub struct Hosts {
     /// The end of the latest fault of a host, or stall of the masters.
     disturbed_until: Option<Time>,
     /// The numbers of tags and of handles issued.
-    made: u16,
+    last_tag: u16,
     handles: u64,
     numbers: BTreeMap<Tag, u64>,
     /// Files that a change with an unknown outcome may still reach, and files to which such a change may have
@@ -103,9 +103,9 @@ pub fn follow(
     let task = injection.map(|injection| {
         let cluster = cluster.clone();
         let violations = violations.clone();
-        let keeps = plan.keeps_trash();
+        let retains_open_files = plan.keeps_trash();
         let at = Span::from_ms(injection.at_ms);
-        let lasts = Span::from_ms(injection.for_ms);
+        let duration = Span::from_ms(injection.for_ms);
         let max_calls = if plan.small { SMALL_CALLS } else { CALLS };
         let allows_write_back = plan.allows_write_back();
         let others = || plan.injections.iter().filter(|injection| !is_mounts(injection));
@@ -128,8 +128,8 @@ pub fn follow(
         let operator = Operator::start(&cluster, plan.seed);
         cluster.world.clone().spawn(async move {
             cluster.world.sleep(at).await;
-            let until = cluster.world.now() + lasts;
-            let mut hosts = Hosts::begin(cluster, clients, identity, rng, keeps, until).await?;
+            let until = cluster.world.now() + duration;
+            let mut hosts = Hosts::begin(cluster, clients, identity, rng, retains_open_files, until).await?;
             hosts.stops_mounts = modes.is_some();
             hosts.shares_files = shares_files;
             let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
@@ -142,7 +142,7 @@ pub fn follow(
                 let clients = hosts.clients.iter().map(|client| client.name().to_owned()).collect();
                 hosts.cluster.world.spawn(operator.work(hosts.cluster.clone(), clients, hosts.names, until))
             });
-            violations.add_err(NAME, hosts.work(until, max_calls).await);
+            violations.add_err(NAME, hosts.run_programs(until, max_calls).await);
             if let Some(operating) = operating {
                 let _ = operating.await;
             }
@@ -166,7 +166,7 @@ fn is_harmless(action: &Fault) -> bool {
 }
 
 /// Returns the number of files and directories that the programs have seen.
-pub fn found(hosts: Option<&Hosts>) -> u64 {
+pub fn entries_seen(hosts: Option<&Hosts>) -> u64 {
     hosts
         .map_or(0, |hosts| hosts.numbers.values().filter(|number| **number != hosts.root.id.0).count() as u64)
 }
@@ -182,10 +182,10 @@ pub async fn check(hosts: &mut Option<Hosts>, violations: &Violations) {
 
 /// Converts a response into a result for the model. Returns `None` for an error that says nothing about the
 /// file.
-fn heard<T>(answer: &Answer<T>, good: impl FnOnce(&T) -> CallResult) -> Option<CallResult> {
+fn to_call_result<T>(response: &Answer<T>, convert: impl FnOnce(&T) -> CallResult) -> Option<CallResult> {
     use MasterError::{AlreadyExists, InvalidArgument, IsADirectory, NotADirectory, NotEmpty, NotFound};
-    match answer {
-        Ok(answer) => Some(good(answer)),
+    match response {
+        Ok(response) => Some(convert(response)),
         Err(error) if is_over_quota(error) => Some(CallResult::OverQuota),
         Err(ClientError::Master(
             NotFound(_) | AlreadyExists(_) | NotEmpty(_) | IsADirectory(_) | NotADirectory(_)
@@ -215,7 +215,7 @@ impl Hosts {
         clients: Vec<ClientHandle>,
         identity: Identity,
         rng: Rng,
-        keeps: bool,
+        retains_open_files: bool,
         until: Time,
     ) -> Option<Hosts> {
         let root = loop {
@@ -235,7 +235,7 @@ impl Hosts {
         let mount =
             |client: &ClientHandle| Host::new(Mount::new(&cluster, client.clone(), identity.clone(), &root));
         let hosts = clients.iter().map(mount).collect();
-        let lives = Lives::watch(&cluster.world);
+        let exited_clients = ExitedClients::watch(&cluster.world);
 
         Some(Hosts {
             cluster,
@@ -245,10 +245,10 @@ impl Hosts {
             identity,
             names,
             clients,
-            lives,
+            exited_clients,
             hosts,
-            judge: TreeOracle::default(),
-            keeps,
+            oracle: TreeOracle::default(),
+            retains_open_files,
             revocations: Revocations::default(),
             is_calm: false,
             is_alone: false,
@@ -258,7 +258,7 @@ impl Hosts {
             stops_mounts: false,
             disturbed_until: None,
             unpacked: None,
-            made: 0,
+            last_tag: 0,
             handles: 0,
             numbers: BTreeMap::new(),
             unsettled: BTreeSet::new(),
@@ -268,15 +268,15 @@ impl Hosts {
     }
 
     /// Lets one host at a time make a few consecutive calls.
-    async fn work(&mut self, until: Time, max_calls: u64) -> Result<(), String> {
+    async fn run_programs(&mut self, until: Time, max_calls: u64) -> Result<(), String> {
         let world = self.cluster.world.clone();
         let (max_burst, pauses) = if self.shares_files { (4, 3) } else { (12, 10) };
         let pause_ms = until.since(world.now()).as_ms() * pauses / max_calls;
         let mut calls = 0;
-        while world.now() < until && calls < max_calls && !self.judge.has_too_many_unknowns() {
+        while world.now() < until && calls < max_calls && !self.oracle.has_too_many_unknowns() {
             let host = self.rng.below(self.hosts.len() as u64) as usize;
             for _ in 0..1 + self.rng.below(max_burst) {
-                if !self.judge.has_too_many_unknowns() && world.now() < until && self.is_available(host)? {
+                if !self.oracle.has_too_many_unknowns() && world.now() < until && self.is_available(host)? {
                     calls += 1;
                     self.turn(host).await.map_err(|text| format!("on host{host}, {text}"))?;
                 }
@@ -288,7 +288,7 @@ impl Hosts {
             if self.is_stop_due(host)? {
                 self.stop(host).await.map_err(|text| format!("on host{host}, {text}"))?;
             } else if !self.shares_files || self.rng.chance(1, 4) {
-                self.trouble(host, until)?;
+                self.maybe_inject_fault(host, until)?;
             }
             self.follow_up(until).await?;
             if self.rng.chance(1, 2) {
@@ -298,10 +298,10 @@ impl Hosts {
         Ok(())
     }
 
-    fn learn(&mut self, host: usize, call: Call, heard: Option<CallResult>) -> Result<(), String> {
-        self.cluster.world.note(format_args!("host{host}: {call:?} -> {heard:?}"));
+    fn record_call(&mut self, host: usize, call: Call, result: Option<CallResult>) -> Result<(), String> {
+        self.cluster.world.note(format_args!("host{host}: {call:?} -> {result:?}"));
         if self.hosts[host].changes.is_fenced && call.is_change() && !self.has_died(host) {
-            return match heard {
+            return match result {
                 Some(CallResult::Done) => {
                     Err(format!("{call:?} was stored on top of an unacknowledged loss"))
                 }
@@ -311,7 +311,7 @@ impl Hosts {
         if call.is_change()
             && let Some(file) = call.file()
         {
-            if heard.is_none() {
+            if result.is_none() {
                 self.unsettled.insert(file);
             }
             let others = self.hosts.iter_mut().enumerate().filter(|(other, _)| *other != host);
@@ -324,16 +324,19 @@ impl Hosts {
         if matches!(call, Call::Look(..) | Call::Read(..)) && self.has_unprocessed_loss(host) {
             return Ok(());
         }
-        self.revocations.note_call(self.judge.next() + 1);
-        self.judge.learn(host, call, heard, is_unsent)
+        self.revocations.note_call(self.oracle.next() + 1);
+        self.oracle.record_call(host, call, result, is_unsent)
     }
 
     /// Returns the tag of a file or directory, and checks that its inode number never changes or is shared.
     fn tag(&mut self, status: &FileStatus) -> Result<Tag, String> {
         let (tag, number) = (Tag::of(status), status.node.0);
         self.numbers.entry(tag).or_insert(number);
-        match self.numbers.iter().find(|(other, its)| (**other == tag) != (**its == number)) {
-            Some((other, its)) => Err(format!("{tag:?} has the number {number}, and {other:?} had {its}")),
+        match self.numbers.iter().find(|(other, other_number)| (**other == tag) != (**other_number == number))
+        {
+            Some((other, other_number)) => {
+                Err(format!("{tag:?} has the number {number}, and {other:?} had {other_number}"))
+            }
             None => Ok(tag),
         }
     }
@@ -343,15 +346,15 @@ impl Hosts {
             self.reboot(host)?;
         }
         let world = self.cluster.world.clone();
-        let (until, mut due) = (world.now() + WITHIN, vec![ROOT_NODE]);
-        while let Some(directory) = due.pop() {
+        let (until, mut pending) = (world.now() + WITHIN, vec![ROOT_NODE]);
+        while let Some(directory) = pending.pop() {
             match self.read_directory(directory).await? {
-                Ok(below) => due.extend(below),
+                Ok(below) => pending.extend(below),
                 Err(error) if world.now() > until => {
                     return Err(format!("{:?} can't be read: {error}", directory.tag));
                 }
                 Err(_) => {
-                    due.push(directory);
+                    pending.push(directory);
                     world.sleep(Span::from_ms(200)).await;
                 }
             }
@@ -378,18 +381,20 @@ impl Hosts {
                 continue;
             }
             self.handles += 1;
-            let told = self.hosts[0].mount.open(self.handles, &status);
-            self.learn(
+            let attributes = self.hosts[0].mount.open(self.handles, &status);
+            self.record_call(
                 0,
                 Call::Look(tag, Vec::new()),
-                Some(CallResult::Attributes(told.length, Some(told.modified))),
+                Some(CallResult::Attributes(attributes.length, Some(attributes.modified))),
             )?;
             match self.hosts[0]
                 .mount
                 .read(Target { file: status.node, handle: self.handles, thread: 0 })
                 .await
             {
-                Ok(bytes) => self.learn(0, Call::Read(tag, Vec::new()), Some(CallResult::Bytes(bytes)))?,
+                Ok(bytes) => {
+                    self.record_call(0, Call::Read(tag, Vec::new()), Some(CallResult::Bytes(bytes)))?
+                }
                 Err(error) => return Ok(Err(error)),
             }
         }

@@ -17,7 +17,7 @@ pub(super) enum Tag {
 pub(super) const TOP: Tag = Tag::Directory(0);
 
 /// A name in a directory.
-pub(super) type Place = (Tag, &'static str);
+pub(super) type DirectoryEntry = (Tag, &'static str);
 
 /// A write: its offset (`None` to append), its bytes and its time.
 pub(super) type Write = (Option<u64>, Vec<u8>, UnixNs);
@@ -28,17 +28,17 @@ const SKEW_NS: u128 = 3_500_000_000_000;
 /// A call of a program, as far as other hosts can observe it.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
-    Make(Place, Tag),
+    Make(DirectoryEntry, Tag),
     /// The flags say whether it is a directory, and whether it must stay available to open handles.
-    Unlink(Place, bool, bool),
+    Unlink(DirectoryEntry, bool, bool),
     /// The flag says whether the replaced file must stay available.
-    Move(Place, Place, bool),
-    Exchange(Place, Place),
+    Move(DirectoryEntry, DirectoryEntry, bool),
+    Exchange(DirectoryEntry, DirectoryEntry),
     /// Buffered writes are sent.
     Store(Tag, Vec<Write>),
     Resize(Tag, u64, UnixNs),
     Touch(Tag, UnixNs),
-    Find(Place),
+    Find(DirectoryEntry),
     /// Looks up a path from the mounted directory.
     Resolve(Vec<&'static str>),
     List(Tag),
@@ -71,11 +71,11 @@ struct File {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tree {
-    names: BTreeMap<Place, Tag>,
+    names: BTreeMap<DirectoryEntry, Tag>,
     /// All files, including unlinked ones.
     files: BTreeMap<Tag, File>,
     /// Unlinked files that must stay available.
-    kept: BTreeSet<Tag>,
+    retained: BTreeSet<Tag>,
 }
 
 impl Call {
@@ -107,8 +107,8 @@ impl Call {
 
 impl File {
     fn with(mut self, writes: &[Write]) -> File {
-        for (place, bytes, at) in writes {
-            let from = place.map_or(self.bytes.len(), |place| place as usize);
+        for (offset, bytes, at) in writes {
+            let from = offset.map_or(self.bytes.len(), |offset| offset as usize);
             self.bytes.resize(self.bytes.len().max(from + bytes.len()), 0);
             self.bytes[from..from + bytes.len()].copy_from_slice(bytes);
             self.written = Some(*at);
@@ -120,69 +120,74 @@ impl File {
 
 impl Tree {
     /// Applies a call and checks its result. On a mismatch, returns the expected result.
-    pub(super) fn accept_result(&mut self, call: &Call, heard: &CallResult) -> Result<(), CallResult> {
-        let may_be_gone = call.file().is_some_and(|file| !self.has(file) && !self.kept.contains(&file));
-        if may_be_gone && *heard == CallResult::Refused {
+    pub(super) fn accept_result(&mut self, call: &Call, result: &CallResult) -> Result<(), CallResult> {
+        let may_be_gone =
+            call.file().is_some_and(|file| !self.is_reachable(file) && !self.retained.contains(&file));
+        if may_be_gone && *result == CallResult::Refused {
             return Ok(());
         }
-        if *heard == CallResult::OverQuota
+        if *result == CallResult::OverQuota
             && matches!(call, Call::Make(..) | Call::Move(..) | Call::Exchange(..))
         {
             return Ok(());
         }
-        let is_time_set = matches!(call, Call::Look(tag, held) if held.is_empty() && self.files.get(tag).is_some_and(|file| file.is_time_set));
-        match (self.apply(call), heard) {
-            (CallResult::Attributes(length, written), CallResult::Attributes(told, at))
-                if length == *told =>
+        let is_time_set = matches!(call, Call::Look(tag, unsent) if unsent.is_empty() && self.files.get(tag).is_some_and(|file| file.is_time_set));
+        match (self.apply(call), result) {
+            (CallResult::Attributes(length, written), CallResult::Attributes(actual_length, at))
+                if length == *actual_length =>
             {
-                let off =
+                let skew =
                     written.zip(*at).map_or(0, |(written, at)| written.as_nanos().abs_diff(at.as_nanos()));
-                if off > 0 && (is_time_set || off < SKEW_NS) {
+                if skew > 0 && (is_time_set || skew < SKEW_NS) {
                     Err(CallResult::Attributes(length, written))
                 } else {
                     Ok(())
                 }
             }
-            (right, _) if right == *heard => Ok(()),
-            (right, _) => Err(right),
+            (expected, _) if expected == *result => Ok(()),
+            (expected, _) => Err(expected),
         }
     }
 
     /// The existing file that a change would alter, delete or replace.
     pub(super) fn target(&self, call: &Call) -> Option<Tag> {
         match call {
-            Call::Unlink(place, ..) | Call::Move(_, place, _) => self.names.get(place).copied(),
+            Call::Unlink(entry, ..) | Call::Move(_, entry, _) => self.names.get(entry).copied(),
             _ => call.file(),
         }
     }
 
     pub(super) fn apply(&mut self, call: &Call) -> CallResult {
-        self.try_to(call).unwrap_or(CallResult::Refused)
+        self.try_apply(call).unwrap_or(CallResult::Refused)
     }
 
-    fn try_to(&mut self, call: &Call) -> Option<CallResult> {
+    fn try_apply(&mut self, call: &Call) -> Option<CallResult> {
         match call {
-            Call::Make(place, tag) => {
-                if !self.has(place.0) || self.names.contains_key(place) {
+            Call::Make(entry, tag) => {
+                if !self.is_reachable(entry.0) || self.names.contains_key(entry) {
                     return None;
                 }
-                self.names.insert(*place, *tag);
+                self.names.insert(*entry, *tag);
                 self.files.insert(*tag, File::default());
             }
-            Call::Unlink(place, directory, keeps) => {
-                let there = *self.names.get(place)?;
-                self.take(*place, matches!(there, Tag::Directory(_)) == *directory, *keeps)?;
+            Call::Unlink(entry, directory, retains_open_files) => {
+                let existing = *self.names.get(entry)?;
+                self.remove_name(
+                    *entry,
+                    matches!(existing, Tag::Directory(_)) == *directory,
+                    *retains_open_files,
+                )?;
             }
-            Call::Move(from, to, keeps) => {
+            Call::Move(from, to, retains_open_files) => {
                 let moved = *self.names.get(from)?;
-                if !self.has(to.0) || self.ancestors_of(to.0).any(|above| above == moved) {
+                if !self.is_reachable(to.0) || self.ancestors_of(to.0).any(|above| above == moved) {
                     return None;
                 }
                 if from != to
-                    && let Some(there) = self.names.get(to)
+                    && let Some(existing) = self.names.get(to)
                 {
-                    let is_alike = matches!(moved, Tag::File(_)) == matches!(there, Tag::File(_));
-                    self.take(*to, is_alike, *keeps)?;
+                    let is_same_kind = matches!(moved, Tag::File(_)) == matches!(existing, Tag::File(_));
+                    self.remove_name(*to, is_same_kind, *retains_open_files)?;
                 }
                 self.names.remove(from);
                 self.names.insert(*to, moved);
@@ -190,7 +195,8 @@ impl Tree {
             Call::Exchange(first, second) => {
                 let one = *self.names.get(first)?;
                 let other = *self.names.get(second)?;
-                let contains = |tag, place: &Place| self.ancestors_of(place.0).any(|above| above == tag);
+                let contains =
+                    |tag, entry: &DirectoryEntry| self.ancestors_of(entry.0).any(|above| above == tag);
                 if contains(one, second) || contains(other, first) {
                     return None;
                 }
@@ -212,51 +218,57 @@ impl Tree {
                 file.is_time_set = true;
             }
             Call::Resolve(names) => {
-                let found = names.iter().try_fold(TOP, |at, name| self.names.get(&(at, *name)).copied());
-                return found.map(CallResult::Found);
+                let resolved = names.iter().try_fold(TOP, |at, name| self.names.get(&(at, *name)).copied());
+                return resolved.map(CallResult::Found);
             }
-            Call::Find(place) => return self.names.get(place).copied().map(CallResult::Found),
+            Call::Find(entry) => return self.names.get(entry).copied().map(CallResult::Found),
             Call::List(directory) => {
-                let names = self.inside(*directory).map(|(name, tag)| (name.to_owned(), tag));
-                return self.has(*directory).then(|| CallResult::Names(names.collect()));
+                let names = self.children(*directory).map(|(name, tag)| (name.to_owned(), tag));
+                return self.is_reachable(*directory).then(|| CallResult::Names(names.collect()));
             }
-            Call::Look(tag, held) => {
-                let file = self.files.get(tag)?.clone().with(held);
+            Call::Look(tag, unsent) => {
+                let file = self.files.get(tag)?.clone().with(unsent);
                 return Some(CallResult::Attributes(file.bytes.len() as u64, file.written));
             }
-            Call::Read(tag, held) => {
-                return Some(CallResult::Bytes(self.files.get(tag)?.clone().with(held).bytes));
+            Call::Read(tag, unsent) => {
+                return Some(CallResult::Bytes(self.files.get(tag)?.clone().with(unsent).bytes));
             }
         }
         Some(CallResult::Done)
     }
 
     /// Removes a name, if it is of the right kind and has no children.
-    fn take(&mut self, place: Place, is_right: bool, keeps: bool) -> Option<()> {
-        let there = *self.names.get(&place)?;
-        if !is_right || self.inside(there).next().is_some() {
+    fn remove_name(
+        &mut self,
+        entry: DirectoryEntry,
+        is_right_kind: bool,
+        retains_open_files: bool,
+    ) -> Option<()> {
+        let existing = *self.names.get(&entry)?;
+        if !is_right_kind || self.children(existing).next().is_some() {
             return None;
         }
-        self.names.remove(&place);
-        if keeps {
-            self.kept.insert(there);
+        self.names.remove(&entry);
+        if retains_open_files {
+            self.retained.insert(existing);
         }
         Some(())
     }
 
-    fn inside(&self, directory: Tag) -> impl Iterator<Item = (&'static str, Tag)> {
-        let all = self.names.range((directory, "")..);
-        all.take_while(move |(place, _)| place.0 == directory).map(|(place, tag)| (place.1, *tag))
+    fn children(&self, directory: Tag) -> impl Iterator<Item = (&'static str, Tag)> {
+        let entries = self.names.range((directory, "")..);
+        entries.take_while(move |(entry, _)| entry.0 == directory).map(|(entry, tag)| (entry.1, *tag))
     }
 
     /// Returns `tag` and its ancestors.
     fn ancestors_of(&self, tag: Tag) -> impl Iterator<Item = Tag> {
-        let above = |tag: &Tag| self.names.iter().find(|(_, there)| *there == tag).map(|(place, _)| place.0);
+        let above =
+            |tag: &Tag| self.names.iter().find(|(_, existing)| *existing == tag).map(|(entry, _)| entry.0);
         std::iter::successors(Some(tag), above)
     }
 
     /// Returns whether `tag` is reachable by name.
-    fn has(&self, tag: Tag) -> bool {
+    fn is_reachable(&self, tag: Tag) -> bool {
         self.ancestors_of(tag).last() == Some(TOP)
     }
 }

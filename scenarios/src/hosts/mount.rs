@@ -64,8 +64,8 @@ pub(super) async fn feature_level(client: &ClientHandle) -> u32 {
     }
 }
 
-fn unexpected<T>(what: impl std::fmt::Debug) -> T {
-    panic!("a mount received the unexpected response {what:?}")
+fn unexpected<T>(response: impl std::fmt::Debug) -> T {
+    panic!("a mount received the unexpected response {response:?}")
 }
 
 impl Mount {
@@ -135,8 +135,8 @@ impl Mount {
 
     /// Returns the attributes to give the kernel for a file, after invalidating the cached pages that
     /// contradict them.
-    fn tell(&mut self, number: u64, seen: Known, is_strict: bool) -> Known {
-        let known = self.with_written(number, seen);
+    fn attributes_for_kernel(&mut self, number: u64, fetched: Known, is_strict: bool) -> Known {
+        let known = self.with_written(number, fetched);
         let pages = self.pages.entry(number).or_default();
         let is_open = self.nodes.handles(number) > 0;
         if let Some(cached) = self.nodes.cached(number)
@@ -147,7 +147,7 @@ impl Mount {
             pages.drop_from(from);
             cached.dropped(from, known.version());
         }
-        pages.told(known.length);
+        pages.set_size(known.length);
         known
     }
 
@@ -164,15 +164,15 @@ impl Mount {
         }
     }
 
-    fn found(&mut self, entry: Name, status: FileStatus) -> FileStatus {
-        let seen = self.nodes.found(status.node.0, entry.directory, entry.name, known(&status));
-        self.tell(status.node.0, seen, false);
+    fn on_found(&mut self, entry: Name, status: FileStatus) -> FileStatus {
+        let fetched = self.nodes.found(status.node.0, entry.directory, entry.name, known(&status));
+        self.attributes_for_kernel(status.node.0, fetched, false);
         status
     }
 
     pub(super) async fn find(&mut self, entry: Name) -> Answer<FileStatus> {
         match self.status(MasterRequest::Stat { path: self.child(entry)? }).await {
-            Ok(status) => Ok(self.found(entry, status)),
+            Ok(status) => Ok(self.on_found(entry, status)),
             Err(error) => {
                 if matches!(error, ClientError::Master(MasterError::NotFound(_))) {
                     self.nodes.vanished(entry.directory, entry.name);
@@ -191,7 +191,7 @@ impl Mount {
         let path = path + if is_directory { "/" } else { "" };
         let (kind, target, options) = (FileKind::Regular, String::new(), StorageOptions::default());
         let status = self.status(MasterRequest::MakeNode { path, mode, kind, target, options }).await?;
-        Ok(self.found(entry, status))
+        Ok(self.on_found(entry, status))
     }
 
     /// Returns whether a name refers to a file that is open on this host.
@@ -242,11 +242,11 @@ impl Mount {
 
     /// Fetches a whole directory, in pages of `limit` names.
     pub(super) async fn list(&mut self, number: u64, limit: u32) -> Answer<Vec<FileStatus>> {
-        let (mut listing, mut all) = (Listing::default(), Vec::new());
+        let (mut listing, mut statuses) = (Listing::default(), Vec::new());
         loop {
-            match listing.at(all.len() as u64) {
-                Step::End => return Ok(all),
-                Step::Entries(entries) => all.extend(entries.iter().map(|(_, status)| status.clone())),
+            match listing.at(statuses.len() as u64) {
+                Step::End => return Ok(statuses),
+                Step::Entries(entries) => statuses.extend(entries.iter().map(|(_, status)| status.clone())),
                 Step::Expired => unreachable!("this listing never seeks back"),
                 Step::Ask(after) => {
                     let path = self.naming.directory(&self.nodes, number).unwrap_or_default();
@@ -261,9 +261,9 @@ impl Mount {
 
     /// Gives the kernel a directory entry that was fetched earlier. Returns the attributes that it receives.
     pub(super) fn listed(&mut self, directory: u64, status: &FileStatus) -> Known {
-        let told = self.tell(status.node.0, known(status), false);
+        let attributes = self.attributes_for_kernel(status.node.0, known(status), false);
         self.nodes.met(status.node.0, directory, &status.path, known(status));
-        told
+        attributes
     }
 
     /// Looks up a file that the kernel knows from a listing.
@@ -274,10 +274,10 @@ impl Mount {
     }
 
     /// Implements `fstat` or, with `is_strict`, the revalidation on open and lock.
-    pub(super) async fn look(&mut self, number: u64, is_strict: bool) -> Answer<Known> {
+    pub(super) async fn refresh_attributes(&mut self, number: u64, is_strict: bool) -> Answer<Known> {
         let status = self.status(MasterRequest::StatFile { file: self.naming.file(number) }).await?;
-        let seen = self.nodes.seen(number, known(&status));
-        Ok(self.tell(number, seen, is_strict))
+        let fetched = self.nodes.seen(number, known(&status));
+        Ok(self.attributes_for_kernel(number, fetched, is_strict))
     }
 
     pub(super) async fn touch(&mut self, number: u64, at: UnixNs) -> Answer<()> {
@@ -290,8 +290,8 @@ impl Mount {
             false => MasterRequest::SetAttributesNs { file, mode, owner, group, modified: at },
         };
         let status = self.status(request).await?;
-        let seen = self.nodes.seen(number, known(&status));
-        self.tell(number, seen, false);
+        let fetched = self.nodes.seen(number, known(&status));
+        self.attributes_for_kernel(number, fetched, false);
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ const MISMATCH_CONTEXT_BYTES: usize = 4;
 struct Event {
     host: usize,
     call: Call,
-    heard: Option<CallResult>,
+    result: Option<CallResult>,
     /// Whether a sync has confirmed the change as durable.
     is_synced: bool,
 }
@@ -29,7 +29,7 @@ struct Event {
 struct World {
     tree: Tree,
     /// Changes with an unknown outcome that have not taken effect in this world.
-    lacks: BTreeSet<usize>,
+    unapplied: BTreeSet<usize>,
     /// For each window, the changes that are still in its host's queue, oldest first.
     queued: BTreeMap<usize, VecDeque<usize>>,
 }
@@ -81,13 +81,13 @@ impl Default for TreeOracle {
 impl TreeOracle {
     /// Returns whether the limit of changes with an unknown outcome has been reached.
     pub(super) fn has_too_many_unknowns(&self) -> bool {
-        self.events.iter().filter(|event| event.heard.is_none() && event.call.is_change()).count()
+        self.events.iter().filter(|event| event.result.is_none() && event.call.is_change()).count()
             >= MAX_UNKNOWN
     }
 
     /// Whether no change can arrive late.
     pub(super) fn is_certain(&self) -> bool {
-        self.worlds.iter().all(|world| world.lacks.is_empty())
+        self.worlds.iter().all(|world| world.unapplied.is_empty())
     }
 
     /// The number of the next call.
@@ -97,17 +97,17 @@ impl TreeOracle {
 
     /// Records a call and its result. `is_unsent` means that its host has changes that may not be in the log
     /// yet.
-    pub(super) fn learn(
+    pub(super) fn record_call(
         &mut self,
         host: usize,
         call: Call,
-        heard: Option<CallResult>,
+        result: Option<CallResult>,
         is_unsent: bool,
     ) -> Result<(), String> {
         let number = self.next();
-        self.events.push(Event { host, call, heard, is_synced: false });
+        self.events.push(Event { host, call, result, is_synced: false });
         let worlds = std::mem::take(&mut self.worlds);
-        match self.step(worlds, number, None) {
+        match self.apply_call(worlds, number, None) {
             Ok(worlds) => self.worlds = worlds,
             Err(text) => self.recompute(number).map_err(|_| text)?,
         }
@@ -127,7 +127,7 @@ impl TreeOracle {
     }
 
     /// Records that a host's queue is empty: it has sent everything or, with `is_lost`, discarded the rest.
-    pub(super) fn settled(&mut self, host: usize, is_lost: bool) -> Result<(), String> {
+    pub(super) fn on_queue_empty(&mut self, host: usize, is_lost: bool) -> Result<(), String> {
         let end = self.next();
         let Some(window) = self.open_window(host) else { return Ok(()) };
         window.calls.end = end;
@@ -139,16 +139,16 @@ impl TreeOracle {
     }
 
     /// The master has committed queued changes of a host whose delegation it revoked during the call `revoked_at`.
-    pub(super) fn replayed(&mut self, host: usize, revoked_at: usize) {
+    pub(super) fn on_replay(&mut self, host: usize, revoked_at: usize) {
         let now = self.next();
-        let is_its = |window: &&mut Window| window.host == host && window.calls.start <= revoked_at;
-        if let Some(window) = self.windows.iter_mut().rfind(is_its) {
+        let is_match = |window: &&mut Window| window.host == host && window.calls.start <= revoked_at;
+        if let Some(window) = self.windows.iter_mut().rfind(is_match) {
             window.replays.insert(now);
         }
     }
 
     /// Records that a sync has confirmed these changes as durable.
-    pub(super) fn synced(&mut self, changes: &[usize]) -> Result<(), String> {
+    pub(super) fn on_synced(&mut self, changes: &[usize]) -> Result<(), String> {
         changes.iter().for_each(|change| self.events[*change].is_synced = true);
         let may_be_lost = |change: &usize| {
             self.windows.iter().any(|window| window.is_lost && window.calls.contains(change))
@@ -165,22 +165,22 @@ impl TreeOracle {
     fn recompute(&mut self, now: usize) -> Result<(), String> {
         let first = BTreeSet::from([World::default()]);
         self.worlds =
-            (0..self.next()).try_fold(first, |worlds, number| self.step(worlds, number, Some(now)))?;
+            (0..self.next()).try_fold(first, |worlds, number| self.apply_call(worlds, number, Some(now)))?;
         self.is_ahead = self.windows.iter().any(Window::is_open);
-        match self.before(self.worlds.clone(), self.next()).is_empty() {
+        match self.with_late_changes(self.worlds.clone(), self.next()).is_empty() {
             true => Err("changes that another host did not see were never replayed".to_owned()),
             false => Ok(()),
         }
     }
 
     /// The worlds after a call. Only calls before `delays_until` may be the first that stays in a queue.
-    fn step(
+    fn apply_call(
         &self,
         worlds: BTreeSet<World>,
         number: usize,
         delays_until: Option<usize>,
     ) -> Result<BTreeSet<World>, String> {
-        let Event { host, call, heard, .. } = &self.events[number];
+        let Event { host, call, result, .. } = &self.events[number];
         let window =
             self.windows.iter().rposition(|window| window.host == *host && window.calls.contains(&number));
         let may_delay = |window: &usize| {
@@ -189,15 +189,15 @@ impl TreeOracle {
             is_disturbed && delays_until.is_some_and(|until| number < until)
         };
         let (mut after, mut expected) = (BTreeSet::new(), None);
-        for mut world in self.before(worlds, number) {
-            let Some(heard) = heard else {
+        for mut world in self.with_late_changes(worlds, number) {
+            let Some(result) = result else {
                 if call.is_change() {
-                    world.lacks.insert(number);
+                    world.unapplied.insert(number);
                 }
                 after.insert(world);
                 continue;
             };
-            let is_queued = call.is_change() && *heard == CallResult::Done;
+            let is_queued = call.is_change() && *result == CallResult::Done;
             // The host answers from its memory, which is ahead of this world.
             if let Some(queue) = window.and_then(|window| world.queued.get_mut(&window)) {
                 if is_queued {
@@ -211,37 +211,37 @@ impl TreeOracle {
                 behind.queued.insert(window, VecDeque::from([number]));
                 after.insert(behind);
             }
-            match world.tree.accept_result(call, heard) {
+            match world.tree.accept_result(call, result) {
                 Ok(()) => drop(after.insert(world)),
-                Err(right) => expected = Some(right),
+                Err(expected_result) => expected = Some(expected_result),
             }
         }
         match after.is_empty() {
             true => Err(format!(
                 "{} returned {}",
                 brief(call),
-                describe_mismatch(heard.as_ref(), expected.as_ref())
+                describe_mismatch(result.as_ref(), expected.as_ref())
             )),
             false => Ok(after),
         }
     }
 
     /// The worlds that a call may find: these, and those that they become when changes arrive late.
-    fn before(&self, mut worlds: BTreeSet<World>, number: usize) -> BTreeSet<World> {
-        let is_pending = |world: &&World| !world.lacks.is_empty() || !world.queued.is_empty();
-        let mut due: Vec<World> = worlds.iter().filter(is_pending).cloned().collect();
-        while let Some(before) = due.pop() {
-            let late = before.lacks.iter().map(|late| {
+    fn with_late_changes(&self, mut worlds: BTreeSet<World>, number: usize) -> BTreeSet<World> {
+        let is_pending = |world: &&World| !world.unapplied.is_empty() || !world.queued.is_empty();
+        let mut pending: Vec<World> = worlds.iter().filter(is_pending).cloned().collect();
+        while let Some(before) = pending.pop() {
+            let late = before.unapplied.iter().map(|late| {
                 let mut world = before.clone();
                 world.tree.apply(&self.events[*late].call);
-                world.lacks.remove(late);
+                world.unapplied.remove(late);
                 world
             });
             let replayed =
                 before.queued.keys().filter_map(|window| self.replay_next(&before, *window, number));
             for world in late.chain(replayed) {
                 if worlds.insert(world.clone()) {
-                    due.push(world);
+                    pending.push(world);
                 }
             }
         }
@@ -263,7 +263,7 @@ impl TreeOracle {
         let target = world.tree.target(call);
         let is_conflict = |other: &Event| {
             other.host != *host
-                && other.heard == Some(CallResult::Done)
+                && other.result == Some(CallResult::Done)
                 && target.is_some()
                 && other.call.changed() == target
         };
@@ -301,8 +301,8 @@ fn describe_mismatch(actual: Option<&CallResult>, expected: Option<&CallResult>)
     )
 }
 
-fn brief(what: &impl std::fmt::Debug) -> String {
-    let mut text = format!("{what:?}");
+fn brief(value: &impl std::fmt::Debug) -> String {
+    let mut text = format!("{value:?}");
     text.truncate(text.floor_char_boundary(300));
     text
 }
@@ -314,28 +314,30 @@ mod tests {
 
     /// Host 0 has created `a` and `b` in its queue, and host 1 has seen neither.
     fn revoked() -> TreeOracle {
-        let mut judge = TreeOracle::default();
+        let mut oracle = TreeOracle::default();
         for (name, tag) in [("a", 1), ("b", 2)] {
-            judge.learn(0, Call::Make((TOP, name), Tag::File(tag)), Some(CallResult::Done), true).unwrap();
+            oracle
+                .record_call(0, Call::Make((TOP, name), Tag::File(tag)), Some(CallResult::Done), true)
+                .unwrap();
         }
-        sees(&mut judge, &[]).unwrap();
-        judge
+        expect_listing(&mut oracle, &[]).unwrap();
+        oracle
     }
 
-    fn sees(judge: &mut TreeOracle, names: &[(&str, u16)]) -> Result<(), String> {
+    fn expect_listing(oracle: &mut TreeOracle, names: &[(&str, u16)]) -> Result<(), String> {
         let names = names.iter().map(|(name, tag)| ((*name).to_owned(), Tag::File(*tag))).collect();
-        judge.learn(1, Call::List(TOP), Some(CallResult::Names(names)), false)
+        oracle.record_call(1, Call::List(TOP), Some(CallResult::Names(names)), false)
     }
 
     #[test]
     fn a_replay_must_keep_the_order_and_may_stop_only_after_a_loss() {
         let replayed = |is_lost, names: &[(&str, u16)]| {
-            let mut judge = revoked();
-            judge.replayed(0, 2);
-            judge
-                .settled(0, is_lost)
-                .and_then(|()| sees(&mut judge, names))
-                .and_then(|()| sees(&mut judge, names))
+            let mut oracle = revoked();
+            oracle.on_replay(0, 2);
+            oracle
+                .on_queue_empty(0, is_lost)
+                .and_then(|()| expect_listing(&mut oracle, names))
+                .and_then(|()| expect_listing(&mut oracle, names))
                 .is_ok()
         };
         assert!(replayed(false, &[("a", 1), ("b", 2)]) && replayed(true, &[("a", 1)]));
@@ -345,7 +347,7 @@ mod tests {
 
     #[test]
     fn queued_changes_may_be_hidden_from_other_hosts_only_by_a_revocation() {
-        assert!(revoked().settled(0, false).is_err());
+        assert!(revoked().on_queue_empty(0, false).is_err());
     }
 
     #[test]

@@ -10,21 +10,21 @@ pub(super) struct Pages {
     pub(super) size: u64,
     /// Whole pages from the start of the file. The last one is padded with zeros.
     bytes: Vec<u8>,
-    is_doomed: bool,
+    is_invalidation_due: bool,
 }
 
 impl Pages {
-    pub(super) fn told(&mut self, size: u64) {
+    pub(super) fn set_size(&mut self, size: u64) {
         if size < self.size {
             self.drop_from(0);
         }
-        self.is_doomed |= size != self.size;
+        self.is_invalidation_due |= size != self.size;
         self.size = size;
     }
 
     /// Completes a deferred invalidation.
     pub(super) fn catch_up(&mut self) {
-        if std::mem::take(&mut self.is_doomed) {
+        if std::mem::take(&mut self.is_invalidation_due) {
             self.drop_from(0);
         }
     }
@@ -34,7 +34,7 @@ impl Pages {
     }
 
     pub(super) fn written(&mut self, offset: u64, bytes: &[u8]) {
-        self.bytes.iter_mut().skip(offset as usize).zip(bytes).for_each(|(kept, new)| *kept = *new);
+        self.bytes.iter_mut().skip(offset as usize).zip(bytes).for_each(|(cached, new)| *cached = *new);
         self.size = self.size.max(offset + bytes.len() as u64);
     }
 

@@ -20,7 +20,7 @@ use super::delegations::Changes;
 use super::model::{Call, CallResult, TOP, Tag, Write};
 use super::mount::{Mount, Name};
 use super::quotas::is_over_quota;
-use super::{Hosts, heard};
+use super::{Hosts, to_call_result};
 use crate::workload::perform::Answer;
 
 /// Only a few names, so that hosts collide.
@@ -91,7 +91,7 @@ pub(super) struct Host {
     directories: Vec<Node>,
     handles: Vec<Handle>,
     /// Writes that have not been sent.
-    held: BTreeMap<Tag, Vec<Write>>,
+    unsent_writes: BTreeMap<Tag, Vec<Write>>,
     /// Files that no other host has changed since they were opened or locked here.
     fresh: BTreeSet<Tag>,
     /// A directory that has been opened and will be read later.
@@ -100,8 +100,8 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new(mount: Mount) -> Host {
-        let (away_until, changes, directories, handles, held, fresh, listing) = Default::default();
-        Host { mount, away_until, changes, directories, handles, held, fresh, listing }
+        let (away_until, changes, directories, handles, unsent_writes, fresh, listing) = Default::default();
+        Host { mount, away_until, changes, directories, handles, unsent_writes, fresh, listing }
     }
 
     pub(super) fn changed_everywhere(&mut self) {
@@ -149,8 +149,8 @@ impl Hosts {
         }
     }
 
-    fn held(&self, host: usize, file: Tag) -> Vec<Write> {
-        self.hosts[host].held.get(&file).cloned().unwrap_or_default()
+    fn unsent_writes(&self, host: usize, file: Tag) -> Vec<Write> {
+        self.hosts[host].unsent_writes.get(&file).cloned().unwrap_or_default()
     }
 
     fn is_fresh(&self, host: usize, file: Tag) -> bool {
@@ -163,13 +163,15 @@ impl Hosts {
         match self.rng.below(20) {
             0..=5 => self.write(host, handle).await.map(drop),
             6..=9 => self.read(host, handle).await,
-            10 => self.look(host, handle, false).await.map(drop),
-            11 => self.send(host, handle.node()).await.map(drop),
-            12 if self.send(host, handle.node()).await? => self.sync(host, handle.target(), tag).await,
-            13 if !is_log(tag) && self.send_all(host).await? => {
+            10 => self.check_attributes(host, handle, false).await.map(drop),
+            11 => self.flush(host, handle.node()).await.map(drop),
+            12 if self.flush(host, handle.node()).await? => self.sync(host, handle.target(), tag).await,
+            13 if !is_log(tag) && self.flush_all(host).await? => {
                 let length = [0, self.rng.below(300)][self.rng.below(2) as usize];
-                let done = self.hosts[host].mount.resize(handle.target(), length, now).await;
-                self.changed(host, handle.node(), Call::Resize(tag, length, now), done).await.map(drop)
+                let outcome = self.hosts[host].mount.resize(handle.target(), length, now).await;
+                self.record_change(host, handle.node(), Call::Resize(tag, length, now), outcome)
+                    .await
+                    .map(drop)
             }
             14 => self.touch(host, handle).await,
             12 | 13 => Ok(()),
@@ -181,37 +183,37 @@ impl Hosts {
 
     async fn touch(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let now = self.hosts[host].mount.wall();
-        if !self.send(host, handle.node()).await? {
+        if !self.flush(host, handle.node()).await? {
             return Ok(());
         }
         // Shortly before now, or around 1970.
         let base = if self.rng.chance(1, 2) { now.as_nanos() } else { 20_000_000_000 };
         let at = self.hosts[host].mount.storable(base - i128::from(self.rng.below(100_000_000_000)));
-        let done = self.hosts[host].mount.touch(handle.number, at).await;
-        self.learn(host, Call::Touch(handle.tag, at), heard(&done, |()| CallResult::Done))
+        let outcome = self.hosts[host].mount.touch(handle.number, at).await;
+        self.record_call(host, Call::Touch(handle.tag, at), to_call_result(&outcome, |()| CallResult::Done))
     }
 
     /// Returns whether the file is still usable.
     async fn write(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
         let tag = handle.tag;
-        let place = (!is_log(tag)).then(|| [0, 0, self.rng.below(300)][self.rng.below(3) as usize]);
+        let offset = (!is_log(tag)).then(|| [0, 0, self.rng.below(300)][self.rng.below(3) as usize]);
         let bytes = vec![1 + self.rng.below(255) as u8; 1 + self.rng.below(100) as usize];
-        let write = (place, bytes, self.hosts[host].mount.wall());
+        let write = (offset, bytes, self.hosts[host].mount.wall());
         if self.hosts[host].mount.try_write(handle.target(), &write) {
-            self.hosts[host].held.entry(tag).or_default().push(write);
+            self.hosts[host].unsent_writes.entry(tag).or_default().push(write);
             return Ok(true);
         }
-        if !self.send_all(host).await? || self.hosts[host].mount.is_stale(handle.target()) {
+        if !self.flush_all(host).await? || self.hosts[host].mount.is_stale(handle.target()) {
             return Ok(false);
         }
         let sent = self.hosts[host].mount.write_through(handle.target(), &write).await;
-        self.changed(host, handle.node(), Call::Store(tag, vec![write]), sent.map(drop)).await
+        self.record_change(host, handle.node(), Call::Store(tag, vec![write]), sent.map(drop)).await
     }
 
     /// Sends all buffers of a host, before a call that may make the mount do so. Returns whether that succeeded.
-    async fn send_all(&mut self, host: usize) -> Result<bool, String> {
+    async fn flush_all(&mut self, host: usize) -> Result<bool, String> {
         for handle in self.hosts[host].handles.clone() {
-            if !self.send(host, handle.node()).await? {
+            if !self.flush(host, handle.node()).await? {
                 return Ok(false);
             }
         }
@@ -222,40 +224,49 @@ impl Hosts {
     pub(super) async fn write_on(&mut self, host: usize, file: Tag) -> Result<bool, String> {
         let handle = self.hosts[host].handles.iter().copied().find(|handle| handle.tag == file);
         let Some(handle) = handle else { return Ok(false) };
-        Ok(self.write(host, handle).await? && self.send(host, handle.node()).await?)
+        Ok(self.write(host, handle).await? && self.flush(host, handle.node()).await?)
     }
 
     /// Fetches and checks a file's attributes. Returns whether the request succeeded.
-    async fn look(&mut self, host: usize, handle: Handle, is_strict: bool) -> Result<bool, String> {
-        let told = self.hosts[host].mount.look(handle.number, is_strict).await;
-        let call = Call::Look(handle.tag, self.held(host, handle.tag));
-        self.learn(
+    async fn check_attributes(
+        &mut self,
+        host: usize,
+        handle: Handle,
+        is_strict: bool,
+    ) -> Result<bool, String> {
+        let attributes = self.hosts[host].mount.refresh_attributes(handle.number, is_strict).await;
+        let call = Call::Look(handle.tag, self.unsent_writes(host, handle.tag));
+        self.record_call(
             host,
             call,
-            heard(&told, |told| CallResult::Attributes(told.length, Some(told.modified))),
+            to_call_result(&attributes, |attributes| {
+                CallResult::Attributes(attributes.length, Some(attributes.modified))
+            }),
         )?;
-        Ok(told.is_ok())
+        Ok(attributes.is_ok())
     }
 
     /// Reads a file. A log must show everything that `fstat` reports. Other files are guaranteed only as of
     /// their opening.
     async fn read(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let tag = handle.tag;
-        if is_log(tag) && !(self.send(host, handle.node()).await? && self.look(host, handle, false).await?) {
+        if is_log(tag)
+            && !(self.flush(host, handle.node()).await? && self.check_attributes(host, handle, false).await?)
+        {
             return Ok(());
         }
         let read = self.hosts[host].mount.read(handle.target()).await;
         if self.is_fresh(host, tag) || is_log(tag) && !self.unsettled.contains(&tag) {
-            let call = Call::Read(tag, self.held(host, tag));
-            self.learn(host, call, heard(&read, |bytes| CallResult::Bytes(bytes.clone())))?;
+            let call = Call::Read(tag, self.unsent_writes(host, tag));
+            self.record_call(host, call, to_call_result(&read, |bytes| CallResult::Bytes(bytes.clone())))?;
         }
         Ok(())
     }
 
     /// Sends a file's buffered writes. Returns whether the file is still usable.
-    async fn send(&mut self, host: usize, node: Node) -> Result<bool, String> {
+    async fn flush(&mut self, host: usize, node: Node) -> Result<bool, String> {
         let tag = node.tag;
-        let Some(writes) = self.hosts[host].held.remove(&tag) else { return Ok(true) };
+        let Some(writes) = self.hosts[host].unsent_writes.remove(&tag) else { return Ok(true) };
         let mount = &self.hosts[host].mount;
         let partial = self.hosts[host].mount.partial_batches();
         let sent = mount.call(FileId(node.number).into(), FileCall::Flush).await;
@@ -263,40 +274,40 @@ impl Hosts {
         if sent.is_err() && mount.partial_batches() > partial {
             self.torn.insert(tag);
         }
-        self.changed(host, node, Call::Store(tag, writes), sent.map(drop)).await
+        self.record_change(host, node, Call::Store(tag, writes), sent.map(drop)).await
     }
 
     /// Records a change of a file's contents. On an error, the host's programs close the file.
-    async fn changed(
+    async fn record_change(
         &mut self,
         host: usize,
         node: Node,
         call: Call,
-        done: Answer<()>,
+        outcome: Answer<()>,
     ) -> Result<bool, String> {
         let tag = node.tag;
-        let is_here =
+        let is_on_host =
             |claim: &&Claim| self.hosts[host].handles.iter().any(|handle| handle.id == claim.handle);
-        if done.is_ok()
-            && self.claims.iter().filter(is_here).any(|claim| claim.file == tag && claim.is_taken_over)
+        if outcome.is_ok()
+            && self.claims.iter().filter(is_on_host).any(|claim| claim.file == tag && claim.is_taken_over)
         {
             return Err(format!("{tag:?} was changed under a lock that another host has acquired since"));
         }
         // A quota rejects each edit by itself, so the earlier ones of this call may have been applied.
-        if done.as_ref().is_err_and(is_over_quota) {
+        if outcome.as_ref().is_err_and(is_over_quota) {
             self.torn.insert(tag);
         }
         // A write that is rejected because its locks have expired changes nothing.
-        if !matches!(done, Err(ClientError::Master(MasterError::Taken { .. }))) {
-            if done.is_ok() && !self.torn.contains(&tag) {
+        if !matches!(outcome, Err(ClientError::Master(MasterError::Taken { .. }))) {
+            if outcome.is_ok() && !self.torn.contains(&tag) {
                 self.note_change(host, tag);
             }
-            self.learn(host, call, heard(&done, |()| CallResult::Done))?;
+            self.record_call(host, call, to_call_result(&outcome, |()| CallResult::Done))?;
         }
-        if done.is_err() {
+        if outcome.is_err() {
             self.abandon(host, &[node.number]).await;
         }
-        Ok(done.is_ok())
+        Ok(outcome.is_ok())
     }
 
     /// Closes the files that have lost their locks or their delegation.
@@ -313,26 +324,26 @@ impl Hosts {
         handles.retain(|handle| numbers.contains(&handle.number));
         numbers.iter().for_each(|number| self.hosts[host].mount.stop_file(*number));
         for handle in handles {
-            self.hosts[host].held.remove(&handle.tag);
+            self.hosts[host].unsent_writes.remove(&handle.tag);
             self.release(host, handle, false).await;
         }
     }
 
     async fn close(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        if self.send(host, handle.node()).await? {
+        if self.flush(host, handle.node()).await? {
             self.release(host, handle, true).await;
         }
         Ok(())
     }
 
-    /// Releases a handle. `is_sound` means that the mount still has its locks, so they are released with the
+    /// Releases a handle. `has_locks` means that the mount still has its locks, so they are released with the
     /// handle.
-    async fn release(&mut self, host: usize, handle: Handle, is_sound: bool) {
+    async fn release(&mut self, host: usize, handle: Handle, has_locks: bool) {
         self.hosts[host].handles.retain(|other| other.id != handle.id);
         let mount = &mut self.hosts[host].mount;
-        let is_sound = is_sound && !mount.is_stale(handle.target());
+        let has_locks = has_locks && !mount.is_stale(handle.target());
         let is_freed = mount.release(handle.target()).await.is_ok();
-        self.release_claim(handle, is_freed && is_sound);
+        self.release_claim(handle, is_freed && has_locks);
         if self.hosts[host].handles.iter().all(|other| other.tag != handle.tag) {
             self.hosts[host].changes.closed(handle.tag);
         }

@@ -75,12 +75,12 @@ async fn lose_replies(cluster: Cluster, hosts: Vec<String>, until: Time) {
     let mut rng = cluster.world.rng("lost replies of hosts");
     loop {
         let pause = Span::from_ms(rng.between(100, 2_000));
-        let lasts = Span::from_ms(rng.below(MAX_STALL_MS));
-        let Some(host) = rng.pick(&hosts).filter(|_| world.now() + pause + lasts < until) else { return };
+        let duration = Span::from_ms(rng.below(MAX_STALL_MS));
+        let Some(host) = rng.pick(&hosts).filter(|_| world.now() + pause + duration < until) else { return };
         world.sleep(pause).await;
         let masters = cluster.masters();
         masters.iter().for_each(|master| world.stall(master, host));
-        world.sleep(lasts).await;
+        world.sleep(duration).await;
         for master in &masters {
             world.reset_connections(master, host);
             world.end_stall(master, host);

@@ -16,10 +16,10 @@ use crate::cluster::{Cluster, lock};
 use crate::violation::Violations;
 
 #[derive(Clone, Default)]
-pub(super) struct Revocations(Arc<Mutex<Seen>>);
+pub(super) struct Revocations(Arc<Mutex<State>>);
 
 #[derive(Default)]
-struct Seen {
+struct State {
     holders: BTreeMap<FileId, Holder>,
     /// Holders whose mounts know of them. A mount that missed the master's response never renews its holder.
     renewed: BTreeSet<FileId>,
@@ -27,7 +27,7 @@ struct Seen {
     returned: BTreeSet<FileId>,
     /// For each host, until when it was last dead, frozen or cut off.
     faulty_until: BTreeMap<String, Time>,
-    /// The number of the judge's next call.
+    /// The number of the oracle's next call.
     call: usize,
     /// Hosts that have replayed changes since the last call of `take_replays`, and the calls during which
     /// they were revoked.
@@ -55,10 +55,10 @@ impl Revocations {
     /// `is_calm`: the plan has no faults besides those of the hosts.
     pub(super) fn watch(cluster: &Cluster, violations: &Violations, is_calm: bool) -> Revocations {
         let revocations = Revocations::default();
-        let seen = revocations.0.clone();
-        let found = violations.clone();
+        let state_handle = revocations.0.clone();
+        let violations_handle = violations.clone();
         cluster.world.observe_master(move |now, master| {
-            let Seen { holders, renewed, faulty_until, call, replays, .. } = &mut *lock(&seen);
+            let State { holders, renewed, faulty_until, call, replays, .. } = &mut *lock(&state_handle);
             for status in master.catalog().holders() {
                 let new = || Holder {
                     host: status.host.to_owned(),
@@ -72,7 +72,7 @@ impl Revocations {
                     holder.revoked_at = Some(*call);
                     let is_healthy = faulty_until.get(&holder.host).is_none_or(|until| *until < holder.since);
                     if is_calm && is_healthy && renewed.contains(&status.holder) {
-                        found.add(
+                        violations_handle.add(
                             super::NAME,
                             format!(
                                 "the master revoked the delegation of {}, which was healthy",
@@ -87,27 +87,28 @@ impl Revocations {
                 }
             }
         });
-        let seen = revocations.0.clone();
-        let found = violations.clone();
+        let state_handle = revocations.0.clone();
+        let violations_handle = violations.clone();
         cluster.world.observe_messages(move |_, _, to, message| match message {
             Message::MasterRequest { body: MasterRequest::Renew { holder }, .. } => {
-                lock(&seen).renewed.insert(*holder);
+                lock(&state_handle).renewed.insert(*holder);
             }
             Message::MasterRequest { body: MasterRequest::EndPack { pack }, .. } => {
-                lock(&seen).returned.insert(*pack);
+                lock(&state_handle).returned.insert(*pack);
             }
             // Only a revocation, or the end of the pack with its data, can make an acknowledged change fail. A quota never can.
             Message::MasterReply { result: Ok(MasterReply::Changed(changed)), .. } => {
                 let Some(refusal) =
-                    changed.refusal.as_ref().filter(|why| !matches!(why, MasterError::UploadGone(_)))
+                    changed.refusal.as_ref().filter(|reason| !matches!(reason, MasterError::UploadGone(_)))
                 else {
                     return;
                 };
-                let seen = lock(&seen);
+                let state = lock(&state_handle);
                 let is_revoked =
-                    seen.holders.values().any(|holder| holder.host == to && holder.revoked_at.is_some());
+                    state.holders.values().any(|holder| holder.host == to && holder.revoked_at.is_some());
                 if !is_revoked || refusal.reason() == Some(Reason::QuotaExceeded) {
-                    found.add(super::NAME, format!("an acknowledged change of {to} is rejected: {refusal}"));
+                    violations_handle
+                        .add(super::NAME, format!("an acknowledged change of {to} is rejected: {refusal}"));
                 }
             }
             _ => {}
@@ -119,8 +120,8 @@ impl Revocations {
     /// Checks that a holder ends only at a client's request, or with an accepted backup. No run reaches the
     /// other two causes: a day of silence, and thousands of revoked directories.
     fn watch_ends(&self, cluster: &Cluster, violations: &Violations) {
-        let seen = self.0.clone();
-        let found = violations.clone();
+        let state_handle = self.0.clone();
+        let violations_handle = violations.clone();
         let mut masters: BTreeMap<String, Listed> = BTreeMap::new();
         cluster.world.observe::<Master>(move |_, name, master| {
             let catalog = master.catalog();
@@ -132,13 +133,13 @@ impl Revocations {
             let history = master.is_ready().then(|| (catalog.cluster(), catalog.adopted()));
             if history.is_some() && history == listed.history {
                 for id in listed.holders.iter().filter(|id| !catalog.is_holder(**id)) {
-                    let seen = lock(&seen);
-                    if let Some(Holder { host, may_replay: true, .. }) = seen.holders.get(id)
-                        && !seen.returned.contains(id)
+                    let state = lock(&state_handle);
+                    if let Some(Holder { host, may_replay: true, .. }) = state.holders.get(id)
+                        && !state.returned.contains(id)
                     {
                         let text =
                             format!("{name} ended the holder of {host}, which now cannot replay its queue");
-                        found.add(super::NAME, text);
+                        violations_handle.add(super::NAME, text);
                     }
                 }
             }
@@ -149,8 +150,8 @@ impl Revocations {
     }
 
     pub(super) fn note_fault(&self, host: &str, until: Time) {
-        let troubled = &mut lock(&self.0).faulty_until;
-        troubled.entry(host.to_owned()).and_modify(|known| *known = until.max(*known)).or_insert(until);
+        let faulty_until = &mut lock(&self.0).faulty_until;
+        faulty_until.entry(host.to_owned()).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }
 
     pub(super) fn note_call(&self, next: usize) {

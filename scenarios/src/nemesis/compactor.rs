@@ -39,7 +39,8 @@ pub(crate) fn follow(cluster: &Cluster, plan: &Plan) -> impl Future<Output = ()>
             let _ = clean(&client, dead_percent, u64::MAX, false).await;
         }));
     }
-    if plan.features().iter().any(|it| matches!(it, Feature::Compaction | Feature::NearlyFullDisks)) {
+    if plan.features().iter().any(|feature| matches!(feature, Feature::Compaction | Feature::NearlyFullDisks))
+    {
         tasks.push(cluster.world.spawn(run_in_background(cluster, Span::from_ms(plan.chaos_ms))));
     }
     async move {

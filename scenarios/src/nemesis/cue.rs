@@ -124,7 +124,7 @@ impl Cue {
     }
 
     /// Returns `Some` if the message matches the cue, with the chunk that it concerns, if any.
-    fn is(self, message: &Message) -> Option<Option<ChunkId>> {
+    fn match_message(self, message: &Message) -> Option<Option<ChunkId>> {
         match (self, message) {
             (
                 Cue::Open,
@@ -194,7 +194,7 @@ pub struct CueWatcher(Arc<Mutex<Waiting>>);
 #[derive(Debug, Default)]
 struct Waiting {
     next: u64,
-    all: BTreeMap<u64, Wait>,
+    waits: BTreeMap<u64, Wait>,
     /// The nodes that received each chunk's data from a writer.
     written: BTreeMap<ChunkId, BTreeSet<String>>,
     /// The chunk that each chunkserver was last told to seal.
@@ -207,42 +207,42 @@ struct Waiting {
 struct Wait {
     cue: Cue,
     at: Option<String>,
-    came: Option<CueHit>,
+    hit: Option<CueHit>,
     waker: Option<Waker>,
 }
 
 /// A registered wait, which is removed on drop.
-struct Ticket<'a>(&'a CueWatcher, u64);
+struct WaitGuard<'a>(&'a CueWatcher, u64);
 
-impl Drop for Ticket<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().all.remove(&self.1);
+        self.0.lock().waits.remove(&self.1);
     }
 }
 
 impl CueWatcher {
     /// Watches a world from now on.
     pub fn watch(world: &World) -> CueWatcher {
-        let hand = CueWatcher::default();
-        let seen = hand.clone();
+        let watcher = CueWatcher::default();
+        let watcher_handle = watcher.clone();
         world.observe_messages(move |_, from, to, message| {
-            let Waiting { all, written, sealed, runs, .. } = &mut *seen.lock();
+            let Waiting { waits, written, sealed, runs, .. } = &mut *watcher_handle.lock();
             let is_new_run = matches!(message, Message::ToServer(ToServer::HeartbeatAck { position: Some(at), .. })
                 if runs.insert((at.run, at.began)));
-            if let Some(Some(chunk)) = Cue::Data.is(message) {
+            if let Some(Some(chunk)) = Cue::Data.match_message(message) {
                 let nodes = written.entry(chunk).or_default();
                 if !nodes.contains(to) {
                     nodes.insert(to.to_owned());
                 }
             }
-            if let Some(Some(chunk)) = Cue::Seal.is(message) {
+            if let Some(Some(chunk)) = Cue::Seal.match_message(message) {
                 sealed.insert(to.to_owned(), chunk);
             }
-            for wait in all.values_mut().filter(|wait| wait.came.is_none()) {
-                let Some(chunk) = wait.cue.is(message) else { continue };
+            for wait in waits.values_mut().filter(|wait| wait.hit.is_none()) {
+                let Some(chunk) = wait.cue.match_message(message) else { continue };
                 let node = if matches!(wait.cue, Cue::Damage | Cue::Finish | Cue::NewRun) { from } else { to };
-                let here = wait.at.as_deref().is_none_or(|at| at == node);
-                let is_it = here
+                let is_at_node = wait.at.as_deref().is_none_or(|at| at == node);
+                let is_match = is_at_node
                     && match wait.cue {
                         Cue::CopyOver => chunk
                             .and_then(|chunk| written.get(&chunk))
@@ -251,31 +251,31 @@ impl CueWatcher {
                         Cue::NewRun => is_new_run,
                         _ => true,
                     };
-                if is_it {
-                    wait.came = Some((node.to_owned(), chunk));
+                if is_match {
+                    wait.hit = Some((node.to_owned(), chunk));
                     if let Some(waker) = wait.waker.take() {
                         waker.wake();
                     }
                 }
             }
         });
-        hand
+        watcher
     }
 
     /// Waits for a cue, at the node `at` if one is given.
     pub(crate) async fn wait(&self, cue: Cue, at: Option<String>) -> CueHit {
-        let ticket = {
+        let guard = {
             let mut waiting = self.lock();
             waiting.next += 1;
             let number = waiting.next;
-            waiting.all.insert(number, Wait { cue, at, came: None, waker: None });
-            Ticket(self, number)
+            waiting.waits.insert(number, Wait { cue, at, hit: None, waker: None });
+            WaitGuard(self, number)
         };
         poll_fn(|context| {
             let mut waiting = self.lock();
-            let Some(wait) = waiting.all.get_mut(&ticket.1) else { return Poll::Pending };
-            match wait.came.take() {
-                Some(came) => Poll::Ready(came),
+            let Some(wait) = waiting.waits.get_mut(&guard.1) else { return Poll::Pending };
+            match wait.hit.take() {
+                Some(hit) => Poll::Ready(hit),
                 None => {
                     wait.waker = Some(context.waker().clone());
                     Poll::Pending

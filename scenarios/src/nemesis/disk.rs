@@ -7,7 +7,7 @@ use super::{Fault, Undo, on_end};
 use crate::cluster::{self, Cluster};
 use crate::masters::is_master;
 
-pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let node = cluster.resolve(fault.target());
     let normal = normal(cluster, &node);
     let faults = match fault {

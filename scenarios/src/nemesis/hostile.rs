@@ -8,7 +8,7 @@ use cairn_core::time::Span;
 use super::{Fault, Undo, on_end, send_master_request};
 use crate::cluster::Cluster;
 
-pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let world = &cluster.world;
     match fault {
         Fault::Stall { target, other } | Fault::Zombie { target, other, .. } => {
@@ -16,12 +16,12 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
             let to = cluster.resolve(other);
             world.stall(&from, &to);
             if let Fault::Zombie { after_ms, .. } = *fault {
-                let later = world.clone();
+                let world_handle = world.clone();
                 let from = from.clone();
                 let to = to.clone();
                 world.spawn(async move {
-                    later.sleep(Span::from_ms(after_ms)).await;
-                    later.abandon_connections(&from, &to);
+                    world_handle.sleep(Span::from_ms(after_ms)).await;
+                    world_handle.abandon_connections(&from, &to);
                 });
             }
             return on_end(move |cluster| cluster.world.end_stall(&from, &to));
@@ -46,18 +46,20 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
                 cluster.injected.record("repeat-call");
             }
         }
-        Fault::Complaint { target } => complain(cluster, &cluster.resolve(target)),
+        Fault::Complaint { target } => report_bad_replica(cluster, &cluster.resolve(target)),
         _ => {}
     }
     None
 }
 
-fn complain(cluster: &Cluster, node: &str) {
-    let look = |machine: &Chunkserver| {
+fn report_bad_replica(cluster: &Cluster, node: &str) {
+    let scrubbed_replica = |machine: &Chunkserver| {
         let replica = machine.replica(machine.scrubbed().next()?)?;
         Some((machine.server(), replica.chunk, replica.version))
     };
-    let Some((server, chunk, version)) = cluster.world.inspect(node, look).flatten() else { return };
+    let Some((server, chunk, version)) = cluster.world.inspect(node, scrubbed_replica).flatten() else {
+        return;
+    };
     cluster.injected.record("complaint");
     send_master_request(cluster, MasterRequest::ReportBadReplica { chunk, version, server });
 }

@@ -31,7 +31,7 @@ use crate::cluster::Cluster;
 
 impl Fault {
     /// Injects the fault, and returns the action that ends it.
-    fn injection(&self, cluster: &Cluster) -> Undo {
+    fn inject(&self, cluster: &Cluster) -> Undo {
         if let Some(missing) = self.targets().into_iter().find(|target| cluster.find(target).is_none()) {
             cluster.world.note(format_args!("skipped: there is no {missing:?} now"));
             return None;
@@ -75,7 +75,7 @@ impl Fault {
             | Fault::Jump { .. }
             | Fault::SlowNode { .. }
             | Fault::CrashPoint { .. }
-            | Fault::Outage { .. } => process::injection(self, cluster),
+            | Fault::Outage { .. } => process::inject(self, cluster),
             // These run as separate tasks, on their own schedule.
             Fault::Snapshot
             | Fault::Locks
@@ -92,13 +92,13 @@ impl Fault {
             | Fault::KeepSnapshots { .. }
             | Fault::WrongTime { .. }
             | Fault::RemoveMaster
-            | Fault::Drain { .. } => operator::injection(self, cluster),
+            | Fault::Drain { .. } => operator::inject(self, cluster),
             Fault::Stall { .. }
             | Fault::Zombie { .. }
             | Fault::Replay { .. }
             | Fault::Intruder { .. }
             | Fault::RepeatCall { .. }
-            | Fault::Complaint { .. } => hostile::injection(self, cluster),
+            | Fault::Complaint { .. } => hostile::inject(self, cluster),
             Fault::Split { .. }
             | Fault::Isolate { .. }
             | Fault::Cut { .. }
@@ -107,7 +107,7 @@ impl Fault {
             | Fault::BadLink { .. }
             | Fault::Repeats { .. }
             | Fault::Omits { .. }
-            | Fault::Garble { .. } => network::injection(self, cluster),
+            | Fault::Garble { .. } => network::inject(self, cluster),
             Fault::Flip { .. }
             | Fault::BadSector { .. }
             | Fault::Misdirect { .. }
@@ -115,9 +115,9 @@ impl Fault {
             | Fault::LogRot
             | Fault::CheckpointRot
             | Fault::MasterRot { .. }
-            | Fault::Wipe { .. } => rot::injection(self, cluster),
+            | Fault::Wipe { .. } => rot::inject(self, cluster),
             Fault::OldDisks { .. } | Fault::GivenUp | Fault::BlankFounder | Fault::Busy { .. } => {
-                old::injection(self, cluster)
+                old::inject(self, cluster)
             }
             Fault::DiskErrors { .. }
             | Fault::VolumeAway { .. }
@@ -128,7 +128,7 @@ impl Fault {
             | Fault::StuckCopy { .. }
             | Fault::UnnamedCopy { .. }
             | Fault::StuckSync { .. }
-            | Fault::StuckList { .. } => disk::injection(self, cluster),
+            | Fault::StuckList { .. } => disk::inject(self, cluster),
         }
     }
 }

@@ -5,7 +5,7 @@ use runtime_sim::Link;
 use super::{Fault, Undo, on_end};
 use crate::cluster::Cluster;
 
-pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let (node, normal) = (cluster.resolve(fault.target()), cluster.link);
     let link = match *fault {
         Fault::Split { mask, one_way } => {
@@ -13,14 +13,14 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
             for (i, node) in cluster.node_names().into_iter().enumerate() {
                 if mask >> (i % 64) & 1 == 1 { a.push(node) } else { b.push(node) }
             }
-            return part(cluster, a, b, one_way);
+            return partition(cluster, a, b, one_way);
         }
         Fault::Isolate { .. } => {
             let others = cluster.node_names().into_iter().filter(|other| *other != node).collect();
-            return part(cluster, vec![node], others, false);
+            return partition(cluster, vec![node], others, false);
         }
         Fault::Cut { ref other, one_way, .. } => {
-            return part(cluster, vec![node], vec![cluster.resolve(other)], one_way);
+            return partition(cluster, vec![node], vec![cluster.resolve(other)], one_way);
         }
         Fault::BlockDataPort { .. } => {
             cluster.world.block_port(&node);
@@ -45,7 +45,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     on_end(move |cluster| set_links(cluster, &node, normal))
 }
 
-fn part(cluster: &Cluster, a: Vec<String>, b: Vec<String>, one_way: bool) -> Undo {
+fn partition(cluster: &Cluster, a: Vec<String>, b: Vec<String>, one_way: bool) -> Undo {
     if one_way {
         cluster.world.partition_one_way(&a, &b);
     } else {

@@ -11,7 +11,7 @@ use runtime_sim::NodeState;
 use super::{Fault, Undo, on_end, restart_on_end};
 use crate::checker::halts::ADOPTION_REFUSED;
 use crate::checker::health;
-use crate::checker::older_log::Copy;
+use crate::checker::older_log::DiskImage;
 use crate::cluster::{Cluster, MASTER};
 use crate::masters::finish_restore;
 
@@ -24,11 +24,11 @@ const ACCEPT_BACKUP_TIMEOUT: Span = Span::from_ms(12_000);
 /// If the other masters serve before the accepted master restarts, they overrule it within this time.
 const OVERRULE_TIMEOUT: Span = Span::from_ms(4_000);
 
-pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::OldDisks { masters, servers, late_ms } => {
             let copies = |names: Vec<String>| -> Disks {
-                names.into_iter().map(|name| (name.clone(), Copy::of_master(cluster, &name))).collect()
+                names.into_iter().map(|name| (name.clone(), DiskImage::of_master(cluster, &name))).collect()
             };
             let half = cluster.server_count() / 2;
             let servers = cluster.server_names().into_iter().take(if *servers { half } else { 0 }).collect();
@@ -55,7 +55,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
 }
 
 /// Earlier copies of some nodes' disks.
-type Disks = Vec<(String, Copy)>;
+type Disks = Vec<(String, DiskImage)>;
 
 /// Rolls back the disks of `count` masters and of `servers`. A minority of masters is rolled back while the
 /// others keep running. Otherwise all masters go down at once, and one with the complete log keeps its disk.
@@ -63,29 +63,29 @@ fn roll_back_disks(cluster: &Cluster, mut masters: Disks, count: usize, servers:
     let world = &cluster.world;
     let mut rng = world.rng(&format!("old disks at {}", world.now().0));
     // The continuous checkers report any violation that this finds.
-    let _ = cluster.decided.learn(cluster);
+    let _ = cluster.committed_log.update(cluster);
     if !servers.is_empty() {
-        cluster.decided.close();
+        cluster.committed_log.close();
     }
     rng.shuffle(&mut masters);
-    let are_few = count * 2 < masters.len();
-    if are_few {
+    let is_minority = count * 2 < masters.len();
+    if is_minority {
         let leader = cluster.leader();
         masters.retain(|(name, _)| *name != leader && world.state(name) != NodeState::Paused);
     } else {
         masters.iter().for_each(|(name, _)| world.kill(name));
-        let has_all = |(name, _): &(String, Copy)| cluster.decided.is_on(world, name);
-        let Some(kept) = masters.iter().position(has_all) else { return };
+        let has_all = |(name, _): &(String, DiskImage)| cluster.committed_log.is_on(world, name);
+        let Some(intact) = masters.iter().position(has_all) else { return };
         // The last master keeps its disk.
-        let kept = masters.remove(kept);
-        masters.push(kept);
+        let intact = masters.remove(intact);
+        masters.push(intact);
     }
     for (name, copy) in masters.iter().take(count).chain(&servers) {
         world.kill(name);
-        copy.put_back(cluster);
+        copy.restore(cluster);
     }
     let mut down: Vec<String> = masters.into_iter().map(|(name, _)| name).collect();
-    if are_few {
+    if is_minority {
         down.truncate(count);
     }
     // Half of the time, the late master is the one with the complete log.
@@ -95,11 +95,11 @@ fn roll_back_disks(cluster: &Cluster, mut masters: Disks, count: usize, servers:
     let late = down.pop();
     let starts_soon = |name: &String| down.contains(name) || late_ms == 0 && late.as_ref() == Some(name);
     let is_reachable = |name: &&String| world.is_up(name) || starts_soon(name);
-    if !cluster.masters().iter().filter(is_reachable).any(|name| cluster.decided.is_on(world, name)) {
-        cluster.decided.mark_unreachable();
+    if !cluster.masters().iter().filter(is_reachable).any(|name| cluster.committed_log.is_on(world, name)) {
+        cluster.committed_log.mark_unreachable();
     }
-    let soon = down.into_iter().chain(servers.into_iter().map(|(name, _)| name));
-    soon.for_each(|name| start_in(cluster, name, rng.below(1_500)));
+    let early = down.into_iter().chain(servers.into_iter().map(|(name, _)| name));
+    early.for_each(|name| start_in(cluster, name, rng.below(1_500)));
     late.into_iter().for_each(|name| start_in(cluster, name, late_ms));
 }
 
@@ -115,37 +115,39 @@ fn start_in(cluster: &Cluster, name: String, ms: u64) {
 /// restart later.
 fn abandon_masters(cluster: &Cluster) -> Undo {
     let (world, mut masters) = (cluster.world.clone(), cluster.masters());
-    let _ = cluster.decided.learn(cluster);
+    let _ = cluster.committed_log.update(cluster);
     masters.iter().for_each(|name| world.kill(name));
     let mut rng: Rng = world.rng(&format!("given up at {}", world.now().0));
     rng.shuffle(&mut masters);
-    let Some(survivor) = masters.iter().position(|name| cluster.decided.is_on(&world, name)) else {
+    let Some(survivor) = masters.iter().position(|name| cluster.committed_log.is_on(&world, name)) else {
         return restart_on_end(masters);
     };
     let survivor = masters.remove(survivor);
     cluster.record_abandoned_masters(&masters);
     world.accept_backup(&survivor);
     world.spawn(finish_restore(cluster.clone()));
-    let seen = cluster.clone();
-    let shared = cluster.decided.last();
+    let cluster_handle = cluster.clone();
+    let last_shared = cluster.committed_log.last();
     cluster.decide_restore(async move {
         let has_ended = || !matches!(world.state(&survivor), NodeState::Up | NodeState::Paused);
         world.eventually(ACCEPT_BACKUP_TIMEOUT, has_ended).await;
         let is_refusal =
-            |(node, _, why): &(String, _, String)| *node == survivor && why.contains(ADOPTION_REFUSED);
+            |(node, _, reason): &(String, _, String)| *node == survivor && reason.contains(ADOPTION_REFUSED);
         if world.failures().last().is_some_and(is_refusal) {
             // The others restarted in time, so no master was abandoned.
-            seen.take_abandoned_masters();
+            cluster_handle.take_abandoned_masters();
             return world.restart(&survivor);
         }
         world.restart(&survivor);
         // The others may serve clients before the survivor is back. They overrule it after their first change.
         // Until then it refuses to serve, and the operator keeps the side that does.
         let is_overruled = || matches!(world.state(&survivor), NodeState::Halted { failed: false, .. });
-        if world.eventually(OVERRULE_TIMEOUT, is_overruled).await || abandoned_master_serves(&seen).await {
-            seen.decided.overrule(shared);
-            seen.take_abandoned_masters();
-            seen.record_abandoned_masters(&[survivor]);
+        if world.eventually(OVERRULE_TIMEOUT, is_overruled).await
+            || abandoned_master_serves(&cluster_handle).await
+        {
+            cluster_handle.committed_log.overrule(last_shared);
+            cluster_handle.take_abandoned_masters();
+            cluster_handle.record_abandoned_masters(&[survivor]);
         }
     });
     restart_on_end(masters)
@@ -166,11 +168,11 @@ async fn abandoned_master_serves(cluster: &Cluster) -> bool {
 /// Changes one directory's mode repeatedly, to fill the log.
 fn keep_busy(cluster: &Cluster, changes: usize) {
     let Some(client) = cluster.clients.first().cloned() else { return };
-    let make = MasterRequest::Mkdir { path: BUSY.into(), parents: true, mode: 0o755 };
+    let mkdir = MasterRequest::Mkdir { path: BUSY.into(), parents: true, mode: 0o755 };
     for _ in 0..CONCURRENT_CHANGES {
-        let (client, make) = (client.clone(), make.clone());
+        let (client, mkdir) = (client.clone(), mkdir.clone());
         cluster.world.spawn(async move {
-            let mut result = client.call(ClientRequest::Master(make)).await;
+            let mut result = client.call(ClientRequest::Master(mkdir)).await;
             for i in 0..changes / CONCURRENT_CHANGES {
                 if matches!(result, Err(ClientError::Closed)) {
                     break;

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::masters::master_name;
 use crate::workload::perform::master;
 
-pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::AddServer { rack } => cluster.add_server(rack),
         Fault::ChangeRack { target, rack } => {
@@ -27,7 +27,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
                 _ => StorageClass::Standard,
             };
             let keeping = (!back).then_some(Keeping { class, replicas: *replicas });
-            classes::say(cluster, path.as_deref().unwrap_or("/"), keeping, *after_ms);
+            classes::set_class(cluster, path.as_deref().unwrap_or("/"), keeping, *after_ms);
         }
         Fault::KeepSnapshots { hourly, daily, weekly } => {
             let schedule = Schedule { hourly: *hourly, daily: *daily, weekly: *weekly };

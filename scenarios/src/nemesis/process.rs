@@ -6,7 +6,7 @@ use cairn_core::time::Span;
 use super::{Fault, Undo, on_end, restart_on_end};
 use crate::cluster::Cluster;
 
-pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     if let Fault::Outage { rack, power } = fault {
         let nodes = rack.as_ref().map_or_else(|| cluster.node_names(), |rack| cluster.servers_of_rack(rack));
         nodes.iter().for_each(|node| bring_down(cluster, node, *power));

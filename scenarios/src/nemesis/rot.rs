@@ -23,7 +23,7 @@ fn may_rot(path: &str) -> bool {
     path.starts_with("chunks/") || is_journal(path)
 }
 
-pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let world = &cluster.world;
     let node = cluster.resolve(fault.target());
     let mut rng = world.rng(&format!("rot at {}", world.now().0));
@@ -35,14 +35,14 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         Fault::Flip { bits, youngest, .. } => {
             let last = cluster.chunk_files(&node).into_iter().max_by_key(|(.., chunk)| *chunk);
-            let young = last.filter(|_| *youngest).map(|(_, path, ..)| path);
+            let youngest_path = last.filter(|_| *youngest).map(|(_, path, ..)| path);
             for _ in 0..*bits {
                 // If the server has no such file, nothing is corrupted.
-                let struck = world.flip_random_bit(&node, &mut rng, |path| match &young {
-                    Some(young) => path.starts_with(young.as_str()),
+                let flipped = world.flip_random_bit(&node, &mut rng, |path| match &youngest_path {
+                    Some(youngest_path) => path.starts_with(youngest_path.as_str()),
                     None => may_rot(path),
                 });
-                if let Some(damage) = struck.filter(|damage| is_journal(&damage.path)) {
+                if let Some(damage) = flipped.filter(|damage| is_journal(&damage.path)) {
                     record_if_torn(cluster, &node, damage.volume, &damage.path);
                 }
             }
@@ -113,10 +113,10 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
 
 /// Returns the volume, path and length of each of a node's files that `choose` accepts.
 fn files_of(cluster: &Cluster, node: &str, choose: fn(&str, u64) -> bool) -> Vec<(u16, String, u64)> {
-    let on = |volume| {
+    let files_on = |volume| {
         cluster.world.files(node, volume).into_iter().map(move |(path, length)| (volume, path, length))
     };
-    (0..cluster.volumes(node)).flat_map(on).filter(|(_, path, length)| choose(path, *length)).collect()
+    (0..cluster.volumes(node)).flat_map(files_on).filter(|(_, path, length)| choose(path, *length)).collect()
 }
 
 /// Flips a bit of a master's log. The end of the last segment is spared, because a flip there is
@@ -130,7 +130,7 @@ fn rot_log(cluster: &Cluster, master: &str, rng: &mut Rng) {
     }
     logs.retain(|(_, length)| *length > 0);
     if let Some((path, length)) = rng.pick(&logs)
-        && let Some(bit) = world.with_file(master, 0, path, |log| any_bit(log, 0..*length, rng))
+        && let Some(bit) = world.with_file(master, 0, path, |log| random_bit(log, 0..*length, rng))
     {
         world.flip_bit(master, 0, path, bit);
     }
@@ -144,7 +144,7 @@ fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
     for _ in 0..8 {
         let Some((volume, path, length)) = rng.pick(&journals) else { return };
         let range = length.saturating_sub(within)..*length;
-        let bit = world.with_file(node, *volume, path, |journal| any_bit(journal, range, rng));
+        let bit = world.with_file(node, *volume, path, |journal| random_bit(journal, range, rng));
         if bit.is_some_and(|bit| world.flip_bit(node, *volume, path, bit)) {
             return record_if_torn(cluster, node, *volume, path);
         }
@@ -152,10 +152,10 @@ fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
 }
 
 /// Picks a bit in a range of a log; half of the time, one in a record header.
-fn any_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
-    let heads: Vec<u64> =
+fn random_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
+    let headers: Vec<u64> =
         records(log).into_iter().map(|(at, _)| at as u64).filter(|at| range.contains(at)).collect();
-    match rng.pick(&heads).copied() {
+    match rng.pick(&headers).copied() {
         Some(head) if rng.chance(1, 2) => head * 8 + rng.below(HEAD_BITS),
         _ => range.start * 8 + rng.below((range.end - range.start) * 8),
     }

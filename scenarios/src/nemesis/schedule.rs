@@ -13,33 +13,38 @@ use crate::plan::Injection;
 /// healed.
 pub(crate) async fn chaos(cluster: &Cluster, injections: &[Injection], chaos_ms: u64) {
     let cue_watcher = CueWatcher::watch(&cluster.world);
-    let over = Arc::new(AtomicBool::new(false));
+    let is_finished = Arc::new(AtomicBool::new(false));
     for injection in injections.iter().filter(|injection| injection.at_ms < chaos_ms) {
         let cluster = cluster.clone();
         let cue_watcher = cue_watcher.clone();
-        let over = over.clone();
+        let is_finished = is_finished.clone();
         let injection = injection.clone();
         cluster
             .world
             .clone()
-            .spawn(async move { carry_out(&cluster, &cue_watcher, &injection, &over).await });
+            .spawn(async move { run_injection(&cluster, &cue_watcher, &injection, &is_finished).await });
     }
     cluster.world.sleep(Span::from_ms(chaos_ms)).await;
-    over.store(true, Ordering::Relaxed);
+    is_finished.store(true, Ordering::Relaxed);
 }
 
-async fn carry_out(cluster: &Cluster, cue_watcher: &CueWatcher, injection: &Injection, over: &AtomicBool) {
+async fn run_injection(
+    cluster: &Cluster,
+    cue_watcher: &CueWatcher,
+    injection: &Injection,
+    is_finished: &AtomicBool,
+) {
     let world = &cluster.world;
     world.sleep(Span::from_ms(injection.at_ms)).await;
     let mut cued = None;
     if let Some(moment) = injection.cue {
         let at = moment.at.map(|server| cluster.resolve(&Target::Server(server)));
         let waiting = cue_watcher.wait(moment.what, at);
-        let Some(came) = world.within(moment.what.timeout(), waiting).await else { return };
-        cued = Some(came);
+        let Some(hit) = world.within(moment.what.timeout(), waiting).await else { return };
+        cued = Some(hit);
         world.sleep_exactly(Span(moment.after_us * 1_000)).await;
     }
-    if over.load(Ordering::Relaxed) {
+    if is_finished.load(Ordering::Relaxed) {
         return;
     }
     if let Some((node, chunk)) = cued {
@@ -49,10 +54,10 @@ async fn carry_out(cluster: &Cluster, cue_watcher: &CueWatcher, injection: &Inje
         injection.fault.targets().into_iter().filter_map(|target| cluster.find(target)).collect();
     let victims = if nodes.is_empty() { String::new() } else { format!(" ({})", nodes.join(", ")) };
     cluster.announce(format!("{:?}{victims} for {} ms", injection.fault, injection.for_ms));
-    let undo = injection.fault.injection(cluster);
+    let undo = injection.fault.inject(cluster);
     world.sleep(Span::from_ms(injection.for_ms)).await;
     if let Some(undo) = undo
-        && !over.load(Ordering::Relaxed)
+        && !is_finished.load(Ordering::Relaxed)
     {
         undo(cluster);
     }

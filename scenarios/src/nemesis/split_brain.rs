@@ -45,14 +45,17 @@ const CONTENT: Content = Content { number: u32::MAX - 4_095, length: 20_000 };
 
 pub(crate) async fn run(cluster: &Cluster, seed: u64, violations: &Violations) {
     violations.restrict_to_checker(CHECKERS);
-    violations.add_err(committed::NAME, cluster.decided.learn(cluster));
-    cluster.decided.close();
+    violations.add_err(committed::NAME, cluster.committed_log.update(cluster));
+    cluster.committed_log.close();
     cluster.record_injection();
     let blanks = [0, 0, 1, 2][Rng::stream(seed, "blank masters").below(4) as usize];
-    violations.add_err(committed::NAME, play(cluster, &mut Rng::stream(seed, "split brain"), blanks).await);
+    violations.add_err(
+        committed::NAME,
+        run_partition(cluster, &mut Rng::stream(seed, "split brain"), blanks).await,
+    );
 }
 
-async fn play(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Result<(), String> {
+async fn run_partition(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Result<(), String> {
     let (world, near) = (&cluster.world, &cluster.clients[0]);
     let (mut majority, mut servers) = (cluster.masters(), cluster.server_names());
     let (storage, _) = classes::effective_storage(cluster);

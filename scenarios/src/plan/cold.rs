@@ -46,8 +46,8 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Inject
 /// Adds faults that wait for a step in the life cycle of a stripe.
 pub(super) fn draw_faults(rng: &mut Rng, shape: &Shape, injections: &mut Vec<Injection>, chaos_ms: u64) {
     for _ in 0..3 + rng.below(5) {
-        let what = Cue::STRIPE_STEPS[rng.below(Cue::STRIPE_STEPS.len() as u64) as usize];
-        let cue = Some(Moment { what, at: None, after_us: rng.below(2_000) });
+        let trigger = Cue::STRIPE_STEPS[rng.below(Cue::STRIPE_STEPS.len() as u64) as usize];
+        let cue = Some(Moment { what: trigger, at: None, after_us: rng.below(2_000) });
         let target =
             [Target::Cued, Target::Master, Target::Server(rng.below(shape.servers.len() as u64) as usize)];
         let target = target[rng.below(3) as usize].clone();

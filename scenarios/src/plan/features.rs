@@ -132,8 +132,8 @@ impl Plan {
     /// Returns whether all nodes go down at once after healing. Most phases belong to that part of a run. Two thirds of the
     /// other small plans rely on the crash-recovery checks instead.
     pub(crate) fn has_full_restart(&self) -> bool {
-        let needs_it = |phase: &Phase| phase.is_routine() || *phase == Phase::SlowServer;
-        !self.small || self.seed.is_multiple_of(3) || self.phases.iter().flatten().any(needs_it)
+        let needs_restart = |phase: &Phase| phase.is_routine() || *phase == Phase::SlowServer;
+        !self.small || self.seed.is_multiple_of(3) || self.phases.iter().flatten().any(needs_restart)
     }
 
     /// Returns whether mounts may use write-back mode. A master whose clock jumps expires holders that
@@ -144,12 +144,12 @@ impl Plan {
         )
     }
 
-    fn has_fault(&self, is: impl Fn(&Fault) -> bool) -> bool {
-        self.injections.iter().any(|injection| is(&injection.fault))
+    fn has_fault(&self, predicate: impl Fn(&Fault) -> bool) -> bool {
+        self.injections.iter().any(|injection| predicate(&injection.fault))
     }
 
-    fn has_operation(&self, is: impl Fn(&Operation) -> bool) -> bool {
-        self.users.iter().flatten().any(|step| is(&step.operation))
+    fn has_operation(&self, predicate: impl Fn(&Operation) -> bool) -> bool {
+        self.users.iter().flatten().any(|step| predicate(&step.operation))
     }
 
     /// Returns the features that the plan uses. They are derived from its contents, so they stay correct when
@@ -159,8 +159,8 @@ impl Plan {
     }
 
     fn uses(&self, feature: Feature) -> bool {
-        let has_mount = |wanted: bool| {
-            let is_wanted = |mode: &bool| (*mode && self.allows_write_back()) == wanted;
+        let has_mount = |is_write_back: bool| {
+            let is_wanted = |mode: &bool| (*mode && self.allows_write_back()) == is_write_back;
             self.has_fault(
                 |fault| matches!(fault, Fault::Mounts { write_back } if write_back.iter().any(is_wanted)),
             )
@@ -217,10 +217,10 @@ mod tests {
 
     #[test]
     fn small_plans_use_every_feature_and_no_feature_always() {
-        let all: Vec<_> = (0..500).map(|seed| Plan::draw(seed, Profile::Short).features()).collect();
+        let feature_sets: Vec<_> = (0..500).map(|seed| Plan::draw(seed, Profile::Short).features()).collect();
         for (feature, name) in Feature::EACH {
-            let count = all.iter().filter(|features| features.contains(&feature)).count();
-            assert!((1..all.len()).contains(&count), "{name} is in {count} plans");
+            let count = feature_sets.iter().filter(|features| features.contains(&feature)).count();
+            assert!((1..feature_sets.len()).contains(&count), "{name} is in {count} plans");
         }
     }
 }

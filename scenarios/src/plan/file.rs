@@ -59,11 +59,11 @@ pub enum PlanError {
         found: u64,
     },
     /// The plan cannot be executed.
-    #[error("{}: {place}: {reason}", path.display())]
+    #[error("{}: {field}: {reason}", path.display())]
     Impossible {
         path: PathBuf,
         /// The offending field.
-        place: String,
+        field: String,
         /// The problem, and how to fix it.
         reason: String,
     },
@@ -103,9 +103,9 @@ impl PlanFile {
             return Err(PlanError::Version { path: path.to_owned(), line, found: head.version });
         }
         let file: PlanFile = serde_json::from_str(text).map_err(malformed)?;
-        file.check().map_err(|(place, reason)| PlanError::Impossible {
+        file.check().map_err(|(field, reason)| PlanError::Impossible {
             path: path.to_owned(),
-            place,
+            field,
             reason,
         })?;
         Ok(file)
@@ -119,7 +119,7 @@ impl PlanFile {
     /// Formats the file as readable JSON, with one line per step and a final newline.
     pub fn to_json(&self) -> String {
         // Serialization cannot fail: every field is a number, a string or a list of those.
-        folded(&serde_json::to_string_pretty(self).unwrap_or_default())
+        fold_lines(&serde_json::to_string_pretty(self).unwrap_or_default())
     }
 
     fn check(&self) -> Result<(), (String, String)> {
@@ -129,13 +129,13 @@ impl PlanFile {
             let reason = format!("unknown mutant {name}; see `cairn-sim mutants --list`");
             return Err(("defect".into(), reason));
         }
-        self.plan.check().map_err(|(place, reason)| (format!("plan.{place}"), reason))
+        self.plan.check().map_err(|(field, reason)| (format!("plan.{field}"), reason))
     }
 }
 
 /// Puts each list or object on one line if it fits in [`WIDTH`]. Otherwise each list item gets its own line,
 /// and an object's fields share lines.
-fn folded(pretty: &str) -> String {
+fn fold_lines(pretty: &str) -> String {
     let (mut lines, mut opened): (Vec<String>, Vec<usize>) = Default::default();
     for line in pretty.lines() {
         lines.push(line.to_owned());
@@ -145,10 +145,10 @@ fn folded(pretty: &str) -> String {
             && let Some(first) = opened.pop()
         {
             let inner = lines.split_off(first + 1);
-            let all = inner.iter().map(|line| line.trim_start());
-            let length = lines[first].len() + all.clone().map(|line| line.len() + 1).sum::<usize>();
+            let trimmed = inner.iter().map(|line| line.trim_start());
+            let length = lines[first].len() + trimmed.clone().map(|line| line.len() + 1).sum::<usize>();
             if first > 0 && length <= WIDTH {
-                all.for_each(|line| lines[first] += &format!(" {line}"));
+                trimmed.for_each(|line| lines[first] += &format!(" {line}"));
             } else if lines[first].ends_with('{') {
                 share_lines(&mut lines, inner);
             } else {
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use crate::profile::Profile;
 
-    fn told(text: &str) -> String {
+    fn parse_error(text: &str) -> String {
         PlanFile::parse(Path::new("p.json"), text).unwrap_err().to_string()
     }
 
@@ -199,20 +199,23 @@ mod tests {
 
     #[test]
     fn invalid_plan_file_is_rejected_with_line_and_remedy() {
-        let good = PlanFile::new(Plan::tiny(1)).to_json();
-        assert!(PlanFile::parse(Path::new("p.json"), &good).is_ok());
-        let said = told(&good.replace("\"chaos_ms\"", "\"chaos\""));
+        let valid = PlanFile::new(Plan::tiny(1)).to_json();
+        assert!(PlanFile::parse(Path::new("p.json"), &valid).is_ok());
+        let message = parse_error(&valid.replace("\"chaos_ms\"", "\"chaos\""));
         assert!(
-            said.contains("unknown field `chaos`") && said.contains(" line ") && said.contains("compare")
+            message.contains("unknown field `chaos`")
+                && message.contains(" line ")
+                && message.contains("compare")
         );
-        let said = told(&good.replace("\"version\": 1", "\"version\": 7"));
+        let message = parse_error(&valid.replace("\"version\": 1", "\"version\": 7"));
         assert_eq!(
-            said,
+            message,
             "p.json: line 2: version 7, but this program reads version 1; draw or shrink the plan again"
         );
-        assert!(told("{").contains("line 1"));
-        let said = told(&good.replacen("\"version\": 1,", "\"version\": 1, \"defect\": \"none-such\",", 1));
-        assert_eq!(said, "p.json: defect: unknown mutant none-such; see `cairn-sim mutants --list`");
+        assert!(parse_error("{").contains("line 1"));
+        let message =
+            parse_error(&valid.replacen("\"version\": 1,", "\"version\": 1, \"defect\": \"none-such\",", 1));
+        assert_eq!(message, "p.json: defect: unknown mutant none-such; see `cairn-sim mutants --list`");
         let missing = PlanFile::load(Path::new("/nowhere/p.json")).unwrap_err();
         assert!(matches!(missing, PlanError::Unreadable { .. }), "{missing}");
     }

@@ -78,8 +78,8 @@ pub(super) fn draw(
         let for_ms = timeout_ms + 500 + rng.below(3_000);
         // The process must resume while faults are still being injected.
         let at_ms = rng.below((chaos_ms / 2 + 1).min(super::CHAOS_MS - for_ms - 1_000));
-        let what = rng.pick(cues).copied().filter(|_| rng.chance(1, 2));
-        let cue = what.map(|what| Moment { what, at: None, after_us: rng.below(400) });
+        let trigger = rng.pick(cues).copied().filter(|_| rng.chance(1, 2));
+        let cue = trigger.map(|trigger| Moment { what: trigger, at: None, after_us: rng.below(400) });
         insert(injections, Injection { at_ms, cue, for_ms, fault });
     }
 }

@@ -112,9 +112,9 @@ impl Injection {
 }
 
 impl Moment {
-    /// Returns a trigger that fires `after_us` after `what` arrives at chunkserver `place`.
-    pub(crate) fn at(place: usize, what: Cue, after_us: u64) -> Moment {
-        Moment { what, at: Some(place), after_us }
+    /// Returns a trigger that fires `after_us` after `what` arrives at chunkserver `index`.
+    pub(crate) fn at(index: usize, what: Cue, after_us: u64) -> Moment {
+        Moment { what, at: Some(index), after_us }
     }
 }
 
@@ -137,15 +137,15 @@ pub(crate) fn keeps_trash(shape: &Shape) -> bool {
 /// Returns the server whose data these faults destroy. No second server may lose any.
 pub(crate) fn victim(shape: &Shape, injections: &[Injection]) -> Option<usize> {
     injections.iter().find_map(|injection| match injection.fault.target() {
-        Target::Server(place) if injection.fault.loses_data(shape.is_relaxed()) => Some(*place),
+        Target::Server(index) if injection.fault.loses_data(shape.is_relaxed()) => Some(*index),
         _ => None,
     })
 }
 
 /// Inserts a fault in time order, after others with the same time.
 fn insert(injections: &mut Vec<Injection>, injection: Injection) {
-    let place = injections.partition_point(|other| other.at_ms <= injection.at_ms);
-    injections.insert(place, injection);
+    let index = injections.partition_point(|other| other.at_ms <= injection.at_ms);
+    injections.insert(index, injection);
 }
 
 /// Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find missing replicas.
@@ -224,7 +224,7 @@ impl Plan {
     pub fn draw(seed: u64, profile: Profile) -> Plan {
         match profile {
             Profile::Short => return small::draw(seed),
-            Profile::Kept => return regressions::draw(seed),
+            Profile::Regressions => return regressions::draw(seed),
             Profile::Space => return space::draw_scenario(seed),
             _ => {}
         }
@@ -258,7 +258,7 @@ impl Plan {
         }
         if [Feature::DefaultMounts, Feature::WriteBackMounts, Feature::Locks]
             .iter()
-            .any(|it| choices.has(*it))
+            .any(|feature| choices.has(*feature))
         {
             // These add clients. The retry of a client that the master has evicted does not get its outcome.
             shape.master.remembered_clients *= 4;

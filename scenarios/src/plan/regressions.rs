@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use cairn_core::rng::Rng;
 
 use super::{Plan, PlanFile};
-use crate::profile::{Profile, another};
+use crate::profile::{Profile, extra_pattern};
 use crate::shrink::WORLDS;
 
 include!(concat!(env!("OUT_DIR"), "/kept.rs"));
@@ -15,14 +15,14 @@ include!(concat!(env!("OUT_DIR"), "/kept.rs"));
 /// The regression plans, each repeated according to its weight.
 static WEIGHTED_PLANS: LazyLock<Vec<Plan>> = LazyLock::new(|| {
     let files = FILES.iter().filter_map(|text| PlanFile::parse(Path::new("a regression plan"), text).ok());
-    files.flat_map(|file| vec![file.plan; times(file.fails_in)]).collect()
+    files.flat_map(|file| vec![file.plan; weight_of(file.fails_in)]).collect()
 });
 
 /// The maximum weight of a rarely failing plan. A higher one would take too many runs from the other plans.
 const MAX_WEIGHT: usize = 5;
 
 /// Returns a plan's weight, relative to a plan that fails in every world.
-fn times(fails_in: Option<u64>) -> usize {
+fn weight_of(fails_in: Option<u64>) -> usize {
     fails_in.map_or(1, |worlds| (WORLDS.div_ceil(worlds.max(1)) as usize).min(MAX_WEIGHT))
 }
 
@@ -30,7 +30,7 @@ fn times(fails_in: Option<u64>) -> usize {
 pub(super) fn draw(seed: u64) -> Plan {
     let mut rng = Rng::stream(seed, "kept");
     let Some(plan_template) = rng.pick(&WEIGHTED_PLANS) else { return Plan::tiny(seed) };
-    let mut plan = Plan { seed, profile: Profile::Kept, ..plan_template.clone() };
+    let mut plan = Plan { seed, profile: Profile::Regressions, ..plan_template.clone() };
     for _ in 0..rng.below(3) {
         let changed = vary(&plan, &mut rng);
         if changed.check().is_ok() && changed.is_survivable() {
@@ -53,15 +53,15 @@ fn vary(plan: &Plan, rng: &mut Rng) -> Plan {
         }
         1 => {
             // Lengthen or shorten one fault.
-            let place = rng.below(plan.injections.len().max(1) as u64) as usize;
-            if let Some(injection) = plan.injections.get_mut(place) {
+            let index = rng.below(plan.injections.len().max(1) as u64) as usize;
+            if let Some(injection) = plan.injections.get_mut(index) {
                 injection.for_ms = injection.for_ms * rng.below(300) / 100 + 1;
             }
         }
         2 => {
             // Shift one fault slightly relative to its cue.
-            let place = rng.below(plan.injections.len().max(1) as u64) as usize;
-            if let Some(moment) = plan.injections.get_mut(place).and_then(|injection| injection.cue.as_mut())
+            let index = rng.below(plan.injections.len().max(1) as u64) as usize;
+            if let Some(moment) = plan.injections.get_mut(index).and_then(|injection| injection.cue.as_mut())
             {
                 moment.after_us = moment.after_us * rng.below(300) / 100;
             }
@@ -69,7 +69,7 @@ fn vary(plan: &Plan, rng: &mut Rng) -> Plan {
         3 => plan.shape.disk_slow_factor = [1, 8, 40][rng.below(3) as usize],
         _ => {
             let within_ms = plan.chaos_ms;
-            plan.injections.extend(another(rng, &plan.shape, within_ms));
+            plan.injections.extend(extra_pattern(rng, &plan.shape, within_ms));
             plan.injections.sort_by_key(|injection| injection.at_ms);
         }
     }
@@ -88,12 +88,12 @@ mod tests {
         for text in FILES {
             let file = PlanFile::parse(Path::new("a regression plan"), text).unwrap();
             let shape = &file.plan.shape;
-            let refused = [
+            let validations = [
                 shape.master.validate(),
                 shape.chunkserver.validate(shape.client.frame_bytes),
                 shape.client.validate(),
             ];
-            assert!(refused.iter().all(Result::is_ok), "{}: {refused:?}", file.about);
+            assert!(validations.iter().all(Result::is_ok), "{}: {validations:?}", file.about);
             assert!(file.plan.is_survivable(), "{}", file.about);
         }
     }

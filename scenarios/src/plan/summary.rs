@@ -74,8 +74,8 @@ impl Fault {
     }
 }
 
-fn count(n: usize, what: &str) -> String {
-    if n == 1 { format!("1 {what}") } else { format!("{n} {what}s") }
+fn count(n: usize, noun: &str) -> String {
+    if n == 1 { format!("1 {noun}") } else { format!("{n} {noun}s") }
 }
 
 #[cfg(test)]
@@ -85,13 +85,13 @@ mod tests {
 
     #[test]
     fn plan_summary_describes_cluster_and_faults() {
-        let words = Plan::tiny(1).summary_text();
+        let summary = Plan::tiny(1).summary_text();
         assert!(
-            words
+            summary
                 .starts_with("cluster   1 master, 3 chunkservers with 3 volumes, 1 rack; 1 client, 1 user\n"),
-            "{words}"
+            "{summary}"
         );
-        assert!(words.contains("faults    calm, 2 s: none\nusers     5 operations\n"), "{words}");
+        assert!(summary.contains("faults    calm, 2 s: none\nusers     5 operations\n"), "{summary}");
         assert_eq!(Fault::PowerCut { target: Target::Master }.kind(), "power-cut");
     }
 }

@@ -9,18 +9,18 @@ impl Plan {
     /// # Errors
     /// Returns the first invalid field and the reason.
     pub fn check(&self) -> Result<(), (String, String)> {
-        let no = |place: &str, reason: String| Err((place.to_owned(), reason));
+        let invalid = |field: &str, reason: String| Err((field.to_owned(), reason));
         if self.shape.servers.is_empty() {
-            return no("shape.servers", "a cluster needs a chunkserver; add one".into());
+            return invalid("shape.servers", "a cluster needs a chunkserver; add one".into());
         }
         if let Some(i) = self.shape.servers.iter().position(|s| s.volumes == 0) {
-            return no(
+            return invalid(
                 &format!("shape.servers[{i}].volumes"),
                 "a chunkserver needs at least 1 volume".into(),
             );
         }
         if self.shape.clients == 0 {
-            return no("shape.clients", "users need at least 1 client".into());
+            return invalid("shape.clients", "users need at least 1 client".into());
         }
         for (i, storage) in self.shape.storages.iter().enumerate() {
             if usize::from(storage.replication) > self.shape.servers.len() {
@@ -29,11 +29,11 @@ impl Plan {
                     storage.replication,
                     self.shape.servers.len()
                 );
-                return no(&format!("shape.storages[{i}].replication"), reason);
+                return invalid(&format!("shape.storages[{i}].replication"), reason);
             }
         }
         if self.has_phase(Phase::SplitBrain) && self.shape.masters < 3 {
-            return no("phases", "`split-brain` needs at least 3 masters".into());
+            return invalid("phases", "`split-brain` needs at least 3 masters".into());
         }
         let mut last = 0;
         for (i, injection) in self.injections.iter().enumerate() {
@@ -42,39 +42,45 @@ impl Plan {
                     "{} ms is earlier than the previous fault; order the faults by time",
                     injection.at_ms
                 );
-                return no(&format!("strikes[{i}].at_ms"), reason);
+                return invalid(&format!("strikes[{i}].at_ms"), reason);
             }
             last = injection.at_ms;
             if matches!(&injection.fault, Fault::Stop { target } if !target.is_master()) {
-                return no(&format!("strikes[{i}].fault"), "only a master can be stopped gracefully".into());
+                return invalid(
+                    &format!("strikes[{i}].fault"),
+                    "only a master can be stopped gracefully".into(),
+                );
             }
             if matches!(&injection.fault, Fault::LoseServer { target, .. } | Fault::ChangeRack { target, .. }
                 if !matches!(target, Target::Server(_)))
             {
-                return no(&format!("strikes[{i}].fault"), "its target must be a `server`".into());
+                return invalid(&format!("strikes[{i}].fault"), "its target must be a `server`".into());
             }
             if matches!(&injection.fault, Fault::Mounts { write_back } if write_back.len() < 2) {
-                return no(&format!("strikes[{i}].fault"), "it needs at least 2 hosts".into());
+                return invalid(&format!("strikes[{i}].fault"), "it needs at least 2 hosts".into());
             }
             if (injection.fault.replaces_disks() || injection.fault == Fault::RemoveMaster)
                 && self.shape.masters < 3
             {
-                return no(&format!("strikes[{i}].fault"), "it needs at least 3 masters".into());
+                return invalid(&format!("strikes[{i}].fault"), "it needs at least 3 masters".into());
             }
             for target in injection.fault.targets() {
                 if let Err(reason) = self.exists(target) {
-                    return no(&format!("strikes[{i}].fault"), reason);
+                    return invalid(&format!("strikes[{i}].fault"), reason);
                 }
             }
             if *injection.fault.target() == Target::Cued && injection.cue.is_none() {
-                return no(&format!("strikes[{i}].cue"), "a target `cued` needs a cue to wait for".into());
+                return invalid(
+                    &format!("strikes[{i}].cue"),
+                    "a target `cued` needs a cue to wait for".into(),
+                );
             }
         }
         Ok(())
     }
 
     fn exists(&self, target: &Target) -> Result<(), String> {
-        let (what, i, count) = match target {
+        let (role, i, count) = match target {
             Target::MasterAt(i) => ("master", *i, self.shape.masters),
             Target::Server(i) => ("server", *i, self.shape.servers.len()),
             Target::Client(i) => ("client", *i, self.shape.clients),
@@ -83,7 +89,7 @@ impl Plan {
         if i < count {
             Ok(())
         } else {
-            Err(format!("there is no {what} {i}; the last one is {what} {}", count.saturating_sub(1)))
+            Err(format!("there is no {role} {i}; the last one is {role} {}", count.saturating_sub(1)))
         }
     }
 
@@ -165,16 +171,16 @@ mod tests {
     #[test]
     fn invalid_plan_reports_the_offending_field() {
         let with = |injections: Vec<Injection>| Plan { injections, ..Plan::tiny(1) };
-        let (place, reason) = with(vec![injection(1, Target::Server(3))]).check().unwrap_err();
+        let (field, reason) = with(vec![injection(1, Target::Server(3))]).check().unwrap_err();
         assert_eq!(
-            (place.as_str(), reason.as_str()),
+            (field.as_str(), reason.as_str()),
             ("strikes[0].fault", "there is no server 3; the last one is server 2")
         );
-        let (place, _) =
+        let (field, _) =
             with(vec![injection(5, Target::Master), injection(4, Target::Master)]).check().unwrap_err();
-        assert_eq!(place, "strikes[1].at_ms");
-        let (place, _) = with(vec![injection(5, Target::Cued)]).check().unwrap_err();
-        assert_eq!(place, "strikes[0].cue");
+        assert_eq!(field, "strikes[1].at_ms");
+        let (field, _) = with(vec![injection(5, Target::Cued)]).check().unwrap_err();
+        assert_eq!(field, "strikes[0].cue");
         let cue = Some(Moment { what: Cue::Open, at: None, after_us: 1 });
         assert_eq!(with(vec![Injection { cue, ..injection(5, Target::Cued) }]).check(), Ok(()));
         let mut plan = Plan::tiny(1);

@@ -17,9 +17,11 @@ impl Draw<'_> {
         if self.rng.chance(1, 2) {
             let after_us = self.rng.below(50_000) * u64::from(self.shape.disk_slow_factor);
             let cue = Some(Moment { what: Cue::Damage, at: None, after_us });
-            let down = 10 + self.rng.below(200);
-            injections
-                .push(Injection { cue, ..self.injection(0, down, Fault::Kill { target: Target::Cued }) });
+            let downtime_ms = 10 + self.rng.below(200);
+            injections.push(Injection {
+                cue,
+                ..self.injection(0, downtime_ms, Fault::Kill { target: Target::Cued })
+            });
         }
         injections
     }
@@ -30,14 +32,16 @@ impl Draw<'_> {
         let Some(target) = self.victim.cloned() else { return Vec::new() };
         let youngest = self.rng.chance(1, 2);
         let flip = Fault::Flip { target: target.clone(), bits: 1, youngest, journals: true };
-        let down = 10 + self.rng.below(100);
-        let mut injections =
-            vec![self.injection(0, 1, flip), self.injection(1, down, Fault::Kill { target: target.clone() })];
+        let downtime_ms = 10 + self.rng.below(100);
+        let mut injections = vec![
+            self.injection(0, 1, flip),
+            self.injection(1, downtime_ms, Fault::Kill { target: target.clone() }),
+        ];
         if self.rng.chance(1, 2) {
             let operation = 1 + self.rng.below(10);
-            let lasts = 500 + self.rng.below(2_000);
-            let dies = Fault::CrashPoint { target, operation, power: false, naming: true };
-            injections.push(self.injection(2 + down, lasts, dies));
+            let duration_ms = 500 + self.rng.below(2_000);
+            let crash = Fault::CrashPoint { target, operation, power: false, naming: true };
+            injections.push(self.injection(2 + downtime_ms, duration_ms, crash));
         }
         injections
     }
@@ -48,37 +52,39 @@ impl Draw<'_> {
             return self.failed_flush();
         }
         // Half of the time its data is still unsynced then, because syncs have hung since the data arrived.
-        let place = self.rng.chance(1, 2).then(|| self.place());
+        let server_index = self.rng.chance(1, 2).then(|| self.random_server_index());
         let errors = self.failing_syncs(Target::Cued);
         // A fence syncs unsynced bytes immediately.
         let after_us = if self.rng.chance(1, 2) { 0 } else { self.rng.below(100) };
-        let cue = Some(Moment { what: Cue::Fence, at: place, after_us });
-        let lasts = 5 + self.rng.below(100);
-        let Some(place) = place else { return vec![Injection { cue, ..self.injection(0, lasts, errors) }] };
-        let gives_up = self.shape.client.append_timeout_ms;
-        let hangs = Fault::StuckSync { target: Target::Server(place), names: false };
-        let written = Some(Moment::at(place, Cue::Data, 0));
+        let cue = Some(Moment { what: Cue::Fence, at: server_index, after_us });
+        let duration_ms = 5 + self.rng.below(100);
+        let Some(server_index) = server_index else {
+            return vec![Injection { cue, ..self.injection(0, duration_ms, errors) }];
+        };
+        let append_timeout_ms = self.shape.client.append_timeout_ms;
+        let stuck_sync = Fault::StuckSync { target: Target::Server(server_index), names: false };
+        let written = Some(Moment::at(server_index, Cue::Data, 0));
         vec![
-            Injection { cue: written, ..self.injection(0, gives_up * 3, hangs) },
-            Injection { cue, ..self.injection(gives_up / 2, lasts, errors) },
+            Injection { cue: written, ..self.injection(0, append_timeout_ms * 3, stuck_sync) },
+            Injection { cue, ..self.injection(append_timeout_ms / 2, duration_ms, errors) },
         ]
     }
 
     /// With relaxed durability a failed sync loses data, so only the victim's syncs may fail. They hit chunks
     /// that await their lazy sync, either at a random time or about when that sync is due.
     fn failed_flush(&mut self) -> Vec<Injection> {
-        let Some(target @ Target::Server(place)) = self.victim.cloned() else { return Vec::new() };
+        let Some(target @ Target::Server(server_index)) = self.victim.cloned() else { return Vec::new() };
         let errors = self.failing_syncs(target);
         if self.rng.chance(1, 2) {
-            let lasts = 50 + self.rng.below(1_000);
-            return vec![self.injection(0, lasts, errors)];
+            let duration_ms = 50 + self.rng.below(1_000);
+            return vec![self.injection(0, duration_ms, errors)];
         }
         let early_us = self.rng.below(30_000);
         let due_us = (self.shape.chunkserver.lazy_sync_ms * 1_000).saturating_sub(early_us);
-        let lasts = 20 + self.rng.below(150);
+        let duration_ms = 20 + self.rng.below(150);
         vec![Injection {
-            cue: Some(Moment::at(place, Cue::Seal, due_us)),
-            ..self.injection(0, lasts, errors)
+            cue: Some(Moment::at(server_index, Cue::Seal, due_us)),
+            ..self.injection(0, duration_ms, errors)
         }]
     }
 
@@ -108,29 +114,30 @@ impl Draw<'_> {
         let target = self.server();
         if self.rng.chance(1, 3) {
             let errors = failing_reads(target, 50_000 + self.rng.below(300_000) as u32, false);
-            let lasts = 20 + self.rng.below(500);
-            return vec![self.injection(0, lasts, errors)];
+            let duration_ms = 20 + self.rng.below(500);
+            return vec![self.injection(0, duration_ms, errors)];
         }
         let errors = failing_reads(target.clone(), 2_000 + self.rng.below(40_000) as u32, false);
-        let down = 10 + self.rng.below(50);
-        let lasts = down + 20 + self.rng.below(300) * u64::from(self.shape.disk_slow_factor).min(4);
-        vec![self.injection(0, lasts, errors), self.injection(1, down, Fault::Kill { target })]
+        let downtime_ms = 10 + self.rng.below(50);
+        let duration_ms =
+            downtime_ms + 20 + self.rng.below(300) * u64::from(self.shape.disk_slow_factor).min(4);
+        vec![self.injection(0, duration_ms, errors), self.injection(1, downtime_ms, Fault::Kill { target })]
     }
 
     /// A replica that is sealed but only in the page cache is temporarily unreadable, and the master cannot
     /// order the server to drop it as corrupt. The server must rewrite it when it makes it durable.
     fn unread_and_cached(&mut self) -> Vec<Injection> {
-        let place = self.place();
-        let target = Target::Server(place);
+        let server_index = self.random_server_index();
+        let target = Target::Server(server_index);
         let due = self.shape.chunkserver.lazy_sync_ms;
         let errors = failing_reads(target.clone(), self.one_in_five(), true);
-        let apart = Fault::Cut { target, other: Target::Master, one_way: false };
-        let cue = Some(Moment::at(place, Cue::Seal, self.rng.below(20_000)));
+        let cut_off = Fault::Cut { target, other: Target::Master, one_way: false };
+        let cue = Some(Moment::at(server_index, Cue::Seal, self.rng.below(20_000)));
         let unread_for = due / 2 + self.rng.below(due);
         let apart_for = due + 200 + self.rng.below(1_500);
         vec![
             Injection { cue, ..self.injection(0, unread_for, errors) },
-            Injection { cue, ..self.injection(0, apart_for, apart) },
+            Injection { cue, ..self.injection(0, apart_for, cut_off) },
         ]
     }
 
@@ -140,16 +147,17 @@ impl Draw<'_> {
     /// unreadable. Otherwise it may be unable to move the replica that must be dropped.
     pub(super) fn volume_away(&mut self) -> Vec<Injection> {
         let servers = self.shape.servers.iter().enumerate();
-        let places: Vec<usize> = servers.filter(|(_, server)| server.volumes > 1).map(|(i, _)| i).collect();
-        let Some(place) = self.rng.pick(&places).copied() else { return Vec::new() };
-        let target = Target::Server(place);
+        let server_indexes: Vec<usize> =
+            servers.filter(|(_, server)| server.volumes > 1).map(|(i, _)| i).collect();
+        let Some(server_index) = self.rng.pick(&server_indexes).copied() else { return Vec::new() };
+        let target = Target::Server(server_index);
         let written = if self.shape.is_relaxed() { Cue::Seal } else { Cue::Data };
-        let what = *self.rng.pick(&[written, Cue::Data, Cue::Fence, Cue::Seal]).unwrap_or(&written);
+        let trigger = *self.rng.pick(&[written, Cue::Data, Cue::Fence, Cue::Seal]).unwrap_or(&written);
         let fault_at_us = self.rng.below(10_000);
         let repaired = self.shape.client.append_timeout_ms + self.shape.master.repair_delay_ms;
-        let lasts = repaired + 500 + self.rng.below(4_000);
-        let again_us = (lasts + 1 + self.rng.below(1_500)) * 1_000;
-        let down = 5 + self.rng.below(50);
+        let duration_ms = repaired + 500 + self.rng.below(4_000);
+        let again_us = (duration_ms + 1 + self.rng.below(1_500)) * 1_000;
+        let downtime_ms = 5 + self.rng.below(50);
         // With relaxed durability failed writes and syncs lose data, so only the victim's may fail.
         let may_lose = !self.shape.is_relaxed() || self.victim == Some(&target);
         let errors = if self.rng.chance(1, 2) {
@@ -161,53 +169,53 @@ impl Draw<'_> {
         };
         let starting = self.rng.below(50) * u64::from(self.shape.disk_slow_factor).min(4);
         let cued = |after_us, for_ms, fault| {
-            let cue = Some(Moment::at(place, what, fault_at_us + after_us));
+            let cue = Some(Moment::at(server_index, trigger, fault_at_us + after_us));
             Injection { cue, ..self.injection(0, for_ms, fault) }
         };
         let mut injections = vec![
-            cued(0, lasts, Fault::VolumeAway { target: target.clone() }),
-            cued(again_us, down, Fault::Kill { target }),
+            cued(0, duration_ms, Fault::VolumeAway { target: target.clone() }),
+            cued(again_us, downtime_ms, Fault::Kill { target }),
         ];
-        injections.extend(errors.map(|fault| cued(again_us, down + 5 + starting, fault)));
+        injections.extend(errors.map(|fault| cued(again_us, downtime_ms + 5 + starting, fault)));
         injections
     }
 
     /// A disk fills up, possibly just as its server receives an order to write. The process may crash and
     /// restart on the full disk.
     pub(super) fn full_disk(&mut self) -> Vec<Injection> {
-        let lasts = 200 + self.duration();
+        let duration_ms = 200 + self.duration();
         if self.rng.chance(1, 4) {
             let cue = self.moment(&Cue::ORDERS);
             return vec![Injection {
                 cue,
-                ..self.injection(0, lasts, Fault::FullDisk { target: Target::Cued })
+                ..self.injection(0, duration_ms, Fault::FullDisk { target: Target::Cued })
             }];
         }
-        if let Some(Target::Server(place)) = self.victim
+        if let Some(Target::Server(server_index)) = self.victim
             && self.rng.chance(1, 4)
         {
-            return self.full_and_blank(*place, lasts);
+            return self.full_and_blank(*server_index, duration_ms);
         }
         let target = if self.rng.chance(1, 4) { Target::Master } else { self.server() };
-        let mut injections = vec![self.injection(0, lasts, Fault::FullDisk { target: target.clone() })];
+        let mut injections = vec![self.injection(0, duration_ms, Fault::FullDisk { target: target.clone() })];
         if self.rng.chance(1, 2) {
-            let after = self.rng.below(lasts);
-            let down = 10 + self.rng.below(50);
-            injections.push(self.injection(after, down, Fault::Kill { target }));
+            let after = self.rng.below(duration_ms);
+            let downtime_ms = 10 + self.rng.below(50);
+            injections.push(self.injection(after, downtime_ms, Fault::Kill { target }));
         }
         injections
     }
 
     /// A blank disk is full at the moment its volume is to join the cluster.
-    fn full_and_blank(&mut self, place: usize, lasts: u64) -> Vec<Injection> {
-        let target = Target::Server(place);
+    fn full_and_blank(&mut self, server_index: usize, duration_ms: u64) -> Vec<Injection> {
+        let target = Target::Server(server_index);
         let volume = self.rng.below(4) as u16;
-        let down = 10 + self.rng.below(100);
+        let downtime_ms = 10 + self.rng.below(100);
         let wipe = Fault::Wipe { target: target.clone(), volume, power: false };
-        let registers = Some(Moment::at(place, Cue::Registered, 0));
+        let registers = Some(Moment::at(server_index, Cue::Registered, 0));
         vec![
-            self.injection(0, down, wipe),
-            Injection { cue: registers, ..self.injection(0, lasts, Fault::FullDisk { target }) },
+            self.injection(0, downtime_ms, wipe),
+            Injection { cue: registers, ..self.injection(0, duration_ms, Fault::FullDisk { target }) },
         ]
     }
 }

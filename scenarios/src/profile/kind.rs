@@ -33,7 +33,7 @@ pub(super) enum Kind {
     RepeatCall,
     Backlog,
     Newcomers,
-    Unheard,
+    LostResponse,
     Complaints,
     Repeats,
     Omits,
@@ -107,7 +107,7 @@ impl Kind {
         Kind::RepeatCall,
         Kind::Backlog,
         Kind::Newcomers,
-        Kind::Unheard,
+        Kind::LostResponse,
         Kind::Complaints,
         Kind::Repeats,
         Kind::Omits,
@@ -175,9 +175,9 @@ impl Draw<'_> {
     }
 
     pub(super) fn moment(&mut self, cues: &[Cue]) -> Option<Moment> {
-        let what = *self.rng.pick(cues)?;
+        let trigger = *self.rng.pick(cues)?;
         let after_us = self.rng.below(400) * u64::from(self.shape.disk_slow_factor);
-        Some(Moment { what, at: None, after_us })
+        Some(Moment { what: trigger, at: None, after_us })
     }
 
     fn single(&mut self, cue: Option<Moment>, fault: Fault) -> Injection {
@@ -256,12 +256,12 @@ impl Draw<'_> {
     }
 
     /// Returns a random server's index.
-    pub(super) fn place(&mut self) -> usize {
+    pub(super) fn random_server_index(&mut self) -> usize {
         self.rng.below(self.shape.servers.len() as u64) as usize
     }
 
     pub(super) fn server(&mut self) -> Target {
-        Target::Server(self.place())
+        Target::Server(self.random_server_index())
     }
 
     pub(super) fn client(&mut self) -> Target {
@@ -277,12 +277,12 @@ impl Draw<'_> {
         }
     }
 
-    pub(super) fn member(&mut self) -> Target {
+    pub(super) fn master_or_holder(&mut self) -> Target {
         if self.rng.chance(1, 5) { Target::Master } else { self.holder() }
     }
 
     pub(super) fn any_node(&mut self) -> Target {
-        if self.rng.chance(1, 4) { self.client() } else { self.member() }
+        if self.rng.chance(1, 4) { self.client() } else { self.master_or_holder() }
     }
 
     /// Returns two nodes that exchange messages.
@@ -312,10 +312,10 @@ impl Draw<'_> {
     fn uncued(&mut self, kind: Kind) -> Option<Vec<Injection>> {
         let relaxed = self.shape.is_relaxed();
         let fault = match kind {
-            Kind::Kill => Fault::Kill { target: self.member() },
+            Kind::Kill => Fault::Kill { target: self.master_or_holder() },
             Kind::KillClient => Fault::Kill { target: self.client() },
             Kind::CrashPoint => {
-                let target = self.member();
+                let target = self.master_or_holder();
                 self.crash_point(target, 40, false)
             }
             Kind::Pause => Fault::Pause { target: self.any_node() },
@@ -379,10 +379,12 @@ impl Draw<'_> {
                 }
             }
             Kind::SlowDisk => {
-                Fault::SlowDisk { target: self.member(), factor: 2 + self.rng.below(200) as u32 }
+                Fault::SlowDisk { target: self.master_or_holder(), factor: 2 + self.rng.below(200) as u32 }
             }
-            Kind::StuckSync => Fault::StuckSync { target: self.member(), names: self.rng.chance(1, 3) },
-            Kind::StuckList => Fault::StuckList { target: self.member() },
+            Kind::StuckSync => {
+                Fault::StuckSync { target: self.master_or_holder(), names: self.rng.chance(1, 3) }
+            }
+            Kind::StuckList => Fault::StuckList { target: self.master_or_holder() },
             Kind::Misdirect => Fault::Misdirect { target: self.victim?.clone() },
             Kind::Remove => Fault::Remove { target: self.victim?.clone() },
             Kind::MasterDisk => Fault::DiskErrors {
@@ -400,9 +402,10 @@ impl Draw<'_> {
             }
             Kind::BlockDataPort => {
                 // Long enough, half of the time, for writers, readers and copies to give up on the server.
-                let lasts = self.duration() + self.rng.below(2) * self.shape.client.operation_deadline_ms;
+                let duration_ms =
+                    self.duration() + self.rng.below(2) * self.shape.client.operation_deadline_ms;
                 let fault = Fault::BlockDataPort { target: self.holder() };
-                return Some(vec![self.injection(0, lasts, fault)]);
+                return Some(vec![self.injection(0, duration_ms, fault)]);
             }
             Kind::SlowNode => {
                 Fault::SlowNode { target: self.any_node(), each_us: 20 + self.rng.below(2_000) }
@@ -420,7 +423,7 @@ impl Draw<'_> {
             Kind::Swizzle => return Some(self.swizzle()),
             Kind::LateOpen => return Some(self.late_open()),
             Kind::Newcomers => return Some(self.newcomers()),
-            Kind::Unheard => return Some(self.unheard()),
+            Kind::LostResponse => return Some(self.lost_response()),
             Kind::Complaints => return Some(self.complaints()),
             Kind::Replay => return Some(self.replay()),
             Kind::BlankMember => return Some(self.blank_member()),
@@ -430,7 +433,7 @@ impl Draw<'_> {
             Kind::VolumeAway => return Some(self.volume_away()),
             Kind::HungDrop => return Some(self.hung_drop()),
             Kind::MasterPower => return Some(self.master_power()),
-            Kind::Return => return Some(self.returns()),
+            Kind::Return => return Some(self.server_returns()),
             Kind::TwoCrashes => return Some(self.two_crashes()),
             Kind::Flip => return Some(self.flip()),
             Kind::JournalRot => return Some(self.journal_rot()),

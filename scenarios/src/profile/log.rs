@@ -15,8 +15,8 @@ impl Draw<'_> {
             return self.failed_syncs();
         }
         let cue = self.moment(&[Cue::Change]);
-        let down = 10 + self.rng.below(300);
-        vec![Injection { cue, ..self.injection(0, down, Fault::PowerCut { target: Target::Master }) }]
+        let downtime_ms = 10 + self.rng.below(300);
+        vec![Injection { cue, ..self.injection(0, downtime_ms, Fault::PowerCut { target: Target::Master }) }]
     }
 
     /// A log sync fails, and the kernel marks the unsaved pages as clean. The master restarts, reads them
@@ -28,11 +28,11 @@ impl Draw<'_> {
         for _ in 0..2 + self.rng.below(5) {
             let fails_for = 20 + self.rng.below(300);
             let back = 50 + self.rng.below(500);
-            let down = 10 + self.rng.below(50);
+            let downtime_ms = 10 + self.rng.below(50);
             injections.push(self.injection(after, fails_for, sync_errors(Target::Master, ALL, false)));
             after += fails_for + back;
-            injections.push(self.injection(after, down, Fault::PowerCut { target: Target::Master }));
-            after += down + self.rng.below(500);
+            injections.push(self.injection(after, downtime_ms, Fault::PowerCut { target: Target::Master }));
+            after += downtime_ms + self.rng.below(500);
         }
         injections
     }
@@ -43,13 +43,13 @@ impl Draw<'_> {
         let target = Target::Server(voter);
         let master = &self.shape.master;
         let voted_us = (master.seal_grace_ms + 20 + self.rng.below(200)) * 1_000;
-        let gone = master.dead_after_ms + 500 + self.rng.below(1_000);
-        let hangs = Fault::StuckSync { target: Target::Master, names: false };
+        let absence_ms = master.dead_after_ms + 500 + self.rng.below(1_000);
+        let stuck_sync = Fault::StuckSync { target: Target::Master, names: false };
         let wipe = Fault::Wipe { target, volume: self.rng.below(4) as u16, power: false };
         let fenced = |after_us| Some(Moment::at(voter, Cue::Fence, after_us));
         vec![
-            Injection { cue: fenced(0), ..self.injection(0, gone + voted_us / 1_000, hangs) },
-            Injection { cue: fenced(voted_us), ..self.injection(0, gone + 500, wipe) },
+            Injection { cue: fenced(0), ..self.injection(0, absence_ms + voted_us / 1_000, stuck_sync) },
+            Injection { cue: fenced(voted_us), ..self.injection(0, absence_ms + 500, wipe) },
         ]
     }
 }

@@ -9,16 +9,16 @@ use crate::plan::{Injection, Moment};
 /// A kind of fault pattern for masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MasterFault {
-    Dies,
+    Crash,
     LosesPower,
     CrashPoint,
     LeaderAfterLeader,
     AllDown,
     Freezes,
-    Apart,
-    Alone,
-    HalfAlone,
-    Unreached,
+    Cut,
+    Isolate,
+    CutFromMasters,
+    CutFromNodes,
     Minority,
     BadLink,
     SlowDisk,
@@ -34,16 +34,16 @@ pub(super) enum MasterFault {
 }
 
 const EACH: [MasterFault; 22] = [
-    MasterFault::Dies,
+    MasterFault::Crash,
     MasterFault::LosesPower,
     MasterFault::CrashPoint,
     MasterFault::LeaderAfterLeader,
     MasterFault::AllDown,
     MasterFault::Freezes,
-    MasterFault::Apart,
-    MasterFault::Alone,
-    MasterFault::HalfAlone,
-    MasterFault::Unreached,
+    MasterFault::Cut,
+    MasterFault::Isolate,
+    MasterFault::CutFromMasters,
+    MasterFault::CutFromNodes,
     MasterFault::Minority,
     MasterFault::BadLink,
     MasterFault::SlowDisk,
@@ -65,10 +65,10 @@ pub(super) fn kinds_beside(rng: &mut Rng, others: usize) -> Vec<Kind> {
 
 /// Selects many of the patterns for masters, or a few that then recur often, plus some general ones.
 pub(super) fn kinds(rng: &mut Rng) -> Vec<Kind> {
-    let (some, of) = [(2, 3), (1, 4), (1, 8)][rng.below(3) as usize];
+    let (numerator, denominator) = [(2, 3), (1, 4), (1, 8)][rng.below(3) as usize];
     let mut kinds: Vec<Kind> =
-        EACH.into_iter().filter(|_| rng.chance(some, of)).map(Kind::OfMasters).collect();
-    kinds.push(Kind::OfMasters(MasterFault::Dies));
+        EACH.into_iter().filter(|_| rng.chance(numerator, denominator)).map(Kind::OfMasters).collect();
+    kinds.push(Kind::OfMasters(MasterFault::Crash));
     let few = 1 + kinds.len() as u64 / 4;
     let others: Vec<Kind> = Kind::EACH.into_iter().filter(|kind| !kind.needs_master_alone()).collect();
     kinds.extend((0..rng.below(few + 1)).filter_map(|_| rng.pick(&others).copied()));
@@ -78,16 +78,16 @@ pub(super) fn kinds(rng: &mut Rng) -> Vec<Kind> {
 impl Draw<'_> {
     /// The leader, or any of the masters.
     fn master(&mut self) -> Target {
-        if self.rng.chance(1, 2) { Target::Master } else { self.numbered() }
+        if self.rng.chance(1, 2) { Target::Master } else { self.random_master() }
     }
 
-    pub(super) fn numbered(&mut self) -> Target {
+    pub(super) fn random_master(&mut self) -> Target {
         Target::MasterAt(self.rng.below(self.shape.masters as u64) as usize)
     }
 
     /// Half of the time, returns a cue at which a master receives a Raft message or a change, and must
     /// persist something before it responds.
-    fn heard(&mut self) -> Option<Moment> {
+    fn maybe_persist_cue(&mut self) -> Option<Moment> {
         if self.rng.chance(1, 2) {
             self.moment(&[Cue::PeerMessage, Cue::PeerMessage, Cue::Change, Cue::Vote])
         } else {
@@ -96,7 +96,7 @@ impl Draw<'_> {
     }
 
     pub(super) fn of_masters(&mut self, master_fault: MasterFault) -> Vec<Injection> {
-        let lasts = self.duration();
+        let duration_ms = self.duration();
         let target = self.master();
         let fault = match master_fault {
             MasterFault::LeaderAfterLeader => return self.leader_after_leader(),
@@ -104,31 +104,31 @@ impl Draw<'_> {
             MasterFault::Minority => return self.minority(),
             MasterFault::ShortRun => return self.short_run(),
             MasterFault::OldPeerMessages => return self.stale_peer_messages(),
-            MasterFault::LostDisk | MasterFault::Rot => return vec![self.lost(master_fault)],
-            MasterFault::Dies | MasterFault::LosesPower | MasterFault::CrashPoint => {
-                return vec![self.ends(master_fault, lasts)];
+            MasterFault::LostDisk | MasterFault::Rot => return vec![self.lose_state(master_fault)],
+            MasterFault::Crash | MasterFault::LosesPower | MasterFault::CrashPoint => {
+                return vec![self.master_crash(master_fault, duration_ms)];
             }
             MasterFault::Freezes => Fault::Pause { target },
-            MasterFault::Apart => {
-                Fault::Cut { target, other: self.numbered(), one_way: self.rng.chance(1, 2) }
+            MasterFault::Cut => {
+                Fault::Cut { target, other: self.random_master(), one_way: self.rng.chance(1, 2) }
             }
-            MasterFault::Alone => Fault::Isolate { target },
+            MasterFault::Isolate => Fault::Isolate { target },
             // Cut the master off from the other masters only, in one or both directions.
-            MasterFault::HalfAlone => {
+            MasterFault::CutFromMasters => {
                 let others = (0..self.shape.masters).map(Target::MasterAt);
                 let one_way = self.rng.chance(1, 2);
                 let cuts = others.map(|other| Fault::Cut { target: target.clone(), other, one_way });
-                return cuts.map(|cut| self.injection(0, lasts, cut)).collect();
+                return cuts.map(|cut| self.injection(0, duration_ms, cut)).collect();
             }
             // The leader reaches the other masters, but none of the chunkservers or none of the clients.
-            MasterFault::Unreached => {
+            MasterFault::CutFromNodes => {
                 let (servers, clients) = (self.shape.servers.len(), self.shape.clients);
                 let others: Vec<Target> = match self.rng.chance(1, 2) {
                     true => (0..servers).map(Target::Server).collect(),
                     false => (0..clients).map(Target::Client).collect(),
                 };
                 let cut = |other| Fault::Cut { target: Target::Master, other, one_way: false };
-                return others.into_iter().map(|other| self.injection(0, lasts, cut(other))).collect();
+                return others.into_iter().map(|other| self.injection(0, duration_ms, cut(other))).collect();
             }
             MasterFault::BadLink => Fault::BadLink {
                 target,
@@ -151,20 +151,20 @@ impl Draw<'_> {
             }
             MasterFault::Clock => Fault::Drift { target, ppm: self.rng.below(90_000) as i32 - 45_000 },
         };
-        vec![self.injection(0, lasts, fault)]
+        vec![self.injection(0, duration_ms, fault)]
     }
 
     /// A master crashes or loses power, often while it persists something that another master is waiting for.
-    fn ends(&mut self, master_fault: MasterFault, lasts: u64) -> Injection {
-        let cue = self.heard();
+    fn master_crash(&mut self, master_fault: MasterFault, duration_ms: u64) -> Injection {
+        let cue = self.maybe_persist_cue();
         let target = if cue.is_some() { Target::Cued } else { self.master() };
         let power = self.rng.chance(1, 2);
         let fault = match master_fault {
-            MasterFault::Dies => Fault::Kill { target },
+            MasterFault::Crash => Fault::Kill { target },
             MasterFault::LosesPower => Fault::PowerCut { target },
             _ => self.crash_point(target, 12, power),
         };
-        Injection { cue, ..self.injection(0, lasts, fault) }
+        Injection { cue, ..self.injection(0, duration_ms, fault) }
     }
 
     /// Several successive leaders crash.
@@ -172,11 +172,11 @@ impl Draw<'_> {
         let mut after = 0;
         let mut injections = Vec::new();
         for _ in 0..2 + self.rng.below(4) {
-            let down = 100 + self.rng.below(3_000);
+            let downtime_ms = 100 + self.rng.below(3_000);
             let power = self.rng.chance(1, 2);
             let target = Target::Master;
             let fault = if power { Fault::PowerCut { target } } else { Fault::Kill { target } };
-            injections.push(self.injection(after, down, fault));
+            injections.push(self.injection(after, downtime_ms, fault));
             after += 500 + self.rng.below(2_500);
         }
         injections
@@ -185,11 +185,12 @@ impl Draw<'_> {
     /// The leader is cut off from the other masters while one client still reaches it. Its responses to that
     /// client may be stale.
     fn minority(&mut self) -> Vec<Injection> {
-        let lasts = 1_000 + self.rng.below(2_000);
+        let duration_ms = 1_000 + self.rng.below(2_000);
         let masters = (0..self.shape.masters).map(Target::MasterAt);
         let others = masters.chain((1..self.shape.clients).map(Target::Client));
-        let cut =
-            |other| self.injection(0, lasts, Fault::Cut { target: Target::Master, other, one_way: false });
+        let cut = |other| {
+            self.injection(0, duration_ms, Fault::Cut { target: Target::Master, other, one_way: false })
+        };
         others.map(cut).collect()
     }
 
@@ -200,8 +201,8 @@ impl Draw<'_> {
         let injection = |i| {
             let target = Target::MasterAt(i);
             let fault = if power { Fault::PowerCut { target } } else { Fault::Kill { target } };
-            let down = 10 + self.rng.below(2_000);
-            self.injection(0, down, fault)
+            let downtime_ms = 10 + self.rng.below(2_000);
+            self.injection(0, downtime_ms, fault)
         };
         (0..masters).map(injection).collect()
     }
@@ -227,19 +228,19 @@ impl Draw<'_> {
             _ => Fault::Isolate { target },
         };
         let cue = self.moment(&[Cue::NewRun]);
-        let lasts = 500 + self.rng.below(5_000);
-        Injection { cue, ..self.injection(after_ms, lasts, fault) }
+        let duration_ms = 500 + self.rng.below(5_000);
+        Injection { cue, ..self.injection(after_ms, duration_ms, fault) }
     }
 
     /// A master receives Raft messages after the leadership has changed since they were sent. Half of the
     /// time it was paused meanwhile.
     fn stale_peer_messages(&mut self) -> Vec<Injection> {
-        let reader = self.numbered();
-        let lasts = 1_500 + self.rng.below(5_000);
-        let mut injections = self.late_peer_messages(&reader, 0, lasts);
+        let reader = self.random_master();
+        let duration_ms = 1_500 + self.rng.below(5_000);
+        let mut injections = self.late_peer_messages(&reader, 0, duration_ms);
         if self.rng.chance(1, 2) {
             let after = self.rng.below(300);
-            injections.push(self.injection(after, lasts - after, Fault::Pause { target: reader }));
+            injections.push(self.injection(after, duration_ms - after, Fault::Pause { target: reader }));
         }
         let meanwhile = if self.rng.chance(1, 2) { self.all_down() } else { self.leader_after_leader() };
         let after = self.rng.below(500);
@@ -251,26 +252,31 @@ impl Draw<'_> {
 
     /// Delays the other masters' messages to `reader` until the end, after everything that they sent over
     /// newer connections.
-    pub(super) fn late_peer_messages(&mut self, reader: &Target, after: u64, lasts: u64) -> Vec<Injection> {
+    pub(super) fn late_peer_messages(
+        &mut self,
+        reader: &Target,
+        after: u64,
+        duration_ms: u64,
+    ) -> Vec<Injection> {
         let writers = (0..self.shape.masters).map(Target::MasterAt).filter(|writer| writer != reader);
         let late = |target| {
             let after_ms = 50 + self.rng.below(400);
-            self.injection(after, lasts, Fault::Zombie { target, other: reader.clone(), after_ms })
+            self.injection(after, duration_ms, Fault::Zombie { target, other: reader.clone(), after_ms })
         };
         writers.map(late).collect()
     }
 
     /// A master loses its state, because its disk is replaced or corrupted. Only the highest-numbered masters
     /// are chosen, and never more than the Raft group can tolerate.
-    fn lost(&mut self, master_fault: MasterFault) -> Injection {
+    fn lose_state(&mut self, master_fault: MasterFault) -> Injection {
         let max = (self.shape.masters as u64 - 1) / 2;
         let target = Target::MasterAt(self.shape.masters - 1 - self.rng.below(max) as usize);
-        let down = 10 + self.rng.below(2_000);
+        let downtime_ms = 10 + self.rng.below(2_000);
         let power = self.rng.chance(1, 2);
         let fault = match master_fault {
             MasterFault::Rot => Fault::MasterRot { target },
             _ => Fault::Wipe { target, volume: 0, power },
         };
-        self.injection(0, down, fault)
+        self.injection(0, downtime_ms, fault)
     }
 }

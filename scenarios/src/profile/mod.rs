@@ -59,14 +59,14 @@ pub enum Profile {
     Space,
     /// Variations of the regression plans.
     #[serde(rename = "kept")]
-    Kept,
+    Regressions,
     /// All faults, in a different mix for each seed.
     #[default]
     All,
 }
 
 /// A selection of at most this many kinds is used as it is, without adding `Kind::Kill`.
-const FEW: usize = 8;
+const MAX_FOCUSED_KINDS: usize = 8;
 
 /// Maximum number of servers that join in one run.
 const MAX_JOINING_SERVERS: usize = 2;
@@ -89,7 +89,7 @@ impl Profile {
         Profile::Short,
         Profile::Hosts,
         Profile::Space,
-        Profile::Kept,
+        Profile::Regressions,
         Profile::All,
     ];
 
@@ -111,7 +111,7 @@ impl Profile {
             Profile::Short => "small",
             Profile::Hosts => "hosts",
             Profile::Space => "space",
-            Profile::Kept => "kept",
+            Profile::Regressions => "kept",
             Profile::All => "all",
         }
     }
@@ -121,11 +121,11 @@ impl Profile {
         let victim =
             (shape.max_victims() > 0).then(|| Target::Server(rng.below(shape.servers.len() as u64) as usize));
         if self == Profile::OldDisks {
-            return in_order(old_disks::injections(&mut Draw { rng, shape, victim: None, at_ms: 0 }));
+            return sort_and_limit(old_disks::injections(&mut Draw { rng, shape, victim: None, at_ms: 0 }));
         }
         if self == Profile::Slow {
             let draw = &mut Draw { rng, shape, victim: victim.as_ref(), at_ms: 0 };
-            return in_order(slow::injections(draw, chaos_ms));
+            return sort_and_limit(slow::injections(draw, chaos_ms));
         }
         let mut kinds = self.kinds(rng);
         if self == Profile::Short {
@@ -134,7 +134,7 @@ impl Profile {
                 rng.shuffle(&mut kinds);
                 kinds.truncate(rng.between(2, 4) as usize);
             }
-            return few(&kinds, rng, shape, victim.as_ref(), chaos_ms);
+            return one_of_each(&kinds, rng, shape, victim.as_ref(), chaos_ms);
         }
         if shape.masters > 1 {
             kinds.retain(|kind| !kind.needs_master_alone());
@@ -165,13 +165,15 @@ impl Profile {
             let (at_ms, fault) = (chaos_ms - 1, Fault::Remove { target });
             injections.push(Injection { at_ms, cue: None, for_ms: 1, fault });
         }
-        in_order(injections)
+        sort_and_limit(injections)
     }
 
     fn kinds(self, rng: &mut Rng) -> Vec<Kind> {
         match self {
             // Regression plans bring their own faults, and the other profiles generate theirs separately.
-            Profile::Calm | Profile::Kept | Profile::OldDisks | Profile::Slow | Profile::Space => Vec::new(),
+            Profile::Calm | Profile::Regressions | Profile::OldDisks | Profile::Slow | Profile::Space => {
+                Vec::new()
+            }
             Profile::Crashes => vec![
                 Kind::Kill,
                 Kind::Kill,
@@ -216,7 +218,7 @@ impl Profile {
                 Kind::RepeatCall,
                 Kind::Backlog,
                 Kind::Newcomers,
-                Kind::Unheard,
+                Kind::LostResponse,
                 Kind::Repeats,
                 Kind::Omits,
                 Kind::MessagesFromPreviousProcess,
@@ -277,9 +279,10 @@ impl Profile {
             Profile::All | Profile::Hosts => {
                 // Many kinds at once mask each other's effects. A few kinds, repeated often, reach deeper
                 // states.
-                let (some, of) = [(2, 3), (2, 3), (1, 4), (1, 12)][rng.below(4) as usize];
-                let mut kinds: Vec<Kind> = Kind::EACH.into_iter().filter(|_| rng.chance(some, of)).collect();
-                if kinds.len() > FEW || kinds.is_empty() {
+                let (numerator, denominator) = [(2, 3), (2, 3), (1, 4), (1, 12)][rng.below(4) as usize];
+                let mut kinds: Vec<Kind> =
+                    Kind::EACH.into_iter().filter(|_| rng.chance(numerator, denominator)).collect();
+                if kinds.len() > MAX_FOCUSED_KINDS || kinds.is_empty() {
                     kinds.push(Kind::Kill);
                 }
                 kinds
@@ -289,13 +292,13 @@ impl Profile {
 }
 
 /// Generates one more fault pattern of any kind that loses no data.
-pub(crate) fn another(rng: &mut Rng, shape: &Shape, within_ms: u64) -> Vec<Injection> {
+pub(crate) fn extra_pattern(rng: &mut Rng, shape: &Shape, within_ms: u64) -> Vec<Injection> {
     let kind = rng.pick(&Kind::EACH).copied();
-    few(kind.as_slice(), rng, shape, None, within_ms)
+    one_of_each(kind.as_slice(), rng, shape, None, within_ms)
 }
 
 /// Generates one pattern of each kind at a random time, without truncating its duration.
-fn few(
+fn one_of_each(
     kinds: &[Kind],
     rng: &mut Rng,
     shape: &Shape,
@@ -307,11 +310,11 @@ fn few(
         let at_ms = rng.below(within_ms + 1);
         injections.extend(Draw { rng, shape, victim, at_ms }.injections(*kind));
     }
-    in_order(injections)
+    sort_and_limit(injections)
 }
 
 /// Sorts the faults by time, and drops those that add more than `MAX_JOINING_SERVERS` servers.
-fn in_order(mut injections: Vec<Injection>) -> Vec<Injection> {
+fn sort_and_limit(mut injections: Vec<Injection>) -> Vec<Injection> {
     let mut joining = 0;
     injections.retain(|injection| {
         joining += usize::from(matches!(injection.fault, Fault::AddServer { .. }));

@@ -64,47 +64,48 @@ const EACH: [Scenario; 23] = [
 pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
     draw.at_ms = 1_000 + draw.rng.below(4_000);
     match *draw.rng.pick(&EACH).unwrap_or(&Scenario::Minority) {
-        Scenario::Minority => draw.few(),
+        Scenario::Minority => draw.minority_rollback(),
         Scenario::DeposedLeader => draw.deposed_leader(),
-        Scenario::Majority => draw.majority(false),
-        Scenario::Host => draw.majority(true),
+        Scenario::Majority => draw.majority_rollback(false),
+        Scenario::Host => draw.majority_rollback(true),
         Scenario::ShortRun => {
-            let old = if draw.rng.chance(1, 2) { draw.few() } else { draw.majority(false) };
+            let old =
+                if draw.rng.chance(1, 2) { draw.minority_rollback() } else { draw.majority_rollback(false) };
             let lost = draw.lose_next_leader(old[0].for_ms);
             [old, vec![lost]].concat()
         }
         Scenario::OldPeerMessages => {
-            let (old, reader) = (draw.few(), draw.numbered());
+            let (old, reader) = (draw.minority_rollback(), draw.random_master());
             let before = 100 + draw.rng.below(1_500);
             let after = 300 + draw.rng.below(4_000);
             let peer_messages = draw.late_peer_messages(&reader, old[0].for_ms - before, before + after);
             [old, peer_messages].concat()
         }
-        Scenario::StuckCopy => draw.copy(|target| Fault::StuckCopy { target }),
-        Scenario::UnnamedCopy => draw.copy(|target| Fault::UnnamedCopy { target }),
+        Scenario::StuckCopy => draw.checkpoint_transfer(|target| Fault::StuckCopy { target }),
+        Scenario::UnnamedCopy => draw.checkpoint_transfer(|target| Fault::UnnamedCopy { target }),
         Scenario::GivenUp => {
             // Half of the time the other masters return just after the survivor has begun to take over.
-            let off = if draw.rng.chance(1, 2) {
+            let downtime_ms = if draw.rng.chance(1, 2) {
                 200 + draw.rng.below(2_000)
             } else {
                 8_000 + draw.rng.below(8_000)
             };
-            vec![draw.injection(0, off, Fault::GivenUp)]
+            vec![draw.injection(0, downtime_ms, Fault::GivenUp)]
         }
         Scenario::BlankFounder => {
             let alone = 2_000 + draw.rng.below(8_000);
             vec![draw.injection(0, alone, Fault::BlankFounder)]
         }
         Scenario::FarBehind => {
-            let away = 8_000 + draw.rng.below(8_000);
+            let away_ms = 8_000 + draw.rng.below(8_000);
             let behind = Fault::Kill { target: draw.follower() };
             let changes = 2_000 + draw.rng.below(2_000) as usize;
             let mut injections =
-                vec![draw.injection(0, away, behind), draw.injection(100, 1, Fault::Busy { changes })];
+                vec![draw.injection(0, away_ms, behind), draw.injection(100, 1, Fault::Busy { changes })];
             if draw.rng.chance(1, 2) {
-                let after = away + draw.rng.below(1_000);
-                let lasts = 1_000 + draw.rng.below(4_000);
-                injections.push(draw.injection(after, lasts, Fault::Kill { target: Target::Master }));
+                let after = away_ms + draw.rng.below(1_000);
+                let duration_ms = 1_000 + draw.rng.below(4_000);
+                injections.push(draw.injection(after, duration_ms, Fault::Kill { target: Target::Master }));
             }
             injections
         }
@@ -114,19 +115,20 @@ pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
 
 /// Adapts the settings and the workload to the scenario.
 pub(crate) fn suit(injections: &[Injection], shape: &mut Shape, users: &mut [Vec<Step>]) {
-    let has = |is: fn(&Fault) -> bool| injections.iter().any(|injection| is(&injection.fault));
-    if has(|fault| matches!(fault, Fault::StuckCopy { .. } | Fault::UnnamedCopy { .. })) {
+    let has_fault =
+        |predicate: fn(&Fault) -> bool| injections.iter().any(|injection| predicate(&injection.fault));
+    if has_fault(|fault| matches!(fault, Fault::StuckCopy { .. } | Fault::UnnamedCopy { .. })) {
         // The first master soon truncates its log beyond what an absent master needs. The others keep their
         // whole logs.
         shape.master.log_segment_bytes = 2_048;
         shape.master.checkpoint_bytes = 4_096;
         shape.lone_checkpoints = true;
     }
-    if has(|fault| matches!(fault, Fault::GivenUp)) {
+    if has_fault(|fault| matches!(fault, Fault::GivenUp)) {
         // The run must end with no surplus replica left.
         shape.master.accept_backup_hold_ms = 2_000;
     }
-    if has(Fault::may_fork_history) {
+    if has_fault(Fault::may_fork_history) {
         // Otherwise chunks stored since the copy would be on too few disks.
         shape.servers.iter_mut().for_each(|server| server.volumes = 1);
         users.iter_mut().for_each(|steps| steps.retain_mut(|step| is_namespace_only(&mut step.operation)));
@@ -151,7 +153,7 @@ impl Draw<'_> {
 
     /// Changes acknowledged while another master hung are only on the leader's disk and on one that is rolled
     /// back. Then the leader hangs too.
-    fn few(&mut self) -> Vec<Injection> {
+    fn minority_rollback(&mut self) -> Vec<Injection> {
         let age = 10_000 + self.rng.below(6_000);
         let count = if self.shape.masters > 3 { 1 + self.rng.below(2) as usize } else { 1 };
         let old = Fault::OldDisks { masters: count, servers: false, late_ms: self.rng.below(1_000) };
@@ -159,14 +161,18 @@ impl Draw<'_> {
         if self.rng.chance(2, 3) {
             // Two of five masters may hang.
             for i in 0..self.shape.masters / 2 {
-                let hangs = Fault::Pause { target: Target::MasterAt(1 + i) };
-                injections.push(self.injection(1_000, age - 900, hangs));
+                let stuck_sync = Fault::Pause { target: Target::MasterAt(1 + i) };
+                injections.push(self.injection(1_000, age - 900, stuck_sync));
             }
         }
         if self.rng.chance(2, 3) {
             let before = 20 + self.rng.below(60);
-            let lasts = 2_000 + self.rng.below(5_000);
-            injections.push(self.injection(age - before, lasts, Fault::Pause { target: Target::Master }));
+            let duration_ms = 2_000 + self.rng.below(5_000);
+            injections.push(self.injection(
+                age - before,
+                duration_ms,
+                Fault::Pause { target: Target::Master },
+            ));
         }
         injections
     }
@@ -185,7 +191,7 @@ impl Draw<'_> {
     }
 
     /// A majority of the masters restart on outdated disks.
-    fn majority(&mut self, servers: bool) -> Vec<Injection> {
+    fn majority_rollback(&mut self, servers: bool) -> Vec<Injection> {
         let age = 10_000 + self.rng.below(6_000);
         let late_ms = if self.rng.chance(1, 4) { 0 } else { 1_000 + self.rng.below(9_000) };
         let old = Fault::OldDisks { masters: self.shape.masters.div_ceil(2), servers, late_ms };
@@ -195,23 +201,27 @@ impl Draw<'_> {
     /// A master returns and receives a checkpoint from the first master. That one goes down, and the others
     /// continue with their logs. Once the checkpoint has arrived they go down too, so everything acknowledged
     /// since must be on the receiver's disk.
-    fn copy(&mut self, fault: fn(Target) -> Fault) -> Vec<Injection> {
+    fn checkpoint_transfer(&mut self, fault: fn(Target) -> Fault) -> Vec<Injection> {
         let last = Target::MasterAt(self.shape.masters - 1);
-        let away = 3_000 + self.rng.below(3_000);
-        let taken = away + 1_500 + self.rng.below(1_500);
-        let led = taken + 3_000 + self.rng.below(4_000);
+        let away_ms = 3_000 + self.rng.below(3_000);
+        let received_ms = away_ms + 1_500 + self.rng.below(1_500);
+        let takeover_ms = received_ms + 3_000 + self.rng.below(4_000);
         let first = Target::MasterAt(0);
-        let goes =
+        let shutdown =
             if self.rng.chance(1, 2) { Fault::Kill { target: first } } else { Fault::Stop { target: first } };
         let mut injections = vec![
-            self.injection(0, away, Fault::Kill { target: last.clone() }),
-            self.injection(0, led + 300, fault(last)),
+            self.injection(0, away_ms, Fault::Kill { target: last.clone() }),
+            self.injection(0, takeover_ms + 300, fault(last)),
             self.injection(100, 1, Fault::Busy { changes: 400 }),
-            self.injection(taken, led - taken + 200, goes),
+            self.injection(received_ms, takeover_ms - received_ms + 200, shutdown),
         ];
         for other in 1..self.shape.masters / 2 + 1 {
-            let lasts = 4_000 + self.rng.below(4_000);
-            injections.push(self.injection(led, lasts, Fault::Kill { target: Target::MasterAt(other) }));
+            let duration_ms = 4_000 + self.rng.below(4_000);
+            injections.push(self.injection(
+                takeover_ms,
+                duration_ms,
+                Fault::Kill { target: Target::MasterAt(other) },
+            ));
         }
         injections
     }

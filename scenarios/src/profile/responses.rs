@@ -16,26 +16,26 @@ impl Draw<'_> {
         if clients == 1 {
             return Vec::new();
         }
-        let stays = 1 + self.rng.below(clients as u64 - 1) as usize;
+        let long_lived = 1 + self.rng.below(clients as u64 - 1) as usize;
         let first = self.at_ms.next_multiple_of(MIN_NEW_CLIENT_INTERVAL_MS) - self.at_ms;
         let mut injections = Vec::new();
         for round in 0..6 + self.rng.below(4) {
             let after = first + round * MIN_NEW_CLIENT_INTERVAL_MS;
-            let down = 5 + self.rng.below(300);
-            let lasts = 500 + self.rng.below(1_500);
-            injections.push(self.injection(after, down, Fault::Kill { target: Target::Client(0) }));
-            let (target, other) = (Target::Master, Target::Client(stays));
-            injections.push(self.injection(after, lasts, Fault::Cut { target, other, one_way: true }));
+            let downtime_ms = 5 + self.rng.below(300);
+            let duration_ms = 500 + self.rng.below(1_500);
+            injections.push(self.injection(after, downtime_ms, Fault::Kill { target: Target::Client(0) }));
+            let (target, other) = (Target::Master, Target::Client(long_lived));
+            injections.push(self.injection(after, duration_ms, Fault::Cut { target, other, one_way: true }));
         }
         injections
     }
 
     /// A client's upload completes, but the response is lost for longer than the client's deadline.
-    pub(super) fn unheard(&mut self) -> Vec<Injection> {
-        let lasts = self.shape.client.operation_deadline_ms + 100 + self.rng.below(1_000);
+    pub(super) fn lost_response(&mut self) -> Vec<Injection> {
+        let duration_ms = self.shape.client.operation_deadline_ms + 100 + self.rng.below(1_000);
         let cue = Some(Moment { what: Cue::Finish, at: None, after_us: 0 });
         let silence = Fault::Cut { target: Target::Master, other: Target::Cued, one_way: true };
-        vec![Injection { cue, ..self.injection(0, lasts, silence) }]
+        vec![Injection { cue, ..self.injection(0, duration_ms, silence) }]
     }
 
     /// A client with faulty memory reports one healthy replica after another as corrupt.

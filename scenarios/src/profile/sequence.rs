@@ -12,9 +12,9 @@ impl Draw<'_> {
         let mut after = 0;
         (0..3 + self.rng.below(6))
             .map(|_| {
-                let down = 10 + self.rng.below(60);
-                let injection = self.injection(after, down, Fault::Kill { target: target.clone() });
-                after += down + 10 + self.rng.below(250);
+                let downtime_ms = 10 + self.rng.below(60);
+                let injection = self.injection(after, downtime_ms, Fault::Kill { target: target.clone() });
+                after += downtime_ms + 10 + self.rng.below(250);
                 injection
             })
             .collect()
@@ -52,7 +52,7 @@ impl Draw<'_> {
 
     /// A chunk's open message arrives so late that the chunk has already been fenced.
     pub(super) fn late_open(&mut self) -> Vec<Injection> {
-        let (what, target, other) = match self.rng.below(3) {
+        let (trigger, target, other) = match self.rng.below(3) {
             0 => (Cue::Open, Target::Cued, Target::Member(1 + self.rng.below(2) as usize)),
             _ => (Cue::Grant, Target::Cued, Target::Primary),
         };
@@ -62,7 +62,7 @@ impl Draw<'_> {
             Fault::Zombie { target, other, after_ms: self.rng.below(100) }
         };
         let for_ms = self.shape.client.append_timeout_ms / 2 + self.rng.below(2_500);
-        let cue = Some(Moment { what, at: None, after_us: 0 });
+        let cue = Some(Moment { what: trigger, at: None, after_us: 0 });
         vec![Injection { cue, ..self.injection(0, for_ms, fault) }]
     }
 
@@ -76,7 +76,7 @@ impl Draw<'_> {
             let fault = Fault::Replay { target: Target::Cued, back, records, linger_ms };
             return vec![Injection { cue, ..self.injection(0, 1, fault) }];
         }
-        let down = 10 + self.rng.below(100);
+        let downtime_ms = 10 + self.rng.below(100);
         match self.rng.below(3) {
             0 => {
                 let target = self.holder();
@@ -87,20 +87,21 @@ impl Draw<'_> {
                 let again = Fault::Replay { target: target.clone(), back, records, linger_ms };
                 let registered = self.shape.chunkserver.reconnect_ms * 2 + self.rng.below(500);
                 vec![
-                    self.injection(0, down, Fault::Kill { target }),
-                    self.injection(down + registered, 1, again),
+                    self.injection(0, downtime_ms, Fault::Kill { target }),
+                    self.injection(downtime_ms + registered, 1, again),
                 ]
             }
             _ => {
                 // After a full outage, no writer is left to have the open chunks fenced.
-                let all = Fault::Outage { rack: None, power: !self.shape.is_relaxed() };
+                let outage = Fault::Outage { rack: None, power: !self.shape.is_relaxed() };
                 let written = Moment { what: Cue::Data, at: None, after_us: self.rng.below(400) };
-                let mut injections = vec![Injection { cue: Some(written), ..self.injection(0, down, all) }];
+                let mut injections =
+                    vec![Injection { cue: Some(written), ..self.injection(0, downtime_ms, outage) }];
                 for server in 0..self.shape.servers.len() {
                     let again = Fault::Replay { target: Target::Cued, back: 0, records, linger_ms };
                     let after_us = self.rng.below(20_000);
                     let back = Moment::at(server, Cue::Registered, after_us);
-                    injections.push(Injection { cue: Some(back), ..self.injection(down, 1, again) });
+                    injections.push(Injection { cue: Some(back), ..self.injection(downtime_ms, 1, again) });
                 }
                 injections
             }
@@ -114,18 +115,18 @@ impl Draw<'_> {
         if self.shape.is_relaxed() {
             return Vec::new();
         }
-        let place = self.place();
-        let target = Target::Server(place);
+        let server_index = self.random_server_index();
+        let target = Target::Server(server_index);
         let operation = 1 + self.rng.below(3);
-        let dies = Fault::CrashPoint { target: target.clone(), operation, power: false, naming: true };
-        let cue = self.rng.chance(1, 2).then(|| Moment::at(place, Cue::Reclaim, 0));
-        let again = Moment::at(place, Cue::Registered, self.rng.below(20_000));
-        let down = 10 + self.rng.below(50);
+        let crash = Fault::CrashPoint { target: target.clone(), operation, power: false, naming: true };
+        let cue = self.rng.chance(1, 2).then(|| Moment::at(server_index, Cue::Reclaim, 0));
+        let again = Moment::at(server_index, Cue::Registered, self.rng.below(20_000));
+        let downtime_ms = 10 + self.rng.below(50);
         let later = 10 + self.rng.below(100);
-        let lasts = down + self.rng.below(300);
+        let duration_ms = downtime_ms + self.rng.below(300);
         vec![
-            Injection { cue, ..self.injection(0, lasts, dies) },
-            Injection { cue: Some(again), ..self.injection(down, later, Fault::PowerCut { target }) },
+            Injection { cue, ..self.injection(0, duration_ms, crash) },
+            Injection { cue: Some(again), ..self.injection(downtime_ms, later, Fault::PowerCut { target }) },
         ]
     }
 
@@ -133,37 +134,38 @@ impl Draw<'_> {
     /// to be dropped. Those orders are executed late, or hang on their way into the log while another server
     /// loses its data. Alternatively, another server has just restarted when they are due, and its directory
     /// listings hang.
-    pub(super) fn returns(&mut self) -> Vec<Injection> {
+    pub(super) fn server_returns(&mut self) -> Vec<Injection> {
         let away = Fault::Kill { target: self.server() };
         let timeout = self.shape.master.dead_after_ms;
-        let gone = timeout + self.shape.master.repair_delay_ms + 200 + self.rng.below(3_000);
-        let mut injections = vec![self.injection(0, gone, away)];
+        let absence_ms = timeout + self.shape.master.repair_delay_ms + 200 + self.rng.below(3_000);
+        let mut injections = vec![self.injection(0, absence_ms, away)];
         if self.rng.chance(1, 3) {
             let target = self.server();
-            let after = gone + self.rng.below(timeout);
-            let down = 5 + self.rng.below(50);
-            let lists = Fault::StuckList { target: target.clone() };
-            let lags = timeout * 2 + self.rng.below(2_000);
-            injections.push(self.injection(after, lags, lists));
-            injections.push(self.injection(after + 1, down, Fault::Kill { target }));
+            let after = absence_ms + self.rng.below(timeout);
+            let downtime_ms = 5 + self.rng.below(50);
+            let stuck_list = Fault::StuckList { target: target.clone() };
+            let lag_ms = timeout * 2 + self.rng.below(2_000);
+            injections.push(self.injection(after, lag_ms, stuck_list));
+            injections.push(self.injection(after + 1, downtime_ms, Fault::Kill { target }));
         } else if self.rng.chance(1, 2) {
             let cue = self.moment(&[Cue::Drop]);
-            let lasts = self.shape.master.block_report_ms + timeout + 500 + self.rng.below(3_000);
-            let hangs = Fault::StuckSync { target: Target::Cued, names: false };
-            injections.push(Injection { cue, ..self.injection(gone + timeout, lasts, hangs) });
+            let duration_ms = self.shape.master.block_report_ms + timeout + 500 + self.rng.below(3_000);
+            let stuck_sync = Fault::StuckSync { target: Target::Cued, names: false };
+            injections
+                .push(Injection { cue, ..self.injection(absence_ms + timeout, duration_ms, stuck_sync) });
         } else if let Some(victim) = self.victim {
-            let at = gone + timeout + self.rng.below(300);
-            let lasts = 1_500 + self.rng.below(2_500);
+            let at = absence_ms + timeout + self.rng.below(300);
+            let duration_ms = 1_500 + self.rng.below(2_500);
             injections.push(self.injection(
                 at,
-                lasts,
+                duration_ms,
                 Fault::StuckSync { target: Target::Master, names: false },
             ));
             let volume = self.rng.below(4) as u16;
-            let after = 300 + self.rng.below(lasts - 800);
+            let after = 300 + self.rng.below(duration_ms - 800);
             let wipe = Fault::Wipe { target: victim.clone(), volume, power: self.rng.chance(1, 2) };
-            let down = 10 + self.rng.below(50);
-            injections.push(self.injection(at + after, down, wipe));
+            let downtime_ms = 10 + self.rng.below(50);
+            injections.push(self.injection(at + after, downtime_ms, wipe));
         }
         injections
     }
@@ -172,18 +174,18 @@ impl Draw<'_> {
     /// reachable ones know nothing of what was committed.
     pub(super) fn blank_member(&mut self) -> Vec<Injection> {
         let Some(Target::Server(at)) = self.victim.cloned() else { return Vec::new() };
-        let lasts = 1_000 + self.rng.below(4_000);
+        let duration_ms = 1_000 + self.rng.below(4_000);
         let away = if self.rng.chance(1, 2) { Target::Primary } else { Target::Member(1) };
-        let deaf = Fault::Stall { target: Target::Member(1), other: Target::Member(2) };
+        let stall = Fault::Stall { target: Target::Member(1), other: Target::Member(2) };
         let opened = Moment { what: Cue::Grant, at: None, after_us: 0 };
         let written = || Some(Moment::at(at, Cue::Data, 5_000));
         let volume = self.rng.below(4) as u16;
         let wipe = Fault::Wipe { target: Target::Server(at), volume, power: false };
-        let down = 10 + self.rng.below(100);
+        let downtime_ms = 10 + self.rng.below(100);
         vec![
-            Injection { cue: Some(opened), ..self.injection(0, lasts, deaf) },
-            Injection { cue: written(), ..self.injection(0, lasts, Fault::Isolate { target: away }) },
-            Injection { cue: written(), ..self.injection(0, down, wipe) },
+            Injection { cue: Some(opened), ..self.injection(0, duration_ms, stall) },
+            Injection { cue: written(), ..self.injection(0, duration_ms, Fault::Isolate { target: away }) },
+            Injection { cue: written(), ..self.injection(0, downtime_ms, wipe) },
         ]
     }
 
@@ -195,36 +197,36 @@ impl Draw<'_> {
         if self.rng.chance(1, 3) {
             return self.late_decision(at);
         }
-        let gives_up = self.shape.client.append_timeout_ms;
+        let append_timeout_ms = self.shape.client.append_timeout_ms;
         // A seal waits no longer than its timeout, and the next attempt starts without votes.
-        let lasts = gives_up + 100 + self.rng.below(self.shape.master.seal_timeout_ms);
+        let duration_ms = append_timeout_ms + 100 + self.rng.below(self.shape.master.seal_timeout_ms);
         let mut others = vec![Target::Primary, Target::Member(1), Target::Member(2)];
         others.remove(self.rng.below(3) as usize);
         let written = || Some(Moment::at(at, Cue::Data, 0));
         let mut injections: Vec<Injection> = others
             .into_iter()
             .map(|target| {
-                let apart = Fault::Cut { target, other: Target::Master, one_way: false };
-                Injection { cue: written(), ..self.injection(0, lasts, apart) }
+                let cut_off = Fault::Cut { target, other: Target::Master, one_way: false };
+                Injection { cue: written(), ..self.injection(0, duration_ms, cut_off) }
             })
             .collect();
         let target = Target::Server(at);
         let voted = 1_000 + self.rng.below(40_000);
-        let down = 5 + self.rng.below(40);
+        let downtime_ms = 5 + self.rng.below(40);
         let mut injection = |us, for_ms, fault| {
             let cue = Some(Moment::at(at, Cue::Fence, voted + us));
-            injections.push(Injection { at_ms: self.at_ms + gives_up * 3 / 4, cue, for_ms, fault });
+            injections.push(Injection { at_ms: self.at_ms + append_timeout_ms * 3 / 4, cue, for_ms, fault });
         };
         if self.shape.is_relaxed() && self.rng.chance(1, 2) {
-            injection(0, down, Fault::PowerCut { target });
+            injection(0, downtime_ms, Fault::PowerCut { target });
         } else if self.rng.chance(1, 2) {
             // Its disks remain, but the lengths that it acknowledged on them are void.
             injection(0, 1, Fault::Flip { target: target.clone(), bits: 1, youngest: false, journals: true });
-            injection(500, down, Fault::Kill { target });
+            injection(500, downtime_ms, Fault::Kill { target });
         } else {
             let volume = self.rng.below(4) as u16;
             let power = self.rng.chance(1, 3);
-            injection(0, down, Fault::Wipe { target, volume, power });
+            injection(0, downtime_ms, Fault::Wipe { target, volume, power });
         }
         injections
     }
@@ -237,9 +239,9 @@ impl Draw<'_> {
         }
         let cues = [Cue::Drop, Cue::Reclaim, Cue::DropLast, Cue::DropLast, Cue::DropLast, Cue::DropLast];
         let cue = self.moment(&cues);
-        let lasts = self.shape.chunkserver.quarantine_ms + 500 + self.rng.below(4_000);
-        let hangs = Fault::StuckSync { target: Target::Cued, names: self.rng.chance(1, 4) };
-        vec![Injection { cue, ..self.injection(0, lasts, hangs) }]
+        let duration_ms = self.shape.chunkserver.quarantine_ms + 500 + self.rng.below(4_000);
+        let stuck_sync = Fault::StuckSync { target: Target::Cued, names: self.rng.chance(1, 4) };
+        vec![Injection { cue, ..self.injection(0, duration_ms, stuck_sync) }]
     }
 
     /// A replica that the master cannot reach is longer than the others. It returns after the chunk was
@@ -247,30 +249,35 @@ impl Draw<'_> {
     /// its journal records either step, and it loses power when perhaps only one of the chunk's two files has
     /// been moved.
     fn cut_and_dropped(&mut self) -> Vec<Injection> {
-        let place = self.place();
-        let target = Target::Server(place);
-        let cued = |what, after_us| Some(Moment::at(place, what, after_us));
+        let server_index = self.random_server_index();
+        let target = Target::Server(server_index);
+        let cued = |trigger, after_us| Some(Moment::at(server_index, trigger, after_us));
         let master = &self.shape.master;
-        let lasts = master.dead_after_ms + master.repair_delay_ms + 500 + self.rng.below(2_000);
+        let duration_ms = master.dead_after_ms + master.repair_delay_ms + 500 + self.rng.below(2_000);
         let written_us = self.rng.below(3_000);
-        let apart = Fault::Cut { target: target.clone(), other: Target::Master, one_way: false };
+        let cut_off = Fault::Cut { target: target.clone(), other: Target::Master, one_way: false };
         let mut injections =
-            vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, apart) }];
+            vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, duration_ms, cut_off) }];
         for other in 1..3 {
             let alone = Fault::Stall { target: target.clone(), other: Target::Member(other) };
-            injections
-                .push(Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, alone) });
+            injections.push(Injection {
+                cue: cued(Cue::Data, written_us),
+                ..self.injection(0, duration_ms, alone)
+            });
         }
         let sealed_us = (1_000 + self.rng.below(10_000)) * u64::from(self.shape.disk_slow_factor);
-        let back = lasts.saturating_sub(100);
+        let back = duration_ms.saturating_sub(100);
         let hangs_for = master.dead_after_ms * 2 + 2_000;
-        let hangs = Fault::StuckSync { target: target.clone(), names: false };
-        injections
-            .push(Injection { cue: cued(Cue::Seal, sealed_us), ..self.injection(back, hangs_for, hangs) });
+        let stuck_sync = Fault::StuckSync { target: target.clone(), names: false };
+        injections.push(Injection {
+            cue: cued(Cue::Seal, sealed_us),
+            ..self.injection(back, hangs_for, stuck_sync)
+        });
         let operation = 1 + self.rng.below(8);
-        let dies = Fault::CrashPoint { target, operation, power: true, naming: false };
-        let down = 10 + self.rng.below(100);
-        injections.push(Injection { cue: cued(Cue::DropLast, 0), ..self.injection(back, down, dies) });
+        let crash = Fault::CrashPoint { target, operation, power: true, naming: false };
+        let downtime_ms = 10 + self.rng.below(100);
+        injections
+            .push(Injection { cue: cued(Cue::DropLast, 0), ..self.injection(back, downtime_ms, crash) });
         injections
     }
 
@@ -279,58 +286,63 @@ impl Draw<'_> {
     /// Directory listings made meanwhile are stale. Alternatively, its disks fail during the copy, possibly
     /// the one whose journal must forget the old replica.
     pub(super) fn stale_copy(&mut self) -> Vec<Injection> {
-        let place = self.place();
-        let target = Target::Server(place);
-        let cued = |what, after_us| Some(Moment::at(place, what, after_us));
-        let dies_us = self.rng.below(2_000);
-        let down = 50 + self.rng.below(500);
-        let dies = Injection {
-            cue: cued(Cue::Data, dies_us),
-            ..self.injection(0, down, Fault::Kill { target: target.clone() })
+        let server_index = self.random_server_index();
+        let target = Target::Server(server_index);
+        let cued = |trigger, after_us| Some(Moment::at(server_index, trigger, after_us));
+        let crash_us = self.rng.below(2_000);
+        let downtime_ms = 50 + self.rng.below(500);
+        let crash = Injection {
+            cue: cued(Cue::Data, crash_us),
+            ..self.injection(0, downtime_ms, Fault::Kill { target: target.clone() })
         };
         let master = &self.shape.master;
-        let lasts = master.repair_timeout_ms + 2_000 + self.rng.below(5_000);
-        let hangs = match !self.shape.is_relaxed() && self.rng.chance(1, 3) {
+        let duration_ms = master.repair_timeout_ms + 2_000 + self.rng.below(5_000);
+        let stuck_sync = match !self.shape.is_relaxed() && self.rng.chance(1, 3) {
             true => self.failing_syncs(target.clone()),
             false => Fault::StuckSync { target: target.clone(), names: self.rng.chance(2, 3) },
         };
-        let lists = Fault::StuckList { target };
-        let lags = lasts + 300 + self.rng.below(2_000);
+        let stuck_list = Fault::StuckList { target };
+        let lag_ms = duration_ms + 300 + self.rng.below(2_000);
         vec![
-            dies,
-            Injection { cue: cued(Cue::CopyOver, 0), ..self.injection(0, lasts, hangs) },
-            Injection { cue: cued(Cue::CopyOver, 0), ..self.injection(0, lags, lists) },
+            crash,
+            Injection { cue: cued(Cue::CopyOver, 0), ..self.injection(0, duration_ms, stuck_sync) },
+            Injection { cue: cued(Cue::CopyOver, 0), ..self.injection(0, lag_ms, stuck_list) },
         ]
     }
 
     /// A replica that the master cannot reach is longer than the others, or has synced less. It learns of the
     /// seal late, and crashes or fails to sync while executing it.
     pub(super) fn outrun(&mut self) -> Vec<Injection> {
-        let place = self.place();
-        let target = Target::Server(place);
-        let cued = |what, after_us| Some(Moment::at(place, what, after_us));
+        let server_index = self.random_server_index();
+        let target = Target::Server(server_index);
+        let cued = |trigger, after_us| Some(Moment::at(server_index, trigger, after_us));
         let client = &self.shape.client;
-        let lasts = client.append_timeout_ms + self.shape.master.seal_grace_ms + 200 + self.rng.below(1_500);
+        let duration_ms =
+            client.append_timeout_ms + self.shape.master.seal_grace_ms + 200 + self.rng.below(1_500);
         let written_us = self.rng.below(3_000);
-        let apart = Fault::Cut { target: target.clone(), other: Target::Master, one_way: false };
+        let cut_off = Fault::Cut { target: target.clone(), other: Target::Master, one_way: false };
         let mut injections =
-            vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, apart) }];
+            vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, duration_ms, cut_off) }];
         let power = !self.shape.is_relaxed();
         let fails = power && self.rng.chance(1, 3);
         let unsynced = fails || self.rng.chance(1, 2);
         if unsynced {
-            let hangs = Fault::StuckSync { target: target.clone(), names: false };
-            let hangs_for = lasts + if fails { 3_000 } else { self.rng.below(600) };
-            injections
-                .push(Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, hangs_for, hangs) });
+            let stuck_sync = Fault::StuckSync { target: target.clone(), names: false };
+            let hangs_for = duration_ms + if fails { 3_000 } else { self.rng.below(600) };
+            injections.push(Injection {
+                cue: cued(Cue::Data, written_us),
+                ..self.injection(0, hangs_for, stuck_sync)
+            });
         } else {
             for other in 1..3 {
                 let alone = Fault::Stall { target: target.clone(), other: Target::Member(other) };
-                injections
-                    .push(Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, alone) });
+                injections.push(Injection {
+                    cue: cued(Cue::Data, written_us),
+                    ..self.injection(0, duration_ms, alone)
+                });
             }
         }
-        let after = lasts.saturating_sub(100);
+        let after = duration_ms.saturating_sub(100);
         if fails {
             // The hung sync succeeds, the sync of later writes fails, and its retry succeeds.
             let errors = sync_errors(target, 500_000, true);
@@ -340,10 +352,11 @@ impl Draw<'_> {
             return injections;
         }
         let late = unsynced && power && self.rng.chance(1, 2);
-        let dies = if late { Fault::PowerCut { target } } else { self.crash_point(target, 10, power) };
-        let dies_us = self.rng.below(if late { 600_000 } else { 500 });
-        let down = 10 + self.rng.below(200);
-        injections.push(Injection { cue: cued(Cue::Seal, dies_us), ..self.injection(after, down, dies) });
+        let crash = if late { Fault::PowerCut { target } } else { self.crash_point(target, 10, power) };
+        let crash_us = self.rng.below(if late { 600_000 } else { 500 });
+        let downtime_ms = 10 + self.rng.below(200);
+        injections
+            .push(Injection { cue: cued(Cue::Seal, crash_us), ..self.injection(after, downtime_ms, crash) });
         injections
     }
 
@@ -351,13 +364,16 @@ impl Draw<'_> {
     /// arrive when its next process is running.
     pub(super) fn messages_from_previous_process(&mut self) -> Vec<Injection> {
         let target = self.server();
-        let beat = self.shape.master.heartbeat_ms;
+        let heartbeat_ms = self.shape.master.heartbeat_ms;
         let timeout = self.shape.master.dead_after_ms;
-        let lasts = beat * 2 + self.rng.below(timeout - beat * 3);
-        let apart =
+        let duration_ms = heartbeat_ms * 2 + self.rng.below(timeout - heartbeat_ms * 3);
+        let cut_off =
             Fault::Cut { target: target.clone(), other: Target::Master, one_way: self.rng.chance(1, 2) };
-        let after = lasts + self.rng.below(20);
-        let down = 1 + self.rng.below(30);
-        vec![self.injection(0, lasts, apart), self.injection(after, down, Fault::Kill { target })]
+        let after = duration_ms + self.rng.below(20);
+        let downtime_ms = 1 + self.rng.below(30);
+        vec![
+            self.injection(0, duration_ms, cut_off),
+            self.injection(after, downtime_ms, Fault::Kill { target }),
+        ]
     }
 }

@@ -27,16 +27,16 @@ impl Draw<'_> {
     /// Slows a disk down for long enough that other nodes notice.
     fn very_slow_disk(&mut self) -> Vec<Injection> {
         let factor = 20 + self.rng.below(380) as u32;
-        let lasts = 1_000 + self.rng.below(8_000);
+        let duration_ms = 1_000 + self.rng.below(8_000);
         let target = self.server();
-        vec![self.injection(0, lasts, Fault::SlowDisk { target, factor })]
+        vec![self.injection(0, duration_ms, Fault::SlowDisk { target, factor })]
     }
 
     fn starved_process(&mut self) -> Vec<Injection> {
         let each_us = 500 + self.rng.below(20_000);
-        let lasts = 1_000 + self.rng.below(8_000);
+        let duration_ms = 1_000 + self.rng.below(8_000);
         let target = self.server();
-        vec![self.injection(0, lasts, Fault::SlowNode { target, each_us })]
+        vec![self.injection(0, duration_ms, Fault::SlowNode { target, each_us })]
     }
 
     /// Data that a failed volume sync should have saved, and data written afterwards, must survive a power
@@ -48,22 +48,23 @@ impl Draw<'_> {
             Some(victim) => victim.clone(),
             None => return Vec::new(),
         };
-        let fails = 200 + self.rng.below(3_000);
+        let failure_ms = 200 + self.rng.below(3_000);
         let mut injections =
-            vec![self.injection(0, fails, Fault::FailedVolumeSync { target: target.clone() })];
-        let after = fails / 2 + self.rng.below(fails);
-        let down = 10 + self.rng.below(300);
-        let ends = if self.shape.is_relaxed() { Fault::Kill { target } } else { Fault::PowerCut { target } };
-        injections.push(self.injection(after, down, ends));
+            vec![self.injection(0, failure_ms, Fault::FailedVolumeSync { target: target.clone() })];
+        let after = failure_ms / 2 + self.rng.below(failure_ms);
+        let downtime_ms = 10 + self.rng.below(300);
+        let shutdown =
+            if self.shape.is_relaxed() { Fault::Kill { target } } else { Fault::PowerCut { target } };
+        injections.push(self.injection(after, downtime_ms, shutdown));
         injections
     }
 
     /// A writer loses its connection to a primary whose disk lags, so the records that it resends may still
     /// be in flight there.
     fn writer_reconnects(&mut self) -> Vec<Injection> {
-        let lags = Fault::StuckSync { target: Target::Primary, names: false };
-        let lasts = 300 + self.rng.below(1_500);
-        let mut injections = vec![self.injection(0, lasts, lags)];
+        let stuck_sync = Fault::StuckSync { target: Target::Primary, names: false };
+        let duration_ms = 300 + self.rng.below(1_500);
+        let mut injections = vec![self.injection(0, duration_ms, stuck_sync)];
         for _ in 0..1 + self.rng.below(3) {
             let after = self.rng.below(600);
             let after_us = self.rng.below(400);

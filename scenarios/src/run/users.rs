@@ -21,7 +21,7 @@ use crate::workload::posix::{self, PosixOp, execute::Editor};
 use crate::workload::shared;
 
 /// The observers and settings of one user.
-pub(super) struct Watched {
+pub(super) struct UserContext {
     pub(super) user: usize,
     pub(super) recorder: Recorder,
     pub(super) progress: Progress,
@@ -37,16 +37,16 @@ pub(super) struct Watched {
 }
 
 /// The models of a user's possible files: in the home directory, and in the POSIX and access workloads.
-pub(super) type Files = (Model, Editor, Team);
+pub(super) type Models = (Model, Editor, Team);
 
 /// Runs one user's steps, and returns the models of the resulting files.
 pub(super) async fn user(
     world: World,
     account: Account,
     steps: Vec<Step>,
-    watched: Watched,
-) -> (Files, Figures) {
-    let Watched {
+    context: UserContext,
+) -> (Models, Figures) {
+    let UserContext {
         user,
         recorder,
         progress,
@@ -56,7 +56,7 @@ pub(super) async fn user(
         purged,
         storage,
         quiescent_from,
-    } = watched;
+    } = context;
     let client = &account.client;
     let caller = format!("user{user}@{}", client.name());
     let mut model = Model::default();
@@ -86,17 +86,17 @@ pub(super) async fn user(
             set_clock(&world, client).await;
         }
         let shared = shared::is_shared(&step.operation);
-        progress.begins(user, step.operation.brief(), world.now());
-        let asked = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
-        let min = ledger.begin(&step.operation);
+        progress.on_start(user, step.operation.brief(), world.now());
+        let shared_call = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
+        let min_length = ledger.begin(&step.operation);
         let purged_before = purged.count();
         let outcome = match &step.operation {
             Operation::PosixOp(posix_op) => editor.act(&account, posix_op).await,
             Operation::Access(access_op) => team.act(&account, access_op).await,
             operation => perform(&account, operation).await,
         };
-        progress.ended(user);
-        violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, min));
+        progress.on_end(user);
+        violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, min_length));
         match &outcome {
             Outcome::Refused(_) => figures.refused += 1,
             Outcome::Failed(_) => figures.failed += 1,
@@ -106,13 +106,13 @@ pub(super) async fn user(
         if keeps_trash && purged.count() == purged_before {
             open_files::check(&step.operation, &outcome, &violations);
         }
-        if let Some(asked) = asked {
-            recorder.answer(asked, &outcome);
+        if let Some(shared_call) = shared_call {
+            recorder.answer(shared_call, &outcome);
         }
         match outcome {
             Outcome::Broken(text) => violations.add(checker.unwrap_or("no-wrong-bytes"), text),
             _ if checker.is_some() => {}
-            Outcome::Refused(_) if purged.prevents(&step.operation) => {}
+            Outcome::Refused(_) if purged.is_restored_by(&step.operation) => {}
             // A single user's model cannot know about concurrent changes by others.
             _ if shared || is_log(&step.operation) => {}
             outcome => {

@@ -76,8 +76,8 @@ const SHORT: usize = 60;
 
 /// The number of worlds in which a new best plan is tried, and the number of failures that counts as
 /// reliable.
-const STEADY_WORLDS: u64 = 10;
-const STEADY: u64 = 4;
+const RELIABILITY_WORLDS: u64 = 10;
+const RELIABLE_FAILURES: u64 = 4;
 
 /// Maximum multiplier for the number of worlds tried before a larger plan is accepted as minimal.
 const MAX_WORLD_MULTIPLIER: u64 = 8;
@@ -90,7 +90,7 @@ pub const WORLDS: u64 = 20;
 pub enum ShrinkError {
     /// The plan violates no invariant.
     #[error("this run violates no invariant; find a failing seed with `cairn-sim sweep` or `mutants`")]
-    Holds,
+    Passes,
     /// The plan also fails without the mutant.
     #[error("this run also fails without the mutant ({0}); shrink it without --defect")]
     FailsWithoutDefect(Violation),
@@ -110,29 +110,29 @@ pub fn shrink(
     let mut search = Search {
         best: plan.clone(),
         world_multiplier: 1,
-        steady: 0,
+        reliability: 0,
         deadline: limits.within.map(|span| Instant::now() + span),
         limits,
         oracle,
         progress: &progress,
     };
-    search.steady = search.steadiness(plan);
+    search.reliability = search.measure_reliability(plan);
     let mut rng = Rng::stream(plan.seed, "samples");
-    if !search.jump(plan, &mut rng) {
+    if !search.try_samples(plan, &mut rng) {
         search.try_large_cuts();
     }
     let mut is_minimal = false;
-    while !search.is_spent() && !is_minimal {
+    while !search.is_out_of_budget() && !is_minimal {
         let before = search.best.clone();
-        search.thin("fewer faults", |plan| plan.injections.len(), edit::without_faults);
-        search.thin("fewer operations", edit::operations, edit::without_operations);
+        search.remove_ranges("fewer faults", |plan| plan.injections.len(), edit::without_faults);
+        search.remove_ranges("fewer operations", edit::operations, edit::without_operations);
         if search.best.steps() > SMALL {
             // The search is stuck in a local minimum, so try random samples.
-            search.jump(plan, &mut rng);
+            search.try_samples(plan, &mut rng);
             while search.cut_at_random(&mut rng) {}
         }
         search.simplify();
-        if search.best == before && !search.is_spent() {
+        if search.best == before && !search.is_out_of_budget() {
             // A failure that needs luck may just have been unlucky, so retry in more worlds.
             is_minimal = before.steps() <= SMALL || search.world_multiplier >= MAX_WORLD_MULTIPLIER;
             search.world_multiplier *= 2;
@@ -145,8 +145,8 @@ struct Search<'a> {
     best: Plan,
     /// Multiplies the worlds in which a candidate is tried.
     world_multiplier: u64,
-    /// In how many of [`STEADY_WORLDS`] other worlds `best` fails, up to [`STEADY`].
-    steady: u64,
+    /// In how many of [`RELIABILITY_WORLDS`] other worlds `best` fails, up to [`RELIABLE_FAILURES`].
+    reliability: u64,
     oracle: Oracle,
     limits: Limits,
     deadline: Option<Instant>,
@@ -154,7 +154,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn is_spent(&self) -> bool {
+    fn is_out_of_budget(&self) -> bool {
         self.oracle.runs >= self.limits.runs || self.deadline.is_some_and(|at| Instant::now() >= at)
     }
 
@@ -170,7 +170,12 @@ impl Search<'_> {
     }
 
     /// Adopts the first candidate that still fails in one of `worlds` worlds, and returns its index.
-    fn take_first(&mut self, worlds: u64, trying: &'static str, candidates: &[Plan]) -> Option<usize> {
+    fn adopt_first_failing(
+        &mut self,
+        worlds: u64,
+        trying: &'static str,
+        candidates: &[Plan],
+    ) -> Option<usize> {
         let survivable = self.best.is_survivable();
         for world in 0..worlds {
             let tried: Vec<(usize, Plan)> = candidates
@@ -179,7 +184,7 @@ impl Search<'_> {
                 .filter(|(_, plan)| plan.check().is_ok() && (plan.is_survivable() || !survivable))
                 .map(|(i, plan)| (i, Plan { seed: plan.seed.wrapping_add(world), ..plan.clone() }))
                 .collect();
-            if self.is_spent() {
+            if self.is_out_of_budget() {
                 return None;
             }
             (self.progress)(Progress {
@@ -190,16 +195,16 @@ impl Search<'_> {
                 trying,
             });
             let mut from = 0;
-            while !self.is_spent()
+            while !self.is_out_of_budget()
                 && let left = self.limits.runs - self.oracle.runs
                 && let Some((i, plan)) = self.oracle.first_failing(&tried[from..], left, self.deadline)
             {
                 // Reject candidates that fail less reliably. A plan that gets flakier with each removal soon
                 // cannot be shrunk further.
-                let steady = self.steadiness(&plan);
-                if steady >= self.steady {
+                let reliability = self.measure_reliability(&plan);
+                if reliability >= self.reliability {
                     self.best = plan;
-                    self.steady = steady;
+                    self.reliability = reliability;
                     return Some(i);
                 }
                 from = tried.iter().position(|(other, _)| *other == i).map_or(tried.len(), |at| at + 1);
@@ -208,22 +213,22 @@ impl Search<'_> {
         None
     }
 
-    /// Returns in how many other worlds a plan fails, up to `STEADY`. Testing a long plan would take too
+    /// Returns in how many other worlds a plan fails, up to `RELIABLE_FAILURES`. Testing a long plan would take too
     /// long, so it is assumed to be as reliable as the best one.
-    fn steadiness(&mut self, plan: &Plan) -> u64 {
+    fn measure_reliability(&mut self, plan: &Plan) -> u64 {
         if plan.steps() > SHORT {
-            return self.steady;
+            return self.reliability;
         }
-        self.oracle.fails_in(plan, 1..1 + STEADY_WORLDS).min(STEADY)
+        self.oracle.fails_in(plan, 1..1 + RELIABILITY_WORLDS).min(RELIABLE_FAILURES)
     }
 
     /// Tries small random samples of `whole`, and returns whether one fails.
-    fn jump(&mut self, whole: &Plan, rng: &mut Rng) -> bool {
+    fn try_samples(&mut self, whole: &Plan, rng: &mut Rng) -> bool {
         let steps = self.best.steps();
         let count = self.limits.runs / SAMPLING_BUDGET_DIVISOR;
         let mut samples: Vec<Plan> = (0..count).map(|_| sample::sample(whole, rng)).collect();
         samples.retain(|plan| plan.steps() < steps);
-        self.take_first(1, "small samples", &samples).is_some()
+        self.adopt_first_failing(1, "small samples", &samples).is_some()
     }
 
     /// Removes many random steps at once, because some can only be removed together. Returns whether that
@@ -232,7 +237,7 @@ impl Search<'_> {
         let count = self.limits.runs / SAMPLING_BUDGET_DIVISOR;
         let mut samples: Vec<Plan> = (0..count).map(|_| sample::thinned(&self.best, rng)).collect();
         samples.retain(|plan| plan.steps() < self.best.steps());
-        self.take_first(1, "random cuts", &samples).is_some()
+        self.adopt_first_failing(1, "random cuts", &samples).is_some()
     }
 
     /// Tries the largest cuts first, while runs are still long.
@@ -249,28 +254,28 @@ impl Search<'_> {
             cuts.extend(users.clone().map(|u| edit::only_user(plan, u)));
             cuts.extend(users.map(|u| edit::without_user(plan, u)));
             cuts.retain(|cut| cut.steps() < plan.steps());
-            if self.take_first(self.worlds(), "large cuts", &cuts).is_none() {
+            if self.adopt_first_failing(self.worlds(), "large cuts", &cuts).is_none() {
                 return;
             }
         }
     }
 
     /// Removes ever smaller ranges of a list.
-    fn thin(
+    fn remove_ranges(
         &mut self,
         trying: &'static str,
         length: impl Fn(&Plan) -> usize,
         without: impl Fn(&Plan, std::ops::Range<usize>) -> Plan,
     ) {
         let mut size = length(&self.best).div_ceil(2);
-        while size > 0 && !self.is_spent() {
+        while size > 0 && !self.is_out_of_budget() {
             let mut from = 0;
             loop {
                 let count = length(&self.best);
                 let starts: Vec<usize> = (from..count).step_by(size).collect();
                 let candidates: Vec<Plan> =
                     starts.iter().map(|&at| without(&self.best, at..(at + size).min(count))).collect();
-                match self.take_first(self.worlds(), trying, &candidates) {
+                match self.adopt_first_failing(self.worlds(), trying, &candidates) {
                     Some(i) => from = starts[i],
                     None => break,
                 }
@@ -281,7 +286,7 @@ impl Search<'_> {
 
     fn finish(mut self, defect: Option<Defect>, is_minimal: bool) -> Shrunk {
         let out_of_time = !is_minimal && self.oracle.runs < self.limits.runs;
-        let violation = self.oracle.judge(&self.best);
+        let violation = self.oracle.violation_of(&self.best);
         let runs = self.oracle.runs;
         let fails_in = self.oracle.fails_in(&self.best, 0..WORLDS);
         let file = PlanFile {

@@ -20,7 +20,7 @@ const SUSPECTS: usize = 5;
 #[derive(Debug)]
 pub(super) struct Oracle {
     defect: Option<Defect>,
-    wanted: Violation,
+    original: Violation,
     jobs: usize,
     /// The number of runs so far.
     pub(super) runs: u64,
@@ -30,20 +30,20 @@ pub(super) struct Oracle {
 
 /// The outcome of testing one candidate.
 enum Finding {
-    Holds,
+    Passes,
     Fails,
     FailsAnyway(Violation),
 }
 
 impl Oracle {
     pub(super) fn of(plan: &Plan, defect: Option<Defect>, jobs: usize) -> Result<Oracle, ShrinkError> {
-        let wanted = first_violation(plan, defect).ok_or(ShrinkError::Holds)?;
+        let original = first_violation(plan, defect).ok_or(ShrinkError::Passes)?;
         if defect.is_some()
             && let Some(violation) = first_violation(plan, None)
         {
             return Err(ShrinkError::FailsWithoutDefect(violation));
         }
-        Ok(Oracle { defect, wanted, jobs, runs: 2, suspects: Vec::new() })
+        Ok(Oracle { defect, original, jobs, runs: 2, suspects: Vec::new() })
     }
 
     /// Returns the first of `candidates` that fails, independently of the number of parallel jobs.
@@ -58,17 +58,17 @@ impl Oracle {
         // Candidates before the earliest known failure must still run, because one of them may fail too.
         let is_due =
             |i: &usize| *i <= failing.load(Ordering::SeqCst) && deadline.is_none_or(|at| Instant::now() < at);
-        let told = parallel::each((0..candidates.len()).take_while(is_due), self.jobs, |i| {
-            let answer = self.ask(&candidates[i].1);
-            if matches!(answer, Finding::Fails) {
+        let findings = parallel::each((0..candidates.len()).take_while(is_due), self.jobs, |i| {
+            let finding = self.test_candidate(&candidates[i].1);
+            if matches!(finding, Finding::Fails) {
                 failing.fetch_min(i, Ordering::SeqCst);
             }
-            answer
+            finding
         });
         // Runs after the first failure depend on the number of jobs, so they are not counted.
-        for ((number, plan), told) in candidates.iter().zip(told) {
-            match told {
-                Finding::Holds => self.runs += 1,
+        for ((number, plan), findings) in candidates.iter().zip(findings) {
+            match findings {
+                Finding::Passes => self.runs += 1,
                 Finding::Fails => {
                     self.runs += 2;
                     return Some((*number, plan.clone()));
@@ -85,8 +85,8 @@ impl Oracle {
     }
 
     /// Returns the violation that `plan` causes.
-    pub(super) fn judge(&self, plan: &Plan) -> Violation {
-        first_violation(plan, self.defect).unwrap_or_else(|| self.wanted.clone())
+    pub(super) fn violation_of(&self, plan: &Plan) -> Violation {
+        first_violation(plan, self.defect).unwrap_or_else(|| self.original.clone())
     }
 
     /// Returns in how many of these worlds the same checker fails.
@@ -94,15 +94,17 @@ impl Oracle {
         self.runs += worlds.end - worlds.start;
         let fails = |world: u64| {
             let plan = Plan { seed: plan.seed.wrapping_add(world), ..plan.clone() };
-            u64::from(first_violation(&plan, self.defect).is_some_and(|found| self.is_wanted(&found)))
+            u64::from(
+                first_violation(&plan, self.defect).is_some_and(|violation| self.is_same_failure(&violation)),
+            )
         };
         parallel::each(worlds, self.jobs, fails).into_iter().sum()
     }
 
-    fn ask(&self, plan: &Plan) -> Finding {
+    fn test_candidate(&self, plan: &Plan) -> Finding {
         match first_violation(plan, self.defect) {
-            Some(found) if self.is_wanted(&found) => {}
-            _ => return Finding::Holds,
+            Some(first) if self.is_same_failure(&first) => {}
+            _ => return Finding::Passes,
         }
         if self.defect.is_some()
             && let Some(violation) = first_violation(plan, None)
@@ -112,15 +114,15 @@ impl Oracle {
         Finding::Fails
     }
 
-    fn is_wanted(&self, found: &Violation) -> bool {
-        found.checker == self.wanted.checker
-            && (found.checker != "panic" || place(found) == place(&self.wanted))
+    fn is_same_failure(&self, violation: &Violation) -> bool {
+        violation.checker == self.original.checker
+            && (violation.checker != "panic" || panic_location(violation) == panic_location(&self.original))
     }
 }
 
 /// `file:line` of a panic.
-fn place(violation: &Violation) -> &str {
-    violation.text.rsplit_once('(').map_or("", |(_, place)| place)
+fn panic_location(violation: &Violation) -> &str {
+    violation.text.rsplit_once('(').map_or("", |(_, location)| location)
 }
 
 fn first_violation(plan: &Plan, defect: Option<Defect>) -> Option<Violation> {

@@ -45,7 +45,7 @@ fn keep_few(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
     }
     let mut longest_ms = 0;
     for (user, steps) in users.iter_mut().enumerate() {
-        *steps = if chosen.contains(&user) { few(steps, rng) } else { Vec::new() };
+        *steps = if chosen.contains(&user) { pick_steps(steps, rng) } else { Vec::new() };
         let pauses: u64 = steps.iter().map(|step| step.pause_ms).sum();
         longest_ms = longest_ms.max(pauses + OPERATION_MS * steps.len() as u64);
     }
@@ -54,9 +54,10 @@ fn keep_few(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
 
 /// Returns a user's initial steps, which create directories, and a few more that are consecutive or concern
 /// one path.
-fn few(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
-    let making = steps.iter().take_while(|step| matches!(step.operation, Operation::Mkdir { .. })).count();
-    let (start, rest) = steps.split_at(making);
+fn pick_steps(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
+    let mkdir_count =
+        steps.iter().take_while(|step| matches!(step.operation, Operation::Mkdir { .. })).count();
+    let (start, rest) = steps.split_at(mkdir_count);
     let mut rest = rest.to_vec();
     if rng.chance(1, 2)
         && let Some(mut step) = rng.pick(&rest).cloned()

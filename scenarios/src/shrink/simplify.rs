@@ -22,15 +22,15 @@ const EDITS: [(&str, Edit); 17] = [
     ("only root", |p| edited(p, |p| p.ordinary_users = false)),
     ("shorter chaos", |p| edited(p, shorten_chaos)),
     ("half the chaos", |p| edited(p, |p| p.chaos_ms /= 2)),
-    ("half of all times", |p| edited(p, hurry)),
+    ("half of all times", |p| edited(p, halve_times)),
     ("one client", |p| edited(p, |p| p.shape.clients = 1)),
     ("one volume each", |p| edited(p, |p| p.shape.servers.iter_mut().for_each(|s| s.volumes = 1))),
     ("one rack", |p| edited(p, |p| p.shape.servers.iter_mut().for_each(|s| s.rack = "rack0".into()))),
-    ("one set of storage options", |p| edited(p, |p| store_alike(p, |first| *first))),
+    ("one set of storage options", |p| edited(p, |p| unify_storage(p, |first| *first))),
     ("three replicas", |p| {
-        edited(p, |p| store_alike(p, |first| Storage { replication: 3, quorum: 2, ..*first }))
+        edited(p, |p| unify_storage(p, |first| Storage { replication: 3, quorum: 2, ..*first }))
     }),
-    ("synced files", |p| edited(p, |p| store_alike(p, |first| Storage { relaxed: false, ..*first }))),
+    ("synced files", |p| edited(p, |p| unify_storage(p, |first| Storage { relaxed: false, ..*first }))),
     ("no clock drift", |p| edited(p, |p| p.shape.drift_ppm = 0)),
     ("no network jitter", |p| edited(p, |p| (p.shape.latency_us, p.shape.jitter_us) = (100, 0))),
     ("fast disks", |p| edited(p, |p| p.shape.disk_slow_factor = 1)),
@@ -50,10 +50,10 @@ impl Search<'_> {
         for (trying, edit) in EDITS {
             // Repeat each simplification for as long as the plan still fails.
             while let Some(plan) = edit(&self.best)
-                && self.take_first(WORLDS, trying, &[plan]).is_some()
+                && self.adopt_first_failing(WORLDS, trying, &[plan]).is_some()
             {}
         }
-        while self.shape_once().is_some() {}
+        while self.shrink_cluster().is_some() {}
         for i in 0..self.best.injections.len() {
             while self.simplify_fault(i).is_some() {}
         }
@@ -63,21 +63,21 @@ impl Search<'_> {
     }
 
     /// Tries to remove a server, or to move a user into an idle user's slot.
-    fn shape_once(&mut self) -> Option<usize> {
+    fn shrink_cluster(&mut self) -> Option<usize> {
         let plan = &self.best;
         let mut candidates: Vec<Plan> =
             (0..plan.shape.servers.len()).rev().map(|i| without_server(plan, i)).collect();
         if let Some(user) = plan.users.iter().position(Vec::is_empty) {
-            candidates.push(moved_up(plan, user));
+            candidates.push(move_last_user(plan, user));
         }
-        self.take_first(WORLDS, "a smaller cluster", &candidates)
+        self.adopt_first_failing(WORLDS, "a smaller cluster", &candidates)
     }
 
     fn simplify_fault(&mut self, i: usize) -> Option<usize> {
         let edits: [fn(&mut Injection); 3] = [|s| s.cue = None, |s| s.for_ms = 20, |s| s.for_ms /= 2];
         let with = |edit: fn(&mut Injection)| edited(&self.best, |plan| edit(&mut plan.injections[i]));
         let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
-        self.take_first(WORLDS, "simpler faults", &candidates)
+        self.adopt_first_failing(WORLDS, "simpler faults", &candidates)
     }
 
     fn simplify_step(&mut self, i: usize) -> Option<usize> {
@@ -91,7 +91,7 @@ impl Search<'_> {
             edited(&self.best, |plan| plan.users.iter_mut().flatten().nth(i).into_iter().for_each(edit))
         };
         let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
-        self.take_first(WORLDS, "simpler operations", &candidates)
+        self.adopt_first_failing(WORLDS, "simpler operations", &candidates)
     }
 }
 
@@ -101,14 +101,14 @@ fn shorten_chaos(plan: &mut Plan) {
     plan.chaos_ms = plan.chaos_ms.min(end);
 }
 
-fn hurry(plan: &mut Plan) {
+fn halve_times(plan: &mut Plan) {
     plan.chaos_ms = plan.chaos_ms.div_ceil(2);
     plan.injections.iter_mut().for_each(|s| s.at_ms /= 2);
     plan.users.iter_mut().flatten().for_each(|s| s.pause_ms /= 2);
 }
 
 /// Gives all files the same storage options, derived from the first.
-fn store_alike(plan: &mut Plan, make: impl Fn(&Storage) -> Storage) {
+fn unify_storage(plan: &mut Plan, make: impl Fn(&Storage) -> Storage) {
     let Some(one) = plan.shape.storages.first().map(make) else { return };
     plan.shape.storages = vec![one];
     for step in plan.users.iter_mut().flatten() {
@@ -118,20 +118,20 @@ fn store_alike(plan: &mut Plan, make: impl Fn(&Storage) -> Storage) {
     }
 }
 
-fn without_server(plan: &Plan, gone: usize) -> Plan {
+fn without_server(plan: &Plan, removed: usize) -> Plan {
     let mut plan = plan.clone();
-    plan.shape.servers.remove(gone);
+    plan.shape.servers.remove(removed);
     let last = plan.shape.servers.len().saturating_sub(1);
     for target in plan.injections.iter_mut().flat_map(|s| s.fault.targets_mut()) {
         if let Target::Server(i) = target {
-            *i = if *i > gone { *i - 1 } else { (*i).min(last) };
+            *i = if *i > removed { *i - 1 } else { (*i).min(last) };
         }
     }
     plan
 }
 
 /// Moves the last user into the slot of an idle one, or removes the last user if that is the idle one.
-fn moved_up(plan: &Plan, to: usize) -> Plan {
+fn move_last_user(plan: &Plan, to: usize) -> Plan {
     let mut plan = plan.clone();
     let last = plan.users.len() - 1;
     if let Some(steps) = plan.users.pop()
@@ -208,8 +208,8 @@ mod tests {
     #[test]
     fn fault_targets_stay_valid_when_a_server_is_removed() {
         let plan = Plan::draw(2, Profile::All);
-        for gone in 0..plan.shape.servers.len() {
-            let less = without_server(&plan, gone);
+        for removed in 0..plan.shape.servers.len() {
+            let less = without_server(&plan, removed);
             assert!(
                 less.injections
                     .iter()
@@ -224,7 +224,7 @@ mod tests {
         let mut plan = edit::without_user(&Plan::draw(1, Profile::All), 0);
         // Users of the shared directory have no home directories.
         plan.users.truncate(plan.shape.users);
-        let moved = moved_up(&plan, 0);
+        let moved = move_last_user(&plan, 0);
         assert_eq!(moved.users.len(), plan.users.len() - 1);
         let Operation::Mkdir { path, .. } = &moved.users[0][0].operation else { panic!("{moved:?}") };
         assert_eq!(path, "/user0");

@@ -23,7 +23,7 @@ const ROOM_CHUNKS: u64 = 24;
 const TEAMS: [&str; 2] = ["/small", "/large"];
 const TIMEOUT: Span = Span::from_ms(60_000);
 
-type Checked<T = ()> = Result<T, String>;
+type CheckResult<T = ()> = Result<T, String>;
 
 struct Scenario<'a> {
     cluster: &'a Cluster,
@@ -33,7 +33,7 @@ struct Scenario<'a> {
 }
 
 /// Runs the scenario that the seed selects.
-pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Checked {
+pub(crate) async fn run(cluster: &Cluster, seed: u64) -> CheckResult {
     let client = &cluster.clients[0];
     let chunk_bytes = cluster.shape.master.chunk_bytes;
     let mut scenario = Scenario { cluster, client, chunk_bytes, rng: Rng::stream(seed, "scenario") };
@@ -54,16 +54,16 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Checked {
 }
 
 impl Scenario<'_> {
-    async fn request(&self, request: MasterRequest) -> Checked<MasterReply> {
+    async fn request(&self, request: MasterRequest) -> CheckResult<MasterReply> {
         let text = request.to_string();
         master(self.client, request).await.map_err(|error| format!("{text} fails: {error}"))
     }
 
-    async fn call(&self, what: &str, request: ClientRequest) -> Checked<ClientResponse> {
-        self.client.call(request).await.map_err(|error| format!("{what} fails: {error}"))
+    async fn call(&self, action: &str, request: ClientRequest) -> CheckResult<ClientResponse> {
+        self.client.call(request).await.map_err(|error| format!("{action} fails: {error}"))
     }
 
-    async fn put(&self, path: &str, length: u64) -> Checked {
+    async fn put(&self, path: &str, length: u64) -> CheckResult {
         // This number selects a plain upload.
         let content = Content { number: u32::MAX - 1023, length: length as u32 };
         match perform(
@@ -78,7 +78,7 @@ impl Scenario<'_> {
     }
 
     /// Deletes a file as a mount does, bypassing the trash.
-    async fn unlink(&self, path: String) -> Checked {
+    async fn unlink(&self, path: String) -> CheckResult {
         self.request(MasterRequest::Unlink { path, directory: false, keep_ms: Some(60_000) }).await.map(drop)
     }
 
@@ -88,7 +88,7 @@ impl Scenario<'_> {
     }
 
     /// Gives each team one deleted file that its snapshot shares, and a later one that only the trash has.
-    async fn prepare_teams(&self, lengths: [u64; 2]) -> Checked {
+    async fn prepare_teams(&self, lengths: [u64; 2]) -> CheckResult {
         for (count, (team, length)) in (1..).zip(TEAMS.into_iter().zip(lengths)) {
             let [shared, later] = ["shared", "later"].map(|name| format!("{team}/{name}"));
             self.request(MasterRequest::Mkdir { path: team.into(), parents: false, mode: 0o755 }).await?;
@@ -120,7 +120,7 @@ impl Scenario<'_> {
     }
 
     /// Returns the number of a team's trash entries, and whether it has a snapshot.
-    async fn restorable(&self, team: &str) -> Checked<(usize, bool)> {
+    async fn restorable(&self, team: &str) -> CheckResult<(usize, bool)> {
         let entries =
             trash(self.client).await.map_err(|error| format!("listing the trash fails: {error}"))?;
         let listed = self.request(MasterRequest::ListSnapshots { path: Some(team.into()) }).await?;
@@ -129,7 +129,7 @@ impl Scenario<'_> {
         Ok((entries.iter().filter(|entry| entry.path.starts_with(team)).count(), has_snapshot))
     }
 
-    async fn expect_intact(&self, teams: &[&str]) -> Checked {
+    async fn expect_intact(&self, teams: &[&str]) -> CheckResult {
         for team in teams {
             let (entries, has_snapshot) = self.restorable(team).await?;
             if entries != 2 || !has_snapshot {
@@ -142,14 +142,14 @@ impl Scenario<'_> {
     }
 
     /// The second upload needs the space of the first, which is in the quarantines by then.
-    async fn upload_too_much(&self) -> Checked {
+    async fn upload_too_much(&self) -> CheckResult {
         if self.put("/huge", 4 * self.capacity()).await.is_ok() {
             return Err("a file that is larger than the cluster was stored".into());
         }
         self.put("/half", self.capacity() / 2).await
     }
 
-    async fn append_to_many_logs(&self) -> Checked {
+    async fn append_to_many_logs(&self) -> CheckResult {
         for number in 0..2 * self.capacity() / self.chunk_bytes {
             let mode = AppendMode {
                 create: Some((0o644, self.cluster.shape.storage().options())),
@@ -167,7 +167,7 @@ impl Scenario<'_> {
     }
 
     /// Only two chunkservers have room, and one of those restarts slowly.
-    async fn write_during_an_outage(&self) -> Checked {
+    async fn write_during_an_outage(&self) -> CheckResult {
         self.limit_room(&self.cluster.server_names()[2..], 0).await;
         let world = self.cluster.world.clone();
         let outage = Span::from_ms(self.cluster.shape.master.dead_after_ms / 2);
@@ -180,7 +180,7 @@ impl Scenario<'_> {
     }
 
     /// The upload has to wait until the unlinked files expire, and then for compaction.
-    async fn delete_most_small_files(&self) -> Checked {
+    async fn delete_most_small_files(&self) -> CheckResult {
         let data = Bytes::from(vec![1; self.chunk_bytes as usize / 4]);
         let count = self.capacity() * 2 / 3 / data.len() as u64;
         for number in 0..count {
@@ -198,13 +198,13 @@ impl Scenario<'_> {
         self.put("/new", self.capacity() * 2 / 3).await
     }
 
-    async fn edit(&self, file: FileId, edits: Vec<FileEdit>) -> Checked {
+    async fn edit(&self, file: FileId, edits: Vec<FileEdit>) -> CheckResult {
         let request = ClientRequest::Edit { file, storage: (0, 0), pack_key: PackKey::default(), edits };
         self.call("a write", request).await.map(drop)
     }
 
     /// Here early deletion is necessary. The trash goes before the snapshot, and both are counted.
-    async fn fill_with_live_data(&self) -> Checked {
+    async fn fill_with_live_data(&self) -> CheckResult {
         let mut files = 0;
         while self.put(&format!("/{files}"), self.chunk_bytes).await.is_ok() {
             files += 1;

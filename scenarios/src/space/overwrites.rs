@@ -7,7 +7,7 @@ use cairn_core::client::FileEdit;
 use cairn_core::message::{MasterReply, MasterRequest, Message};
 use cairn_core::time::Span;
 
-use super::{Checked, Scenario, TIMEOUT};
+use super::{CheckResult, Scenario, TIMEOUT};
 use crate::cluster::{lock, server_name};
 use crate::nemesis::compactor;
 use crate::workload::content::Content;
@@ -27,7 +27,7 @@ struct Traffic {
 }
 
 impl Scenario<'_> {
-    pub(super) async fn overwrite_an_image(&mut self) -> Checked {
+    pub(super) async fn overwrite_an_image(&mut self) -> CheckResult {
         let (world, config) = (&self.cluster.world, &self.cluster.shape.master);
         let traffic = self.watch_compactor();
         let length = IMAGE_CHUNKS * self.chunk_bytes;
@@ -40,7 +40,7 @@ impl Scenario<'_> {
             return Err("the image has no status".into());
         };
         let mut image = self.read_image().await?;
-        let mut left = 10 * self.capacity();
+        let mut remaining = 10 * self.capacity();
         if self.rng.chance(1, 3) {
             // Only the bound restrains the writer now.
             self.limit_room(&self.cluster.server_names(), 1_000).await;
@@ -48,15 +48,15 @@ impl Scenario<'_> {
         let pause = Span::from_ms(config.heartbeat_ms >> self.rng.between(1, 3));
         // The leader measures the garbage in passes, so it notices that much of it late.
         let lag = 16 * self.chunk_bytes * config.heartbeat_ms / pause.as_ms() / 2;
-        while left > 0 {
+        while remaining > 0 {
             let mut edits = Vec::new();
             for _ in 0..WRITES_PER_BATCH {
                 let size = BLOCK_BYTES * self.rng.between(1, 8);
                 let offset = BLOCK_BYTES * self.rng.below((length - size) / BLOCK_BYTES + 1);
-                let data = Content { number: left as u32, length: length as u32 }.bytes(offset, size);
+                let data = Content { number: remaining as u32, length: length as u32 }.bytes(offset, size);
                 image[offset as usize..][..data.len()].copy_from_slice(&data);
                 edits.push(FileEdit::Write { offset, data });
-                left = left.saturating_sub(size);
+                remaining = remaining.saturating_sub(size);
             }
             self.edit(status.node, edits).await?;
             let garbage = self.stored_bytes().saturating_sub(live);
@@ -85,7 +85,7 @@ impl Scenario<'_> {
         }
     }
 
-    async fn read_image(&self) -> Checked<Vec<u8>> {
+    async fn read_image(&self) -> CheckResult<Vec<u8>> {
         read_bytes(self.client, PATH).await.map_err(|error| format!("reading the image fails: {error}"))
     }
 
@@ -98,15 +98,15 @@ impl Scenario<'_> {
 
     fn watch_compactor(&self) -> Arc<Mutex<Traffic>> {
         let traffic = Arc::new(Mutex::new(Traffic::default()));
-        let counted = traffic.clone();
+        let traffic_handle = traffic.clone();
         self.cluster.world.observe_messages(move |_, _, to, message| {
             let (compactor::NODE, Message::MasterReply { result: Ok(reply), .. }) = (to, message) else {
                 return;
             };
             match reply {
-                MasterReply::Located(plan) => lock(&counted).located += plan.extents.len(),
-                MasterReply::Parts { parts, .. } => lock(&counted).listed += parts.len(),
-                MasterReply::Edited { edits } => lock(&counted).moved += edits.len(),
+                MasterReply::Located(plan) => lock(&traffic_handle).located += plan.extents.len(),
+                MasterReply::Parts { parts, .. } => lock(&traffic_handle).listed += parts.len(),
+                MasterReply::Edited { edits } => lock(&traffic_handle).moved += edits.len(),
                 _ => {}
             }
         });

@@ -122,14 +122,14 @@ impl Ledger {
             return Err(format!("a write is torn: the file has {} bytes", stored.len()));
         }
         let stored: Vec<Moment> = records(stored).collect();
-        let mut seen = BTreeSet::new();
+        let mut stored_calls = BTreeSet::new();
         for (index, number) in stored.iter().enumerate().filter(|(_, number)| **number != 0) {
             let call = self.calls.get(number).ok_or_else(|| format!("record {index} was never written"))?;
             let is_in_place = match call.action {
-                Action::Write(None) => seen.last().is_none_or(|latest| *latest < call.ended),
+                Action::Write(None) => stored_calls.last().is_none_or(|latest| *latest < call.ended),
                 action => action == Action::Write(Some(index as u64)),
             };
-            if call.outcome == Outcome::Refused || !is_in_place || !seen.insert(*number) {
+            if call.outcome == Outcome::Refused || !is_in_place || !stored_calls.insert(*number) {
                 return Err(format!("write {number} ({call:?}) must not be record {index} of {stored:?}"));
             }
         }
@@ -140,14 +140,16 @@ impl Ledger {
                     Action::Truncate(records) => {
                         other.outcome != Outcome::Refused && index.unwrap_or(0) >= records
                     }
-                    Action::Write(Some(_)) => other.action == call.action && seen.contains(other_number),
+                    Action::Write(Some(_)) => {
+                        other.action == call.action && stored_calls.contains(other_number)
+                    }
                     _ => false,
                 };
                 removes && other.ended > *number
             };
             let is_due = call.outcome == Outcome::Succeeded && call.ended < until;
             if is_due
-                && !seen.contains(number)
+                && !stored_calls.contains(number)
                 && !self.rescued.contains(number)
                 && !self.calls.iter().any(supersedes)
             {

@@ -160,8 +160,8 @@ pub(crate) async fn check(host: Option<Arc<Host>>) {
         // The operator's own requests may have failed.
         let _ = set_quota(&host.operator, None).await;
         for (index, file) in host.files.iter().copied().enumerate() {
-            let seen = status(&host.operator, "StatFile", MasterRequest::StatFile { file }).await;
-            if seen.is_ok_and(|seen| seen.write_access.is_blocked) {
+            let file_status = status(&host.operator, "StatFile", MasterRequest::StatFile { file }).await;
+            if file_status.is_ok_and(|file_status| file_status.write_access.is_blocked) {
                 host.append_exclusively(index, Span(0)).await;
             }
         }

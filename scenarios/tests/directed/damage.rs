@@ -7,87 +7,87 @@ fn a_flipped_bit_is_reported_never_served_and_repaired() {
     let mut quiet = three_servers();
     // Disable the scrubber, so that only the reader can find the corruption.
     quiet.chunkserver.scrub_bytes_per_second = 0;
-    run_scenario_on(31, quiet, true, async move |stage| {
+    run_scenario_on(31, quiet, true, async move |fixture| {
         let file = content(1, CHUNK);
-        stage.put_and_converge("/f", file).await;
-        let corrupt = stage.count(|message| {
+        fixture.put_and_converge("/f", file).await;
+        let corrupt = fixture.count(|message| {
             matches!(
                 message,
                 Message::Read(ReadMessage::Reply { result: Err(ChunkError::DataCorrupt { .. }), .. })
             )
         });
-        let (server, volume, path, length) = stage.some_replica();
-        assert!(stage.world.flip_bit(&server, volume, &path, length * 4));
+        let (server, volume, path, length) = fixture.some_replica();
+        assert!(fixture.world.flip_bit(&server, volume, &path, length * 4));
         for _ in 0..50 {
-            stage.expect("/f", file).await;
+            fixture.expect("/f", file).await;
             if corrupt() > 0 {
                 break;
             }
         }
         assert!(corrupt() > 0, "the bad replica was never read");
-        stage.until("the damage is gone", || stage.world.remaining_damage().is_empty()).await;
-        stage.expect("/f", file).await;
+        fixture.until("the damage is gone", || fixture.world.remaining_damage().is_empty()).await;
+        fixture.expect("/f", file).await;
     });
 }
 
 #[test]
 fn scrubber_finds_and_repairs_corruption_that_is_never_read() {
-    run_scenario(32, async move |stage| {
-        stage.put_and_converge("/f", content(1, 3 * CHUNK)).await;
-        let (server, volume, path, _) = stage.some_replica();
-        assert!(stage.world.flip_bit(&server, volume, &path, 12_345));
-        stage.until("the damage is gone", || stage.world.remaining_damage().is_empty()).await;
-        stage.until_converged().await;
-        stage.expect("/f", content(1, 3 * CHUNK)).await;
+    run_scenario(32, async move |fixture| {
+        fixture.put_and_converge("/f", content(1, 3 * CHUNK)).await;
+        let (server, volume, path, _) = fixture.some_replica();
+        assert!(fixture.world.flip_bit(&server, volume, &path, 12_345));
+        fixture.until("the damage is gone", || fixture.world.remaining_damage().is_empty()).await;
+        fixture.until_converged().await;
+        fixture.expect("/f", content(1, 3 * CHUNK)).await;
     });
 }
 
 #[test]
 fn a_chunk_file_removed_by_hand_is_noticed_and_replaced() {
-    run_scenario(33, async move |stage| {
-        stage.put_and_converge("/f", content(1, 2 * CHUNK)).await;
-        let (server, volume, path, _) = stage.some_replica();
-        assert!(stage.world.remove_file(&server, volume, &path));
-        stage.until_converged().await;
-        stage.expect("/f", content(1, 2 * CHUNK)).await;
+    run_scenario(33, async move |fixture| {
+        fixture.put_and_converge("/f", content(1, 2 * CHUNK)).await;
+        let (server, volume, path, _) = fixture.some_replica();
+        assert!(fixture.world.remove_file(&server, volume, &path));
+        fixture.until_converged().await;
+        fixture.expect("/f", content(1, 2 * CHUNK)).await;
     });
 }
 
 #[test]
 fn a_chunk_file_truncated_by_hand_is_noticed_and_replaced() {
-    run_scenario(34, async move |stage| {
-        stage.put_and_converge("/f", content(1, CHUNK)).await;
-        let (server, volume, path, length) = stage.some_replica();
-        assert!(stage.world.truncate_file(&server, volume, &path, length - 1));
-        stage.until_converged().await;
-        stage.expect("/f", content(1, CHUNK)).await;
+    run_scenario(34, async move |fixture| {
+        fixture.put_and_converge("/f", content(1, CHUNK)).await;
+        let (server, volume, path, length) = fixture.some_replica();
+        assert!(fixture.world.truncate_file(&server, volume, &path, length - 1));
+        fixture.until_converged().await;
+        fixture.expect("/f", content(1, CHUNK)).await;
     });
 }
 
 #[test]
 fn wiped_volume_returns_with_a_new_identity_and_is_refilled() {
-    run_scenario_on(35, three_servers(), true, async move |stage| {
-        stage.put_and_converge("/f", content(1, 4 * CHUNK)).await;
-        stage.world.kill_and_wipe("cs1", 0);
-        stage.world.restart("cs1");
-        stage.until_converged().await;
-        assert!(!stage.cluster.chunk_files("cs1").is_empty());
-        stage.expect("/f", content(1, 4 * CHUNK)).await;
+    run_scenario_on(35, three_servers(), true, async move |fixture| {
+        fixture.put_and_converge("/f", content(1, 4 * CHUNK)).await;
+        fixture.world.kill_and_wipe("cs1", 0);
+        fixture.world.restart("cs1");
+        fixture.until_converged().await;
+        assert!(!fixture.cluster.chunk_files("cs1").is_empty());
+        fixture.expect("/f", content(1, 4 * CHUNK)).await;
     });
 }
 
 #[test]
 fn garbled_frames_end_a_connection_and_never_become_wrong_bytes() {
-    run_scenario(36, async move |stage| {
+    run_scenario(36, async move |fixture| {
         let link = Link { corrupt_per_million: 50_000, ..Default::default() };
-        for server in stage.cluster.server_names() {
-            stage.world.set_link("client0", &server, link);
-            stage.world.set_link(&server, "client0", link);
+        for server in fixture.cluster.server_names() {
+            fixture.world.set_link("client0", &server, link);
+            fixture.world.set_link(&server, "client0", link);
         }
         let file = content(1, 4 * CHUNK);
-        stage.put("/f", file).await;
-        stage.expect("/f", file).await;
-        stage.world.heal_all();
+        fixture.put("/f", file).await;
+        fixture.expect("/f", file).await;
+        fixture.world.heal_all();
     });
 }
 
@@ -96,8 +96,8 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
     let mut busy = shape();
     busy.disk_slow_factor = 40;
     busy.master.block_report_ms = 20;
-    run_scenario_on(37, busy, true, async move |stage| {
-        let damaged = stage.count(|message| match message {
+    run_scenario_on(37, busy, true, async move |fixture| {
+        let damaged = fixture.count(|message| match message {
             Message::FromServer(FromServer::ReplicaChanged(replica)) => {
                 replica.state == ReplicaState::Damaged
             }
@@ -107,9 +107,9 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
         // ends.
         let storage = Storage { chunk_bytes: 8_192, relaxed: true, ..storage() };
         let file = content(1, 300 * 8_192);
-        let outcome = stage.perform(&Operation::put("/f", file, false, 8_192, storage)).await;
+        let outcome = fixture.perform(&Operation::put("/f", file, false, 8_192, storage)).await;
         assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
         assert_eq!(damaged(), 0, "healthy replicas were reported as damaged");
-        stage.expect("/f", file).await;
+        fixture.expect("/f", file).await;
     });
 }

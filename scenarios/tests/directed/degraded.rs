@@ -29,15 +29,15 @@ fn secure(servers: usize, private: bool) -> Shape {
 }
 
 /// Stores `/f` as one stripe whose last data shard is short. Returns its content and the holders of the shards, in the order of the code.
-async fn store_stripe(stage: &Stage, data_shards: u64) -> (Content, Vec<String>) {
+async fn store_stripe(fixture: &Fixture, data_shards: u64) -> (Content, Vec<String>) {
     let file = content(1, data_shards * CHUNK - 5_000);
-    stage.put("/f", file).await;
-    stage
-        .ask(MasterRequest::SetClass { path: "/f".into(), class: Some(StorageClass::Cold), replicas: 3 })
+    fixture.put("/f", file).await;
+    fixture
+        .request(MasterRequest::SetClass { path: "/f".into(), class: Some(StorageClass::Cold), replicas: 3 })
         .await;
     for _ in 0..300 {
-        stage.pass(100).await;
-        let Some(stripe) = first_extent(stage).await.group else { continue };
+        fixture.sleep_ms(100).await;
+        let Some(stripe) = first_extent(fixture).await.group else { continue };
         if stripe.members.iter().all(|shard| shard.replicas.len() == 1) {
             assert_eq!(u64::from(stripe.code.data), data_shards);
             return (
@@ -46,27 +46,27 @@ async fn store_stripe(stage: &Stage, data_shards: u64) -> (Content, Vec<String>)
             );
         }
     }
-    panic!("/f is not encoded: {:?}", stage.status().await.cold);
+    panic!("/f is not encoded: {:?}", fixture.status().await.cold);
 }
 
-async fn first_extent(stage: &Stage) -> ExtentPlan {
-    match stage.ask(MasterRequest::Locate { path: "/f".into(), offset: 0, length: 1 }).await {
+async fn first_extent(fixture: &Fixture) -> ExtentPlan {
+    match fixture.request(MasterRequest::Locate { path: "/f".into(), offset: 0, length: 1 }).await {
         MasterReply::Located(mut plan) => plan.extents.remove(0),
         other => panic!("{other:?}"),
     }
 }
 
 /// Reads `/f`, and returns the outcome and how long that took.
-async fn timed_get(stage: &Stage, reader: &impl Caller) -> (Outcome, Span) {
-    let began = stage.world.now();
+async fn timed_get(fixture: &Fixture, reader: &impl Caller) -> (Outcome, Span) {
+    let began = fixture.world.now();
     let outcome = perform(reader, &Operation::Get { path: "/f".into() }).await;
-    (outcome, stage.world.now().since(began))
+    (outcome, fixture.world.now().since(began))
 }
 
-async fn expect_at_once(stage: &Stage, reader: &impl Caller, file: Content, what: &str) {
-    let (outcome, took) = timed_get(stage, reader).await;
-    assert!(matches!(outcome, Outcome::Read { crc, .. } if crc == file.crc()), "{what}: {outcome:?}");
-    assert!(took < MAX_READ_TIME, "{what}: {} ms", took.as_ms());
+async fn expect_at_once(fixture: &Fixture, reader: &impl Caller, file: Content, description: &str) {
+    let (outcome, took) = timed_get(fixture, reader).await;
+    assert!(matches!(outcome, Outcome::Read { crc, .. } if crc == file.crc()), "{description}: {outcome:?}");
+    assert!(took < MAX_READ_TIME, "{description}: {} ms", took.as_ms());
 }
 
 fn is_decode(message: &Message) -> bool {
@@ -82,16 +82,16 @@ enum Failure {
     Corrupt,
 }
 
-fn inject(stage: &Stage, failure: Failure, server: &str) {
+fn inject(fixture: &Fixture, failure: Failure, server: &str) {
     match failure {
-        Failure::Dead => stage.world.kill(server),
-        Failure::Hung => stage.world.pause(server),
+        Failure::Dead => fixture.world.kill(server),
+        Failure::Hung => fixture.world.pause(server),
         Failure::Unreachable => {
-            stage.world.partition(&[server], &stage.all_but(|node| node == server || node == MASTER));
+            fixture.world.partition(&[server], &fixture.all_but(|node| node == server || node == MASTER));
         }
         Failure::Corrupt => {
-            for (volume, path, ..) in stage.cluster.chunk_files(server) {
-                assert!(stage.world.flip_bit(server, volume, &path, 8));
+            for (volume, path, ..) in fixture.cluster.chunk_files(server) {
+                assert!(fixture.world.flip_bit(server, volume, &path, 8));
             }
         }
     }
@@ -102,20 +102,20 @@ fn inject(stage: &Stage, failure: Failure, server: &str) {
 fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
     let failures = [Failure::Dead, Failure::Hung, Failure::Unreachable, Failure::Corrupt];
     for (seed, (servers, data_shards)) in (0..24).zip([(5, 2), (7, 4), (10, 6)].into_iter().cycle()) {
-        run_scenario_on(seed, secure(servers, seed % 5 < 2), false, async move |stage| {
-            let (file, mut holders) = store_stripe(&stage, data_shards).await;
+        run_scenario_on(seed, secure(servers, seed % 5 < 2), false, async move |fixture| {
+            let (file, mut holders) = store_stripe(&fixture, data_shards).await;
             // One data shard and any others, which fail in the same way in half of the runs.
             holders.swap(0, seed as usize % data_shards as usize);
-            stage.world.rng("victims").shuffle(&mut holders[1..]);
+            fixture.world.rng("victims").shuffle(&mut holders[1..]);
             for (number, server) in (0..).zip(&holders[..holders.len() - data_shards as usize]) {
-                inject(&stage, failures[(seed + number * (seed / 12)) as usize % 4], server);
+                inject(&fixture, failures[(seed + number * (seed / 12)) as usize % 4], server);
             }
-            let (decodes, clients) = (stage.count(is_decode), &stage.cluster.clients);
-            let root = stage.clone();
-            let root = stage.world.spawn(async move {
+            let (decodes, clients) = (fixture.count(is_decode), &fixture.cluster.clients);
+            let root = fixture.clone();
+            let root = fixture.world.spawn(async move {
                 expect_at_once(&root, &root.cluster.clients[0], file, &format!("root, seed {seed}")).await;
             });
-            expect_at_once(&stage, &AsUser(&clients[1]), file, &format!("user, seed {seed}")).await;
+            expect_at_once(&fixture, &AsUser(&clients[1]), file, &format!("user, seed {seed}")).await;
             root.await.unwrap();
             assert!(decodes() > 0, "seed {seed}");
         });
@@ -125,20 +125,21 @@ fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
 #[test]
 fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
     for seed in 0..4 {
-        run_scenario_on(seed, secure(5, false), false, async move |stage| {
-            let (file, holders) = store_stripe(&stage, 2).await;
+        run_scenario_on(seed, secure(5, false), false, async move |fixture| {
+            let (file, holders) = store_stripe(&fixture, 2).await;
             // Its replies trickle in, so that it has answered after most requests were sent.
-            stage.world.set_slowness(&holders[0], Span(200_000));
-            let replies = stage.count(|message| matches!(message, Message::Read(ReadMessage::Reply { .. })));
-            let world = stage.world.clone();
-            stage.world.spawn(async move {
+            fixture.world.set_slowness(&holders[0], Span(200_000));
+            let replies =
+                fixture.count(|message| matches!(message, Message::Read(ReadMessage::Reply { .. })));
+            let world = fixture.world.clone();
+            fixture.world.spawn(async move {
                 while replies() < 2 {
                     world.sleep_exactly(Span(100_000)).await;
                 }
                 world.pause(&holders[0]);
             });
-            let decodes = stage.count(is_decode);
-            expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;
+            let decodes = fixture.count(is_decode);
+            expect_at_once(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
             assert!(decodes() > 8, "seed {seed}: {}", decodes());
         });
     }
@@ -146,11 +147,11 @@ fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
 
 #[test]
 fn user_reads_at_once_from_a_restarted_master_that_still_waits_for_a_dead_chunkserver() {
-    run_scenario_on(1, secure(7, true), false, async move |stage| {
-        let (file, holders) = store_stripe(&stage, 4).await;
-        stage.world.kill(&holders[0]);
-        stage.world.kill_and_restart(MASTER);
-        expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;
+    run_scenario_on(1, secure(7, true), false, async move |fixture| {
+        let (file, holders) = store_stripe(&fixture, 4).await;
+        fixture.world.kill(&holders[0]);
+        fixture.world.kill_and_restart(MASTER);
+        expect_at_once(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
     });
 }
 
@@ -159,11 +160,12 @@ fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
     for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung, Failure::Corrupt]) {
         let mut shape = secure(7, false);
         shape.client.operation_deadline_ms = 3_000;
-        run_scenario_on(seed, shape, false, async move |stage| {
-            let (_, holders) = store_stripe(&stage, 4).await;
-            holders[..3].iter().for_each(|server| inject(&stage, failure, server));
-            let clients = &stage.cluster.clients;
-            let reads = [timed_get(&stage, &AsUser(&clients[1])).await, timed_get(&stage, &clients[0]).await];
+        run_scenario_on(seed, shape, false, async move |fixture| {
+            let (_, holders) = store_stripe(&fixture, 4).await;
+            holders[..3].iter().for_each(|server| inject(&fixture, failure, server));
+            let clients = &fixture.cluster.clients;
+            let reads =
+                [timed_get(&fixture, &AsUser(&clients[1])).await, timed_get(&fixture, &clients[0]).await];
             for (outcome, took) in reads {
                 assert!(matches!(outcome, Outcome::Failed(_)), "{failure:?}: {outcome:?}");
                 assert!((3_000..4_000).contains(&took.as_ms()), "{failure:?}: {} ms", took.as_ms());
@@ -176,13 +178,13 @@ fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
 fn replicated_read_survives_two_hung_replicas_and_times_out_with_three() {
     let mut shape = secure(3, false);
     shape.client.operation_deadline_ms = 3_000;
-    run_scenario_on(1, shape, false, async move |stage| {
+    run_scenario_on(1, shape, false, async move |fixture| {
         let file = content(1, CHUNK);
-        stage.put_and_converge("/f", file).await;
-        ["cs0", "cs1"].iter().for_each(|server| stage.world.pause(server));
-        expect_at_once(&stage, &stage.cluster.clients[0], file, "two hung").await;
-        stage.world.pause("cs2");
-        let (outcome, took) = timed_get(&stage, &stage.cluster.clients[1]).await;
+        fixture.put_and_converge("/f", file).await;
+        ["cs0", "cs1"].iter().for_each(|server| fixture.world.pause(server));
+        expect_at_once(&fixture, &fixture.cluster.clients[0], file, "two hung").await;
+        fixture.world.pause("cs2");
+        let (outcome, took) = timed_get(&fixture, &fixture.cluster.clients[1]).await;
         assert!(matches!(outcome, Outcome::Failed(_)) && took.as_ms() < 4_000, "{outcome:?} after {took:?}");
     });
 }
@@ -192,18 +194,18 @@ fn stale_reader_decodes_while_there_is_no_leader() {
     for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung]) {
         // Simulated clients have no certificates, and followers sign only where those are required. `cli::commands::degraded` covers that.
         let shape = Shape { masters: 3, members: None, ..secure(7, false) };
-        run_scenario_on(seed, shape, false, async move |stage| {
-            let (file, holders) = store_stripe(&stage, 4).await;
-            stage.pass(2_500).await;
-            let masters = stage.cluster.masters();
-            masters[..2].iter().for_each(|name| stage.world.kill(name));
-            holders[..2].iter().for_each(|server| inject(&stage, failure, server));
-            stage.pass(20_000).await;
-            let config = ClientConfig { stale_ms: 3_000, ..stage.cluster.shape.client.clone() };
-            let reader = stage.world.start_client("stale", config, root(), &masters);
+        run_scenario_on(seed, shape, false, async move |fixture| {
+            let (file, holders) = store_stripe(&fixture, 4).await;
+            fixture.sleep_ms(2_500).await;
+            let masters = fixture.cluster.masters();
+            masters[..2].iter().for_each(|name| fixture.world.kill(name));
+            holders[..2].iter().for_each(|server| inject(&fixture, failure, server));
+            fixture.sleep_ms(20_000).await;
+            let config = ClientConfig { stale_ms: 3_000, ..fixture.cluster.shape.client.clone() };
+            let reader = fixture.world.start_client("stale", config, root(), &masters);
             // The first request spends some time looking for a leader.
             master(&reader, MasterRequest::Stat { path: "/f".into() }).await.expect("a stale response");
-            expect_at_once(&stage, &reader, file, &format!("{failure:?}")).await;
+            expect_at_once(&fixture, &reader, file, &format!("{failure:?}")).await;
         });
     }
 }
@@ -213,20 +215,20 @@ fn forged_decode_requests_are_rejected() {
     // The intruder remembers only the latest requests, so the read must consist of few.
     let mut shape = secure(7, false);
     shape.client.read_bytes = 32_768;
-    run_scenario_on(1, shape, false, async move |stage| {
-        let (file, holders) = store_stripe(&stage, 4).await;
-        inject(&stage, Failure::Unreachable, &holders[3]);
-        expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;
+    run_scenario_on(1, shape, false, async move |fixture| {
+        let (file, holders) = store_stripe(&fixture, 4).await;
+        inject(&fixture, Failure::Unreachable, &holders[3]);
+        expect_at_once(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
         let forged = Arc::new(AtomicU32::new(0));
-        let seen = forged.clone();
-        stage.world.observe_arrivals(move |_, _, _, message| {
-            seen.fetch_add(is_decode(message).into(), Ordering::Relaxed);
+        let forged_handle = forged.clone();
+        fixture.world.observe_arrivals(move |_, _, _, message| {
+            forged_handle.fetch_add(is_decode(message).into(), Ordering::Relaxed);
         });
         for server in &holders {
-            stage.world.intrude(server);
+            fixture.world.intrude(server);
         }
         // The token checker reports any request that is served.
-        stage.pass(2_000).await;
+        fixture.sleep_ms(2_000).await;
         assert!(forged.load(Ordering::Relaxed) >= 5, "{forged:?}");
     });
 }

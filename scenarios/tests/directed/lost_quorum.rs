@@ -8,66 +8,71 @@ use scenarios::operator::recover_log;
 use super::*;
 
 /// Runs a scenario on `servers` chunkservers, under the checkers of seals.
-fn run_on(servers: usize, scenario: impl AsyncFnOnce(Stage) + Send + 'static) {
+fn run_on(servers: usize, scenario: impl AsyncFnOnce(Fixture) + Send + 'static) {
     let mut shape = shape();
     shape.servers = (0..servers).map(|_| ServerShape::new(0, 1)).collect();
     // The journal must not repair what a test does to a chunk file.
     shape.chunkserver.small_write_bytes = 0;
     shape.chunkserver.tail_idle_ms = 20_000;
-    run_scenario_on(71, shape, true, async move |stage| {
+    run_scenario_on(71, shape, true, async move |fixture| {
         let violations = Violations::default();
         for watch in [commits::watch, seal_basis::watch, votes::watch] {
-            watch(&stage.cluster, &violations);
+            watch(&fixture.cluster, &violations);
         }
         // The checkers must see the registrations.
-        stage.world.kill_and_restart(MASTER);
-        stage.pass(3_000).await;
-        scenario(stage).await;
+        fixture.world.kill_and_restart(MASTER);
+        fixture.sleep_ms(3_000).await;
+        scenario(fixture).await;
         assert_eq!(violations.take(), []);
     });
 }
 
 /// Returns the only open tail and its servers, primary first.
-fn open_tail(stage: &Stage) -> (ChunkId, Vec<String>) {
+fn open_tail(fixture: &Fixture) -> (ChunkId, Vec<String>) {
     let find = |leader: &Master| {
         let catalog = leader.catalog();
         let (_, chunk) = catalog.tails_after(FileId(0)).next()?;
         let name = |member: &Member| {
-            catalog.places().find(|(id, _)| *id == member.server).map(|(_, place)| place.address.to_string())
+            catalog
+                .places()
+                .find(|(id, _)| *id == member.server)
+                .map(|(_, location)| location.address.to_string())
         };
         Some((chunk, catalog.open_chunk(chunk)?.members.iter().filter_map(name).collect()))
     };
-    stage.cluster.master(find).flatten().expect("an open tail")
+    fixture.cluster.master(find).flatten().expect("an open tail")
 }
 
-async fn until_replicated(stage: &Stage, chunk: ChunkId) {
-    stage.until("three replicas", || stage.cluster.master(|it| it.good_replicas(chunk)) == Some(3)).await;
+async fn until_replicated(fixture: &Fixture, chunk: ChunkId) {
+    fixture
+        .until("three replicas", || fixture.cluster.master(|leader| leader.good_replicas(chunk)) == Some(3))
+        .await;
 }
 
-async fn store_in_pack(stage: &Stage, path: &str, number: u32) {
+async fn store_in_pack(fixture: &Fixture, path: &str, number: u32) {
     let data = content(number, 100).bytes(0, 100);
     let edits = vec![FileEdit::Make { path: path.into(), replace: false, mode: 0o644, data }];
-    stage
+    fixture
         .call(ClientRequest::Edit { file: FileId(0), storage: (3, 2), pack_key: <_>::default(), edits })
         .await;
 }
 
 /// Appends a record to `/log`, and waits until all replicas have it.
-async fn append(stage: &Stage, storage: Storage) {
+async fn append(fixture: &Fixture, storage: Storage) {
     let mode = AppendMode { create: Some((0o644, storage.options())), exclusive: false };
-    let opened = stage.call(ClientRequest::OpenAppend { path: "/log".into(), mode }).await;
+    let opened = fixture.call(ClientRequest::OpenAppend { path: "/log".into(), mode }).await;
     let ClientResponse::Appending { handle, .. } = opened else { panic!("{opened:?}") };
-    stage.call(ClientRequest::Append { handle, record: record(), expected: None }).await;
-    stage.close(handle).await;
-    stage.pass(200).await;
+    fixture.call(ClientRequest::Append { handle, record: record(), expected: None }).await;
+    fixture.close(handle).await;
+    fixture.sleep_ms(200).await;
 }
 
 fn record() -> Bytes {
     content(1, 256).bytes(0, 256)
 }
 
-async fn expect_records(stage: &Stage, count: usize) {
-    let outcome = stage.perform(&Operation::ReadLog { path: "/log".into() }).await;
+async fn expect_records(fixture: &Fixture, count: usize) {
+    let outcome = fixture.perform(&Operation::ReadLog { path: "/log".into() }).await;
     assert!(
         matches!(&outcome, Outcome::Log { bytes, .. } if *bytes == record().repeat(count)),
         "{outcome:?}"
@@ -77,119 +82,121 @@ async fn expect_records(stage: &Stage, count: usize) {
 #[test]
 fn writer_leaves_a_pack_that_lost_two_servers_and_its_files_regain_their_replicas() {
     for (survivor, hangs) in [(0, false), (1, false), (2, false), (0, true), (2, true)] {
-        run_on(6, async move |stage| {
-            store_in_pack(&stage, "/first", 1).await;
-            stage.pass(100).await;
-            let (chunk, mut victims) = open_tail(&stage);
+        run_on(6, async move |fixture| {
+            store_in_pack(&fixture, "/first", 1).await;
+            fixture.sleep_ms(100).await;
+            let (chunk, mut victims) = open_tail(&fixture);
             victims.remove(survivor);
-            victims.iter().for_each(|it| if hangs { stage.world.pause(it) } else { stage.world.kill(it) });
-            let failed = stage.world.now();
-            store_in_pack(&stage, "/second", 2).await;
-            assert!(stage.world.now().since(failed).as_ms() < if hangs { 2_500 } else { 900 });
-            stage.expect("/first", content(1, 100)).await;
-            until_replicated(&stage, chunk).await;
-            victims
-                .iter()
-                .for_each(|it| if hangs { stage.world.resume(it) } else { stage.world.restart(it) });
-            stage.pass(3_000).await;
-            stage.expect("/first", content(1, 100)).await;
-            stage.expect("/second", content(2, 100)).await;
+            victims.iter().for_each(|server| {
+                if hangs { fixture.world.pause(server) } else { fixture.world.kill(server) }
+            });
+            let failed = fixture.world.now();
+            store_in_pack(&fixture, "/second", 2).await;
+            assert!(fixture.world.now().since(failed).as_ms() < if hangs { 2_500 } else { 900 });
+            fixture.expect("/first", content(1, 100)).await;
+            until_replicated(&fixture, chunk).await;
+            victims.iter().for_each(|server| {
+                if hangs { fixture.world.resume(server) } else { fixture.world.restart(server) }
+            });
+            fixture.sleep_ms(3_000).await;
+            fixture.expect("/first", content(1, 100)).await;
+            fixture.expect("/second", content(2, 100)).await;
         });
     }
 }
 
 #[test]
 fn pack_of_a_dead_writer_regains_its_replicas_under_a_new_leader() {
-    run_on(6, async |stage| {
-        store_in_pack(&stage, "/first", 1).await;
-        stage.pass(100).await;
-        let (chunk, servers) = open_tail(&stage);
-        servers[..2].iter().for_each(|server| stage.world.kill(server));
-        stage.world.kill_and_restart(stage.cluster.clients[0].name());
-        stage.world.kill_and_restart(MASTER);
-        until_replicated(&stage, chunk).await;
-        stage.expect("/first", content(1, 100)).await;
-        servers[..2].iter().for_each(|server| stage.world.restart(server));
+    run_on(6, async |fixture| {
+        store_in_pack(&fixture, "/first", 1).await;
+        fixture.sleep_ms(100).await;
+        let (chunk, servers) = open_tail(&fixture);
+        servers[..2].iter().for_each(|server| fixture.world.kill(server));
+        fixture.world.kill_and_restart(fixture.cluster.clients[0].name());
+        fixture.world.kill_and_restart(MASTER);
+        until_replicated(&fixture, chunk).await;
+        fixture.expect("/first", content(1, 100)).await;
+        servers[..2].iter().for_each(|server| fixture.world.restart(server));
     });
 }
 
 #[test]
 fn pack_waits_for_its_servers_if_the_survivor_lacks_referenced_bytes() {
-    run_on(6, async |stage| {
-        store_in_pack(&stage, "/first", 1).await;
-        stage.pass(100).await;
-        let (chunk, servers) = open_tail(&stage);
-        stage.world.pause(&servers[2]);
-        store_in_pack(&stage, "/second", 2).await;
-        servers.iter().for_each(|server| stage.world.kill(server));
-        stage.world.restart(&servers[2]);
-        store_in_pack(&stage, "/third", 3).await;
-        stage.pass(15_000).await;
-        assert_eq!(Vec::from_iter(stage.status().await.stuck_tails.iter().map(|it| it.chunk)), [chunk]);
-        stage.expect("/first", content(1, 100)).await;
-        servers[..2].iter().for_each(|server| stage.world.restart(server));
-        until_replicated(&stage, chunk).await;
-        stage.expect("/second", content(2, 100)).await;
+    run_on(6, async |fixture| {
+        store_in_pack(&fixture, "/first", 1).await;
+        fixture.sleep_ms(100).await;
+        let (chunk, servers) = open_tail(&fixture);
+        fixture.world.pause(&servers[2]);
+        store_in_pack(&fixture, "/second", 2).await;
+        servers.iter().for_each(|server| fixture.world.kill(server));
+        fixture.world.restart(&servers[2]);
+        store_in_pack(&fixture, "/third", 3).await;
+        fixture.sleep_ms(15_000).await;
+        assert_eq!(Vec::from_iter(fixture.status().await.stuck_tails.iter().map(|tail| tail.chunk)), [chunk]);
+        fixture.expect("/first", content(1, 100)).await;
+        servers[..2].iter().for_each(|server| fixture.world.restart(server));
+        until_replicated(&fixture, chunk).await;
+        fixture.expect("/second", content(2, 100)).await;
     });
 }
 
 #[test]
 fn log_on_two_servers_is_sealed_after_one_has_a_corrupt_journal_or_replica() {
     for prefix in ["journal-", "chunks/"] {
-        run_on(2, async move |stage| {
+        run_on(2, async move |fixture| {
             let storage = Storage { replication: 2, ..storage() };
-            append(&stage, storage).await;
-            append(&stage, storage).await;
-            let server = &open_tail(&stage).1[0];
-            stage.world.kill(server);
-            for (path, _) in stage.world.files_where(server, 0, |path| path.starts_with(prefix)) {
-                assert!(stage.world.flip_bit(server, 0, &path, 800));
+            append(&fixture, storage).await;
+            append(&fixture, storage).await;
+            let server = &open_tail(&fixture).1[0];
+            fixture.world.kill(server);
+            for (path, _) in fixture.world.files_where(server, 0, |path| path.starts_with(prefix)) {
+                assert!(fixture.world.flip_bit(server, 0, &path, 800));
             }
-            stage.world.restart(server);
-            stage.pass(6_000).await;
-            append(&stage, storage).await;
-            expect_records(&stage, 3).await;
+            fixture.world.restart(server);
+            fixture.sleep_ms(6_000).await;
+            append(&fixture, storage).await;
+            expect_records(&fixture, 3).await;
         });
     }
 }
 
 #[test]
 fn log_is_sealed_after_a_sync_has_failed_on_every_replica() {
-    run_on(3, async |stage| {
-        append(&stage, storage()).await;
-        let world = stage.world.clone();
-        for server in open_tail(&stage).1 {
+    run_on(3, async |fixture| {
+        append(&fixture, storage()).await;
+        let world = fixture.world.clone();
+        for server in open_tail(&fixture).1 {
             let healthy = world.disk_faults(&server, 0);
             let faults =
                 DiskFaults { sync_errors_per_million: 1_000_000, errors_below: Some("chunks"), ..healthy };
             world.set_disk_faults(&server, 0, faults);
         }
-        stage.world.spawn(async move {
+        fixture.world.spawn(async move {
             world.sleep(Span::from_ms(3_000)).await;
             world.clear_disk_faults();
         });
-        append(&stage, storage()).await;
-        expect_records(&stage, 2).await;
+        append(&fixture, storage()).await;
+        expect_records(&fixture, 2).await;
     });
 }
 
 #[test]
 fn operator_recovers_a_log_that_lost_two_disks_or_two_page_caches() {
     for relaxed in [false, true] {
-        run_on(3, async move |stage| {
+        run_on(3, async move |fixture| {
             let storage = Storage { relaxed, ..storage() };
-            append(&stage, storage).await;
-            let (chunk, servers) = open_tail(&stage);
+            append(&fixture, storage).await;
+            let (chunk, servers) = open_tail(&fixture);
             for server in &servers[..2] {
-                if relaxed { stage.world.power_cut(server) } else { stage.world.kill_and_wipe(server, 0) }
+                if relaxed { fixture.world.power_cut(server) } else { fixture.world.kill_and_wipe(server, 0) }
             }
-            servers[..2].iter().for_each(|server| stage.world.restart(server));
-            stage.pass(10_000).await;
-            assert_eq!(stage.status().await.stuck_tails[0].path.as_deref(), Some("/log"));
-            assert_eq!(recover_log(&stage.cluster, chunk).await, Some(256));
-            append(&stage, storage).await;
-            expect_records(&stage, 2).await;
-            assert_eq!(stage.status().await.stuck_tails, []);
+            servers[..2].iter().for_each(|server| fixture.world.restart(server));
+            fixture.sleep_ms(10_000).await;
+            assert_eq!(fixture.status().await.stuck_tails[0].path.as_deref(), Some("/log"));
+            assert_eq!(recover_log(&fixture.cluster, chunk).await, Some(256));
+            append(&fixture, storage).await;
+            expect_records(&fixture, 2).await;
+            assert_eq!(fixture.status().await.stuck_tails, []);
         });
     }
 }

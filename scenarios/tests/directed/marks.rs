@@ -4,31 +4,28 @@
 
 use super::*;
 use cairn_core::coverage::{COUNTS, DIRECTED, index};
-use scenarios::checker::older_log::Copy;
+use scenarios::checker::older_log::DiskImage;
 
 /// The coverage marks that each test reaches.
 const MARKS_BY_TEST: &[(&str, &[&str])] = &[
     ("counterexamples::rule_11", &["append.gap"]),
-    ("restart::a_rotten_log", &["oplog.damage"]),
-    ("logs::a_record_for_another_place", &["gate.ends_elsewhere"]),
-    ("logs::a_copy_has_all", &["requests.copy_after_seal"]),
+    ("restart::corrupt_log", &["oplog.damage"]),
+    ("logs::append_at_a_wrong_offset", &["gate.ends_elsewhere"]),
+    ("logs::copy_of_a_log", &["requests.copy_after_seal"]),
     ("lost_quorum::log_is_sealed_after_a_sync", &["restore.failed", "restore.succeeded"]),
     ("lost_quorum::operator_recovers_a_log", &["seal.new_incarnation", "seal.recovered"]),
     ("the_catalog_applies_a_request_once", &["catalog.retry_applied", "catalog.sealed_before"]),
+    ("order_with_a_wrong_checksum", &["complete.other_bytes", "seal.other_bytes", "seal.file_cut_short"]),
+    ("orders_before_the_fence", &["complete.not_fenced", "copy.refused"]),
+    ("fence_for_another_volume", &["fence.other_volume"]),
+    ("fence_of_a_sealed_replica", &["fence.superseded"]),
     (
-        "a_master_that_asks_for_other_bytes",
-        &["complete.other_bytes", "seal.other_bytes", "seal.file_cut_short"],
-    ),
-    ("a_master_that_gives_orders_too_early", &["complete.not_fenced", "copy.refused"]),
-    ("a_master_that_asks_another_volume", &["fence.other_volume"]),
-    ("a_master_that_forgot_a_seal", &["fence.superseded"]),
-    (
-        "voters_that_lie",
+        "inconsistent_votes",
         &["seal.conflict", "seal.superseded_vote", "seal.vote_shrinks", "seal.vote_too_long"],
     ),
     ("impostors", &["servers.duplicate", "servers.refused"]),
     (
-        "directories_that_were_mixed_up",
+        "mixed_up_volumes",
         &[
             "recovery.copied_volume",
             "recovery.foreign_file",
@@ -41,98 +38,98 @@ const MARKS_BY_TEST: &[(&str, &[&str])] = &[
 
 #[test]
 fn every_directed_mark_has_a_test() {
-    let mut told: Vec<&str> = MARKS_BY_TEST.iter().flat_map(|(_, marks)| marks.iter().copied()).collect();
-    told.sort_unstable();
-    assert_eq!(told, DIRECTED);
+    let mut listed: Vec<&str> = MARKS_BY_TEST.iter().flat_map(|(_, marks)| marks.iter().copied()).collect();
+    listed.sort_unstable();
+    assert_eq!(listed, DIRECTED);
 }
 
 /// Runs a test, which must reach every coverage mark that [`MARKS_BY_TEST`] lists for it.
-fn reaches(scenario: &str, tell: impl FnOnce()) {
+fn expect_marks(scenario: &str, test: impl FnOnce()) {
     let marks = MARKS_BY_TEST.iter().find(|(name, _)| *name == scenario).expect("it is listed").1;
     let counts = || marks.iter().map(|mark| COUNTS[index(mark)].load(Ordering::Relaxed)).collect::<Vec<_>>();
     let before = counts();
-    tell();
+    test();
     for ((mark, before), after) in marks.iter().zip(before).zip(counts()) {
         assert!(after > before, "{scenario} does not reach {mark}");
     }
 }
 
-/// Like `reaches`, for a scenario that runs in its own world.
-fn tell(name: &str, scenario: impl AsyncFnOnce(World) + Send + 'static) {
-    reaches(name, || world(scenario));
+/// Like `expect_marks`, for a scenario that runs in its own world.
+fn run_reaching(name: &str, scenario: impl AsyncFnOnce(World) + Send + 'static) {
+    expect_marks(name, || world(scenario));
 }
 
 #[test]
-fn a_master_that_asks_for_other_bytes_gets_a_short_vote_and_damage_but_never_those_bytes() {
-    tell("a_master_that_asks_for_other_bytes", async |world| {
-        let lonely = IsolatedServers::start(world).await;
+fn order_with_a_wrong_checksum_yields_a_short_vote_or_a_damaged_replica() {
+    run_reaching("order_with_a_wrong_checksum", async |world| {
+        let isolated = IsolatedServers::start(world).await;
         // cs1 never had chunk 5, and is told to fetch from cs0 bytes that cs0 does not have.
-        let grant = lonely.write("cs0", 5, b"abc").await;
-        lonely.fence("cs0", &grant, None).await;
-        lonely.fence("cs1", &grant, None).await;
-        assert_eq!(lonely.last_vote(), Some(Vote::Absent));
-        lonely.complete("cs1", &grant, "cs0", 3, 1).await;
-        assert_eq!(lonely.last_vote(), Some(Vote::Prefix { length: 0, crc: 0 }));
-        lonely.seal("cs0", &grant, 3, 1).await;
-        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
+        let grant = isolated.write("cs0", 5, b"abc").await;
+        isolated.fence("cs0", &grant, None).await;
+        isolated.fence("cs1", &grant, None).await;
+        assert_eq!(isolated.last_vote(), Some(Vote::Absent));
+        isolated.complete("cs1", &grant, "cs0", 3, 1).await;
+        assert_eq!(isolated.last_vote(), Some(Vote::Prefix { length: 0, crc: 0 }));
+        isolated.seal("cs0", &grant, 3, 1).await;
+        assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
         // The file is truncated without the server's knowledge, to less than the sealed length.
-        let grant = lonely.write("cs0", 6, b"abcdef").await;
-        let files = lonely.world.files("cs0", 0);
+        let grant = isolated.write("cs0", 6, b"abcdef").await;
+        let files = isolated.world.files("cs0", 0);
         let (path, _) = files.iter().find(|(path, _)| chunk_of(path) == Some(grant.chunk)).expect("its file");
-        lonely.world.truncate_file("cs0", 0, path, 2);
+        isolated.world.truncate_file("cs0", 0, path, 2);
         let crc = crc32fast::hash(b"abcd");
-        lonely.seal("cs0", &grant, 4, crc).await;
-        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
+        isolated.seal("cs0", &grant, 4, crc).await;
+        assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
     });
 }
 
 #[test]
-fn a_master_that_gives_orders_too_early_changes_nothing() {
-    tell("a_master_that_gives_orders_too_early", async |world| {
-        let lonely = IsolatedServers::start(world).await;
-        let grant = lonely.write("cs0", 5, b"abc").await;
+fn orders_before_the_fence_change_nothing() {
+    run_reaching("orders_before_the_fence", async |world| {
+        let isolated = IsolatedServers::start(world).await;
+        let grant = isolated.write("cs0", 5, b"abc").await;
         let (chunk, version) = (grant.chunk, grant.version);
         let crc = crc32fast::hash(b"abcdef");
-        lonely.complete("cs0", &grant, "cs1", 6, crc).await;
-        assert_eq!(lonely.last_vote(), None);
+        isolated.complete("cs0", &grant, "cs1", 6, crc).await;
+        assert_eq!(isolated.last_vote(), None);
         let sealed = SealedChunk { chunk, version, length: 6, crc };
-        let volume = lonely.member("cs0").volume;
+        let volume = isolated.member("cs0").volume;
         let sources = vec![Address::new("cs1")];
-        lonely
+        isolated
             .order("cs0", ToServer::Copy { sealed, volume, sources, tokens: <_>::default(), moves: false })
             .await;
-        assert_eq!(lonely.state("cs0", chunk), Some(ReplicaState::Open));
-        lonely.fence("cs0", &grant, None).await;
-        let all = Vote::Prefix { length: 3, crc: crc32fast::hash(b"abc") };
-        assert_eq!(lonely.last_vote(), Some(all));
+        assert_eq!(isolated.state("cs0", chunk), Some(ReplicaState::Open));
+        isolated.fence("cs0", &grant, None).await;
+        let full_vote = Vote::Prefix { length: 3, crc: crc32fast::hash(b"abc") };
+        assert_eq!(isolated.last_vote(), Some(full_vote));
     });
 }
 
 #[test]
-fn a_master_that_asks_another_volume_gets_no_vote_of_it() {
-    tell("a_master_that_asks_another_volume", async |world| {
-        let lonely = IsolatedServers::start(world).await;
-        let grant = lonely.write("cs0", 5, b"abc").await;
-        let other = lonely.other_volume("cs0");
-        lonely.fence("cs0", &grant, Some(other)).await;
-        assert_eq!(lonely.last_vote(), Some(Vote::OtherIncarnation));
+fn fence_for_another_volume_gets_no_vote() {
+    run_reaching("fence_for_another_volume", async |world| {
+        let isolated = IsolatedServers::start(world).await;
+        let grant = isolated.write("cs0", 5, b"abc").await;
+        let other = isolated.other_volume("cs0");
+        isolated.fence("cs0", &grant, Some(other)).await;
+        assert_eq!(isolated.last_vote(), Some(Vote::OtherIncarnation));
     });
 }
 
 #[test]
-fn a_master_that_forgot_a_seal_is_told_the_version_that_it_is_at() {
-    tell("a_master_that_forgot_a_seal", async |world| {
-        let lonely = IsolatedServers::start(world).await;
-        let grant = lonely.write("cs0", 5, b"abc").await;
-        lonely.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
-        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
-        lonely.fence("cs0", &grant, None).await;
-        assert_eq!(lonely.last_vote(), Some(Vote::Superseded { version: ChunkVersion(2) }));
-        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
+fn fence_of_a_sealed_replica_returns_its_version() {
+    run_reaching("fence_of_a_sealed_replica", async |world| {
+        let isolated = IsolatedServers::start(world).await;
+        let grant = isolated.write("cs0", 5, b"abc").await;
+        isolated.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
+        assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
+        isolated.fence("cs0", &grant, None).await;
+        assert_eq!(isolated.last_vote(), Some(Vote::Superseded { version: ChunkVersion(2) }));
+        assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
     });
 }
 
-/// Registers a puppet with the master as a chunkserver.
+/// Registers a scripted peer with the master as a chunkserver.
 async fn register(world: &World, name: &str, server: u64, process: u64, cluster: Option<ClusterId>) {
     let register = FromServer::Register {
         server: ServerId(server),
@@ -147,7 +144,7 @@ async fn register(world: &World, name: &str, server: u64, process: u64, cluster:
         knows: 0,
         paths: Vec::new(),
     };
-    Puppet::say(world, name, dial(MASTER), register).await;
+    ScriptedPeer::send(world, name, dial(MASTER), register).await;
 }
 
 fn volumes(server: u64) -> Vec<VolumeStatus> {
@@ -162,13 +159,13 @@ fn volumes(server: u64) -> Vec<VolumeStatus> {
     }]
 }
 
-/// Starts a master whose servers are all puppets, and begins to seal a chunk.
-async fn being_sealed(world: &World, servers: u64) -> (Grant, RequestId) {
+/// Starts a master whose servers are all scripted peers, and begins to seal a chunk.
+async fn start_sealing(world: &World, servers: u64) -> (Grant, RequestId) {
     world.start_master(MASTER, shape().master);
-    Puppet::start(world, WRITER, false);
+    ScriptedPeer::start(world, WRITER, false);
     for server in 1..=servers {
         let name = format!("cs{server}");
-        Puppet::start(world, &name, false);
+        ScriptedPeer::start(world, &name, false);
         register(world, &name, server, 1, None).await;
     }
     let mut upload = UploadId(0);
@@ -177,47 +174,47 @@ async fn being_sealed(world: &World, servers: u64) -> (Grant, RequestId) {
             upload = begun;
             break;
         }
-        pass(world, 50).await;
+        sleep_ms(world, 50).await;
     }
     let grant = first_grant(world, upload).await;
-    let asked = begin_to_seal(world, upload, &grant).await;
-    pass(world, 10).await;
-    (grant, asked)
+    let request_id = request_seal(world, upload, &grant).await;
+    sleep_ms(world, 10).await;
+    (grant, request_id)
 }
 
-async fn vote(world: &World, grant: &Grant, place: usize, vote: Vote) {
-    let incarnation = grant.members[place].incarnation();
+async fn vote(world: &World, grant: &Grant, position: usize, vote: Vote) {
+    let incarnation = grant.members[position].incarnation();
     let (chunk, version) = (grant.chunk, grant.version);
     let vote = FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() };
-    Puppet::say(world, &grant.addresses[place].0, dial(MASTER), vote).await;
-    pass(world, 10).await;
+    ScriptedPeer::send(world, &grant.addresses[position].0, dial(MASTER), vote).await;
+    sleep_ms(world, 10).await;
 }
 
 #[test]
-fn voters_that_lie_get_nothing_sealed() {
-    tell("voters_that_lie", async |world| {
-        let (grant, asked) = being_sealed(&world, 3).await;
+fn inconsistent_votes_seal_nothing() {
+    run_reaching("inconsistent_votes", async |world| {
+        let (grant, request_id) = start_sealing(&world, 3).await;
         vote(&world, &grant, 0, Vote::Prefix { length: 1 << 40, crc: 1 }).await;
         vote(&world, &grant, 0, Vote::Prefix { length: 9, crc: 1 }).await;
         vote(&world, &grant, 0, Vote::Prefix { length: 5, crc: 1 }).await;
         vote(&world, &grant, 1, Vote::Prefix { length: 9, crc: 2 }).await;
         vote(&world, &grant, 2, Vote::Superseded { version: ChunkVersion(7) }).await;
-        until(&world, "an answer", || answer(&world, asked).is_some()).await;
-        let refused = answer(&world, asked);
+        until(&world, "an answer", || response_to(&world, request_id).is_some()).await;
+        let refused = response_to(&world, request_id);
         assert!(matches!(refused, Some(Err(MasterError::QuorumLost { .. }))), "{refused:?}");
     });
 }
 
 #[test]
 fn impostors_are_refused_with_a_reason() {
-    tell("impostors", async |world| {
+    run_reaching("impostors", async |world| {
         world.start_master(MASTER, shape().master);
         for name in ["cs1", "twin", "stranger"] {
-            Puppet::start(&world, name, false);
+            ScriptedPeer::start(&world, name, false);
         }
-        pass(&world, 2_000).await;
+        sleep_ms(&world, 2_000).await;
         register(&world, "cs1", 1, 1, None).await;
-        pass(&world, 50).await;
+        sleep_ms(&world, 50).await;
         register(&world, "twin", 1, 2, None).await;
         // The second heartbeat acknowledges the response to the first, which proves that it is not a late
         // message of a dead process.
@@ -232,13 +229,13 @@ fn impostors_are_refused_with_a_reason() {
                 written: None,
                 pace: None,
             };
-            pass(&world, 50).await;
-            Puppet::say(&world, "cs1", dial(MASTER), alive).await;
+            sleep_ms(&world, 50).await;
+            ScriptedPeer::send(&world, "cs1", dial(MASTER), alive).await;
         }
         register(&world, "stranger", 2, 1, Some(ClusterId(99))).await;
-        pass(&world, 100).await;
+        sleep_ms(&world, 100).await;
         let refusal = |name: &str| {
-            Puppet::heard(&world, name).into_iter().find_map(|message| match message {
+            ScriptedPeer::received(&world, name).into_iter().find_map(|message| match message {
                 Message::ToServer(ToServer::Refused { reason }) => Some(reason),
                 _ => None,
             })
@@ -250,11 +247,11 @@ fn impostors_are_refused_with_a_reason() {
 }
 
 #[test]
-fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
-    tell("directories_that_were_mixed_up", async |world| {
-        let lonely = IsolatedServers::start(world).await;
-        let world = &lonely.world;
-        lonely.write("cs0", 5, b"abc").await;
+fn mixed_up_volumes_halt_the_server_with_a_reason() {
+    run_reaching("mixed_up_volumes", async |world| {
+        let isolated = IsolatedServers::start(world).await;
+        let world = &isolated.world;
+        isolated.write("cs0", 5, b"abc").await;
         let identity = |server: &str, volume| {
             world.read_file(server, volume, "cairn-volume").expect("every volume has one")
         };
@@ -290,68 +287,68 @@ fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
         world.kill_and_restart("cs0");
         until(world, "it is registered", || is_ready(world, "cs0")).await;
         assert_eq!(world.read_file("cs0", 0, &foreign).as_deref(), Some(&b"theirs"[..]));
-        assert_eq!(lonely.state("cs0", ChunkId(5)), Some(ReplicaState::Fenced));
+        assert_eq!(isolated.state("cs0", ChunkId(5)), Some(ReplicaState::Fenced));
     });
 }
 
 /// Restarts the master on another directory, and returns the previous one.
-fn start_on(stage: &Stage, directory: &Copy) -> Copy {
-    stage.world.kill(MASTER);
-    let before = Copy::of(&stage.cluster);
-    directory.put_back(&stage.cluster);
-    stage.world.restart(MASTER);
+fn start_on(fixture: &Fixture, directory: &DiskImage) -> DiskImage {
+    fixture.world.kill(MASTER);
+    let before = DiskImage::of(&fixture.cluster);
+    directory.restore(&fixture.cluster);
+    fixture.world.restart(MASTER);
     before
 }
 
 #[test]
 fn master_on_an_outdated_log_refuses_to_serve_and_drops_nothing() {
-    run_scenario_on(31, shape(), false, async move |stage| {
-        stage.put_and_converge("/old", content(1, CHUNK)).await;
-        stage.world.kill(MASTER);
-        let yesterday = Copy::of(&stage.cluster);
-        stage.world.restart(MASTER);
-        stage.put_and_converge("/new", content(2, 2 * CHUNK)).await;
-        let today = start_on(&stage, &yesterday);
-        stage.pass(20_000).await;
-        let refused = stage.perform(&Operation::Mkdir { path: "/lost".into(), parents: false }).await;
-        let Outcome::Unknown(ClientError::Master(MasterError::Outdated(why))) = refused else {
+    run_scenario_on(31, shape(), false, async move |fixture| {
+        fixture.put_and_converge("/old", content(1, CHUNK)).await;
+        fixture.world.kill(MASTER);
+        let yesterday = DiskImage::of(&fixture.cluster);
+        fixture.world.restart(MASTER);
+        fixture.put_and_converge("/new", content(2, 2 * CHUNK)).await;
+        let today = start_on(&fixture, &yesterday);
+        fixture.sleep_ms(20_000).await;
+        let refused = fixture.perform(&Operation::Mkdir { path: "/lost".into(), parents: false }).await;
+        let Outcome::Unknown(ClientError::Master(MasterError::Outdated(reason))) = refused else {
             panic!("{refused:?}")
         };
-        assert!(why.contains("older copy"), "{why}");
-        for server in stage.cluster.server_names() {
-            let files = stage.world.files(&server, 0);
+        assert!(reason.contains("older copy"), "{reason}");
+        for server in fixture.cluster.server_names() {
+            let files = fixture.world.files(&server, 0);
             assert!(files.iter().all(|(path, _)| !path.starts_with("quarantine/")), "{files:?}");
         }
-        start_on(&stage, &today);
-        stage.pass(2_000).await;
+        start_on(&fixture, &today);
+        fixture.sleep_ms(2_000).await;
         // The test itself rolled the log back for a while, and with it the applied index.
-        stage.expect_violations_only_from(&["versions", "log-agreement"]);
-        stage.expect("/old", content(1, CHUNK)).await;
-        stage.expect("/new", content(2, 2 * CHUNK)).await;
+        fixture.expect_violations_only_from(&["versions", "log-agreement"]);
+        fixture.expect("/old", content(1, CHUNK)).await;
+        fixture.expect("/new", content(2, 2 * CHUNK)).await;
     });
 }
 
 #[test]
 fn wall_clock_change_does_not_expire_the_trash() {
-    run_scenario_on(32, shape(), false, async move |stage| {
-        stage.put("/f", content(1, CHUNK)).await;
-        let deleted = stage.perform(&Operation::Delete { path: "/f".into(), recursive: false }).await;
+    run_scenario_on(32, shape(), false, async move |fixture| {
+        fixture.put("/f", content(1, CHUNK)).await;
+        let deleted = fixture.perform(&Operation::Delete { path: "/f".into(), recursive: false }).await;
         assert_eq!(deleted, Outcome::Done);
         // Set the clock ten years ahead, and then back to the epoch.
         for at_zero in [2_100_000_000_000, 0] {
             let set = MasterCall::Clock(WallClock { at_zero: UnixMs(at_zero) });
-            stage.world.tell(MASTER, set);
-            stage.pass(10_000).await;
+            fixture.world.tell(MASTER, set);
+            fixture.sleep_ms(10_000).await;
         }
-        let restored = stage.perform(&Operation::Restore { path: "/f".into() }).await;
+        let restored = fixture.perform(&Operation::Restore { path: "/f".into() }).await;
         assert_eq!(restored, Outcome::Done);
-        stage.expect("/f", content(1, CHUNK)).await;
+        fixture.expect("/f", content(1, CHUNK)).await;
     });
 }
 
 #[test]
 fn the_catalog_applies_a_request_once_and_seals_a_chunk_once() {
-    reaches("the_catalog_applies_a_request_once", || {
+    expect_marks("the_catalog_applies_a_request_once", || {
         let mut catalog = Catalog::default();
         let mut number = 0;
         let mut apply = |request: Option<u64>, change: Change| {

@@ -1,11 +1,11 @@
 //! Restores of a metadata backup after the set of chunkservers has changed.
 
-use scenarios::checker::older_log::Copy;
+use scenarios::checker::older_log::DiskImage;
 
 use super::*;
 
-async fn read_log(stage: &Stage) -> Option<Vec<u8>> {
-    match stage.perform(&Operation::ReadLog { path: "/log".into() }).await {
+async fn read_log(fixture: &Fixture) -> Option<Vec<u8>> {
+    match fixture.perform(&Operation::ReadLog { path: "/log".into() }).await {
         Outcome::Log { bytes, .. } => Some(bytes),
         _ => None,
     }
@@ -15,25 +15,29 @@ async fn read_log(stage: &Stage) -> Option<Vec<u8>> {
 fn restored_log_waits_for_a_chunkserver_that_joined_after_the_backup() {
     let mut shape = three_servers();
     shape.chunkserver.tail_idle_ms = 300;
-    run_scenario_on(61, shape, false, async move |stage| {
-        let (world, cluster) = (&stage.world, &stage.cluster);
-        let handle = stage.open_log().await;
+    run_scenario_on(61, shape, false, async move |fixture| {
+        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let handle = fixture.open_log().await;
         let record = content(1, 256).bytes(0, 256);
-        stage.call(ClientRequest::Append { handle, record, expected: None }).await;
-        let backup = Copy::of(cluster);
-        let records = read_log(&stage).await.expect("the log is readable");
-        stage.close(handle).await;
+        fixture.call(ClientRequest::Append { handle, record, expected: None }).await;
+        let backup = DiskImage::of(cluster);
+        let records = read_log(&fixture).await.expect("the log is readable");
+        fixture.close(handle).await;
 
         // The tail is sealed and repaired onto three new servers. The old ones then lose their replicas.
         let old = cluster.server_names();
-        stage.pass(2_000).await;
+        fixture.sleep_ms(2_000).await;
         (0..3).for_each(|rack| cluster.add_server(&format!("new{rack}")));
         let new: Vec<String> = cluster.server_names().split_off(old.len());
-        for server in stage.status().await.servers.iter().filter(|it| old.contains(&it.address.to_string())) {
-            stage.ask(MasterRequest::Drain { server: server.server, draining: true }).await;
+        for server in
+            fixture.status().await.servers.iter().filter(|entry| old.contains(&entry.address.to_string()))
+        {
+            fixture.request(MasterRequest::Drain { server: server.server, draining: true }).await;
         }
-        stage.until("the tail moves", || new.iter().all(|name| !cluster.chunk_files(name).is_empty())).await;
-        stage.pass(15_000).await;
+        fixture
+            .until("the tail moves", || new.iter().all(|name| !cluster.chunk_files(name).is_empty()))
+            .await;
+        fixture.sleep_ms(15_000).await;
         new.iter().chain(&old).for_each(|name| world.kill(name));
         for name in &old {
             for (volume, path, ..) in cluster.chunk_files(name) {
@@ -44,18 +48,18 @@ fn restored_log_waits_for_a_chunkserver_that_joined_after_the_backup() {
         }
 
         world.kill(MASTER);
-        backup.put_back(cluster);
+        backup.restore(cluster);
         world.accept_backup(MASTER);
-        stage.until("the backup is accepted", || !world.is_up(MASTER)).await;
+        fixture.until("the backup is accepted", || !world.is_up(MASTER)).await;
         world.restart(MASTER);
         old.iter().for_each(|name| world.restart(name));
-        stage.pass(20_000).await;
-        assert_eq!(read_log(&stage).await, None, "the log must not appear empty");
-        assert!(stage.status().await.awaits_finish_restore);
+        fixture.sleep_ms(20_000).await;
+        assert_eq!(read_log(&fixture).await, None, "the log must not appear empty");
+        assert!(fixture.status().await.awaits_finish_restore);
 
         new.iter().for_each(|name| world.restart(name));
-        stage.pass(3_000).await;
-        assert_eq!(read_log(&stage).await, Some(records));
-        assert_eq!(stage.status().await.missing, 0);
+        fixture.sleep_ms(3_000).await;
+        assert_eq!(read_log(&fixture).await, Some(records));
+        assert_eq!(fixture.status().await.missing, 0);
     });
 }

@@ -6,7 +6,7 @@ use super::*;
 const TIMES: u32 = 120;
 
 /// Returns the 99th percentile latencies of put, get and append.
-async fn measure_latencies(stage: &Stage, log: HandleId, round: u32) -> [Span; 3] {
+async fn measure_latencies(fixture: &Fixture, log: HandleId, round: u32) -> [Span; 3] {
     let mut times = [Vec::new(), Vec::new(), Vec::new()];
     for number in 0..TIMES {
         let path = format!("/f{}", number % 16);
@@ -14,13 +14,13 @@ async fn measure_latencies(stage: &Stage, log: HandleId, round: u32) -> [Span; 3
             Operation::put(&path, content(round * TIMES + number + 1, 4_096), true, 4_096, storage());
         let record = content(number, 256).bytes(0, 256);
         let append = ClientRequest::Append { handle: log, record, expected: None };
-        let mut clock = stage.world.now();
-        for (times, what) in times.iter_mut().zip([Some(operation), Some(Operation::Get { path }), None]) {
-            match what {
-                Some(operation) => drop(stage.perform(&operation).await),
-                None => drop(stage.call(append.clone()).await),
+        let mut clock = fixture.world.now();
+        for (times, step) in times.iter_mut().zip([Some(operation), Some(Operation::Get { path }), None]) {
+            match step {
+                Some(operation) => drop(fixture.perform(&operation).await),
+                None => drop(fixture.call(append.clone()).await),
             }
-            let now = stage.world.now();
+            let now = fixture.world.now();
             times.push(now.since(clock));
             clock = now;
         }
@@ -32,49 +32,49 @@ async fn measure_latencies(stage: &Stage, log: HandleId, round: u32) -> [Span; 3
 }
 
 /// Slows down one server after another, and compares the latencies with those of the healthy cluster.
-fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
+fn compare(seed: u64, slow: fn(&Fixture, &str, bool)) {
     let mut shape = shape();
     // Seal the log's tail soon after the last append.
     shape.chunkserver.tail_idle_ms = 1_000;
     // Use one rack, so that there are enough servers without the slow one. A server that is alone in its rack
     // gets a replica of everything, however slow it is.
     shape.servers.iter_mut().for_each(|server| server.rack = "rack".into());
-    run_scenario_on(seed, shape, true, async move |stage| {
-        let log = stage.open_log().await;
-        let healthy = measure_latencies(&stage, log, 0).await;
-        for (round, server) in (1..).zip(stage.cluster.server_names()) {
-            slow(&stage, &server, true);
+    run_scenario_on(seed, shape, true, async move |fixture| {
+        let log = fixture.open_log().await;
+        let healthy = measure_latencies(&fixture, log, 0).await;
+        for (round, server) in (1..).zip(fixture.cluster.server_names()) {
+            slow(&fixture, &server, true);
             // Warm up for more than ten heartbeats, which take ten seconds in a real cluster.
-            measure_latencies(&stage, log, 10 + round).await;
-            let slowed = measure_latencies(&stage, log, round).await;
-            for ((what, slowed), healthy) in ["put", "get", "append"].iter().zip(slowed).zip(healthy) {
+            measure_latencies(&fixture, log, 10 + round).await;
+            let slowed = measure_latencies(&fixture, log, round).await;
+            for ((step, slowed), healthy) in ["put", "get", "append"].iter().zip(slowed).zip(healthy) {
                 // The target is a factor of three, but the second-highest of so few samples varies too much
                 // to assert that.
                 assert!(
                     slowed.0 <= 4 * healthy.0,
-                    "{what} with {server} slow: {slowed:?}, all healthy: {healthy:?}"
+                    "{step} with {server} slow: {slowed:?}, all healthy: {healthy:?}"
                 );
             }
-            slow(&stage, &server, false);
-            stage.pass(4_000).await;
+            slow(&fixture, &server, false);
+            fixture.sleep_ms(4_000).await;
         }
-        stage.close(log).await;
+        fixture.close(log).await;
     });
 }
 
 #[test]
 #[ignore = "slow"]
 fn very_slow_disk_does_not_delay_operations() {
-    compare(71, |stage, server, slow| {
+    compare(71, |fixture, server, slow| {
         let faults = DiskFaults { slow_factor: if slow { 100 } else { 1 }, ..DiskFaults::default() };
-        stage.world.set_disk_faults(server, 0, faults);
+        fixture.world.set_disk_faults(server, 0, faults);
     });
 }
 
 #[test]
 #[ignore = "slow"]
 fn starved_server_process_does_not_delay_operations() {
-    compare(72, |stage, server, slow| {
-        stage.world.set_slowness(server, Span::from_ms(if slow { 20 } else { 0 }));
+    compare(72, |fixture, server, slow| {
+        fixture.world.set_slowness(server, Span::from_ms(if slow { 20 } else { 0 }));
     });
 }

@@ -65,17 +65,17 @@ async fn until_served(client: &ClientHandle, path: &str) {
     result.unwrap_or_else(|error| panic!("mkdir {path}: {error}"));
 }
 
-async fn accept_backup(stage: &Stage, name: &str) {
-    stage.world.kill(name);
-    stage.world.accept_backup(name);
-    stage.until("the backup is accepted", || !stage.world.is_up(name)).await;
-    assert_eq!(stage.world.failures(), []);
-    stage.world.restart(name);
+async fn accept_backup(fixture: &Fixture, name: &str) {
+    fixture.world.kill(name);
+    fixture.world.accept_backup(name);
+    fixture.until("the backup is accepted", || !fixture.world.is_up(name)).await;
+    assert_eq!(fixture.world.failures(), []);
+    fixture.world.restart(name);
 }
 
 /// Starts blank masters that reach none of `hidden`, and has client 1 add them.
-async fn add_blanks(stage: &Stage, count: usize, hidden: &[String]) -> Vec<String> {
-    let (names, added) = stage.cluster.add_blank_masters(&stage.cluster.clients[1], count, hidden).await;
+async fn add_blanks(fixture: &Fixture, count: usize, hidden: &[String]) -> Vec<String> {
+    let (names, added) = fixture.cluster.add_blank_masters(&fixture.cluster.clients[1], count, hidden).await;
     added.expect("the accepted master adds a blank one");
     names
 }
@@ -86,13 +86,13 @@ async fn delete_permanently(client: &ClientHandle, path: String) {
     master(client, MasterRequest::PurgeTrash { entries: vec![entry] }).await.expect("the trash is purged");
 }
 
-async fn restart_at_heal(stage: &Stage, restart: Restart, majority: &[String], accepted: &[String]) {
-    let (world, servers) = (&stage.world, stage.cluster.server_names());
+async fn restart_at_heal(fixture: &Fixture, restart: Restart, majority: &[String], accepted: &[String]) {
+    let (world, servers) = (&fixture.world, fixture.cluster.server_names());
     match restart {
         Restart::Nothing => world.heal_all(),
         Restart::Rolling => {
             for name in majority {
-                stage.pass(3_000).await;
+                fixture.sleep_ms(3_000).await;
                 world.kill_and_restart(name);
             }
             world.heal_all();
@@ -104,10 +104,10 @@ async fn restart_at_heal(stage: &Stage, restart: Restart, majority: &[String], a
             majority.iter().chain(&servers).for_each(|name| world.kill(name));
             world.heal_all();
             servers.iter().for_each(|name| world.restart(name));
-            stage.pass(5_000).await;
+            fixture.sleep_ms(5_000).await;
             for name in majority {
                 world.restart(name);
-                stage.pass(3_000).await;
+                fixture.sleep_ms(3_000).await;
             }
         }
     }
@@ -115,8 +115,8 @@ async fn restart_at_heal(stage: &Stage, restart: Restart, majority: &[String], a
 
 /// The majority must keep running with all its data, and the accepted side must stop.
 fn expect_majority_to_win(seed: u64, mistake: Mistake) {
-    run_scenario_on(seed, cluster_of(mistake.masters), false, async move |stage| {
-        let (world, cluster) = (&stage.world, &stage.cluster);
+    run_scenario_on(seed, cluster_of(mistake.masters), false, async move |fixture| {
+        let (world, cluster) = (&fixture.world, &fixture.cluster);
         let (near, far) = (&cluster.clients[0], &cluster.clients[1]);
         for number in 0..SINGLES {
             put_single(near, &format!("/single-{number}"), number).await;
@@ -127,16 +127,16 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
         let cut_off = majority.split_off(mistake.masters / 2 + 1);
         let mut far_side = [&cut_off[..], &cluster.server_names()[..mistake.servers]].concat();
         far_side.push(far.name().to_owned());
-        let near_side = stage.all_but(|node| far_side.iter().any(|name| name == node));
+        let near_side = fixture.all_but(|node| far_side.iter().any(|name| name == node));
         world.partition(&far_side, &near_side);
-        stage.pass(3_000).await;
+        fixture.sleep_ms(3_000).await;
 
         if mistake.skew_ms > 0 {
             world.jump_clock(&cut_off[0], Span::from_ms(mistake.skew_ms));
         }
-        accept_backup(&stage, &cut_off[0]).await;
+        accept_backup(&fixture, &cut_off[0]).await;
         until_served(far, "/far").await;
-        let mut accepted = add_blanks(&stage, mistake.blanks, &near_side).await;
+        let mut accepted = add_blanks(&fixture, mistake.blanks, &near_side).await;
         accepted.push(cut_off[0].clone());
         put_single(far, "/far/file", 100).await;
         // With enough replicas of the log's open chunk, this side can seal it.
@@ -145,26 +145,26 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
         for number in 0..SINGLES {
             delete_permanently(far, format!("/single-{number}")).await;
         }
-        stage.pass(3_000).await;
+        fixture.sleep_ms(3_000).await;
         until_served(near, "/near").await;
-        stage.pass(4_000).await;
+        fixture.sleep_ms(4_000).await;
 
-        restart_at_heal(&stage, mistake.restart, &majority, &accepted).await;
+        restart_at_heal(&fixture, mistake.restart, &majority, &accepted).await;
         let is_stopped = || accepted.iter().all(|name| !world.is_up(name));
-        stage.until(&format!("{mistake:?}: the accepted side stops"), is_stopped).await;
+        fixture.until(&format!("{mistake:?}: the accepted side stops"), is_stopped).await;
         // The second round shows that the next leader accepts the chunkservers, too.
         for round in 0..2 {
             assert!(
                 cluster.until_ready(Span::from_ms(30_000)).await,
                 "{mistake:?}: {:?}",
-                stage.status().await
+                fixture.status().await
             );
-            stage.pass(4_000).await;
-            stage.ask(MasterRequest::Stat { path: "/near".into() }).await;
+            fixture.sleep_ms(4_000).await;
+            fixture.request(MasterRequest::Stat { path: "/near".into() }).await;
             for number in 0..SINGLES {
-                stage.expect(&format!("/single-{number}"), content(number, 1_000)).await;
+                fixture.expect(&format!("/single-{number}"), content(number, 1_000)).await;
             }
-            stage.put("/after", content(200 + round, CHUNK)).await;
+            fixture.put("/after", content(200 + round, CHUNK)).await;
             let appended = append(near, 200 + round).await;
             let is_placed = matches!(&appended, Outcome::Appended(placed) if placed[0].is_some());
             assert!(is_placed, "{mistake:?}: {appended:?}");
@@ -174,7 +174,7 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
             world.kill_and_restart(&cluster.leader());
         }
         // That checker follows one log across all masters, and there were two.
-        stage.expect_violations_only_from(&["versions"]);
+        fixture.expect_violations_only_from(&["versions"]);
     });
 }
 
@@ -200,16 +200,16 @@ fn a_master_that_was_cut_off_with_the_accepted_one_rejoins_the_majority_of_five(
 #[test]
 fn backup_is_accepted_unless_the_other_running_masters_are_a_majority_of_five() {
     for (accepted, others) in (0..5).flat_map(|accepted| [(accepted, 1), (accepted, 2), (accepted, 3)]) {
-        run_scenario_on(7, cluster_of(5), false, async move |stage| {
-            let (world, mut masters) = (&stage.world, stage.cluster.masters());
-            until_served(&stage.cluster.clients[0], "/before").await;
-            stage.pass(1_000).await;
+        run_scenario_on(7, cluster_of(5), false, async move |fixture| {
+            let (world, mut masters) = (&fixture.world, fixture.cluster.masters());
+            until_served(&fixture.cluster.clients[0], "/before").await;
+            fixture.sleep_ms(1_000).await;
             masters.rotate_left(accepted);
             // Without chunkservers, restarted masters do not elect a leader while one of them is absent.
-            masters.iter().chain(&stage.cluster.server_names()).for_each(|name| world.kill(name));
+            masters.iter().chain(&fixture.cluster.server_names()).for_each(|name| world.kill(name));
             masters[1..=others].iter().for_each(|name| world.restart(name));
             world.accept_backup(&masters[0]);
-            stage.until("the master exits", || !world.is_up(&masters[0])).await;
+            fixture.until("the master exits", || !world.is_up(&masters[0])).await;
             let state = world.state(&masters[0]);
             let is_refused = matches!(state, NodeState::Halted { failed: true, .. });
             assert_eq!(is_refused, others == 3, "{} with {others} others: {state:?}", masters[0]);
@@ -237,26 +237,26 @@ fn the_majority_wins_when_the_clock_of_the_accepted_master_is_ahead() {
 #[test]
 fn masters_that_were_down_stop_when_they_return_and_the_accepted_group_keeps_serving() {
     for (masters, blanks) in [(3, 0), (3, 2), (5, 2)] {
-        run_scenario_on(5, cluster_of(masters), false, async move |stage| {
-            let (world, cluster) = (&stage.world, &stage.cluster);
+        run_scenario_on(5, cluster_of(masters), false, async move |fixture| {
+            let (world, cluster) = (&fixture.world, &fixture.cluster);
             let mut lost = cluster.masters();
             lost.sort_by_key(|name| *name != cluster.leader());
             let survivor = lost.pop().expect("a follower");
             // The survivor lags, so the others have committed more than it has.
             world.kill(&survivor);
             until_served(&cluster.clients[0], "/given-up").await;
-            stage.pass(2_000).await;
+            fixture.sleep_ms(2_000).await;
             lost.iter().for_each(|name| world.kill(name));
-            accept_backup(&stage, &survivor).await;
+            accept_backup(&fixture, &survivor).await;
             until_served(&cluster.clients[1], "/accepted").await;
-            let mut group = add_blanks(&stage, blanks, &[]).await;
+            let mut group = add_blanks(&fixture, blanks, &[]).await;
             group.push(survivor);
             lost.iter().for_each(|name| world.restart(name));
             for number in 0..10 {
                 mkdir(&cluster.clients[1], &format!("/accepted/{number}"))
                     .await
                     .expect("the accepted group serves");
-                stage.pass(500).await;
+                fixture.sleep_ms(500).await;
             }
             for name in &lost {
                 assert!(matches!(world.state(name), NodeState::Halted { failed: false, .. }), "{name} runs");
@@ -270,22 +270,22 @@ fn masters_that_were_down_stop_when_they_return_and_the_accepted_group_keeps_ser
 fn older_chunks_are_deleted_only_after_the_hold() {
     let mut shape = cluster_of(3);
     shape.master.accept_backup_hold_ms = 20_000;
-    run_scenario_on(6, shape, false, async move |stage| {
-        let (world, cluster) = (&stage.world, &stage.cluster);
+    run_scenario_on(6, shape, false, async move |fixture| {
+        let (world, cluster) = (&fixture.world, &fixture.cluster);
         let client = &cluster.clients[0];
         let replicas =
             || cluster.server_names().iter().map(|name| cluster.chunk_files(name).len()).sum::<usize>();
         put_single(client, "/old", 1).await;
         let survivor = cluster.leader();
         cluster.masters().iter().for_each(|name| world.kill(name));
-        accept_backup(&stage, &survivor).await;
+        accept_backup(&fixture, &survivor).await;
         until_served(client, "/accepted").await;
         put_single(client, "/new", 2).await;
         for path in ["/old", "/new"] {
             delete_permanently(client, path.into()).await;
         }
-        stage.pass(8_000).await;
+        fixture.sleep_ms(8_000).await;
         assert_eq!(replicas(), 1, "only the chunk from before the acceptance is held");
-        stage.until("the hold ends", || replicas() == 0).await;
+        fixture.until("the hold ends", || replicas() == 0).await;
     });
 }

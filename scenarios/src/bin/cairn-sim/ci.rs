@@ -16,33 +16,34 @@ pub(crate) struct Arguments {
 
 /// Returns whether all invariants held. Fails if a request or record type went unused and `UNREACHED` gives
 /// no reason.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let mut held = true;
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    let mut all_passed = true;
     for &(profile, first, seeds) in CI {
-        let what = Sweep { first, seeds, jobs: shared::jobs(a.jobs), profile };
-        held &= sweep::run_and_report(what)?;
+        let settings = Sweep { first, seeds, jobs: shared::jobs(args.jobs), profile };
+        all_passed &= sweep::run_and_report(settings)?;
     }
-    let used = census::all();
-    let missed = census::missed(&used);
+    let use_counts = census::use_counts();
+    let missed = census::missed(&use_counts);
     let (kinds, marks): (Vec<&str>, Vec<&str>) =
         missed.iter().partition(|name| name.starts_with("request.") || name.starts_with("record."));
     let mut out = std::io::stdout().lock();
     writeln!(
         out,
         "{} of {} requests, records and coverage marks reached",
-        used.len() - missed.len(),
-        used.len()
+        use_counts.len() - missed.len(),
+        use_counts.len()
     )?;
     for name in &kinds {
         writeln!(out, "  not reached: {name}: {}", reason_for_missing(name).unwrap_or("no reason given"))?;
     }
     writeln!(out, "  coverage marks not reached by these few runs: {}", marks.join(", "))?;
-    let unknown: Vec<&str> = kinds.into_iter().filter(|name| reason_for_missing(name).is_none()).collect();
-    if !unknown.is_empty() {
+    let unexplained: Vec<&str> =
+        kinds.into_iter().filter(|name| reason_for_missing(name).is_none()).collect();
+    if !unexplained.is_empty() {
         anyhow::bail!(
             "no run uses {}: add it to the workload, or give a reason in scenarios/src/census.rs",
-            unknown.join(", ")
+            unexplained.join(", ")
         );
     }
-    Ok(held)
+    Ok(all_passed)
 }

@@ -13,17 +13,17 @@ use crate::shared::{self, RunSelection};
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    which: RunSelection,
+    selection: RunSelection,
     /// Where to write the page [default: explain-SEED.html].
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
 /// Writes the page, whether or not the invariants held.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let file = a.which.load()?;
-    let run = Run::of(&file.plan, shared::planted(file.defect())?);
-    let arguments = a.which.to_arguments();
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    let file = args.selection.load()?;
+    let run = Run::of(&file.plan, shared::ensure_mutant_build(file.defect())?);
+    let arguments = args.selection.to_arguments();
     let command =
         |verb: &str| format!("cargo run --release -p scenarios --bin cairn-sim -- {verb} {arguments}");
     let mut commands = vec![("Print this run's trace".to_owned(), command("replay") + " --full")];
@@ -44,7 +44,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         commands,
     };
     let text = page(&Data::of(&run, &file.plan, head))?;
-    let output = a.output.unwrap_or_else(|| PathBuf::from(format!("explain-{}.html", file.plan.seed)));
+    let output = args.output.unwrap_or_else(|| PathBuf::from(format!("explain-{}.html", file.plan.seed)));
     shared::write_file(&output, &text)?;
     let mut out = std::io::stdout().lock();
     match run.report.violations.first() {

@@ -27,62 +27,62 @@ pub(crate) struct Arguments {
 }
 
 /// Returns whether the outcome is as expected: no counterexample without a mutant, and one with a mutant.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    if a.list {
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    if args.list {
         for scope in SCOPES {
             writeln!(std::io::stdout(), "{:14} {}", scope.name, scope.about)?;
         }
         return Ok(true);
     }
-    let scopes: Vec<&Scope> = match &a.scope {
+    let scopes: Vec<&Scope> = match &args.scope {
         Some(name) => vec![Scope::by_name(name).with_context(|| {
             let names: Vec<_> = SCOPES.iter().map(|scope| scope.name).collect();
             format!("unknown model {name}; choose one of {}", names.join(", "))
         })?],
         None => SCOPES.iter().collect(),
     };
-    let defect = match &a.defect {
-        Some(name) => shared::planted(Some(shared::defect_by_name(name)?))?,
+    let defect = match &args.defect {
+        Some(name) => shared::ensure_mutant_build(Some(shared::defect_by_name(name)?))?,
         None => None,
     };
     let mut outcomes = Vec::new();
     for scope in scopes {
-        let outcome = explore(scope, defect, a.states);
-        if !a.json {
+        let outcome = explore(scope, defect, args.states);
+        if !args.json {
             print(&outcome)?;
         }
-        let found = outcome.counterexample.is_some();
+        let has_counterexample = outcome.counterexample.is_some();
         outcomes.push(outcome);
-        if found {
+        if has_counterexample {
             break;
         }
     }
-    if a.json {
+    if args.json {
         shared::print_json(&outcomes)?;
     }
-    let found = outcomes.iter().any(|outcome| outcome.counterexample.is_some());
-    Ok(found == a.defect.is_some())
+    let has_counterexample = outcomes.iter().any(|outcome| outcome.counterexample.is_some());
+    Ok(has_counterexample == args.defect.is_some())
 }
 
-fn print(o: &Outcome) -> anyhow::Result<()> {
+fn print(outcome: &Outcome) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
-    let seconds = o.wall_ms as f64 / 1e3;
+    let seconds = outcome.wall_ms as f64 / 1e3;
     writeln!(
         out,
         "{:14} {} states, {} steps, depth {}, {} node states, {seconds:.1} s, {:.0} states/s: {}",
-        o.scope,
-        o.states,
-        o.transitions,
-        o.depth,
-        o.node_states,
-        o.states as f64 / seconds.max(1e-3),
-        match (&o.counterexample, o.exhausted) {
+        outcome.scope,
+        outcome.states,
+        outcome.transitions,
+        outcome.depth,
+        outcome.node_states,
+        outcome.states as f64 / seconds.max(1e-3),
+        match (&outcome.counterexample, outcome.exhausted) {
             (Some(_), _) => "invariant violated",
             (None, true) => "exhausted, all invariants held",
             (None, false) => "NOT exhausted, all invariants held so far",
         }
     )?;
-    if let Some(counterexample) = &o.counterexample {
+    if let Some(counterexample) = &outcome.counterexample {
         for (i, step) in counterexample.steps.iter().enumerate() {
             writeln!(out, "{:>4}. {step}", i + 1)?;
         }

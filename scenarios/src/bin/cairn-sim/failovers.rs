@@ -23,12 +23,13 @@ pub(crate) struct Arguments {
 }
 
 /// Always returns true, because this is a measurement and not a test.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let mut all = Vec::new();
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    let mut results = Vec::new();
     for death in Death::EACH {
-        let gaps = measure(a.masters, death, a.deaths, shared::jobs(a.jobs)).map_err(anyhow::Error::msg)?;
-        if !a.json {
-            let what = match death {
+        let gaps =
+            measure(args.masters, death, args.deaths, shared::jobs(args.jobs)).map_err(anyhow::Error::msg)?;
+        if !args.json {
+            let description = match death {
                 Death::Process => "leader's process crashes",
                 Death::Machine => "leader loses power",
                 Death::Disk => "leader's disk hangs",
@@ -37,17 +38,17 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
             };
             writeln!(
                 std::io::stdout(),
-                "{what:26} {} times: writes unavailable for {} ms (median), {} ms (p99), {} ms (max)",
+                "{description:26} {} times: writes unavailable for {} ms (median), {} ms (p99), {} ms (max)",
                 gaps.deaths,
                 gaps.median_ms,
                 gaps.p99_ms,
                 gaps.longest_ms
             )?;
         }
-        all.push(gaps);
+        results.push(gaps);
     }
-    if a.json {
-        shared::print_json(&all)?;
+    if args.json {
+        shared::print_json(&results)?;
     }
     Ok(true)
 }

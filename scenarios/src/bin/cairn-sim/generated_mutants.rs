@@ -41,61 +41,65 @@ pub(crate) struct Arguments {
 }
 
 /// Always returns true, because the detection rate is a measurement.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    shared::check_seed_range(a.first, a.seeds)?;
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    shared::check_seed_range(args.first, args.seeds)?;
     // Draw extra mutants, because some will not compile.
-    let mistakes = draw(&a.places, a.count.saturating_mul(3).div_ceil(2), a.draw)?;
+    let mutants = draw(&args.places, args.count.saturating_mul(3).div_ceil(2), args.draw)?;
     let mut out = std::io::stdout();
-    if a.list {
-        for mistake in mistakes.iter().take(a.count) {
-            let new = mistake.new.as_deref().unwrap_or("(removed)");
-            writeln!(out, "{}:{}: {}\n    {new}", mistake.file, mistake.line, mistake.old)?;
+    if args.list {
+        for mutant in mutants.iter().take(args.count) {
+            let new = mutant.new.as_deref().unwrap_or("(removed)");
+            writeln!(out, "{}:{}: {}\n    {new}", mutant.file, mutant.line, mutant.old)?;
         }
         return Ok(true);
     }
-    let told = |text: &str| drop(writeln!(std::io::stderr(), "{text}"));
-    let copy = Copy::build(mistakes, a.count, told)?;
-    let trial =
-        MutantTestSettings { first: a.first, seeds: a.seeds, profile: a.profile, jobs: shared::jobs(a.jobs) };
-    let verdicts = trial.of(&copy, |verdict| {
-        if !a.json {
+    let log = |text: &str| drop(writeln!(std::io::stderr(), "{text}"));
+    let copy = Copy::build(mutants, args.count, log)?;
+    let settings = MutantTestSettings {
+        first: args.first,
+        seeds: args.seeds,
+        profile: args.profile,
+        jobs: shared::jobs(args.jobs),
+    };
+    let verdicts = settings.test_all(&copy, |verdict| {
+        if !args.json {
             // A closed pipe is reported when the table is printed.
             let _ = print_verdict(verdict);
         }
     })?;
-    if a.json {
+    if args.json {
         shared::print_json(&verdicts)?;
     } else {
-        print_table(&a.places, &verdicts)?;
+        print_table(&args.places, &verdicts)?;
     }
     Ok(true)
 }
 
 fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
-    let Verdict { mistake, test, chaos, runs, differed } = verdict;
+    let Verdict { mistake: mutant, test, chaos, runs, differed } = verdict;
     let mut out = std::io::stdout().lock();
-    let noticed = match (test, chaos) {
+    let detection = match (test, chaos) {
         (None, None) if *differed == 0 => "no difference".to_owned(),
         (None, None) => "NOT DETECTED".to_owned(),
         (test, chaos) => {
-            let chaos = chaos.as_ref().map(|(seed, broken)| format!("seed {seed}: {broken}"));
+            let chaos = chaos.as_ref().map(|(seed, checker)| format!("seed {seed}: {checker}"));
             test.iter().cloned().chain(chaos).collect::<Vec<_>>().join(", ")
         }
     };
-    writeln!(out, "{}:{}: {noticed}; {differed} of {runs} runs differed", mistake.file, mistake.line)?;
-    writeln!(out, "    - {}", mistake.old)?;
-    if let Some(new) = &mistake.new {
+    writeln!(out, "{}:{}: {detection}; {differed} of {runs} runs differed", mutant.file, mutant.line)?;
+    writeln!(out, "    - {}", mutant.old)?;
+    if let Some(new) = &mutant.new {
         writeln!(out, "    + {new}")?;
     }
     Ok(())
 }
 
-fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> {
+fn print_table(source_paths: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> {
     let mut folders: BTreeMap<&Path, Vec<&Verdict>> = BTreeMap::new();
     for verdict in verdicts {
         let file = Path::new(&verdict.mistake.file);
-        let place = places.iter().find(|place| file.starts_with(place));
-        folders.entry(place.map_or(file, PathBuf::as_path)).or_default().push(verdict);
+        let source_path = source_paths.iter().find(|source_path| file.starts_with(source_path));
+        folders.entry(source_path.map_or(file, PathBuf::as_path)).or_default().push(verdict);
     }
     let mut out = std::io::stdout().lock();
     writeln!(
@@ -105,17 +109,18 @@ fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> 
     )?;
     let all = verdicts.iter().collect();
     for (folder, verdicts) in folders.into_iter().chain([(Path::new("all"), all)]) {
-        let count = |is: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| is(verdict)).count();
-        let matter = count(Verdict::matters);
-        let noticed = count(Verdict::is_caught);
+        let count =
+            |predicate: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| predicate(verdict)).count();
+        let effective = count(Verdict::is_effective);
+        let detected = count(Verdict::is_caught);
         writeln!(
             out,
-            "{:36} {:>8} {matter:>10} {:>11} {:>11} {:>7} %",
+            "{:36} {:>8} {effective:>10} {:>11} {:>11} {:>7} %",
             folder.display(),
             verdicts.len(),
             count(|verdict| verdict.test.is_some()),
             count(|verdict| verdict.chaos.is_some()),
-            (noticed * 100).checked_div(matter).unwrap_or(100),
+            (detected * 100).checked_div(effective).unwrap_or(100),
         )?;
     }
     Ok(())

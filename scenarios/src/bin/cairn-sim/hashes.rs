@@ -27,18 +27,19 @@ pub(crate) struct Arguments {
 }
 
 /// Always returns true; the caller compares the hashes.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    shared::check_seed_range(a.first, a.seeds)?;
-    let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    shared::check_seed_range(args.first, args.seeds)?;
+    let settings =
+        Sweep { first: args.first, seeds: args.seeds, jobs: shared::jobs(args.jobs), profile: args.profile };
     let hashes = Mutex::new(BTreeMap::new());
-    sweep_traced(what, TraceMode::Hash, |report| {
-        let broken = report.violations.first().map(|violation| format!(" {}", violation.checker));
-        let told = (report.trace_hash, broken.unwrap_or_default());
-        hashes.lock().unwrap_or_else(PoisonError::into_inner).insert(report.seed, told);
+    sweep_traced(settings, TraceMode::Hash, |report| {
+        let failed_checker = report.violations.first().map(|violation| format!(" {}", violation.checker));
+        let entry = (report.trace_hash, failed_checker.unwrap_or_default());
+        hashes.lock().unwrap_or_else(PoisonError::into_inner).insert(report.seed, entry);
     });
     let mut out = std::io::stdout().lock();
-    for (seed, (hash, broken)) in hashes.into_inner().unwrap_or_else(PoisonError::into_inner) {
-        writeln!(out, "{seed} {hash:016x}{broken}")?;
+    for (seed, (hash, failed_checker)) in hashes.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        writeln!(out, "{seed} {hash:016x}{failed_checker}")?;
     }
     Ok(true)
 }

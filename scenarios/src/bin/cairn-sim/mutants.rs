@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use scenarios::defects::{Defect, cargo, complaints};
+use scenarios::defects::{Defect, cargo, definition_errors};
 use scenarios::mutants::{Verdict, median_runs, test_all_mutants};
 use scenarios::profile::Profile;
 use scenarios::workload::printable::printable;
@@ -49,27 +49,27 @@ struct Summary {
 }
 
 /// Returns whether every mutant was detected.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    shared::check_seed_range(a.first, a.seeds)?;
-    if a.list {
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    shared::check_seed_range(args.first, args.seeds)?;
+    if args.list {
         return list();
     }
-    if a.build {
+    if args.build {
         writeln!(std::io::stdout(), "{}", cargo::build_program()?.display())?;
         return Ok(true);
     }
     let mut defects = Vec::new();
-    for name in &a.only {
+    for name in &args.only {
         defects.push(shared::defect_by_name(name)?);
     }
-    if a.tests {
-        return tests(defects);
+    if args.tests {
+        return run_named_tests(defects);
     }
     if defects.is_empty() {
         defects = Defect::for_simulation().collect();
     }
-    shared::need_defects()?;
-    if !a.json {
+    shared::switch_to_mutant_build()?;
+    if !args.json {
         writeln!(
             std::io::stdout(),
             "{:24} {:>5} {:>5} {:11} caught by",
@@ -79,15 +79,22 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
             "profile"
         )?;
     }
-    let verdicts = test_all_mutants(&defects, a.profile, a.first, a.seeds, shared::jobs(a.jobs), |verdict| {
-        if !a.json {
-            // A closed pipe is reported when the summary is printed.
-            let _ = print_verdict(verdict);
-        }
-    });
+    let verdicts = test_all_mutants(
+        &defects,
+        args.profile,
+        args.first,
+        args.seeds,
+        shared::jobs(args.jobs),
+        |verdict| {
+            if !args.json {
+                // A closed pipe is reported when the summary is printed.
+                let _ = print_verdict(verdict);
+            }
+        },
+    );
     let caught = verdicts.iter().filter(|v| v.caught.is_some()).count();
     let summary = Summary { caught, median_runs: median_runs(&verdicts), verdicts };
-    if a.json {
+    if args.json {
         shared::print_json(&summary)?;
     } else {
         print_summary(&summary)?;
@@ -97,9 +104,9 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
 
 /// Returns whether each mutant makes its named test fail. If `only` is empty, checks every mutant that names
 /// a test and then runs the simulator's tests.
-fn tests(only: Vec<Defect>) -> anyhow::Result<bool> {
-    let all: Vec<Defect> = Defect::all().filter(|defect| defect.test().is_some()).collect();
-    let defects = if only.is_empty() { &all } else { &only };
+fn run_named_tests(only: Vec<Defect>) -> anyhow::Result<bool> {
+    let all_mutants: Vec<Defect> = Defect::all().filter(|defect| defect.test().is_some()).collect();
+    let defects = if only.is_empty() { &all_mutants } else { &only };
     let caught = cargo::try_named_tests(defects)?;
     for (defect, is_caught) in defects.iter().zip(&caught) {
         let verdict = if *is_caught { "caught by" } else { "NOT CAUGHT by" };
@@ -107,7 +114,7 @@ fn tests(only: Vec<Defect>) -> anyhow::Result<bool> {
     }
     match caught.iter().all(|is_caught| *is_caught) {
         true if only.is_empty() => Err(cargo::test()),
-        all => Ok(all),
+        are_all_caught => Ok(are_all_caught),
     }
 }
 
@@ -115,12 +122,12 @@ fn tests(only: Vec<Defect>) -> anyhow::Result<bool> {
 fn list() -> anyhow::Result<bool> {
     let mut out = std::io::stdout().lock();
     for defect in Defect::all() {
-        let shown_by = if defect.test().is_some() { "a test" } else { defect.profile().name() };
-        writeln!(out, "{:26} {shown_by:10} {}", defect.name(), defect.about())?;
+        let detected_by = if defect.test().is_some() { "a test" } else { defect.profile().name() };
+        writeln!(out, "{:26} {detected_by:10} {}", defect.name(), defect.about())?;
     }
-    let complaints = complaints();
-    complaints.iter().try_for_each(|complaint| writeln!(out, "{complaint}"))?;
-    Ok(complaints.is_empty())
+    let definition_errors = definition_errors();
+    definition_errors.iter().try_for_each(|error| writeln!(out, "{error}"))?;
+    Ok(definition_errors.is_empty())
 }
 
 fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
@@ -128,9 +135,10 @@ fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
     write!(out, "{:24} {:>5} ", verdict.defect, verdict.runs)?;
     match &verdict.caught {
         Some(catch) => {
-            let mut found = format!("{}: {}", catch.violation.checker, printable(&catch.violation.text));
-            found.truncate(found.floor_char_boundary(100));
-            writeln!(out, "{:>5} {:11} {}", catch.seed, catch.profile.name(), found.replace('\n', " "))
+            let mut description =
+                format!("{}: {}", catch.violation.checker, printable(&catch.violation.text));
+            description.truncate(description.floor_char_boundary(100));
+            writeln!(out, "{:>5} {:11} {}", catch.seed, catch.profile.name(), description.replace('\n', " "))
         }
         None => writeln!(out, "{:>5} {:11} NOT CAUGHT", "-", "-"),
     }
@@ -138,7 +146,7 @@ fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
 
 fn print_summary(summary: &Summary) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
-    let escaped: Vec<_> =
+    let survivors: Vec<_> =
         summary.verdicts.iter().filter(|v| v.caught.is_none()).map(|v| v.defect.as_str()).collect();
     writeln!(
         out,
@@ -147,8 +155,8 @@ fn print_summary(summary: &Summary) -> anyhow::Result<()> {
         summary.verdicts.len(),
         summary.median_runs
     )?;
-    if !escaped.is_empty() {
-        writeln!(out, "survived: {}", escaped.join(", "))?;
+    if !survivors.is_empty() {
+        writeln!(out, "survived: {}", survivors.join(", "))?;
     }
     Ok(())
 }

@@ -26,12 +26,12 @@ pub(crate) struct Arguments {
 }
 
 /// Always returns true, because the plan is not run.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    if let Some(name) = &a.defect {
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    if let Some(name) = &args.defect {
         shared::defect_by_name(name)?;
     }
-    let file = PlanFile { defect: a.defect, ..PlanFile::new(Plan::draw(a.seed, a.profile)) };
-    match &a.output {
+    let file = PlanFile { defect: args.defect, ..PlanFile::new(Plan::draw(args.seed, args.profile)) };
+    match &args.output {
         Some(path) => shared::write_file(path, &file.to_json())?,
         None => std::io::stdout().write_all(file.to_json().as_bytes()).context("writing the plan")?,
     }

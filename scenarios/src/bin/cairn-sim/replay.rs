@@ -17,7 +17,7 @@ use crate::shared::{self, RunSelection};
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    which: RunSelection,
+    selection: RunSelection,
     /// Print the whole trace, instead of the faults and the last events that concern a violation.
     #[arg(long)]
     full: bool,
@@ -49,13 +49,13 @@ struct TraceFilters {
 }
 
 /// Returns whether all invariants held.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let file = a.which.load()?;
-    let TraceFilters { node, chunk, file: path, client, from, to } = a.filter;
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    let file = args.selection.load()?;
+    let TraceFilters { node, chunk, file: path, client, from, to } = args.filter;
     anyhow::ensure!(from.zip(to).is_none_or(|(from, to)| from <= to), "--from is later than --to: swap them");
     let filter = Filter { node, chunk: chunk.map(ChunkId), file: path, client, from, until: to };
-    let defect = shared::planted(file.defect())?;
-    let (report, text) = if a.full && filter.is_empty() {
+    let defect = shared::ensure_mutant_build(file.defect())?;
+    let (report, text) = if args.full && filter.is_empty() {
         let mut report = run(&file.plan, defect, TraceMode::Full);
         let trace = std::mem::take(&mut report.trace);
         (report, trace)
@@ -69,10 +69,10 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     };
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     out.write_all(printable(&text).as_bytes()).context("writing the trace")?;
-    let which = a.which.to_arguments();
+    let selection = args.selection.to_arguments();
     writeln!(
         out,
-        "{}{which}, commit {}, trace {:016x}",
+        "{}{selection}, commit {}, trace {:016x}",
         file.plan.summary_text(),
         commit(),
         report.trace_hash
@@ -92,7 +92,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     } else {
         writeln!(
             out,
-            "whole trace: cairn-sim replay {which} --full\nshrink: cairn-sim shrink {which}\nexplain: cairn-sim explain {which}"
+            "whole trace: cairn-sim replay {selection} --full\nshrink: cairn-sim shrink {selection}\nexplain: cairn-sim explain {selection}"
         )?;
     }
     out.flush().context("writing the trace")?;

@@ -9,8 +9,8 @@ use scenarios::plan::{Plan, PlanFile};
 use scenarios::profile::Profile;
 
 /// Returns the requested number of parallel jobs, or by default one per CPU.
-pub(crate) fn jobs(asked: Option<usize>) -> usize {
-    asked.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
+pub(crate) fn jobs(requested: Option<usize>) -> usize {
+    requested.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
 }
 
 /// Rejects a range of seeds that overflows.
@@ -34,15 +34,15 @@ pub(crate) fn defect_by_name(name: &str) -> anyhow::Result<Defect> {
 }
 
 /// Returns `defect`, after switching to the build that contains the mutants if one is requested.
-pub(crate) fn planted(defect: Option<Defect>) -> anyhow::Result<Option<Defect>> {
+pub(crate) fn ensure_mutant_build(defect: Option<Defect>) -> anyhow::Result<Option<Defect>> {
     if defect.is_some() {
-        need_defects()?;
+        switch_to_mutant_build()?;
     }
     Ok(defect)
 }
 
 /// Re-executes the command in the build that contains the mutants, unless this is that build.
-pub(crate) fn need_defects() -> anyhow::Result<()> {
+pub(crate) fn switch_to_mutant_build() -> anyhow::Result<()> {
     if HAS_MUTANTS { Ok(()) } else { Err(cargo::exec_mutant_build()) }
 }
 

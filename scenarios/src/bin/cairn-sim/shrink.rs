@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use scenarios::defects::Defect;
-use scenarios::mutants::hunt;
+use scenarios::mutants::find_detecting_seed;
 use scenarios::plan::{Plan, PlanFile};
 use scenarios::shrink::{Limits, Progress, ShrinkError, Shrunk, WORLDS, shrink};
 
@@ -17,7 +17,7 @@ use crate::shared::{self, RunSelection};
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    which: RunSelection,
+    selection: RunSelection,
     /// Find a failing seed for each of these mutants (or `all`) within --seeds runs, and shrink it.
     #[arg(long, value_delimiter = ',', value_name = "DEFECTS", conflicts_with_all = ["seed", "plan", "defect"])]
     mutants: Vec<String>,
@@ -40,17 +40,17 @@ pub(crate) struct Arguments {
 }
 
 /// Returns whether a minimal plan was written.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let limits = a.limits()?;
-    if !a.mutants.is_empty() {
-        return mutants(&a, limits);
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    let limits = args.limits()?;
+    if !args.mutants.is_empty() {
+        return shrink_mutants(&args, limits);
     }
-    let file = a.which.load()?;
-    shared::planted(file.defect())?;
+    let file = args.selection.load()?;
+    shared::ensure_mutant_build(file.defect())?;
     let before = (file.plan.injections.len(), file.plan.steps() - file.plan.injections.len());
     let mut shrunk = with_progress_bar(&file, limits)?;
-    shrunk.file.about = format!("{} shrunk from {}", shrunk.violation.checker, a.which.to_arguments());
-    let path = a.output.unwrap_or_else(|| {
+    shrunk.file.about = format!("{} shrunk from {}", shrunk.violation.checker, args.selection.to_arguments());
+    let path = args.output.unwrap_or_else(|| {
         let defect = file.defect.as_ref().map(|name| format!("-{name}")).unwrap_or_default();
         format!("shrunk-{}{defect}.json", file.plan.seed).into()
     });
@@ -61,13 +61,13 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
 
 impl Arguments {
     fn limits(&self) -> anyhow::Result<Limits> {
-        let within = match self.minutes {
+        let time_limit = match self.minutes {
             Some(minutes) => Some(
                 Duration::try_from_secs_f64(minutes * 60.0).context("--minutes takes a positive number")?,
             ),
             None => None,
         };
-        Ok(Limits { runs: self.runs, within, jobs: shared::jobs(self.jobs) })
+        Ok(Limits { runs: self.runs, within: time_limit, jobs: shared::jobs(self.jobs) })
     }
 }
 
@@ -94,23 +94,23 @@ fn with_progress_bar(file: &PlanFile, limits: Limits) -> Result<Shrunk, ShrinkEr
 }
 
 /// Returns whether every mutant was detected and its run shrunk.
-fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
-    let directory = a.output.clone().unwrap_or_else(|| "shrunk".into());
+fn shrink_mutants(args: &Arguments, limits: Limits) -> anyhow::Result<bool> {
+    let directory = args.output.clone().unwrap_or_else(|| "shrunk".into());
     std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
     let mut defects = Vec::new();
-    for name in &a.mutants {
+    for name in &args.mutants {
         if name == "all" {
             defects.extend(Defect::for_simulation());
         } else {
             defects.push(shared::defect_by_name(name)?);
         }
     }
-    shared::need_defects()?;
+    shared::switch_to_mutant_build()?;
     let mut out = std::io::stdout();
     let mut all_steps = Vec::new();
     for defect in &defects {
         let name = defect.name();
-        let verdict = hunt(*defect, None, 1, a.seeds);
+        let verdict = find_detecting_seed(*defect, None, 1, args.seeds);
         let Some(catch) = verdict.caught else {
             writeln!(out, "{name:26} not caught in {} runs", verdict.runs)?;
             continue;

@@ -49,36 +49,37 @@ pub(crate) struct Arguments {
 }
 
 /// The number of least-reached coverage marks that the summary lists.
-const RAREST: usize = 12;
+const RAREST_MARKS_SHOWN: usize = 12;
 
-/// Without a progress bar, a sweep of at least `LONG_SWEEP` seeds logs its progress after each of `PARTS`
+/// Without a progress bar, a sweep of at least `MIN_SEEDS_FOR_PROGRESS_LINES` seeds logs its progress after each of `PROGRESS_LINES`
 /// equal fractions.
-const LONG_SWEEP: u64 = 100;
-const PARTS: u64 = 10;
+const MIN_SEEDS_FOR_PROGRESS_LINES: u64 = 100;
+const PROGRESS_LINES: u64 = 10;
 
 /// Returns whether all invariants held.
-pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    shared::check_seed_range(a.first, a.seeds)?;
-    let (offset, seeds) = a.shard.of(a.seeds);
-    let what = Sweep { first: a.first + offset, seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
+pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
+    shared::check_seed_range(args.first, args.seeds)?;
+    let (offset, seeds) = args.shard.of(args.seeds);
+    let settings =
+        Sweep { first: args.first + offset, seeds, jobs: shared::jobs(args.jobs), profile: args.profile };
     // Created first, so that a wrong path does not waste the sweep.
     let create =
         |path: &PathBuf| File::create(path).with_context(|| format!("cannot create {}", path.display()));
-    let report = a.junit.as_ref().map(create).transpose()?;
+    let report = args.junit.as_ref().map(create).transpose()?;
     let interrupt = Interrupt::install().context("cannot handle signals")?;
-    let summary = with_progress_bar(what, || interrupt.is_received());
-    let interrupted = interruption(what, &summary);
+    let summary = with_progress_bar(settings, || interrupt.is_received());
+    let interrupted = interruption(settings, &summary);
     let mut error = interrupted.clone();
-    if error.is_none() && a.require_marks {
+    if error.is_none() && args.require_marks {
         error = missed_marks(&summary);
     }
     // If one output fails, the other still gets the results.
     let reported = report
-        .map_or(Ok(()), |file| junit::write(BufWriter::new(file), &summary, a.profile, error.as_deref()));
-    let printed = if a.json {
+        .map_or(Ok(()), |file| junit::write(BufWriter::new(file), &summary, args.profile, error.as_deref()));
+    let printed = if args.json {
         shared::print_json(&summary)
     } else {
-        print_summary(&summary, a.profile, if a.marks { usize::MAX } else { RAREST })
+        print_summary(&summary, args.profile, if args.marks { usize::MAX } else { RAREST_MARKS_SHOWN })
     };
     reported.context("cannot write the JUnit report")?;
     if let Some(message) = interrupted {
@@ -89,9 +90,10 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     error.map_or(Ok(summary.failing.is_empty()), |message| Err(anyhow::anyhow!(message)))
 }
 
-fn interruption(what: Sweep, summary: &Summary) -> Option<String> {
-    let (next, left) = (what.first + summary.runs, summary.skipped);
-    (left > 0).then(|| format!("interrupted: continue with --first {next} --seeds {left}, without --shard"))
+fn interruption(settings: Sweep, summary: &Summary) -> Option<String> {
+    let (next, remaining) = (settings.first + summary.runs, summary.skipped);
+    (remaining > 0)
+        .then(|| format!("interrupted: continue with --first {next} --seeds {remaining}, without --shard"))
 }
 
 fn missed_marks(summary: &Summary) -> Option<String> {
@@ -108,21 +110,21 @@ fn missed_marks(summary: &Summary) -> Option<String> {
 }
 
 /// Runs a sweep, prints its summary, and returns whether all invariants held.
-pub(crate) fn run_and_report(what: Sweep) -> anyhow::Result<bool> {
-    let summary = with_progress_bar(what, || false);
-    print_summary(&summary, what.profile, RAREST)?;
+pub(crate) fn run_and_report(settings: Sweep) -> anyhow::Result<bool> {
+    let summary = with_progress_bar(settings, || false);
+    print_summary(&summary, settings.profile, RAREST_MARKS_SHOWN)?;
     Ok(summary.failing.is_empty())
 }
 
-fn with_progress_bar(what: Sweep, is_stopped: impl Fn() -> bool + Sync) -> Summary {
+fn with_progress_bar(settings: Sweep, is_stopped: impl Fn() -> bool + Sync) -> Summary {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} seeds  {msg}  {elapsed}, {eta} to go");
-    let bar = ProgressBar::new(what.seeds);
+    let bar = ProgressBar::new(settings.seeds);
     if let Ok(style) = style {
         bar.set_style(style);
     }
-    let seeds = what.seeds;
+    let seeds = settings.seeds;
     let (done, failing) = (AtomicU64::new(0), AtomicU64::new(0));
-    let summary = sweep_until(what, is_stopped, |report| {
+    let summary = sweep_until(settings, is_stopped, |report| {
         if !report.violations.is_empty() {
             failing.fetch_add(1, Ordering::Relaxed);
             let first =
@@ -135,8 +137,8 @@ fn with_progress_bar(what: Sweep, is_stopped: impl Fn() -> bool + Sync) -> Summa
         bar.set_message(format!("{failing} failing"));
         bar.inc(1);
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
-        let ends_part = done * PARTS / seeds > (done - 1) * PARTS / seeds;
-        if bar.is_hidden() && ends_part && done < seeds && seeds >= LONG_SWEEP {
+        let is_milestone = done * PROGRESS_LINES / seeds > (done - 1) * PROGRESS_LINES / seeds;
+        if bar.is_hidden() && is_milestone && done < seeds && seeds >= MIN_SEEDS_FOR_PROGRESS_LINES {
             let elapsed = HumanDuration(bar.elapsed());
             drop(writeln!(std::io::stderr(), "{done} of {seeds} seeds, {failing} failing, {elapsed}"));
         }
@@ -145,83 +147,83 @@ fn with_progress_bar(what: Sweep, is_stopped: impl Fn() -> bool + Sync) -> Summa
     summary
 }
 
-fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<()> {
+fn print_summary(summary: &Summary, profile: Profile, marks: usize) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(
         out,
         "{} runs of profile {profile}, commit {}, {:.1} s",
-        s.runs,
-        s.commit,
-        s.wall_ms as f64 / 1e3
+        summary.runs,
+        summary.commit,
+        summary.wall_ms as f64 / 1e3
     )?;
-    let fewest = s.smallest.first().map_or(0, |(_, inputs)| *inputs);
-    writeln!(out, "  machine inputs   {} ({fewest} at least in each run)", s.inputs)?;
+    let fewest_inputs = summary.smallest.first().map_or(0, |(_, inputs)| *inputs);
+    writeln!(out, "  machine inputs   {} ({fewest_inputs} at least in each run)", summary.inputs)?;
     writeln!(
         out,
         "  inputs/CPU-s     {} (median of {} runs with at least {LONG_RUN} inputs)",
-        s.inputs_per_cpu_second, s.long_runs
+        summary.inputs_per_cpu_second, summary.long_runs
     )?;
     writeln!(
         out,
         "  simulated        {:.1} cluster-hours in {:.1} s of processor time: {} times as fast",
-        s.simulated_seconds as f64 / 3600.0,
-        s.cpu_ms as f64 / 1e3,
-        s.cluster_hours_per_cpu_hour
+        summary.simulated_seconds as f64 / 3600.0,
+        summary.cpu_ms as f64 / 1e3,
+        summary.cluster_hours_per_cpu_hour
     )?;
-    let slowest: Vec<_> = s.slowest.iter().map(|(seed, ms)| format!("{seed} ({ms} ms)")).collect();
+    let slowest: Vec<_> = summary.slowest.iter().map(|(seed, ms)| format!("{seed} ({ms} ms)")).collect();
     writeln!(out, "  slowest seeds    {}", slowest.join(", "))?;
     let smallest: Vec<_> =
-        s.smallest.iter().map(|(seed, inputs)| format!("{seed} ({inputs} inputs)")).collect();
+        summary.smallest.iter().map(|(seed, inputs)| format!("{seed} ({inputs} inputs)")).collect();
     writeln!(out, "  smallest seeds   {}", smallest.join(", "))?;
-    let memory: Vec<_> = s.memory_mib.iter().map(u64::to_string).collect();
+    let memory: Vec<_> = summary.memory_mib.iter().map(u64::to_string).collect();
     writeln!(
         out,
         "  memory           {} MiB peak; after each tenth of the runs {}",
-        s.peak_memory_mib,
+        summary.peak_memory_mib,
         memory.join(", ")
     )?;
     writeln!(
         out,
         "  operations       {} done, {} failed, {} with unknown outcome",
-        s.done, s.failed, s.unknown
+        summary.done, summary.failed, summary.unknown
     )?;
     writeln!(
         out,
         "  shared names     {} calls linearized, {} histories inconclusive",
-        s.ordered, s.undecided
+        summary.ordered, summary.undecided
     )?;
-    writeln!(out, "  logs             {} records, each at its acknowledged offset", s.records)?;
-    let faults: Vec<_> = s.faults.iter().map(|(name, n)| format!("{n} {name}")).collect();
+    writeln!(out, "  logs             {} records, each at its acknowledged offset", summary.records)?;
+    let faults: Vec<_> = summary.faults.iter().map(|(name, n)| format!("{n} {name}")).collect();
     writeln!(out, "  faults           {}", faults.join(", "))?;
-    let skipped: Vec<_> = s.exemptions.iter().map(|(name, n)| format!("{n} ({name})")).collect();
+    let skipped: Vec<_> = summary.exemptions.iter().map(|(name, n)| format!("{n} ({name})")).collect();
     writeln!(
         out,
         "  checks skipped   {}",
         if skipped.is_empty() { "none".into() } else { skipped.join(", ") }
     )?;
-    write!(out, "{}", s.combinations)?;
-    let missed = census::missed(&s.marks);
-    let wanted = s.marks.len() - DIRECTED.len();
-    writeln!(out, "  marks            {} of {wanted} reached", wanted - missed.len())?;
-    let mut reached: Vec<_> = s.marks.iter().filter(|(_, count)| **count > 0).collect();
+    write!(out, "{}", summary.combinations)?;
+    let missed = census::missed(&summary.marks);
+    let reachable = summary.marks.len() - DIRECTED.len();
+    writeln!(out, "  marks            {} of {reachable} reached", reachable - missed.len())?;
+    let mut reached: Vec<_> = summary.marks.iter().filter(|(_, count)| **count > 0).collect();
     reached.sort_by_key(|(_, count)| **count);
-    let often: Vec<_> = reached.iter().take(marks).map(|(name, count)| format!("{name} {count}")).collect();
-    writeln!(out, "  how often        {}", often.join(", "))?;
+    let counts: Vec<_> = reached.iter().take(marks).map(|(name, count)| format!("{name} {count}")).collect();
+    writeln!(out, "  how often        {}", counts.join(", "))?;
     if !missed.is_empty() {
         writeln!(out, "  marks missed     {}", missed.join(", "))?;
     }
-    for failing in &s.failing {
-        writeln!(out, "\nseed {} violated an invariant (commit {}):", failing.seed, s.commit)?;
+    for failing in &summary.failing {
+        writeln!(out, "\nseed {} violated an invariant (commit {}):", failing.seed, summary.commit)?;
         for violation in &failing.violations {
             writeln!(out, "  {violation}")?;
         }
         writeln!(out, "  replay: {}", failing.replay)?;
     }
-    if !s.failing.is_empty() {
-        writeln!(out, "\n{} of {} seeds violated an invariant", s.failing.len(), s.runs)?;
-    } else if s.skipped > 0 {
-        writeln!(out, "{} seeds passed, and {} were not run", s.runs, s.skipped)?;
-    } else if s.runs == 0 {
+    if !summary.failing.is_empty() {
+        writeln!(out, "\n{} of {} seeds violated an invariant", summary.failing.len(), summary.runs)?;
+    } else if summary.skipped > 0 {
+        writeln!(out, "{} seeds passed, and {} were not run", summary.runs, summary.skipped)?;
+    } else if summary.runs == 0 {
         writeln!(out, "no seed was run, because the shard is empty")?;
     } else {
         writeln!(out, "all invariants held")?;

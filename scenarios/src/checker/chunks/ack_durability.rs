@@ -9,7 +9,7 @@ use cairn_core::message::{AppendMessage, Grant, MasterRequest, Message, ReadMess
 use cairn_core::time::Span;
 use runtime_sim::{Damage, DamageKind};
 
-use super::grants::{granted, remember};
+use super::grants::{grant_in, remember_grant};
 use crate::cluster::{Cluster, chunk_path, is_journal};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;
@@ -23,19 +23,19 @@ const TAIL_BYTES: u64 = 512;
 const RECENT_LOSS_WINDOW: Span = Span::from_ms(30_000);
 
 #[derive(Default)]
-struct Memory {
+struct State {
     grants: BTreeMap<(ChunkId, ChunkVersion), Grant>,
     /// Chunks whose replicas may have been truncated, completed or dropped by now. An acknowledgement that
     /// was delayed in the network says nothing about them.
-    settled: BTreeSet<ChunkId>,
+    finalized: BTreeSet<ChunkId>,
     /// The latest reads of clients that follow files, by client and read number.
-    followed: BTreeMap<(String, u64), (ChunkId, ChunkVersion)>,
+    follower_reads: BTreeMap<(String, u64), (ChunkId, ChunkVersion)>,
 }
 
 /// Inspects the disks whenever a commit reaches a writer.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (cluster, violations) = (cluster.clone(), violations.clone());
-    let mut memory = Memory::default();
+    let mut state = State::default();
     cluster.world.clone().observe_messages(move |_, from, to, message| match message {
         Message::ToServer(
             ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. },
@@ -44,31 +44,31 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             body: MasterRequest::SealChunk { chunk, .. } | MasterRequest::SealTail { chunk, .. },
             ..
         } => {
-            memory.settled.insert(*chunk);
+            state.finalized.insert(*chunk);
         }
         Message::Append(
             AppendMessage::Committed { chunk, version, end, .. }
             | AppendMessage::Placed { chunk, version, mark: WriterMark { end, .. } },
         ) if to.starts_with("client") => {
-            if *end == 0 || memory.settled.contains(chunk) {
+            if *end == 0 || state.finalized.contains(chunk) {
                 return;
             }
-            if let Some(grant) = memory.grants.get(&(*chunk, *version)) {
+            if let Some(grant) = state.grants.get(&(*chunk, *version)) {
                 violations.add_err(NAME, check(&cluster, grant, *end, false));
             }
         }
         Message::Read(ReadMessage::Next { read, chunk, version, .. }) => {
-            memory.followed.insert((from.to_owned(), *read), (*chunk, *version));
+            state.follower_reads.insert((from.to_owned(), *read), (*chunk, *version));
         }
         // A restarted client reuses read numbers.
         Message::Read(ReadMessage::Request { read, .. } | ReadMessage::Decode { read, .. }) => {
-            memory.followed.remove(&(from.to_owned(), *read));
+            state.follower_reads.remove(&(from.to_owned(), *read));
         }
         Message::Read(ReadMessage::Reply { read, result }) => {
-            let Some(what) = memory.followed.remove(&(to.to_owned(), *read)) else { return };
-            if let (Ok(payload), Some(grant)) = (result, memory.grants.get(&what))
+            let Some(chunk_version) = state.follower_reads.remove(&(to.to_owned(), *read)) else { return };
+            if let (Ok(payload), Some(grant)) = (result, state.grants.get(&chunk_version))
                 && !payload.is_empty()
-                && !memory.settled.contains(&what.0)
+                && !state.finalized.contains(&chunk_version.0)
             {
                 violations.add_err(NAME, check(&cluster, grant, payload.end(), false));
             }
@@ -77,8 +77,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             // A master that has just started may lack addresses that an earlier grant had.
             let is_addressed =
                 |grant: &&Grant| grant.addresses.iter().all(|address| *address.0 != *"unknown");
-            if let Some(grant) = granted(message).filter(is_addressed) {
-                remember(&mut memory.grants, (grant.chunk, grant.version), grant);
+            if let Some(grant) = grant_in(message).filter(is_addressed) {
+                remember_grant(&mut state.grants, (grant.chunk, grant.version), grant);
             }
         }
     });
@@ -91,16 +91,16 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     let mut tails: Vec<(String, Bytes)> = Vec::new();
     let path = chunk_path(grant.cluster, grant.chunk);
     for address in &grant.addresses {
-        let found = match with_journals {
+        let bytes = match with_journals {
             true => durable_bytes(cluster, &address.0, grant.chunk, &path, start..end),
-            false => tail(cluster, &address.0, grant.durability, &path, start, end - start),
+            false => read_tail(cluster, &address.0, grant.durability, &path, start, end - start),
         };
-        if let Some(tail) = found {
+        if let Some(tail) = bytes {
             tails.push((address.0.to_string(), tail));
         }
     }
-    let like = |tail: &[u8]| tails.iter().filter(|(_, other)| other == tail).count();
-    let agreeing = tails.iter().map(|(_, tail)| like(tail)).max().unwrap_or_default();
+    let count_equal = |tail: &[u8]| tails.iter().filter(|(_, other)| other == tail).count();
+    let agreeing = tails.iter().map(|(_, tail)| count_equal(tail)).max().unwrap_or_default();
     // The common case. Looking up the injected damage is much more expensive.
     if agreeing >= usize::from(grant.quorum) {
         return Ok(());
@@ -111,16 +111,16 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     let name = ChunkUuid::new(grant.cluster, grant.chunk).to_string();
     let now = cluster.world.now();
     // A file that is removed during a write is noticed only by the next write to it.
-    let lost = |d: &Damage| match d.kind {
+    let lost = |damage: &Damage| match damage.kind {
         DamageKind::Wipe => true,
-        DamageKind::HandEdit => d.path.contains(&name),
+        DamageKind::HandEdit => damage.path.contains(&name),
         _ => false,
     };
     let injected = cluster.world.damage_injected();
     let lost: Vec<String> = injected
         .iter()
-        .filter(|d| lost(d) && now.since(d.at) < RECENT_LOSS_WINDOW)
-        .map(|d| d.node.clone())
+        .filter(|damage| lost(damage) && now.since(damage.at) < RECENT_LOSS_WINDOW)
+        .map(|damage| damage.node.clone())
         .collect();
     // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past
     // a corruption.
@@ -128,23 +128,25 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
         .world
         .remaining_damage()
         .into_iter()
-        .filter(|d| d.path.contains(&name) || is_journal(&d.path))
-        .map(|d| d.node)
+        .filter(|damage| damage.path.contains(&name) || is_journal(&damage.path))
+        .map(|damage| damage.node)
         .collect();
     damaged.extend(lost);
-    let rotten = |d: &&Damage| is_journal(&d.path) && now.since(d.at) < RECENT_LOSS_WINDOW;
-    damaged.extend(injected.iter().filter(rotten).map(|d| d.node.clone()));
+    let is_recent_journal_damage =
+        |damage: &&Damage| is_journal(&damage.path) && now.since(damage.at) < RECENT_LOSS_WINDOW;
+    damaged.extend(injected.iter().filter(is_recent_journal_damage).map(|damage| damage.node.clone()));
     if grant.durability == Durability::Async {
-        let cut =
+        let lost_power_recently =
             |node: &str| cluster.power_cut_at(node).is_some_and(|at| now.since(at) < RECENT_LOSS_WINDOW);
-        damaged.extend(grant.addresses.iter().filter(|a| cut(&a.0)).map(|a| a.0.to_string()));
+        damaged.extend(grant.addresses.iter().filter(|a| lost_power_recently(&a.0)).map(|a| a.0.to_string()));
     }
     damaged.retain(|node| grant.addresses.iter().any(|a| *a.0 == **node));
     // It is unknown which of the differing versions is correct, so accept any that only damaged replicas
     // contradict.
-    let agree_except_damaged = |max: &[u8]| {
-        let agrees = |node: &String| tails.iter().any(|(other, tail)| other == node && tail == max);
-        like(max) + damaged.iter().filter(|node| !agrees(node)).count() >= usize::from(grant.quorum)
+    let agree_except_damaged = |candidate: &[u8]| {
+        let agrees = |node: &String| tails.iter().any(|(other, tail)| other == node && tail == candidate);
+        count_equal(candidate) + damaged.iter().filter(|node| !agrees(node)).count()
+            >= usize::from(grant.quorum)
     };
     if cluster.exempts(
         "damaged replica",
@@ -162,7 +164,7 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
 
 /// Returns the bytes `start..start + length` that `node` would have after the failure that `durability` must
 /// survive.
-fn tail(
+fn read_tail(
     cluster: &Cluster,
     node: &str,
     durability: Durability,

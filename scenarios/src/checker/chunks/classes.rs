@@ -22,7 +22,7 @@ use crate::workload::perform::{master, perform};
 pub const NAME: &str = "classes";
 
 /// Most replication targets follow a class change within this time.
-const FRESH: Span = Span::from_ms(3_000);
+const CLASS_CHANGE_TIME: Span = Span::from_ms(3_000);
 
 /// A file without a class of its own, and the directory of its second name. The number selects a plain upload.
 const LINKED_FILE: &str = "/linked-file";
@@ -34,22 +34,22 @@ const LINKED_CONTENT: Content = Content { number: u32::MAX - 8_191, length: 5_00
 pub(crate) struct RequestedClasses {
     changes: Arc<Mutex<Vec<ClassChange>>>,
     /// The class that each chunk of a snapshot had when it was first seen.
-    snapshot_classes: Arc<Mutex<Held>>,
+    snapshot_classes: Arc<Mutex<SnapshotClasses>>,
 }
 
 /// The storage class of each snapshot's chunks. A snapshot is identified by its path and time.
-type Held = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
+type SnapshotClasses = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
 
-fn in_snapshots(catalog: &Catalog) -> Held {
-    let mut held = Held::new();
+fn snapshot_classes(catalog: &Catalog) -> SnapshotClasses {
+    let mut classes = SnapshotClasses::new();
     for snapshot in stored::snapshots(catalog) {
-        let path = stored::top(&snapshot);
+        let path = stored::snapshot_path(&snapshot);
         for part in stored::files_below(catalog, path.clone()).into_iter().flat_map(|(.., parts)| parts) {
             let id = part.chunk.chunk;
-            held.extend(catalog.chunk(id).map(|chunk| ((id, path.clone(), snapshot.at), chunk.keeping())));
+            classes.extend(catalog.chunk(id).map(|chunk| ((id, path.clone(), snapshot.at), chunk.keeping())));
         }
     }
-    held
+    classes
 }
 
 #[derive(Clone, Debug)]
@@ -57,18 +57,18 @@ struct ClassChange {
     path: String,
     /// `None` means that the path inherits from its parent.
     keeping: Option<Keeping>,
-    asked: Time,
+    requested_at: Time,
     /// When the change was confirmed. Without a response, it may take effect now, later or never.
-    heard: Option<Time>,
-    refused: bool,
+    confirmed_at: Option<Time>,
+    is_rejected: bool,
     /// When the client stopped retrying.
-    ended: Option<Time>,
+    ended_at: Option<Time>,
 }
 
 /// Requests a storage class for a directory or file, and records the request.
-pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
-    for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
-        lock(&cluster.said.snapshot_classes).entry(chunk).or_insert(keeping);
+pub fn set_class(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
+    for (chunk, keeping) in cluster.catalog(snapshot_classes).unwrap_or_default() {
+        lock(&cluster.requested_classes.snapshot_classes).entry(chunk).or_insert(keeping);
     }
     cluster.world.spawn(request_class(cluster, path, keeping, cold_after_ms));
 }
@@ -81,19 +81,19 @@ fn request_class(
     cold_after_ms: Option<u64>,
 ) -> impl Future<Output = ()> + use<> {
     let client = cluster.clients[0].clone();
-    let said = cluster.said.clone();
+    let requested = cluster.requested_classes.clone();
     let world = cluster.world.clone();
     let path = path.to_owned();
     let change = ClassChange {
         path: path.clone(),
         keeping,
-        asked: world.now(),
-        heard: None,
-        refused: false,
-        ended: None,
+        requested_at: world.now(),
+        confirmed_at: None,
+        is_rejected: false,
+        ended_at: None,
     };
     let number = {
-        let mut changes = lock(&said.changes);
+        let mut changes = lock(&requested.changes);
         changes.push(change);
         changes.len() - 1
     };
@@ -104,12 +104,12 @@ fn request_class(
             Some(after_ms) => MasterRequest::SetColdAfter { path, replicas, after_ms },
             None => MasterRequest::SetClass { path, class, replicas },
         };
-        let answer = master(&client, request).await;
-        let change = &mut lock(&said.changes)[number];
-        change.ended = Some(world.now());
-        match answer {
-            Ok(_) => change.heard = Some(world.now()),
-            Err(ClientError::Master(error)) => change.refused = is_definite(&error),
+        let result = master(&client, request).await;
+        let change = &mut lock(&requested.changes)[number];
+        change.ended_at = Some(world.now());
+        match result {
+            Ok(_) => change.confirmed_at = Some(world.now()),
+            Err(ClientError::Master(error)) => change.is_rejected = is_definite(&error),
             Err(_) => {}
         }
     }
@@ -138,24 +138,33 @@ pub async fn link_into_fewer_replicas(cluster: &Cluster) {
 
 impl RequestedClasses {
     /// Returns the settings that may be in effect on a path that always names the same directory.
-    fn may_hold(&self, path: &str) -> Vec<Option<Keeping>> {
+    fn possible_classes(&self, path: &str) -> Vec<Option<Keeping>> {
         let changes = lock(&self.changes);
-        let of: Vec<&ClassChange> =
-            changes.iter().filter(|change| change.path == path && !change.refused).collect();
-        let is_over = |heard: Time| of.iter().any(|later| later.heard.is_some() && later.asked > heard);
-        let last = of.iter().filter(|change| !change.heard.is_some_and(is_over)).map(|change| change.keeping);
-        let none = of.iter().all(|change| change.heard.is_none()).then_some(None);
-        last.chain(none).collect()
+        let relevant: Vec<&ClassChange> =
+            changes.iter().filter(|change| change.path == path && !change.is_rejected).collect();
+        let is_superseded = |confirmed_at: Time| {
+            relevant.iter().any(|later| later.confirmed_at.is_some() && later.requested_at > confirmed_at)
+        };
+        let last = relevant
+            .iter()
+            .filter(|change| !change.confirmed_at.is_some_and(is_superseded))
+            .map(|change| change.keeping);
+        let inherited = relevant.iter().all(|change| change.confirmed_at.is_none()).then_some(None);
+        last.chain(inherited).collect()
     }
 
     /// Returns whether a class was changed so recently that replication targets may still be changing.
-    pub(super) fn is_fresh(&self, now: Time) -> bool {
-        lock(&self.changes).iter().any(|change| change.ended.is_none_or(|ended| now.since(ended) < FRESH))
+    pub(super) fn has_recent_change(&self, now: Time) -> bool {
+        lock(&self.changes)
+            .iter()
+            .any(|change| change.ended_at.is_none_or(|ended| now.since(ended) < CLASS_CHANGE_TIME))
     }
 
     /// Returns whether `keeping` was requested for any path that may have been renamed since.
     fn was_requested(&self, keeping: Keeping) -> bool {
-        lock(&self.changes).iter().any(|change| change.keeping == Some(keeping) && !is_settled(&change.path))
+        lock(&self.changes)
+            .iter()
+            .any(|change| change.keeping == Some(keeping) && !is_permanent_path(&change.path))
     }
 }
 
@@ -167,8 +176,8 @@ pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
         catalog
             .all_classes(&stored::root())
             .into_iter()
-            .find(|said| said.from == "/")
-            .map(|said| said.keeping)
+            .find(|setting| setting.from == "/")
+            .map(|setting| setting.keeping)
     };
     match cluster.catalog(of_root).flatten() {
         None => (requested, StorageClass::Standard),
@@ -180,7 +189,7 @@ pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
 }
 
 /// Returns whether a path is never renamed, replaced or deleted: the root and the users' home directories.
-fn is_settled(path: &str) -> bool {
+fn is_permanent_path(path: &str) -> bool {
     path.rfind('/') == Some(0)
 }
 
@@ -189,69 +198,80 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if status.classes_pending {
         return Err("the master is still scanning for files that do not match their storage class".into());
     }
-    let (held, mut wanted) = cluster.catalog(Wanted::of).ok_or("the master is down")?;
+    let (settings, mut requirements) = cluster.catalog(Requirement::of).ok_or("the master is down")?;
     let paths: BTreeSet<String> =
-        lock(&cluster.said.changes).iter().map(|change| change.path.clone()).collect();
-    for path in paths.iter().chain(held.keys()) {
-        let holds = held.get(path).copied();
-        let may = cluster.said.may_hold(path);
-        let is_right = match is_settled(path) {
-            true => may.contains(&holds),
-            false => holds.is_none_or(|keeping| cluster.said.was_requested(keeping)),
+        lock(&cluster.requested_classes.changes).iter().map(|change| change.path.clone()).collect();
+    for path in paths.iter().chain(settings.keys()) {
+        let actual = settings.get(path).copied();
+        let possible = cluster.requested_classes.possible_classes(path);
+        let is_plausible = match is_permanent_path(path) {
+            true => possible.contains(&actual),
+            false => actual.is_none_or(|keeping| cluster.requested_classes.was_requested(keeping)),
         };
-        if !is_right {
+        if !is_plausible {
             return Err(format!(
-                "the storage class of {path} is reported as {holds:?}, but must be one of {may:?}"
+                "the storage class of {path} is reported as {actual:?}, but must be one of {possible:?}"
             ));
         }
     }
-    let kept = if paths.is_empty() { Held::new() } else { cluster.catalog(in_snapshots).unwrap_or_default() };
-    for (key @ (chunk, snapshot, _), now) in &kept {
+    let current_classes = if paths.is_empty() {
+        SnapshotClasses::new()
+    } else {
+        cluster.catalog(snapshot_classes).unwrap_or_default()
+    };
+    for (key @ (chunk, snapshot, _), current) in &current_classes {
         // Every erasure code tolerates at least as many failures as three replicas.
-        let class = if now.class == StorageClass::Cold && now.replicas <= 3 {
+        let class = if current.class == StorageClass::Cold && current.replicas <= 3 {
             StorageClass::Standard
         } else {
-            now.class
+            current.class
         };
-        if let Some(was) = lock(&cluster.said.snapshot_classes)
+        if let Some(earlier) = lock(&cluster.requested_classes.snapshot_classes)
             .get(key)
-            .filter(|was| class < was.class || now.replicas < was.replicas)
+            .filter(|earlier| class < earlier.class || current.replicas < earlier.replicas)
         {
-            return Err(format!("the class of {chunk} in {snapshot} was lowered from {was:?} to {now:?}"));
+            return Err(format!(
+                "the class of {chunk} in {snapshot} was lowered from {earlier:?} to {current:?}"
+            ));
         }
-        wanted.entry(*chunk).and_modify(|wanted| wanted.is_all = false);
+        requirements.entry(*chunk).and_modify(|requirement| requirement.only_live_files = false);
     }
-    let mut places: BTreeMap<ChunkId, Vec<(String, u16)>> = BTreeMap::new();
+    let mut locations: BTreeMap<ChunkId, Vec<(String, u16)>> = BTreeMap::new();
     for name in cluster.server_names() {
         for (volume, path, _, chunk) in cluster.chunk_files(&name) {
             if cluster.medium(&name, volume) == Medium::Ram {
                 return Err(format!("{name} has {path} on a RAM volume, which must not hold durable data"));
             }
-            places.entry(chunk).or_default().push((name.clone(), volume));
+            locations.entry(chunk).or_default().push((name.clone(), volume));
         }
     }
-    let of = |chunk| places.get(chunk).map_or(&[][..], Vec::as_slice);
-    wanted.iter().try_for_each(|(chunk, wanted)| wanted.check(cluster, of(chunk), *chunk))
+    let locations_of = |chunk| locations.get(chunk).map_or(&[][..], Vec::as_slice);
+    requirements
+        .iter()
+        .try_for_each(|(chunk, requirement)| requirement.check(cluster, locations_of(chunk), *chunk))
 }
 
 /// What the most demanding of its files requires of a chunk.
-struct Wanted {
+struct Requirement {
     keeping: Keeping,
     path: String,
     /// Whether only live files reference the chunk, and not the trash or a snapshot.
-    is_all: bool,
+    only_live_files: bool,
     /// Whether the chunk is protected by parity.
     is_encoded: bool,
 }
 
-impl Wanted {
+impl Requirement {
     /// Returns the explicit settings of directories and files, and the resulting requirements for all chunks.
-    fn of(catalog: &Catalog) -> (BTreeMap<String, Keeping>, BTreeMap<ChunkId, Wanted>) {
-        let mut wanted: BTreeMap<ChunkId, (Wanted, u64, u64)> = BTreeMap::new();
-        let held: BTreeMap<String, Keeping> =
-            catalog.all_classes(&stored::root()).into_iter().map(|said| (said.from, said.keeping)).collect();
+    fn of(catalog: &Catalog) -> (BTreeMap<String, Keeping>, BTreeMap<ChunkId, Requirement>) {
+        let mut by_chunk: BTreeMap<ChunkId, (Requirement, u64, u64)> = BTreeMap::new();
+        let settings: BTreeMap<String, Keeping> = catalog
+            .all_classes(&stored::root())
+            .into_iter()
+            .map(|setting| (setting.from, setting.keeping))
+            .collect();
         if !catalog.has_classes() {
-            return (held, BTreeMap::new());
+            return (settings, BTreeMap::new());
         }
         let mut counted = BTreeSet::new();
         for (path, status, parts) in stored::files_below(catalog, String::new()) {
@@ -262,45 +282,56 @@ impl Wanted {
             let replicas =
                 if status.names > 1 { catalog.default_replicas(status.node) } else { status.replication };
             let stored = Keeping { class: StorageClass::Standard, replicas };
-            let keeping = nearest(&held, &path).unwrap_or(stored);
+            let keeping = nearest_class(&settings, &path).unwrap_or(stored);
             for part in parts {
-                let new = || (Wanted { keeping, path: path.clone(), is_all: false, is_encoded: false }, 0, 0);
-                let (known, parts, bytes) = wanted.entry(part.chunk.chunk).or_insert_with(new);
+                let new = || {
+                    (
+                        Requirement {
+                            keeping,
+                            path: path.clone(),
+                            only_live_files: false,
+                            is_encoded: false,
+                        },
+                        0,
+                        0,
+                    )
+                };
+                let (known, parts, bytes) = by_chunk.entry(part.chunk.chunk).or_insert_with(new);
                 if keeping.replicas > known.keeping.replicas {
                     known.path = path.clone();
                 }
                 known.keeping.replicas = known.keeping.replicas.max(keeping.replicas);
                 known.keeping.class = known.keeping.class.max(keeping.class);
                 if is_first_name {
-                    *parts = *parts + 1;
-                    *bytes = *bytes + part.length;
+                    *parts += 1;
+                    *bytes += part.length;
                 }
             }
         }
-        let judged = wanted.into_iter().filter_map(|(id, (mut wanted, parts, bytes))| {
+        let requirements = by_chunk.into_iter().filter_map(|(id, (mut requirement, parts, bytes))| {
             let chunk = catalog.chunk(id)?;
-            wanted.is_all = chunk.refs == if chunk.in_parts { bytes } else { parts };
-            wanted.is_encoded = chunk.is_encoded();
-            Some((id, wanted))
+            requirement.only_live_files = chunk.refs == if chunk.in_parts { bytes } else { parts };
+            requirement.is_encoded = chunk.is_encoded();
+            Some((id, requirement))
         });
-        (held, judged.collect())
+        (settings, requirements.collect())
     }
 
-    fn check(&self, cluster: &Cluster, places: &[(String, u16)], chunk: ChunkId) -> Result<(), String> {
-        let servers: BTreeSet<&String> = places.iter().map(|(server, _)| server).collect();
-        let (have, path) = (servers.len(), &self.path);
+    fn check(&self, cluster: &Cluster, locations: &[(String, u16)], chunk: ChunkId) -> Result<(), String> {
+        let servers: BTreeSet<&String> = locations.iter().map(|(server, _)| server).collect();
+        let (replica_count, path) = (servers.len(), &self.path);
         let Keeping { class, replicas } = self.keeping;
         let is_encoded = self.is_encoded && class == StorageClass::Cold;
         let max = if is_encoded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
-        if have < max || have > max && self.is_all {
-            return Err(format!("{path} must have {replicas} replicas, but its {chunk} has {have}"));
+        if replica_count < max || replica_count > max && self.only_live_files {
+            return Err(format!("{path} must have {replicas} replicas, but its {chunk} has {replica_count}"));
         }
-        let is = |server: &str, volume: u16, wanted| cluster.medium(server, volume) == wanted;
-        let lags = |(server, volume): &&(String, u16)| {
-            is(server, *volume, Medium::Hdd)
-                && (0..cluster.volumes(server)).any(|other| is(server, other, Medium::Ssd))
+        let has_medium = |server: &str, volume: u16, medium| cluster.medium(server, volume) == medium;
+        let is_misplaced_on_hdd = |(server, volume): &&(String, u16)| {
+            has_medium(server, *volume, Medium::Hdd)
+                && (0..cluster.volumes(server)).any(|other| has_medium(server, other, Medium::Ssd))
         };
-        match places.iter().find(lags) {
+        match locations.iter().find(is_misplaced_on_hdd) {
             Some((server, _)) if class == StorageClass::Hot => Err(format!(
                 "{path} must be on SSDs, but {server} has its {chunk} on an HDD although it has an SSD"
             )),
@@ -310,8 +341,8 @@ impl Wanted {
 }
 
 /// Returns the setting of the file itself or of its closest ancestor.
-fn nearest(held: &BTreeMap<String, Keeping>, path: &str) -> Option<Keeping> {
+fn nearest_class(settings: &BTreeMap<String, Keeping>, path: &str) -> Option<Keeping> {
     let ends = path.match_indices('/').map(|(at, _)| at).skip(1).chain([path.len()]);
-    let above: Vec<&str> = ends.map(|end| &path[..end]).collect();
-    above.into_iter().rev().chain(["/"]).find_map(|path| held.get(path).copied())
+    let ancestors: Vec<&str> = ends.map(|end| &path[..end]).collect();
+    ancestors.into_iter().rev().chain(["/"]).find_map(|path| settings.get(path).copied())
 }

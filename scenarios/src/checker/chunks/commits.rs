@@ -23,7 +23,7 @@ struct Committed {
     since: Time,
 }
 
-struct Memory {
+struct State {
     cluster: Cluster,
     violations: Violations,
     committed: BTreeMap<(ChunkId, ChunkVersion), Committed>,
@@ -32,7 +32,7 @@ struct Memory {
     of_ended_packs: BTreeSet<ChunkId>,
 }
 
-impl Memory {
+impl State {
     fn on_committed(
         &mut self,
         server: &str,
@@ -43,14 +43,14 @@ impl Memory {
     ) {
         let since = self.cluster.world.now();
         let first = Committed { end: 0, server: server.to_owned(), process, since };
-        let known = self.committed.entry((chunk, version)).or_insert(first);
-        known.end = end.max(known.end);
-        if known.server != server || known.process != process {
-            let (caller, life) = (&known.server, known.process);
+        let committed = self.committed.entry((chunk, version)).or_insert(first);
+        committed.end = end.max(committed.end);
+        if committed.server != server || committed.process != process {
+            let (first_server, first_process) = (&committed.server, committed.process);
             self.violations.add(
                 NAME,
                 format!(
-                    "{chunk} {version} is committed by {server} {process}, but earlier by {caller} {life}"
+                    "{chunk} {version} is committed by {server} {process}, but earlier by {first_server} {first_process}"
                 ),
             );
         }
@@ -66,7 +66,7 @@ impl Memory {
         let Some(sealed) = self.sealed.get(&chunk) else { return };
         let before = (chunk, ChunkVersion(0))..(chunk, sealed.version);
         for ((_, version), Committed { end, server, since, .. }) in self.committed.range(before) {
-            if *end > sealed.length && !self.misled(*since) && !self.is_rest_unused(chunk) {
+            if *end > sealed.length && !self.may_have_torn_journal(*since) && !self.is_rest_unused(chunk) {
                 self.violations.add(
                     NAME,
                     format!(
@@ -80,42 +80,42 @@ impl Memory {
 
     /// Returns whether the chunk belongs to an ended pack, and no file has an extent beyond its sealed length.
     fn is_rest_unused(&self, chunk: ChunkId) -> bool {
-        let cuts_a_file = || {
+        let truncates_a_file = || {
             self.cluster.catalog(|catalog| {
                 let page = |first| catalog.files_with_missing_data(first, usize::MAX, |_, _| true);
                 let pages = std::iter::successors(Some(page(FileId(0))), |(_, next)| next.map(page));
-                pages.flat_map(|(files, _)| files).any(|(_, short)| short == chunk)
+                pages.flat_map(|(files, _)| files).any(|(_, damaged_chunk)| damaged_chunk == chunk)
             })
         };
-        self.of_ended_packs.contains(&chunk) && cuts_a_file() != Some(true)
+        self.of_ended_packs.contains(&chunk) && truncates_a_file() != Some(true)
     }
 
     /// Returns whether undetectable journal corruption may have made a replica vote for less than it had
     /// acknowledged.
-    fn misled(&self, since: Time) -> bool {
+    fn may_have_torn_journal(&self, since: Time) -> bool {
         self.cluster.all_server_names().iter().any(|server| self.cluster.is_journal_torn(server, since))
     }
 }
 
 /// Tracks the commits that primaries send, whether or not they arrive, and the seals.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let memory = Memory {
+    let state = State {
         cluster: cluster.clone(),
         violations: violations.clone(),
         committed: BTreeMap::new(),
         sealed: BTreeMap::new(),
         of_ended_packs: BTreeSet::new(),
     };
-    let memory = std::sync::Arc::new(std::sync::Mutex::new(memory));
-    let proposed = memory.clone();
+    let state = std::sync::Arc::new(std::sync::Mutex::new(state));
+    let state_handle = state.clone();
     cluster.world.observe(move |_, _, master: &Master| {
         for (chunk, _) in
             master.proposed_seals().filter(|(chunk, _)| master.catalog().is_tail_of_ended_pack(*chunk))
         {
-            lock(&proposed).of_ended_packs.insert(chunk);
+            lock(&state_handle).of_ended_packs.insert(chunk);
         }
     });
-    let seen = memory.clone();
+    let state_handle = state.clone();
     cluster.world.observe_sends(move |_, from, process, to: &Peer, message| {
         if let (
             Message::Append(
@@ -125,7 +125,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             Peer::Conn(_),
         ) = (message, to)
         {
-            lock(&seen).on_committed(from, process, *chunk, *version, *end);
+            lock(&state_handle).on_committed(from, process, *chunk, *version, *end);
         }
     });
 
@@ -135,7 +135,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             ..
         }
         | Message::ToServer(ToServer::Seal { sealed, .. } | ToServer::Copy { sealed, .. }) => {
-            lock(&memory).on_sealed(sealed);
+            lock(&state).on_sealed(sealed);
         }
         _ => {}
     });

@@ -14,7 +14,7 @@ use cairn_core::message::{
     DropReason, FromServer, Message, ReplicaReport, ReplicaState, SealedChunk, ToServer,
 };
 
-use super::registered::Registered;
+use super::registered::Registrations;
 use super::{placement, stripes};
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
@@ -28,16 +28,16 @@ const NAME: &str = "beliefs";
 struct LatestReport {
     report: ReplicaReport,
     /// The first block report that retracts this report by omitting the replica.
-    binds_from: u64,
+    retractable_from: u64,
     /// Whether it was reported in the current session.
-    present: bool,
+    is_in_session: bool,
 }
 
 impl LatestReport {
     fn is_good(&self, sealed: &SealedChunk) -> bool {
-        let r = &self.report;
-        r.state == ReplicaState::Sealed
-            && (r.version, r.length, r.crc) == (sealed.version, sealed.length, sealed.crc)
+        let report = &self.report;
+        report.state == ReplicaState::Sealed
+            && (report.version, report.length, report.crc) == (sealed.version, sealed.length, sealed.crc)
     }
 }
 
@@ -47,85 +47,92 @@ struct ServerReports {
     reports: BTreeMap<(ChunkId, VolumeId), LatestReport>,
     /// The number of the latest block report, and the last chunk that it has covered.
     report: u64,
-    upto: Option<ChunkId>,
+    covered_up_to: Option<ChunkId>,
     /// Replicas that the server was told to drop. Its reports on them are ignored until it responds.
-    leaving: BTreeSet<ChunkId>,
+    being_dropped: BTreeSet<ChunkId>,
 }
 
 impl ServerReports {
     fn begin_session(&mut self, volumes: &[VolumeId]) {
         self.reports.retain(|(_, volume), _| volumes.contains(volume));
         for latest in self.reports.values_mut() {
-            latest.binds_from = 0;
-            latest.present = false;
+            latest.retractable_from = 0;
+            latest.is_in_session = false;
         }
         self.report = 0;
-        self.upto = None;
-        self.leaving.clear();
+        self.covered_up_to = None;
+        self.being_dropped.clear();
     }
 
-    fn record(&mut self, report: ReplicaReport, binds_from: u64) {
-        if !self.leaving.contains(&report.chunk) {
+    fn record(&mut self, report: ReplicaReport, retractable_from: u64) {
+        if !self.being_dropped.contains(&report.chunk) {
             let known =
-                self.reports.get(&(report.chunk, report.volume)).map_or(0, |latest| latest.binds_from);
-            let latest = LatestReport { report, binds_from: known.max(binds_from), present: true };
+                self.reports.get(&(report.chunk, report.volume)).map_or(0, |latest| latest.retractable_from);
+            let latest =
+                LatestReport { report, retractable_from: known.max(retractable_from), is_in_session: true };
             self.reports.insert((report.chunk, report.volume), latest);
         }
     }
 
-    /// Returns whether the server has reported a good replica; with `presently`, in its current session.
-    fn has_good(&self, sealed: &SealedChunk, presently: bool) -> bool {
+    /// Returns whether the server has reported a good replica; with `only_in_session`, in its current session.
+    fn has_good(&self, sealed: &SealedChunk, only_in_session: bool) -> bool {
         let from = self.reports.range((sealed.chunk, VolumeId(0))..);
         let mut own = from.take_while(|((chunk, _), _)| *chunk == sealed.chunk);
-        own.any(|(_, latest)| latest.is_good(sealed) && (latest.present || !presently))
+        own.any(|(_, latest)| latest.is_good(sealed) && (latest.is_in_session || !only_in_session))
     }
 
-    fn retract(&mut self, chunk: ChunkId, which: impl Fn(&ReplicaReport) -> bool) {
+    fn retract(&mut self, chunk: ChunkId, is_retracted: impl Fn(&ReplicaReport) -> bool) {
         let own = (chunk, VolumeId(0))..=(chunk, VolumeId(u64::MAX));
-        self.reports.extract_if(own, |_, latest| which(&latest.report)).for_each(drop);
+        self.reports.extract_if(own, |_, latest| is_retracted(&latest.report)).for_each(drop);
     }
 
     /// Handles one part of a block report. Returns the chunks whose replicas it omits.
     fn report_part(&mut self, number: u64, replicas: &[ReplicaReport], last: bool) -> Vec<ChunkId> {
         if self.report != number {
             self.report = number;
-            self.upto = None;
+            self.covered_up_to = None;
         }
-        let upto = if last { ChunkId(u64::MAX) } else { replicas.last().map_or(ChunkId(0), |r| r.chunk) };
-        let named: BTreeSet<(ChunkId, VolumeId)> = replicas.iter().map(|r| (r.chunk, r.volume)).collect();
-        let upto_before = self.upto;
-        let mut left_out = Vec::new();
-        if upto_before.is_none_or(|before| before < upto) {
+        let covered_up_to = if last {
+            ChunkId(u64::MAX)
+        } else {
+            replicas.last().map_or(ChunkId(0), |replica| replica.chunk)
+        };
+        let listed: BTreeSet<(ChunkId, VolumeId)> =
+            replicas.iter().map(|replica| (replica.chunk, replica.volume)).collect();
+        let covered_before = self.covered_up_to;
+        let mut omitted_chunks = Vec::new();
+        if covered_before.is_none_or(|before| before < covered_up_to) {
             let last_of = |chunk| (chunk, VolumeId(u64::MAX));
-            let from = upto_before.map_or(Bound::Unbounded, |before| Bound::Excluded(last_of(before)));
-            let omitted = self.reports.extract_if((from, Bound::Included(last_of(upto))), |place, latest| {
-                !named.contains(place) && latest.binds_from <= number
-            });
-            left_out.extend(omitted.map(|((chunk, _), _)| chunk));
+            let from = covered_before.map_or(Bound::Unbounded, |before| Bound::Excluded(last_of(before)));
+            let omitted =
+                self.reports.extract_if((from, Bound::Included(last_of(covered_up_to))), |key, latest| {
+                    !listed.contains(key) && latest.retractable_from <= number
+                });
+            omitted_chunks.extend(omitted.map(|((chunk, _), _)| chunk));
         }
-        self.upto = Some(upto.max(upto_before.unwrap_or_default()));
+        self.covered_up_to = Some(covered_up_to.max(covered_before.unwrap_or_default()));
         replicas.iter().for_each(|report| self.record(*report, number + 1));
-        left_out
+        omitted_chunks
     }
 }
 
 /// The reports that one master has received.
 #[derive(Debug, Default)]
-struct Memory {
-    registered: Registered,
+struct State {
+    registered: Registrations,
     reported: BTreeMap<ServerId, ServerReports>,
     /// Chunks with new reports since the master was last inspected.
     touched: BTreeSet<ChunkId>,
 }
 
-impl Memory {
-    fn hear(&mut self, server: ServerId, message: &FromServer) {
+impl State {
+    fn on_report(&mut self, server: ServerId, message: &FromServer) {
         let reported = self.reported.entry(server).or_default();
         match message {
             FromServer::BlockReport { report, replicas, last } => {
-                let left_out = reported.report_part(*report, replicas, *last);
-                self.touched.extend(left_out);
-                self.touched.extend(replicas.iter().map(|r| r.chunk));
+                let omitted_chunks = reported.report_part(*report, replicas, *last);
+                self.touched.extend(omitted_chunks);
+                self.touched.extend(replicas.iter().map(|replica| replica.chunk));
             }
             FromServer::ReplicaChanged(report) => {
                 self.touched.insert(report.chunk);
@@ -137,7 +144,7 @@ impl Memory {
             }
             FromServer::DropDone { chunk, version, dropped } => {
                 self.touched.insert(*chunk);
-                reported.leaving.remove(chunk);
+                reported.being_dropped.remove(chunk);
                 if *dropped {
                     reported.retract(*chunk, |report| report.version <= *version);
                 }
@@ -146,27 +153,34 @@ impl Memory {
         }
     }
 
-    /// Returns the servers, other than `without`, that have reported a good replica of a chunk.
-    fn reporting(&self, sealed: &SealedChunk, without: Option<ServerId>, presently: bool) -> Vec<ServerId> {
+    /// Returns the servers, other than `excluded_server`, that have reported a good replica of a chunk.
+    fn servers_with_good_replica(
+        &self,
+        sealed: &SealedChunk,
+        excluded_server: Option<ServerId>,
+        only_in_session: bool,
+    ) -> Vec<ServerId> {
         self.reported
             .iter()
-            .filter(|(server, reported)| Some(**server) != without && reported.has_good(sealed, presently))
+            .filter(|(server, reported)| {
+                Some(**server) != excluded_server && reported.has_good(sealed, only_in_session)
+            })
             .map(|(server, _)| *server)
             .collect()
     }
 
     /// Handles an order of the master. If the order is wrong, returns the responsible checker's name and the
     /// violation.
-    fn order(
+    fn on_order(
         &mut self,
         cluster: &Cluster,
         master: &str,
         to: &Peer,
         order: &ToServer,
     ) -> Option<(&'static str, String)> {
-        let server = self.registered.at(to)?;
+        let server = self.registered.server_at(to)?;
         let ToServer::Drop { chunk, volume, reason, .. } = order else { return None };
-        let wrong = match reason {
+        let violation = match reason {
             DropReason::Stale | DropReason::Excess => {
                 self.check_drop(cluster, master, server, *volume, *chunk)
             }
@@ -174,9 +188,9 @@ impl Memory {
         };
         let reported = self.reported.entry(server).or_default();
         reported.reports.remove(&(*chunk, *volume));
-        reported.leaving.insert(*chunk);
+        reported.being_dropped.insert(*chunk);
         self.touched.insert(*chunk);
-        wrong
+        violation
     }
 
     fn check_drop(
@@ -187,34 +201,34 @@ impl Memory {
         volume: VolumeId,
         chunk: ChunkId,
     ) -> Option<(&'static str, String)> {
-        let wanted = cluster.inspect_master(master, |master| {
+        let chunk_state = cluster.inspect_master(master, |master| {
             let entry = master.catalog().chunk(chunk)?;
             let catalog = master.catalog();
             let group = entry
                 .group
                 .and_then(|(name, _)| Some(catalog.group(name)?.members(name).collect::<Vec<_>>()));
-            let is_needed = |members: &Vec<ChunkId>| {
-                members.iter().filter_map(|id| catalog.chunk(*id)).any(|member| member.is_encoded())
+            let is_needed = |shards: &Vec<ChunkId>| {
+                shards.iter().filter_map(|id| catalog.chunk(*id)).any(|shard| shard.is_encoded())
             };
-            let members = group.filter(is_needed).into_iter().flatten().filter_map(|id| catalog.sealed(id));
-            Some((entry.sealed(chunk)?, entry.replicas(), members.collect::<Vec<_>>()))
+            let shards = group.filter(is_needed).into_iter().flatten().filter_map(|id| catalog.sealed(id));
+            Some((entry.sealed(chunk)?, entry.replicas(), shards.collect::<Vec<_>>()))
         });
-        let (sealed, goal, members) = wanted??;
-        let places = |member: &SealedChunk| {
-            let excluded = (member.chunk == chunk).then_some(server);
-            self.reporting(member, excluded, true)
+        let (sealed, target, shards) = chunk_state??;
+        let holders = |shard: &SealedChunk| {
+            let excluded = (shard.chunk == chunk).then_some(server);
+            self.servers_with_good_replica(shard, excluded, true)
         };
-        let places: Vec<Vec<ServerId>> = members.iter().map(places).collect();
-        if !stripes::is_whole(&places, &[]) {
+        let holders: Vec<Vec<ServerId>> = shards.iter().map(holders).collect();
+        if !stripes::has_distinct_servers(&holders, &[]) {
             return Some((
                 stripes::NAME,
-                format!("{server} is told to drop {chunk}, which leaves its stripe on {places:?}"),
+                format!("{server} is told to drop {chunk}, which leaves its stripe on {holders:?}"),
             ));
         }
-        let others = self.reporting(&sealed, Some(server), true).len();
-        if others < usize::from(goal) {
+        let others = self.servers_with_good_replica(&sealed, Some(server), true).len();
+        if others < usize::from(target) {
             let text = format!(
-                "{server} is told to drop {chunk}, but only {others} of {goal} other replicas \
+                "{server} is told to drop {chunk}, but only {others} of {target} other replicas \
             were reported in current sessions"
             );
             return Some((NAME, text));
@@ -222,72 +236,72 @@ impl Memory {
         // Only a good replica counts for its rack. This one may be stale, or gone after an earlier order, even if
         // another volume of its server has a good one.
         let dropped = self.reported.get(&server).and_then(|reported| reported.reports.get(&(chunk, volume)));
-        let is_good = dropped.is_some_and(|latest| latest.present && latest.is_good(&sealed));
-        if !is_good || goal == 1 && !members.is_empty() {
+        let is_good = dropped.is_some_and(|latest| latest.is_in_session && latest.is_good(&sealed));
+        if !is_good || target == 1 && !shards.is_empty() {
             return None;
         }
-        let wrong = cluster
+        let violation = cluster
             .inspect_master(master, |master| placement::empties_rack(master, chunk, server, volume))??;
-        Some((placement::NAME, format!("{chunk} is to be dropped from {server}: {wrong}")))
+        Some((placement::NAME, format!("{chunk} is to be dropped from {server}: {violation}")))
     }
 }
 
 /// Tracks the servers' reports and compares them with the master's state.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let masters: Arc<Mutex<PerNode<Memory>>> = Arc::default();
-    let heard = masters.clone();
+    let masters: Arc<Mutex<PerNode<State>>> = Arc::default();
+    let masters_handle = masters.clone();
     cluster.world.observe_arrivals(move |to, process, peer, message| {
         if !is_master(to) {
             return;
         }
-        let mut masters = lock(&heard);
-        let memory = masters.of(to);
-        if memory.registered.begins(process) {
-            *memory = Memory { registered: std::mem::take(&mut memory.registered), ..Memory::default() };
+        let mut masters = lock(&masters_handle);
+        let state = masters.of(to);
+        if state.registered.reset_if_new_process(process) {
+            *state = State { registered: std::mem::take(&mut state.registered), ..State::default() };
         }
-        if let Some((server, told)) = memory.registered.hear(peer, message) {
-            memory.hear(server, told);
+        if let Some((server, report)) = state.registered.on_arrival(peer, message) {
+            state.on_report(server, report);
         }
     });
-    let told = masters.clone();
-    let seen = cluster.clone();
-    let found = violations.clone();
+    let masters_handle = masters.clone();
+    let cluster_handle = cluster.clone();
+    let violations_handle = violations.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         if !is_master(from) {
             return;
         }
-        let mut masters = lock(&told);
-        let memory = masters.of(from);
-        if let Some(server) = memory.registered.tell(to, message) {
-            let volumes = &memory.registered.sessions[&server].volumes;
-            memory.reported.entry(server).or_default().begin_session(volumes);
+        let mut masters = lock(&masters_handle);
+        let state = masters.of(from);
+        if let Some(server) = state.registered.on_send(to, message) {
+            let volumes = &state.registered.sessions[&server].volumes;
+            state.reported.entry(server).or_default().begin_session(volumes);
         } else if let Message::ToServer(order) = message
-            && let Some((checker, text)) = memory.order(&seen, from, to, order)
+            && let Some((checker, text)) = state.on_order(&cluster_handle, from, to, order)
         {
-            found.add(checker, text);
+            violations_handle.add(checker, text);
         }
     });
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
         let mut masters = lock(&masters);
-        let memory = masters.of(name);
+        let state = masters.of(name);
         if !master.is_ready() {
             // If it becomes the leader again, it must not rely on earlier reports.
-            memory.registered.sessions.clear();
-            memory.reported.clear();
+            state.registered.sessions.clear();
+            state.reported.clear();
         }
-        for chunk in std::mem::take(&mut memory.touched) {
-            if let Some(text) = compare(memory, master, chunk) {
+        for chunk in std::mem::take(&mut state.touched) {
+            if let Some(text) = compare(state, master, chunk) {
                 violations.add(NAME, text);
             }
         }
     });
 }
 
-fn compare(memory: &Memory, master: &Master, chunk: ChunkId) -> Option<String> {
+fn compare(state: &State, master: &Master, chunk: ChunkId) -> Option<String> {
     let sealed = master.catalog().sealed(chunk)?;
     let counted = master.good_replicas(chunk);
-    let reporting = memory.reported.values().filter(|reported| reported.has_good(&sealed, false));
+    let reporting = state.reported.values().filter(|reported| reported.has_good(&sealed, false));
     let reporting = reporting.take(counted.into()).count();
     (usize::from(counted) > reporting).then(|| {
         format!("the master counts {counted} good replicas of {chunk}, but {reporting} servers report one")

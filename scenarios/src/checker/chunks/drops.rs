@@ -24,30 +24,30 @@ const NAME: &str = "drops";
 struct Order {
     at: Time,
     /// The chunk's replication target when the order was sent. A class change may have raised it since.
-    goal: Option<u8>,
-    unheard: BTreeSet<String>,
+    target: Option<u8>,
+    unreported_losses: BTreeSet<String>,
     /// The master that sent the order, if its reason is that the chunk was freed.
     freed_by: Option<String>,
 }
 
 #[derive(Default)]
-struct Memory {
+struct State {
     /// When each process first asked to register.
-    asked: BTreeMap<ProcessId, Time>,
+    registered_at: BTreeMap<ProcessId, Time>,
     /// The latest such time that each master has seen, by server. Masters do not share registrations.
-    heard: BTreeMap<String, BTreeMap<String, Time>>,
+    registrations_by_master: BTreeMap<String, BTreeMap<String, Time>>,
     /// Orders in flight, and the last order that each server received.
     sent: BTreeMap<(ChunkId, VolumeId), Order>,
-    given: BTreeMap<(String, ChunkId), Order>,
+    received: BTreeMap<(String, ChunkId), Order>,
     /// The orders that a master has sent during its current step.
     just_sent: Vec<(ChunkId, VolumeId)>,
 }
 
-impl Memory {
+impl State {
     /// Returns the servers that may have lost replicas that `master` still counts.
-    fn unheard(&self, cluster: &Cluster, master: &str) -> BTreeSet<String> {
-        let heard = self.heard.get(master).into_iter().flatten();
-        let lost = heard.filter(|(server, at)| lost_since(cluster, server, **at));
+    fn unreported_losses(&self, cluster: &Cluster, master: &str) -> BTreeSet<String> {
+        let registration = self.registrations_by_master.get(master).into_iter().flatten();
+        let lost = registration.filter(|(server, at)| lost_since(cluster, server, **at));
         lost.map(|(server, _)| server.clone()).collect()
     }
 }
@@ -55,59 +55,68 @@ impl Memory {
 /// Returns whether a server lost replicas after `since` in a way that its next process will detect: by a
 /// power loss that discarded unsynced data, or by a volume wipe.
 fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
-    let cut = cluster.lost_page_cache(server, since);
-    cut || cluster.was_damaged(server, |d| d.kind == DamageKind::Wipe && d.at > since)
+    let lost_power = cluster.lost_page_cache(server, since);
+    lost_power || cluster.was_damaged(server, |damage| damage.kind == DamageKind::Wipe && damage.at > since)
 }
 
 /// Counts the good replicas on the disks whenever a server reports a drop.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let memory = Arc::new(Mutex::new(Memory::default()));
-    let seen = cluster.clone();
-    let noted = memory.clone();
+    let state = Arc::new(Mutex::new(State::default()));
+    let cluster_handle = cluster.clone();
+    let state_handle = state.clone();
     let violations = violations.clone();
     cluster.world.observe_sends(move |now, from, _, _, message| {
-        let mut memory = lock(&noted);
+        let mut state = lock(&state_handle);
         match message {
             Message::FromServer(FromServer::Register { process, .. }) => {
-                memory.asked.entry(*process).or_insert(now);
+                state.registered_at.entry(*process).or_insert(now);
             }
             Message::ToServer(ToServer::Drop { chunk, volume, reason, .. }) => {
                 let is_freed = matches!(reason, DropReason::Reclaimed | DropReason::SpaceNeeded);
                 let freed_by = is_freed.then(|| from.to_owned());
-                let order = Order { at: now, goal: None, unheard: memory.unheard(&seen, from), freed_by };
-                memory.sent.insert((*chunk, *volume), order);
-                memory.just_sent.push((*chunk, *volume));
+                let order = Order {
+                    at: now,
+                    target: None,
+                    unreported_losses: state.unreported_losses(&cluster_handle, from),
+                    freed_by,
+                };
+                state.sent.insert((*chunk, *volume), order);
+                state.just_sent.push((*chunk, *volume));
             }
             // The report may arrive much later, after further faults.
             Message::FromServer(FromServer::DropDone { chunk, dropped, .. }) => {
-                let order = memory.given.remove(&(from.to_owned(), *chunk)).unwrap_or_default();
-                if *dropped && let Err(text) = check(&seen, from, *chunk, &order) {
+                let order = state.received.remove(&(from.to_owned(), *chunk)).unwrap_or_default();
+                if *dropped && let Err(text) = check(&cluster_handle, from, *chunk, &order) {
                     violations.add(NAME, format!("{from} dropped {chunk}: {text}"));
                 }
             }
             _ => {}
         }
     });
-    let noted = memory.clone();
+    let state_handle = state.clone();
     cluster.world.observe_master(move |_, master| {
-        let Memory { sent, just_sent, .. } = &mut *lock(&noted);
+        let State { sent, just_sent, .. } = &mut *lock(&state_handle);
         for key @ (chunk, _) in just_sent.drain(..) {
-            let goal = master.catalog().chunk(chunk).map(|chunk| chunk.replicas());
-            sent.entry(key).and_modify(|order| order.goal = goal);
+            let target = master.catalog().chunk(chunk).map(|chunk| chunk.replicas());
+            sent.entry(key).and_modify(|order| order.target = target);
         }
     });
     cluster.world.observe_messages(move |_, from, to, message| {
-        let mut memory = lock(&memory);
+        let mut state = lock(&state);
         match message {
             Message::FromServer(FromServer::Register { process, .. }) => {
-                let at = memory.asked.get(process).copied().unwrap_or(Time::ZERO);
-                let heard =
-                    memory.heard.entry(to.to_owned()).or_default().entry(from.to_owned()).or_default();
-                *heard = at.max(*heard);
+                let at = state.registered_at.get(process).copied().unwrap_or(Time::ZERO);
+                let registration = state
+                    .registrations_by_master
+                    .entry(to.to_owned())
+                    .or_default()
+                    .entry(from.to_owned())
+                    .or_default();
+                *registration = at.max(*registration);
             }
             Message::ToServer(ToServer::Drop { chunk, volume, .. }) => {
-                let order = memory.sent.remove(&(*chunk, *volume)).unwrap_or_default();
-                memory.given.insert((to.to_owned(), *chunk), order);
+                let order = state.sent.remove(&(*chunk, *volume)).unwrap_or_default();
+                state.received.insert((to.to_owned(), *chunk), order);
             }
             _ => {}
         }
@@ -125,18 +134,18 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
         Some((catalog.sealed(chunk)?, catalog.chunk(chunk)?.replicas(), catalog.cluster()))
     });
     // The order may have been in flight when the replication target was raised.
-    if cluster.said.is_fresh(cluster.world.now()) {
+    if cluster.requested_classes.has_recent_change(cluster.world.now()) {
         return Ok(());
     }
     // An unreferenced chunk loses all its replicas.
-    let Some(Some((sealed, goal, id))) = sealed else { return Ok(()) };
+    let Some(Some((sealed, target, id))) = sealed else { return Ok(()) };
     if sealed.length == 0 {
         return Ok(());
     }
     let path = chunk_path(id, chunk);
-    let whole = Some((sealed.length, sealed.crc));
+    let expected_checksum = Some((sealed.length, sealed.crc));
     let is_good = |server: &String| {
-        cluster.disks(server).any(|volume| cluster.world.file_checksum(server, volume, &path) == whole)
+        cluster.disks(server).any(|volume| cluster.world.file_checksum(server, volume, &path) == expected_checksum)
             // After a power loss, a small chunk is only in the journal until recovery has replayed it.
             || cluster.power_cut_at(server).is_some()
                 && server != dropper
@@ -145,21 +154,24 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     };
     let servers = cluster.all_server_names();
     let good = servers.iter().filter(|server| is_good(server)).count();
-    let goal = order.goal.map_or(goal, |then| then.min(goal));
-    if good >= usize::from(goal) {
+    let target = order.target.map_or(target, |at_order| at_order.min(target));
+    if good >= usize::from(target) {
         return Ok(());
     }
     // Corruption is silent, so the master cannot know of it.
-    let harms = |d: &&Damage| d.kind != DamageKind::Wipe && (d.path.is_empty() || d.path.starts_with(&path));
+    let affects_chunk = |damage: &&Damage| {
+        damage.kind != DamageKind::Wipe && (damage.path.is_empty() || damage.path.starts_with(&path))
+    };
     let injected = cluster.world.damage_injected();
-    let harmed: BTreeSet<&str> = injected.iter().filter(harms).map(|d| d.node.as_str()).collect();
+    let damaged_servers: BTreeSet<&str> =
+        injected.iter().filter(affects_chunk).map(|damage| damage.node.as_str()).collect();
     let is_excused = |server: &String| {
-        let lost = order.unheard.contains(server) || lost_since(cluster, server, order.at);
-        server != dropper && (lost || harmed.contains(server.as_str()))
+        let lost = order.unreported_losses.contains(server) || lost_since(cluster, server, order.at);
+        server != dropper && (lost || damaged_servers.contains(server.as_str()))
     };
     let excused = servers.iter().filter(|server| !is_good(server) && is_excused(server)).count();
-    if cluster.exempts("unreported loss", good + excused >= usize::from(goal)) {
+    if cluster.exempts("unreported loss", good + excused >= usize::from(target)) {
         return Ok(());
     }
-    Err(format!("only {good} of {goal} good replicas remain"))
+    Err(format!("only {good} of {target} good replicas remain"))
 }

@@ -12,13 +12,15 @@ const NAME: &str = "identical";
 /// Compares the file of every replica that its server considers sealed with the seal in the log.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let Some(id) = cluster.catalog(|catalog| catalog.cluster()) else { return };
-    let harmed = cluster.world.remaining_damage();
+    let remaining_damage = cluster.world.remaining_damage();
     for server in cluster.server_names() {
         let replicas = cluster
             .world
             .inspect(&server, |machine: &Chunkserver| {
-                let sealed = machine.replicas().filter(|r| r.state == ReplicaState::Sealed);
-                sealed.map(|r| (r.chunk, r.version, r.volume_index, r.is_moving)).collect::<Vec<_>>()
+                let sealed = machine.replicas().filter(|replica| replica.state == ReplicaState::Sealed);
+                sealed
+                    .map(|replica| (replica.chunk, replica.version, replica.volume_index, replica.is_moving))
+                    .collect::<Vec<_>>()
             })
             .unwrap_or_default();
         for (chunk, version, volume, is_moving) in replicas {
@@ -27,20 +29,22 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             let path = chunk_path(id, chunk);
             if cluster.exempts(
                 "damaged replica",
-                harmed.iter().any(|d| d.node == server && d.volume == volume && d.path.starts_with(&path)),
+                remaining_damage.iter().any(|damage| {
+                    damage.node == server && damage.volume == volume && damage.path.starts_with(&path)
+                }),
             ) {
                 continue;
             }
-            let found = cluster.world.file_checksum(&server, volume, &path);
+            let checksum = cluster.world.file_checksum(&server, volume, &path);
             // A replica that is being dropped stays listed until the move of its files is durable.
-            if is_moving && found.is_none() {
+            if is_moving && checksum.is_none() {
                 continue;
             }
-            if found != Some((sealed.length, sealed.crc)) {
+            if checksum != Some((sealed.length, sealed.crc)) {
                 violations.add(
                     NAME,
                     format!(
-                        "{server} volume {volume} considers {chunk} {version} sealed, but has {found:?} \
+                        "{server} volume {volume} considers {chunk} {version} sealed, but has {checksum:?} \
             instead of {sealed:?}"
                     ),
                 );

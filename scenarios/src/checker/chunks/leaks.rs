@@ -33,8 +33,8 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             }
         }
         for volume in volumes {
-            let is_left = |path: &str| path.starts_with("staging/") || is_purged(path);
-            if let Some((path, _)) = cluster.world.files_where(&server, volume, is_left).first() {
+            let is_leftover = |path: &str| path.starts_with("staging/") || is_purged(path);
+            if let Some((path, _)) = cluster.world.files_where(&server, volume, is_leftover).first() {
                 return Err(format!("{server} volume {volume} keeps {path}"));
             }
         }

@@ -11,7 +11,7 @@ use cairn_core::master::{CopyPlaces, Master};
 use cairn_core::message::{FromServer, Grant, MasterReply, MasterRequest, Medium, Message, ToServer};
 
 use super::classes;
-use super::registered::Registered;
+use super::registered::Registrations;
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
@@ -19,12 +19,12 @@ use crate::violation::Violations;
 
 pub(super) const NAME: &str = "placement";
 
-/// Checks every grant and copy order. Drops are checked in `beliefs`, which knows the servers' reports.
+/// Checks every grant and copy order. Drops are checked in `counted_replicas`, which knows the servers' reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     watch_orders(cluster, violations.clone());
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
-    let (mut wary, mut shuns) = (BTreeSet::new(), false);
+    let (mut avoiding_clients, mut tail_avoids_servers) = (BTreeSet::new(), false);
     // A server registers before it has formatted its disks, and cannot take a chunk until then.
     let mut formatting: BTreeSet<String> = cluster.server_names().into_iter().collect();
     cluster.world.observe_messages(move |_, from, to, message| match message {
@@ -36,18 +36,19 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         Message::MasterRequest { body: MasterRequest::OpenChunk { avoid, .. }, .. }
             if !avoid.is_empty() || !formatting.is_empty() =>
         {
-            wary.insert(from.to_owned());
+            avoiding_clients.insert(from.to_owned());
         }
         // A tail is shared by all appenders, so a server that one of them avoids is avoided for all.
         Message::MasterRequest { body: MasterRequest::OpenTail { avoid, .. }, .. } => {
-            shuns |= !avoid.is_empty() || !formatting.is_empty();
+            tail_avoids_servers |= !avoid.is_empty() || !formatting.is_empty();
         }
         Message::MasterReply {
             result: Ok(reply @ (MasterReply::Grant(grant) | MasterReply::Tail { grant, .. })),
             ..
         } => {
-            let is_wary = wary.contains(to) || (shuns && matches!(reply, MasterReply::Tail { .. }));
-            if let Err(text) = check(&seen, grant, is_wary) {
+            let avoids_servers = avoiding_clients.contains(to)
+                || (tail_avoids_servers && matches!(reply, MasterReply::Tail { .. }));
+            if let Err(text) = check(&cluster_handle, grant, avoids_servers) {
                 violations.add(NAME, format!("{} is granted to {:?}: {text}", grant.chunk, grant.addresses));
             }
         }
@@ -56,41 +57,41 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 fn watch_orders(cluster: &Cluster, violations: Violations) {
-    let registered: Arc<Mutex<PerNode<Registered>>> = Arc::default();
-    let heard = registered.clone();
+    let registered: Arc<Mutex<PerNode<Registrations>>> = Arc::default();
+    let registered_handle = registered.clone();
     cluster.world.observe_arrivals(move |to, process, peer, message| {
         if is_master(to) {
-            let mut masters = lock(&heard);
+            let mut masters = lock(&registered_handle);
             let registered = masters.of(to);
-            registered.begins(process);
-            registered.hear(peer, message);
+            registered.reset_if_new_process(process);
+            registered.on_arrival(peer, message);
         }
     });
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         if !is_master(from) {
             return;
         }
         let mut masters = lock(&registered);
         let registered = masters.of(from);
-        registered.tell(to, message);
-        let Some(target) = registered.at(to) else { return };
+        registered.on_send(to, message);
+        let Some(target) = registered.server_at(to) else { return };
         let Message::ToServer(ToServer::Copy { sealed, .. }) = message else { return };
         if let Some(Some(text)) =
-            seen.inspect_master(from, |master: &Master| premature_move(master, sealed.chunk))
+            cluster_handle.inspect_master(from, |master: &Master| premature_move(master, sealed.chunk))
         {
             violations.add(classes::NAME, format!("{} is to move to {target}: {text}", sealed.chunk));
         }
         // The placement of a shard depends on the other shards of its stripe.
-        let is_member = |master: &Master| {
+        let is_shard = |master: &Master| {
             let catalog = master.catalog();
             catalog.chunk(sealed.chunk).is_some_and(|chunk| chunk.group.is_some())
                 || catalog.pending_stripes().values().any(|group| group.data.contains(&sealed.chunk))
         };
-        let places = |master: &Master| {
-            if is_member(master) { None } else { crowded(&master.copy_places(sealed.chunk), target) }
+        let find_violation = |master: &Master| {
+            if is_shard(master) { None } else { rack_violation(&master.copy_places(sealed.chunk), target) }
         };
-        if let Some(Some(text)) = seen.inspect_master(from, places) {
+        if let Some(Some(text)) = cluster_handle.inspect_master(from, find_violation) {
             violations.add(NAME, format!("a copy of {} is to go to {target}: {text}", sealed.chunk));
         }
     });
@@ -99,31 +100,37 @@ fn watch_orders(cluster: &Cluster, violations: Violations) {
 /// If this copy moves a replica, finds an under-replicated chunk that should have been copied first.
 fn premature_move(master: &Master, chunk: ChunkId) -> Option<String> {
     master.copy_places(chunk).leaves?;
-    let lacks = |id: ChunkId, goal: u8| {
+    let is_under_replicated = |id: ChunkId, target: u8| {
         let good = master.good_replicas(id);
-        (1..goal).contains(&good) && !master.copy_places(id).free.is_empty()
+        (1..target).contains(&good) && !master.copy_places(id).free.is_empty()
     };
     let mut sealed = master.catalog().chunks_after(None).filter(|(_, other)| other.open().is_none());
-    let (other, _) = sealed.find(|(id, other)| *id != chunk && lacks(*id, other.replicas()))?;
+    let (other, _) = sealed.find(|(id, other)| *id != chunk && is_under_replicated(*id, other.replicas()))?;
     Some(format!("{other} is under-replicated and could be copied first"))
 }
 
 /// Returns the placement violation of a copy that was just ordered, if any.
-fn crowded(places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
-    let crowd = |rack: &str| places.taken.iter().filter(|(id, r)| *id != target && *r == rack).count();
-    let (_, own) = places.taken.iter().find(|(id, _)| *id == target)?;
-    if let Some(leaves) = places.leaves {
+fn rack_violation(copy_places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
+    let replicas_in = |rack: &str| {
+        copy_places.taken.iter().filter(|(id, replica)| *id != target && *replica == rack).count()
+    };
+    let (_, own_rack) = copy_places.taken.iter().find(|(id, _)| *id == target)?;
+    if let Some(leaves) = copy_places.leaves {
         let racks = |without: ServerId| {
-            let racks = places.taken.iter().filter(|(id, _)| *id != without).map(|(_, rack)| *rack);
+            let racks = copy_places.taken.iter().filter(|(id, _)| *id != without).map(|(_, rack)| *rack);
             racks.collect::<BTreeSet<&str>>().len()
         };
         let (before, after) = (racks(target), racks(leaves));
         return (after < before && leaves != target)
             .then(|| format!("it would then be in {after} racks instead of {before}"));
     }
-    let better = places.free.iter().find(|(_, rack)| crowd(rack) < crowd(own));
+    let better = copy_places.free.iter().find(|(_, rack)| replicas_in(rack) < replicas_in(own_rack));
     better.map(|(id, rack)| {
-        format!("there are {} replicas in {own}, {} in {rack}, where {id} is free", crowd(own), crowd(rack))
+        format!(
+            "there are {} replicas in {own_rack}, {} in {rack}, where {id} is free",
+            replicas_in(own_rack),
+            replicas_in(rack)
+        )
     })
 }
 
@@ -138,29 +145,30 @@ pub(super) fn empties_rack(
         // A replica in memory does not count for a durable chunk, so its rack has none already.
         return None;
     }
-    let own = master.rack_of(target)?;
+    let own_rack = master.rack_of(target)?;
     let good = master.good_places(chunk);
     if good.len() < usize::from(master.good_replicas(chunk)) {
         // Another replica has just been ordered to be dropped, but still counted when this order was decided.
         return None;
     }
-    let others = |rack: &str| good.iter().filter(|(id, r)| *id != target && *r == rack).count();
+    let others = |rack: &str| good.iter().filter(|(id, replica)| *id != target && *replica == rack).count();
     let (_, crowded) = good.iter().find(|(id, rack)| *id != target && others(rack) > 1)?;
-    (others(own) == 0).then(|| format!("it is alone in {own}, {} are in {crowded}", others(crowded)))
+    (others(own_rack) == 0)
+        .then(|| format!("it is alone in {own_rack}, {} are in {crowded}", others(crowded)))
 }
 
-/// Checks a grant. `wary` means that the client has asked to avoid some servers, or that some were not ready.
-fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
+/// Checks a grant. `avoids_servers` means that the client has asked to avoid some servers, or that some were not ready.
+fn check(cluster: &Cluster, grant: &Grant, avoids_servers: bool) -> Result<(), String> {
     let members = grant.members.len();
     let servers: BTreeSet<_> = grant.members.iter().map(|member| member.server).collect();
     if servers.len() < members {
         return Err("one server holds two replicas".into());
     }
-    let asked = cluster.master(|master| {
+    let requested_options = cluster.master(|master| {
         let mut uploads = master.catalog().uploads();
         uploads.find(|(_, upload)| upload.chunks.contains(&grant.chunk)).map(|(_, upload)| upload.options)
     });
-    if let Some(Some(options)) = asked
+    if let Some(Some(options)) = requested_options
         && (grant.quorum, grant.replication) != (options.quorum, options.replication)
     {
         return Err(format!("with w={}/{}, which was not requested", grant.quorum, grant.replication));
@@ -169,7 +177,7 @@ fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
         return Err("they are fewer than its quorum".into());
     }
     // The master correctly skips servers that are unreachable, slow or full.
-    if wary || cluster.exempts("any fault", cluster.any_fault_injected()) {
+    if avoids_servers || cluster.exempts("any fault", cluster.any_fault_injected()) {
         return Ok(());
     }
     let racks = cluster.shape.racks();

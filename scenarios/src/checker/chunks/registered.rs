@@ -28,49 +28,49 @@ impl Session {
 
 /// The sessions of one process of a master.
 #[derive(Debug, Default)]
-pub(super) struct Registered {
+pub(super) struct Registrations {
     master: ProcessId,
-    asked: BTreeMap<Peer, (ServerId, Session)>,
+    pending: BTreeMap<Peer, (ServerId, Session)>,
     pub(super) sessions: BTreeMap<ServerId, Session>,
 }
 
-impl Registered {
+impl Registrations {
     /// Returns whether `process` is a new process of this master, and if so resets all registrations.
-    pub(super) fn begins(&mut self, process: ProcessId) -> bool {
-        let begins = process != self.master;
-        if begins {
-            *self = Registered { master: process, ..Registered::default() };
+    pub(super) fn reset_if_new_process(&mut self, process: ProcessId) -> bool {
+        let is_new = process != self.master;
+        if is_new {
+            *self = Registrations { master: process, ..Registrations::default() };
         }
-        begins
+        is_new
     }
 
     /// Handles a message that arrives at the master. If it belongs to a server's session, returns the server
     /// and the message.
-    pub(super) fn hear<'m>(
+    pub(super) fn on_arrival<'m>(
         &mut self,
         peer: &Peer,
         message: &'m Message,
     ) -> Option<(ServerId, &'m FromServer)> {
-        let Message::FromServer(told) = message else { return None };
-        if let FromServer::Register { server, boot, process, volumes, .. } = told {
+        let Message::FromServer(report) = message else { return None };
+        if let FromServer::Register { server, boot, process, volumes, .. } = report {
             let volumes = volumes.iter().map(|status| status.volume).collect();
             let session = Session { peer: peer.clone(), boot: *boot, process: *process, volumes };
-            self.asked.insert(peer.clone(), (*server, session));
+            self.pending.insert(peer.clone(), (*server, session));
             return None;
         }
-        Some((self.at(peer)?, told))
+        Some((self.server_at(peer)?, report))
     }
 
     /// Handles a message that the master sends. Returns the server whose session it starts, if any.
-    pub(super) fn tell(&mut self, to: &Peer, message: &Message) -> Option<ServerId> {
+    pub(super) fn on_send(&mut self, to: &Peer, message: &Message) -> Option<ServerId> {
         let Message::ToServer(ToServer::Registered { .. }) = message else { return None };
-        let (server, session) = self.asked.get(to)?.clone();
+        let (server, session) = self.pending.get(to)?.clone();
         self.sessions.insert(server, session);
         Some(server)
     }
 
     /// The server at the other end of a connection.
-    pub(super) fn at(&self, peer: &Peer) -> Option<ServerId> {
+    pub(super) fn server_at(&self, peer: &Peer) -> Option<ServerId> {
         self.sessions.iter().find(|(_, session)| session.peer == *peer).map(|(server, _)| *server)
     }
 }

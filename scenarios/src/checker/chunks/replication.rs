@@ -15,29 +15,32 @@ pub const NAME: &str = "replication";
 
 /// The catalog's entry for a sealed chunk.
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct ExpectedChunk {
     sealed: SealedChunk,
-    goal: u8,
-    claimed: u8,
+    target: u8,
+    reported_replicas: u8,
 }
 
 /// Counts the good replicas on the disks, and returns the first violation.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
-    let (chunks, open) = cluster.master(wanted).ok_or("the master is down")?;
+    let (chunks, open) = cluster.master(expected_chunks).ok_or("the master is down")?;
     if let Some(chunk) = open {
         return Err(format!("{chunk} is still open"));
     }
-    let good = on_disks(cluster, &chunks, &cluster.server_names(), true)?;
+    let good = count_good_replicas(cluster, &chunks, &cluster.server_names(), true)?;
     let servers = cluster.server_count() as u8;
-    for (chunk, wanted) in &chunks {
-        let have = good.get(chunk).copied().unwrap_or(0);
-        if have < wanted.goal.min(servers) {
-            return Err(format!("{chunk} has {have} of {} good replicas on disk ({wanted:?})", wanted.goal));
-        }
-        if have != wanted.claimed {
+    for (chunk, expected) in &chunks {
+        let replica_count = good.get(chunk).copied().unwrap_or(0);
+        if replica_count < expected.target.min(servers) {
             return Err(format!(
-                "{chunk}: the master claims {} good replicas, disks have {have}",
-                wanted.claimed
+                "{chunk} has {replica_count} of {} good replicas on disk ({expected:?})",
+                expected.target
+            ));
+        }
+        if replica_count != expected.reported_replicas {
+            return Err(format!(
+                "{chunk}: the master claims {} good replicas, disks have {replica_count}",
+                expected.reported_replicas
             ));
         }
     }
@@ -46,24 +49,26 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
 
 /// Returns the replication target of each sealed chunk.
 pub fn targets(cluster: &Cluster) -> BTreeMap<ChunkId, u8> {
-    let (chunks, _) = cluster.master(wanted).unwrap_or_default();
-    chunks.into_iter().map(|(chunk, wanted)| (chunk, wanted.goal)).collect()
+    let (chunks, _) = cluster.master(expected_chunks).unwrap_or_default();
+    chunks.into_iter().map(|(chunk, expected)| (chunk, expected.target)).collect()
 }
 
 /// Returns an error if a chunk of `server` would be under-replicated without that server and, if given,
 /// `another`.
 pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> Result<(), String> {
-    let (chunks, _) = cluster.master(wanted).ok_or("the master is down")?;
+    let (chunks, _) = cluster.master(expected_chunks).ok_or("the master is down")?;
     let mut others = cluster.server_names();
     others.retain(|name| name != server && Some(name.as_str()) != another);
-    let good = on_disks(cluster, &chunks, &others, false)?;
-    let have = |chunk: &ChunkId| good.get(chunk).copied().unwrap_or(0);
-    let held = cluster.chunks_on(server);
-    let lacks = |(chunk, wanted): &(&ChunkId, &Wanted)| held.contains(chunk) && have(chunk) < wanted.goal;
-    match chunks.iter().find(lacks) {
-        Some((chunk, Wanted { goal, .. })) => Err(format!(
-            "reported as no longer needed, but without it {chunk} has {} of {goal} replicas",
-            have(chunk)
+    let good = count_good_replicas(cluster, &chunks, &others, false)?;
+    let replica_count = |chunk: &ChunkId| good.get(chunk).copied().unwrap_or(0);
+    let server_chunks = cluster.chunks_on(server);
+    let is_under_replicated = |(chunk, expected): &(&ChunkId, &ExpectedChunk)| {
+        server_chunks.contains(chunk) && replica_count(chunk) < expected.target
+    };
+    match chunks.iter().find(is_under_replicated) {
+        Some((chunk, ExpectedChunk { target, .. })) => Err(format!(
+            "reported as no longer needed, but without it {chunk} has {} of {target} replicas",
+            replica_count(chunk)
         )),
         None => Ok(()),
     }
@@ -71,9 +76,9 @@ pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> 
 
 /// Counts, for each chunk, how many of `servers` have a good replica on a readable volume. With `durable`, a
 /// replica that is only in the page cache is an error.
-fn on_disks(
+fn count_good_replicas(
     cluster: &Cluster,
-    chunks: &BTreeMap<ChunkId, Wanted>,
+    chunks: &BTreeMap<ChunkId, ExpectedChunk>,
     servers: &[String],
     durable: bool,
 ) -> Result<BTreeMap<ChunkId, u8>, String> {
@@ -85,13 +90,13 @@ fn on_disks(
             if hidden[usize::from(volume)] {
                 continue;
             }
-            let Some(Wanted { sealed, .. }) = chunks.get(&chunk) else { continue };
+            let Some(ExpectedChunk { sealed, .. }) = chunks.get(&chunk) else { continue };
             if length == sealed.length
                 && !counted.contains(&chunk)
                 && is_good(cluster, server, volume, &path, sealed)
             {
-                let sum = || cluster.world.durable_checksum(server, volume, &path, length);
-                if durable && sum() != Some((length, sealed.crc)) {
+                let durable_checksum = || cluster.world.durable_checksum(server, volume, &path, length);
+                if durable && durable_checksum() != Some((length, sealed.crc)) {
                     return Err(format!("{server} has {chunk} in its page cache only"));
                 }
                 counted.insert(chunk);
@@ -105,23 +110,23 @@ fn on_disks(
 /// Returns whether the data and the sidecar at `path` match the seal.
 fn is_good(cluster: &Cluster, server: &str, volume: u16, path: &str, sealed: &SealedChunk) -> bool {
     let world = &cluster.world;
-    let describes = |bytes: &[u8]| Sidecar::decode(bytes).is_ok_and(|found| found.sealed == *sealed);
+    let matches_seal = |bytes: &[u8]| Sidecar::decode(bytes).is_ok_and(|decoded| decoded.sealed == *sealed);
     world.file_checksum(server, volume, path) == Some((sealed.length, sealed.crc))
-        && world.with_file(server, volume, &sidecar(path), describes) == Some(true)
+        && world.with_file(server, volume, &sidecar(path), matches_seal) == Some(true)
 }
 
 /// Returns all non-empty sealed chunks, and one open chunk if there is any.
-fn wanted(master: &Master) -> (BTreeMap<ChunkId, Wanted>, Option<ChunkId>) {
+fn expected_chunks(master: &Master) -> (BTreeMap<ChunkId, ExpectedChunk>, Option<ChunkId>) {
     let (mut chunks, mut open) = (BTreeMap::new(), None);
     for (id, chunk) in master.catalog().chunks_after(None) {
         let Some(sealed) = chunk.sealed(id) else {
             open = Some(id);
             continue;
         };
-        let claimed = master.good_replicas(id);
+        let reported_replicas = master.good_replicas(id);
         // An empty chunk has no bytes that could be lost, and no extent refers to it.
         if sealed.length > 0 {
-            chunks.insert(id, Wanted { sealed, goal: chunk.replicas(), claimed });
+            chunks.insert(id, ExpectedChunk { sealed, target: chunk.replicas(), reported_replicas });
         }
     }
     (chunks, open)

@@ -12,8 +12,8 @@ use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
 use cairn_core::master::Master;
 use cairn_core::message::{FromServer, Grant, MasterRequest, Message, ToServer, Vote};
 
-use super::grants::{granted, remember};
-use super::registered::{Registered, Session};
+use super::grants::{grant_in, remember_grant};
+use super::registered::{Registrations, Session};
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
@@ -29,10 +29,10 @@ type Votes = BTreeMap<ServerId, u64>;
 
 /// What the checker remembers across restarts and leader changes.
 #[derive(Debug, Default)]
-struct Known {
+struct SealHistory {
     grants: BTreeMap<Version, Grant>,
     /// The lengths held by servers that replace lost replicas.
-    stand_ins: BTreeMap<Version, Votes>,
+    replacements: BTreeMap<Version, Votes>,
     /// The votes that were valid at each decision, of any master.
     decisions: BTreeMap<Version, Vec<Votes>>,
     /// The chunks whose pack had ended when a master decided.
@@ -41,11 +41,13 @@ struct Known {
     accepted: BTreeMap<ChunkId, u64>,
 }
 
-impl Known {
+impl SealHistory {
     /// Checks a logged seal against the votes of its decision. A leader's proposal can be lost and a later leader
     /// can decide on another length, so one of the decisions must justify the seal.
-    fn check_seal(&self, what: Version, length: u64) -> Result<(), String> {
-        let (Some(grant), Some(decisions)) = (self.grants.get(&what), self.decisions.get(&what)) else {
+    fn check_seal(&self, chunk_version: Version, length: u64) -> Result<(), String> {
+        let (Some(grant), Some(decisions)) =
+            (self.grants.get(&chunk_version), self.decisions.get(&chunk_version))
+        else {
             return Ok(());
         };
         let checked = decisions.iter().map(|votes| self.check_votes(grant, votes, length));
@@ -55,20 +57,20 @@ impl Known {
     fn check_votes(&self, grant: &Grant, votes: &Votes, length: u64) -> Result<(), String> {
         let (chunk, version) = (grant.chunk, grant.version);
         let contained = votes.values().filter(|vote| **vote <= length).count();
-        let needed = needed(grant);
-        let stand_ins = self.stand_ins.get(&(chunk, version)).into_iter().flatten();
-        let holders = votes.iter().chain(stand_ins).filter(|(_, held)| **held >= length);
+        let needed = votes_needed(grant);
+        let replacements = self.replacements.get(&(chunk, version)).into_iter().flatten();
+        let holders = votes.iter().chain(replacements).filter(|(_, held_length)| **held_length >= length);
         let holders = holders.map(|(server, _)| server).collect::<BTreeSet<_>>().len();
         let is_accepted = self.accepted.get(&chunk).is_some_and(|accepted| length >= *accepted);
-        let safe = if is_accepted { 1 } else { usize::from(grant.quorum.min(2)) };
+        let required_holders = if is_accepted { 1 } else { usize::from(grant.quorum.min(2)) };
         if contained < needed && !is_accepted && !self.of_ended_packs.contains(&chunk) {
             return Err(format!(
                 "{chunk} {version} is sealed at {length} bytes, which must cover {needed} of {votes:?}"
             ));
         }
-        if length > 0 && holders < safe {
+        if length > 0 && holders < required_holders {
             return Err(format!(
-                "{chunk} {version} is sealed at {length} bytes: of the voters {votes:?} {safe} must have them"
+                "{chunk} {version} is sealed at {length} bytes: of the voters {votes:?} {required_holders} must have them"
             ));
         }
         Ok(())
@@ -77,26 +79,26 @@ impl Known {
 
 /// The votes that one master has received.
 #[derive(Debug, Default)]
-struct Heard {
-    registered: Registered,
+struct MasterVotes {
+    registered: Registrations,
     /// The lengths of the votes that are still valid.
     votes: BTreeMap<Version, Votes>,
     /// The chunks that this master has decided to seal.
     decided: BTreeSet<Version>,
 }
 
-impl Heard {
-    fn on_vote(&mut self, known: &mut Known, server: ServerId, told: &FromServer) {
-        let FromServer::Vote { chunk, version, incarnation, vote, .. } = told else { return };
-        let what = (*chunk, *version);
-        let Some(grant) = known.grants.get(&what) else { return };
+impl MasterVotes {
+    fn on_vote(&mut self, history: &mut SealHistory, server: ServerId, report: &FromServer) {
+        let FromServer::Vote { chunk, version, incarnation, vote, .. } = report else { return };
+        let chunk_version = (*chunk, *version);
+        let Some(grant) = history.grants.get(&chunk_version) else { return };
         let member = grant.members.iter().find(|member| member.server == server);
         let is_granted =
             member.is_some_and(|member| member.incarnation().stands(grant.durability, *incarnation));
         if let (false, Vote::Prefix { length, .. }) = (is_granted, vote) {
-            known.stand_ins.entry(what).or_default().insert(server, *length);
+            history.replacements.entry(chunk_version).or_default().insert(server, *length);
         }
-        let votes = self.votes.entry(what).or_default();
+        let votes = self.votes.entry(chunk_version).or_default();
         let length = match vote {
             Vote::Prefix { length, .. } if *length <= grant.capacity => Some(*length),
             Vote::Absent => Some(0),
@@ -105,8 +107,8 @@ impl Heard {
         match length {
             // A shorter vote never retracts a longer one.
             Some(length) if is_granted => {
-                let known = votes.entry(server).or_default();
-                *known = length.max(*known);
+                let longest = votes.entry(server).or_default();
+                *longest = length.max(*longest);
             }
             _ => drop(votes.remove(&server)),
         }
@@ -114,24 +116,24 @@ impl Heard {
 
     /// Handles the start of a server's session: its votes from an incarnation that no longer exists become
     /// invalid.
-    fn on_session(&mut self, known: &Known, server: ServerId) {
-        let Heard { registered, votes, .. } = self;
+    fn on_session(&mut self, history: &SealHistory, server: ServerId) {
+        let MasterVotes { registered, votes, .. } = self;
         let session = &registered.sessions[&server];
-        for (what, votes) in votes {
-            if !known.grants.get(what).is_some_and(|grant| stands(grant, server, session)) {
+        for (chunk_version, votes) in votes {
+            if !history.grants.get(chunk_version).is_some_and(|grant| is_vote_valid(grant, server, session)) {
                 votes.remove(&server);
             }
         }
     }
 
     /// Checks the master's decision to seal, and returns the violation, if any.
-    fn on_decided(&mut self, known: &mut Known, (chunk, version): Version) -> Option<String> {
-        let what = (chunk, version);
-        let votes = self.votes.get(&what).cloned().unwrap_or_default();
-        let (count, needed) = (votes.len(), needed(known.grants.get(&what)?));
-        self.decided.insert(what);
-        known.decisions.entry(what).or_default().push(votes);
-        let needs_votes = !known.of_ended_packs.contains(&chunk) && !known.accepted.contains_key(&chunk);
+    fn on_decided(&mut self, history: &mut SealHistory, chunk_version: Version) -> Option<String> {
+        let (chunk, version) = chunk_version;
+        let votes = self.votes.get(&chunk_version).cloned().unwrap_or_default();
+        let (count, needed) = (votes.len(), votes_needed(history.grants.get(&chunk_version)?));
+        self.decided.insert(chunk_version);
+        history.decisions.entry(chunk_version).or_default().push(votes);
+        let needs_votes = !history.of_ended_packs.contains(&chunk) && !history.accepted.contains_key(&chunk);
         (needs_votes && count < needed).then(|| {
             format!("{chunk} {version} is being sealed on {count} valid votes, but {needed} are needed")
         })
@@ -139,90 +141,95 @@ impl Heard {
 }
 
 /// Returns the number of votes that a seal needs.
-fn needed(grant: &Grant) -> usize {
+fn votes_needed(grant: &Grant) -> usize {
     (grant.members.len() + 1).saturating_sub(usize::from(grant.quorum))
 }
 
-fn stands(grant: &Grant, server: ServerId, session: &Session) -> bool {
+fn is_vote_valid(grant: &Grant, server: ServerId, session: &Session) -> bool {
     let member = grant.members.iter().find(|member| member.server == server);
     member.is_some_and(|member| {
-        let now = session.incarnation(member.volume);
-        now.is_some_and(|now| member.incarnation().stands(grant.durability, now))
+        let incarnation = session.incarnation(member.volume);
+        incarnation.is_some_and(|incarnation| member.incarnation().stands(grant.durability, incarnation))
     })
 }
 
 /// Counts votes as they reach the master, and checks its decisions.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let memory: Arc<Mutex<(Known, PerNode<Heard>)>> = Arc::default();
-    let heard = memory.clone();
+    let state: Arc<Mutex<(SealHistory, PerNode<MasterVotes>)>> = Arc::default();
+    let state_handle = state.clone();
     cluster.world.observe_arrivals(move |to, process, peer, message| {
         if !is_master(to) {
             return;
         }
-        let (known, masters) = &mut *lock(&heard);
+        let (history, masters) = &mut *lock(&state_handle);
         if let Message::MasterRequest { body, .. } = message
             && let MasterRequest::RecoverLog { chunk: Some(chunk), accept: Some(length), .. } = *body
         {
-            known.accepted.entry(chunk).and_modify(|known| *known = length.min(*known)).or_insert(length);
+            history
+                .accepted
+                .entry(chunk)
+                .and_modify(|shortest| *shortest = length.min(*shortest))
+                .or_insert(length);
         }
         let master = masters.of(to);
-        if master.registered.begins(process) {
+        if master.registered.reset_if_new_process(process) {
             master.votes.clear();
             master.decided.clear();
         }
-        if let Some((server, told)) = master.registered.hear(peer, message) {
-            master.on_vote(known, server, told);
+        if let Some((server, report)) = master.registered.on_arrival(peer, message) {
+            master.on_vote(history, server, report);
         }
     });
-    let told = memory.clone();
-    let seen = cluster.clone();
-    let found = violations.clone();
+    let state_handle = state.clone();
+    let cluster_handle = cluster.clone();
+    let violations_handle = violations.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         if !is_master(from) {
             return;
         }
-        let (known, masters) = &mut *lock(&told);
-        if let Some(grant) = granted(message) {
-            remember(&mut known.grants, (grant.chunk, grant.version), grant);
+        let (history, masters) = &mut *lock(&state_handle);
+        if let Some(grant) = grant_in(message) {
+            remember_grant(&mut history.grants, (grant.chunk, grant.version), grant);
         }
         match message {
             // The grant may never have been sent to its client.
             Message::ToServer(ToServer::Fence { chunk, version, .. })
-                if !known.grants.contains_key(&(*chunk, *version)) =>
+                if !history.grants.contains_key(&(*chunk, *version)) =>
             {
-                let grant = seen.inspect_master(from, |master| master.catalog().grant(*chunk)).flatten();
-                known.grants.extend(grant.map(|grant| ((grant.chunk, grant.version), grant)));
+                let grant =
+                    cluster_handle.inspect_master(from, |master| master.catalog().grant(*chunk)).flatten();
+                history.grants.extend(grant.map(|grant| ((grant.chunk, grant.version), grant)));
             }
             Message::ToServer(ToServer::Seal { base, sealed }) => {
                 if masters.of(from).decided.contains(&(sealed.chunk, *base)) {
-                    found.add_err(NAME, known.check_seal((sealed.chunk, *base), sealed.length));
+                    violations_handle.add_err(NAME, history.check_seal((sealed.chunk, *base), sealed.length));
                 }
             }
             message => {
                 let master = masters.of(from);
-                if let Some(server) = master.registered.tell(to, message) {
-                    master.on_session(known, server);
+                if let Some(server) = master.registered.on_send(to, message) {
+                    master.on_session(history, server);
                 }
             }
         }
     });
     let violations = violations.clone();
-    let mut all: PerNode<BTreeSet<Version>> = PerNode::default();
+    let mut proposals_by_master: PerNode<BTreeSet<Version>> = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
-        let deciding = all.of(name);
-        if deciding.is_empty() && master.proposed_seals().next().is_none() {
+        let earlier_proposals = proposals_by_master.of(name);
+        if earlier_proposals.is_empty() && master.proposed_seals().next().is_none() {
             return;
         }
-        let now: BTreeSet<Version> = master.proposed_seals().collect();
-        let (known, masters) = &mut *lock(&memory);
-        for what in now.difference(deciding) {
-            if master.catalog().is_tail_of_ended_pack(what.0) {
-                known.of_ended_packs.insert(what.0);
+        let proposals: BTreeSet<Version> = master.proposed_seals().collect();
+        let (history, masters) = &mut *lock(&state);
+        for chunk_version in proposals.difference(earlier_proposals) {
+            if master.catalog().is_tail_of_ended_pack(chunk_version.0) {
+                history.of_ended_packs.insert(chunk_version.0);
             }
-            if let Some(text) = masters.of(name).on_decided(known, *what) {
+            if let Some(text) = masters.of(name).on_decided(history, *chunk_version) {
                 violations.add(NAME, text);
             }
         }
-        *deciding = now;
+        *earlier_proposals = proposals;
     });
 }

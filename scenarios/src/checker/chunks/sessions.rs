@@ -14,10 +14,10 @@ const NAME: &str = "sessions";
 /// Checks every registration that a master accepts.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
-    let mut given = BTreeSet::new();
+    let mut issued = BTreeSet::new();
     cluster.world.observe_sends(move |_, _, _, to, message| {
         if let Message::ToServer(ToServer::Registered { session, .. }) = message
-            && !given.insert(*session)
+            && !issued.insert(*session)
         {
             violations.add(NAME, format!("{session} is issued to {to:?}, but was issued before"));
         }

@@ -23,7 +23,7 @@ impl Tickets {
     /// The master sends a ticket to a client.
     pub(super) fn on_issued(&mut self, ticket: &Ticket) {
         self.encrypted
-            .extend(ticket.shards.iter().flat_map(|shard| &shard.sources).filter_map(|it| it.token));
+            .extend(ticket.shards.iter().flat_map(|shard| &shard.sources).filter_map(|source| source.token));
     }
 
     /// `decoder` receives a genuine ticket for `bytes`, which the master issued at `issued`.
@@ -49,7 +49,7 @@ impl Tickets {
     }
 
     /// If a ticket explains why a chunkserver has this token: the bytes that it may open, and when it was issued.
-    pub(super) fn explain(&self, permit: &Permit, token: &Token) -> Option<(Range<u64>, Time)> {
+    pub(super) fn permitted_range(&self, permit: &Permit, token: &Token) -> Option<(Range<u64>, Time)> {
         let ranges = self.permits.get(permit)?;
         match token.window() {
             Some(window) => {

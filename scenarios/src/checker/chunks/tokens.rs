@@ -34,7 +34,7 @@ const RENEWAL_HEARTBEATS: u64 = 4;
 
 /// The access that a token grants.
 #[derive(Clone, Debug, PartialEq)]
-enum Right {
+enum Access {
     /// Reading this byte range, at this version.
     Read(ChunkId, Option<ChunkVersion>, Range<u64>),
     Write(Box<Grant>),
@@ -42,41 +42,41 @@ enum Right {
     Decode(Box<Ticket>, Range<u64>),
 }
 
-impl Right {
-    fn whole(chunk: ChunkId) -> Right {
-        Right::Read(chunk, None, 0..u64::MAX)
+impl Access {
+    fn whole(chunk: ChunkId) -> Access {
+        Access::Read(chunk, None, 0..u64::MAX)
     }
 
-    fn covers(&self, wanted: &Right) -> bool {
-        match (self, wanted) {
-            (Right::Read(chunk, version, window), Right::Read(of, at, bytes)) => {
-                chunk == of
-                    && (version.is_none() || version == at)
+    fn covers(&self, required: &Access) -> bool {
+        match (self, required) {
+            (Access::Read(chunk, version, window), Access::Read(other_chunk, other_version, bytes)) => {
+                chunk == other_chunk
+                    && (version.is_none() || version == other_version)
                     && window.start <= bytes.start
                     && bytes.end <= window.end
             }
-            (Right::Decode(ticket, window), Right::Decode(shown, bytes)) => {
-                ticket == shown && window.start <= bytes.start && bytes.end <= window.end
+            (Access::Decode(ticket, window), Access::Decode(presented, bytes)) => {
+                ticket == presented && window.start <= bytes.start && bytes.end <= window.end
             }
-            _ => self == wanted,
+            _ => self == required,
         }
     }
 }
 
 #[derive(Default)]
-struct Memory {
+struct State {
     /// Each issued token's access, its server, and when it was last issued.
-    given: BTreeMap<Token, (Right, Address, Time)>,
+    issued: BTreeMap<Token, (Access, Address, Time)>,
     /// Reads and opens that must be rejected, by server, peer and request, with the reason.
     reads: BTreeMap<(String, Peer, u64), String>,
     opens: BTreeMap<(String, Peer, ChunkId), String>,
     /// Reads that were requested with a valid token.
-    rightful: BTreeSet<(String, Peer, u64)>,
+    valid_reads: BTreeSet<(String, Peer, u64)>,
     /// Requests for locations by users other than root, by master, connection and number.
-    of_users: BTreeSet<(String, Peer, RequestId)>,
+    user_locates: BTreeSet<(String, Peer, RequestId)>,
     tickets: Tickets,
     keys: Keys,
-    windows: bool,
+    uses_ranges: bool,
 }
 
 /// Which keys each chunkserver was sent, and when.
@@ -85,15 +85,15 @@ struct Keys {
     /// The address of the chunkserver that registered on each connection of a master's process.
     sessions: BTreeMap<(String, ProcessId, Peer), Address>,
     /// Sessions that have received keys.
-    begun: BTreeSet<(String, ProcessId, Peer)>,
+    keyed_sessions: BTreeSet<(String, ProcessId, Peer)>,
     /// When each key was sent; `None` if it was sent at registration.
     sent: BTreeMap<(Address, u64), Option<Time>>,
     /// The keys that each chunkserver process has.
-    had: BTreeSet<(String, ProcessId, u64)>,
+    received: BTreeSet<(String, ProcessId, u64)>,
     /// The current server id at each address. A server on a blank disk gets a new id.
     servers: BTreeMap<String, ServerId>,
     /// When each chunkserver last received a message from a master.
-    heard: BTreeMap<String, Time>,
+    last_message_at: BTreeMap<String, Time>,
     /// When each chunkserver's last silence ended that was long enough to expire the keys sent after it.
     stall_ended: BTreeMap<String, Time>,
 }
@@ -103,16 +103,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.members.is_none() {
         return;
     }
-    let memory = Arc::new(Mutex::new(Memory::default()));
+    let state = Arc::new(Mutex::new(State::default()));
     let period = Span::from_ms(cluster.shape.master.token_key_ms);
-    let seen = memory.clone();
-    let found = violations.clone();
-    let clocks = cluster.clone();
+    let state_handle = state.clone();
+    let violations_handle = violations.clone();
+    let cluster_handle = cluster.clone();
     cluster.world.observe_sends(move |now, from, process, to, message| {
-        let mut memory = lock(&seen);
+        let mut state = lock(&state_handle);
         match message {
             Message::ToServer(ToServer::Keys { keys, .. }) => {
-                memory.keys.on_sent(
+                state.keys.on_sent(
                     now,
                     (from.to_owned(), process, to.clone()),
                     keys.iter().map(|key| key.number),
@@ -120,25 +120,26 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             Message::Read(ReadMessage::Reply { read, result }) => {
                 let read = (from.to_owned(), to.clone(), *read);
-                let asked = memory.reads.remove(&read);
-                if let (true, Err(ChunkError::Busy(why))) = (memory.rightful.remove(&read), result)
-                    && why.contains("was asked for with")
+                let required_rejection = state.reads.remove(&read);
+                if let (true, Err(ChunkError::Busy(reason))) = (state.valid_reads.remove(&read), result)
+                    && reason.contains("was asked for with")
                 {
-                    found.add(NAME, format!("{from} rejects a valid token of {to}: {why}"));
+                    violations_handle.add(NAME, format!("{from} rejects a valid token of {to}: {reason}"));
                 }
-                if let Some(why) = asked
+                if let Some(reason) = required_rejection
                     && result.is_ok()
                 {
-                    found.add(NAME, format!("{from} serves a read to {to} {why}"));
+                    violations_handle.add(NAME, format!("{from} serves a read to {to} {reason}"));
                 }
             }
             Message::Read(ReadMessage::Request { chunk, version, token: Some(token), .. }) => {
                 if let Peer::Dial(source) = to {
-                    found.add_err(NAME, memory.on_shard_read(from, source, *chunk, *version, *token));
+                    violations_handle
+                        .add_err(NAME, state.on_shard_read(from, source, *chunk, *version, *token));
                 }
             }
             Message::Append(AppendMessage::Failed { chunk, .. }) => {
-                memory.opens.remove(&(from.to_owned(), to.clone(), *chunk));
+                state.opens.remove(&(from.to_owned(), to.clone(), *chunk));
             }
             message => {
                 // Once the first token with a byte range has been issued, files of different users may share
@@ -148,55 +149,57 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     ..
                 } = message
                 {
-                    let mut places = plan.extents.iter().flat_map(|extent| &extent.replicas);
-                    memory.windows |=
-                        places.any(|place| place.token.is_some_and(|token| token.window().is_some()));
+                    let mut locations = plan.extents.iter().flat_map(|extent| &extent.replicas);
+                    state.uses_ranges |= locations
+                        .any(|location| location.token.is_some_and(|token| token.window().is_some()));
                 }
                 if let Message::MasterReply { request, result } = message {
-                    let is_user = memory.of_users.remove(&(from.to_owned(), to.clone(), *request));
+                    let is_user = state.user_locates.remove(&(from.to_owned(), to.clone(), *request));
                     if let Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })) =
                         result
                     {
-                        found.add_err(NAME, memory.on_located(from, plan, is_user));
+                        violations_handle.add_err(NAME, state.on_located(from, plan, is_user));
                     }
                 }
-                for (token, right, address) in issued_tokens(message, memory.windows) {
+                for (token, access, address) in issued_tokens(message, state.uses_ranges) {
                     // After a clock jump, whole key periods have elapsed at once.
-                    if !clocks.clock_jumped(from, keys_began(now, period))
-                        && let Err(why) = memory.keys.check(now, period, &token, &address)
+                    if !cluster_handle.clock_jumped(from, keys_began(now, period))
+                        && let Err(reason) = state.keys.check(now, period, &token, &address)
                     {
-                        found.add(NAME, format!("{from} signs for {address} with a key that {why}"));
+                        violations_handle
+                            .add(NAME, format!("{from} signs for {address} with a key that {reason}"));
                     }
-                    if let Right::Read(chunk, Some(_), bytes) = &right
+                    if let Access::Read(chunk, Some(_), bytes) = &access
                         && token.window().is_none_or(|window| {
                             u64::from(window.start) < bytes.start || bytes.end < u64::from(window.end)
                         })
                     {
-                        found.add(NAME, format!("{from} issues a token for more of {chunk} than {bytes:?}"));
+                        violations_handle
+                            .add(NAME, format!("{from} issues a token for more of {chunk} than {bytes:?}"));
                     }
-                    memory.given.insert(token, (right, address, now));
+                    state.issued.insert(token, (access, address, now));
                 }
             }
         }
     });
-    let seen = memory.clone();
+    let state_handle = state.clone();
     let world = cluster.world.clone();
-    let shown = cluster.clone();
+    let cluster_handle = cluster.clone();
     let renewal = Span::from_ms(cluster.shape.master.heartbeat_ms * RENEWAL_HEARTBEATS);
     cluster.world.observe_arrivals(move |to, process, peer, message| {
-        let mut memory = lock(&seen);
+        let mut state = lock(&state_handle);
         if matches!(message, Message::ToServer(_)) {
-            memory.keys.on_heard(world.now(), period, to);
+            state.keys.on_message(world.now(), period, to);
         }
         if let Message::FromServer(FromServer::Register { address, server, .. }) = message {
-            memory.keys.servers.insert(address.0.to_string(), *server);
-            memory.keys.sessions.insert((to.to_owned(), process, peer.clone()), address.clone());
+            state.keys.servers.insert(address.0.to_string(), *server);
+            state.keys.sessions.insert((to.to_owned(), process, peer.clone()), address.clone());
         }
         if let Message::ToServer(ToServer::Keys { keys, .. }) = message {
-            memory.keys.had.extend(keys.iter().map(|key| (to.to_owned(), process, key.number)));
+            state.keys.received.extend(keys.iter().map(|key| (to.to_owned(), process, key.number)));
         }
         if let Message::MasterRequest { request, identity, body, .. } = message {
-            let asked = (to.to_owned(), peer.clone(), *request);
+            let request_key = (to.to_owned(), peer.clone(), *request);
             let is_locate = matches!(
                 body,
                 MasterRequest::Locate { .. }
@@ -204,34 +207,34 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     | MasterRequest::LocateSmallFiles { .. }
             );
             // A restarted master numbers its connections from the beginning.
-            memory.of_users.remove(&asked);
+            state.user_locates.remove(&request_key);
             if is_locate && identity.user != "root" {
-                memory.of_users.insert(asked);
+                state.user_locates.insert(request_key);
             }
         }
-        let Some(wanted) = wanted(message) else { return };
-        let judged = memory.judge(world.now(), period, to, message.token(), &wanted);
+        let Some(required) = required_access(message) else { return };
+        let validity = state.validate(world.now(), period, to, message.token(), &required);
         if let (Ok(age), Message::Read(ReadMessage::Request { read, token: Some(token), .. })) =
-            (&judged, message)
+            (&validity, message)
             && age.0 < period.0 / 2
-            && token.key().is_some_and(|key| memory.keys.had.contains(&(to.to_owned(), process, key)))
-            && memory.keys.servers.get(to) == Some(&token.server())
-            && memory.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
-            && !shown.clock_jumped(to, keys_began(world.now(), period))
+            && token.key().is_some_and(|key| state.keys.received.contains(&(to.to_owned(), process, key)))
+            && state.keys.servers.get(to) == Some(&token.server())
+            && state.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
+            && !cluster_handle.clock_jumped(to, keys_began(world.now(), period))
             // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
-            && shown.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
+            && cluster_handle.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
             && !token.is_private()
         {
-            memory.rightful.insert((to.to_owned(), peer.clone(), *read));
+            state.valid_reads.insert((to.to_owned(), peer.clone(), *read));
         }
-        if judged.is_ok()
-            && let Some((Right::Decode(ticket, bytes), _, issued)) =
-                message.token().and_then(|token| memory.given.get(&token).cloned())
+        if validity.is_ok()
+            && let Some((Access::Decode(ticket, bytes), _, issued)) =
+                message.token().and_then(|token| state.issued.get(&token).cloned())
         {
-            memory.tickets.on_ticket_presented(to, &ticket, &bytes, issued);
+            state.tickets.on_ticket_presented(to, &ticket, &bytes, issued);
         }
-        let Err(why) = judged else { return };
-        match (message, wanted) {
+        let Err(reason) = validity else { return };
+        match (message, required) {
             (
                 Message::Read(
                     ReadMessage::Request { read, .. }
@@ -240,24 +243,24 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 ),
                 _,
             ) => {
-                memory.reads.insert((to.to_owned(), peer.clone(), *read), why);
+                state.reads.insert((to.to_owned(), peer.clone(), *read), reason);
             }
-            (_, Right::Write(grant)) => {
-                memory.opens.insert((to.to_owned(), peer.clone(), grant.chunk), why);
+            (_, Access::Write(grant)) => {
+                state.opens.insert((to.to_owned(), peer.clone(), grant.chunk), reason);
             }
             _ => {}
         }
     });
-    let found = violations.clone();
+    let violations_handle = violations.clone();
     cluster.world.observe_chunkserver(move |_, name, _| {
         // A rejected open was answered while it was handled, so any that remains was accepted.
-        let mut memory = lock(&memory);
-        if memory.opens.is_empty() {
+        let mut state = lock(&state);
+        if state.opens.is_empty() {
             return;
         }
-        let served: Vec<_> = memory.opens.extract_if(.., |(node, ..), _| node == name).collect();
-        for ((_, peer, chunk), why) in served {
-            found.add(NAME, format!("{name} opens {chunk} for {peer} {why}"));
+        let served: Vec<_> = state.opens.extract_if(.., |(node, ..), _| node == name).collect();
+        for ((_, peer, chunk), reason) in served {
+            violations_handle.add(NAME, format!("{name} opens {chunk} for {peer} {reason}"));
         }
     });
 }
@@ -268,39 +271,39 @@ fn keys_began(now: Time, period: Span) -> Time {
 }
 
 /// Returns the access that a message to a chunkserver requires.
-fn wanted(message: &Message) -> Option<Right> {
+fn required_access(message: &Message) -> Option<Access> {
     match message {
         Message::Read(
             ReadMessage::Request { chunk, version, offset, length, .. }
             | ReadMessage::Next { chunk, version, offset, length, .. },
-        ) => Some(Right::Read(*chunk, Some(*version), *offset..offset.saturating_add(u64::from(*length)))),
+        ) => Some(Access::Read(*chunk, Some(*version), *offset..offset.saturating_add(u64::from(*length)))),
         Message::Read(ReadMessage::Decode { offset, length, ticket, .. }) => {
-            Some(Right::Decode(ticket.clone(), *offset..offset.saturating_add(u64::from(*length))))
+            Some(Access::Decode(ticket.clone(), *offset..offset.saturating_add(u64::from(*length))))
         }
         Message::Append(
             AppendMessage::Open { grant, .. }
             | AppendMessage::OpenTail { grant, .. }
             | AppendMessage::Join { grant, .. },
-        ) => Some(write(grant)),
+        ) => Some(write_access(grant)),
         _ => None,
     }
 }
 
-fn write(grant: &Grant) -> Right {
-    Right::Write(Box::new(Grant { tokens: Tokens::default(), ..grant.clone() }))
+fn write_access(grant: &Grant) -> Access {
+    Access::Write(Box::new(Grant { tokens: Tokens::default(), ..grant.clone() }))
 }
 
 /// Returns the tokens that a master issues in a message, each with its access and its server.
-fn issued_tokens(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
-    let each = |tokens: &Tokens, right: Right, addresses: &[Address]| {
-        let places = addresses.iter().enumerate();
-        places.filter_map(|(i, to)| Some((tokens.at(i)?, right.clone(), to.clone()))).collect()
+fn issued_tokens(message: &Message, uses_ranges: bool) -> Vec<(Token, Access, Address)> {
+    let pair_with_servers = |tokens: &Tokens, access: Access, addresses: &[Address]| {
+        let locations = addresses.iter().enumerate();
+        locations.filter_map(|(i, to)| Some((tokens.at(i)?, access.clone(), to.clone()))).collect()
     };
     match message {
         Message::MasterReply {
             result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
             ..
-        } => each(&grant.tokens, write(grant), &grant.addresses),
+        } => pair_with_servers(&grant.tokens, write_access(grant), &grant.addresses),
         Message::MasterReply {
             result: Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })),
             ..
@@ -311,49 +314,52 @@ fn issued_tokens(message: &Message, windows: bool) -> Vec<(Token, Right, Address
                 let bytes = extent.chunk_offset..extent.chunk_offset + extent.length;
                 let is_tail = plan.tail.as_ref().is_some_and(|tail| tail.chunk.chunk == chunk);
                 if let Some(decode) = &extent.decode {
-                    let right = Right::Decode(Box::new(decode.ticket.clone()), bytes.clone());
-                    let places = decode.decoders.iter().map(|decoder| &decoder.place);
-                    issued_tokens
-                        .extend(places.filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))));
+                    let access = Access::Decode(Box::new(decode.ticket.clone()), bytes.clone());
+                    let locations = decode.decoders.iter().map(|decoder| &decoder.place);
+                    issued_tokens.extend(
+                        locations.filter_map(|at| Some((at.token?, access.clone(), at.address.clone()))),
+                    );
                 }
                 // Use the file's range of the chunk, whatever range the token itself claims.
-                let right = match windows && !is_tail {
-                    true => Right::Read(chunk, Some(extent.chunk.version), bytes),
-                    false => Right::whole(chunk),
+                let access = match uses_ranges && !is_tail {
+                    true => Access::Read(chunk, Some(extent.chunk.version), bytes),
+                    false => Access::whole(chunk),
                 };
                 issued_tokens.extend(
                     extent
                         .replicas
                         .iter()
-                        .filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))),
+                        .filter_map(|at| Some((at.token?, access.clone(), at.address.clone()))),
                 );
-                for member in extent.group.iter().flat_map(|group| &group.members) {
-                    let right = Right::whole(member.chunk.chunk);
+                for shard in extent.group.iter().flat_map(|group| &group.members) {
+                    let access = Access::whole(shard.chunk.chunk);
                     issued_tokens.extend(
-                        member
+                        shard
                             .replicas
                             .iter()
-                            .filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))),
+                            .filter_map(|at| Some((at.token?, access.clone(), at.address.clone()))),
                     );
                 }
             }
             issued_tokens
         }
         Message::ToServer(ToServer::Copy { sealed, sources, tokens, .. }) => {
-            each(tokens, Right::whole(sealed.chunk), sources)
+            pair_with_servers(tokens, Access::whole(sealed.chunk), sources)
         }
         Message::ToServer(ToServer::Derive { terms, .. } | ToServer::Try { terms, .. }) => terms
             .iter()
-            .flat_map(|term| -> Vec<_> { each(&term.tokens, Right::whole(term.chunk.chunk), &term.sources) })
+            .flat_map(|term| -> Vec<_> {
+                pair_with_servers(&term.tokens, Access::whole(term.chunk.chunk), &term.sources)
+            })
             .collect(),
         Message::ToServer(ToServer::Complete { chunk, sources, tokens, .. }) => {
-            each(tokens, Right::whole(*chunk), sources)
+            pair_with_servers(tokens, Access::whole(*chunk), sources)
         }
         _ => Vec::new(),
     }
 }
 
-impl Memory {
+impl State {
     /// A master sends the locations of a file; `is_user`: to a user other than root.
     fn on_located(&mut self, master: &str, plan: &FilePlan, is_user: bool) -> Result<(), String> {
         for extent in &plan.extents {
@@ -377,31 +383,32 @@ impl Memory {
         if self.tickets.is_visible_to_clients(&token) {
             return Err(format!("{node} reads {chunk} with a token that a client has seen in a ticket"));
         }
-        if let Some((bytes, issued)) = self.tickets.explain(&(node.to_owned(), chunk, source.clone()), &token)
-            && (token.window().is_some() || !self.windows)
+        if let Some((bytes, issued)) =
+            self.tickets.permitted_range(&(node.to_owned(), chunk, source.clone()), &token)
+            && (token.window().is_some() || !self.uses_ranges)
         {
-            let right = Right::Read(chunk, Some(version), bytes);
-            let (.., at) = self.given.entry(token).or_insert((right, source.clone(), issued));
+            let access = Access::Read(chunk, Some(version), bytes);
+            let (.., at) = self.issued.entry(token).or_insert((access, source.clone(), issued));
             *at = issued.max(*at);
         }
         Ok(())
     }
 
     /// Returns the token's age if the chunkserver may serve the request, and otherwise the reason why not.
-    fn judge(
+    fn validate(
         &self,
         now: Time,
         period: Span,
         server: &str,
         token: Option<Token>,
-        wanted: &Right,
+        required: &Access,
     ) -> Result<Span, String> {
         let token = token.ok_or("without a token")?;
-        let (right, address, at) = self.given.get(&token).ok_or("with a token that no master issued")?;
+        let (access, address, at) = self.issued.get(&token).ok_or("with a token that no master issued")?;
         if *address.0 != *server {
             return Err(format!("with a token for {address}"));
         }
-        if !right.covers(wanted) {
+        if !access.covers(required) {
             return Err("with a token for something else".into());
         }
         let age = now.since(*at);
@@ -415,7 +422,7 @@ impl Memory {
 impl Keys {
     fn on_sent(&mut self, now: Time, session: (String, ProcessId, Peer), numbers: impl Iterator<Item = u64>) {
         let Some(address) = self.sessions.get(&session).cloned() else { return };
-        let at = (!self.begun.insert(session)).then_some(now);
+        let at = (!self.keyed_sessions.insert(session)).then_some(now);
         for number in numbers {
             let sent = self.sent.entry((address.clone(), number)).or_insert(at);
             // A server that registers again receives all keys at once.
@@ -425,8 +432,8 @@ impl Keys {
         }
     }
 
-    fn on_heard(&mut self, now: Time, period: Span, server: &str) {
-        let before = self.heard.insert(server.to_owned(), now);
+    fn on_message(&mut self, now: Time, period: Span, server: &str) {
+        let before = self.last_message_at.insert(server.to_owned(), now);
         if before.is_some_and(|before| now.since(before).0 > period.0 / 2 * 3) {
             self.stall_ended.insert(server.to_owned(), now);
         }

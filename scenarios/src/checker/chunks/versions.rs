@@ -13,12 +13,12 @@ use crate::violation::Violations;
 const NAME: &str = "versions";
 
 #[derive(Default)]
-struct Memory {
+struct State {
     granted: BTreeMap<ChunkId, ChunkVersion>,
     sealed: BTreeMap<ChunkId, SealedChunk>,
 }
 
-impl Memory {
+impl State {
     fn on_sealed(&mut self, sealed: &SealedChunk, violations: &Violations) {
         let first = self.sealed.entry(sealed.chunk).or_insert(*sealed);
         if first != sealed {
@@ -37,29 +37,30 @@ impl Memory {
 
 /// Tracks every grant and seal, and the applied log index.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let mut memory = Memory::default();
-    let found = violations.clone();
+    let mut state = State::default();
+    let violations_handle = violations.clone();
     cluster.world.observe_messages(move |_, _, _, message| match message {
         Message::MasterReply {
             result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
             ..
         } => {
-            let last = memory.granted.entry(grant.chunk).or_insert(grant.version);
+            let last = state.granted.entry(grant.chunk).or_insert(grant.version);
             // Responses can be reordered, so compare versions with the seal and not with each other.
             *last = grant.version.max(*last);
-            if let Some(sealed) = memory.sealed.get(&grant.chunk)
+            if let Some(sealed) = state.sealed.get(&grant.chunk)
                 && grant.version > sealed.version
             {
-                found.add(NAME, format!("{} was granted at {} after {sealed:?}", grant.chunk, grant.version));
+                violations_handle
+                    .add(NAME, format!("{} was granted at {} after {sealed:?}", grant.chunk, grant.version));
             }
         }
         Message::MasterReply { result: Ok(MasterReply::Sealed(sealed)), .. }
         | Message::ToServer(ToServer::Seal { sealed, .. } | ToServer::Copy { sealed, .. }) => {
-            memory.on_sealed(sealed, &found);
+            state.on_sealed(sealed, &violations_handle);
         }
         _ => {}
     });
-    let found = violations.clone();
+    let violations_handle = violations.clone();
     let (mut applied, mut term) = (0, Term::default());
     let mut was_ready = false;
     cluster.world.observe_master(move |_, master: &Master| {
@@ -73,7 +74,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             let now = master.applied_index();
             if now < applied {
-                found.add(
+                violations_handle.add(
                     NAME,
                     format!("the log went back from {applied} to {now}; ready before: {was_ready}"),
                 );

@@ -14,7 +14,7 @@ use cairn_core::message::{
 use cairn_core::time::{Span, Time};
 use runtime_sim::{Damage, DamageKind};
 
-use super::grants::{granted, remember};
+use super::grants::{grant_in, remember_grant};
 use crate::cluster::{Cluster, chunk_path, is_journal, lock, may_affect};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;
@@ -32,7 +32,7 @@ struct CastVote {
     length: u64,
 }
 
-struct Member {
+struct ReplicaHistory {
     /// The earliest journal damage that can affect this replica.
     exposed_since: Time,
     ready: u64,
@@ -40,13 +40,13 @@ struct Member {
 }
 
 #[derive(Default)]
-struct Memory {
+struct State {
     grants: BTreeMap<ChunkId, Grant>,
-    members: BTreeMap<(ChunkId, String), Member>,
+    replicas: BTreeMap<(ChunkId, String), ReplicaHistory>,
     /// Chunks whose replicas may have been truncated or dropped by now.
-    settled: BTreeSet<ChunkId>,
+    finalized: BTreeSet<ChunkId>,
     /// The votes sent in response to the current input, with the incarnation that each names.
-    given: BTreeMap<String, Vec<(ChunkId, Incarnation)>>,
+    just_sent: BTreeMap<String, Vec<(ChunkId, Incarnation)>>,
     starts: BTreeMap<String, Starts>,
 }
 
@@ -58,12 +58,12 @@ struct Starts {
     current: Time,
 }
 
-impl Memory {
+impl State {
     /// Returns what is known about a replica. The journal is rewritten at each start, so damage from before
     /// the last two processes cannot affect a new one.
-    fn member(&mut self, chunk: ChunkId, server: &str) -> &mut Member {
+    fn history(&mut self, chunk: ChunkId, server: &str) -> &mut ReplicaHistory {
         let exposed_since = self.starts.get(server).map_or(Time::ZERO, |start| start.previous);
-        self.members.entry((chunk, server.to_owned())).or_insert(Member {
+        self.replicas.entry((chunk, server.to_owned())).or_insert(ReplicaHistory {
             exposed_since,
             ready: 0,
             vote: None,
@@ -71,14 +71,16 @@ impl Memory {
     }
 }
 
-impl Member {
+impl ReplicaHistory {
     /// Returns whether the server's journal may have lost data of this replica undetectably. Corruption in a
     /// journal's last batch is indistinguishable from a torn write, which is a documented limit. The loss may
     /// show only in a vote that is several restarts later.
     fn lost_journal(&self, cluster: &Cluster, server: &str) -> bool {
         let since = self.exposed_since;
-        let misled = |d: &Damage| d.at >= since && d.kind != DamageKind::BitFlip && is_journal(&d.path);
-        cluster.is_journal_torn(server, since) || cluster.was_damaged(server, misled)
+        let hides_loss = |damage: &Damage| {
+            damage.at >= since && damage.kind != DamageKind::BitFlip && is_journal(&damage.path)
+        };
+        cluster.is_journal_torn(server, since) || cluster.was_damaged(server, hides_loss)
     }
 }
 
@@ -86,36 +88,39 @@ impl Member {
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = cluster.world.clone();
     let (cluster, violations) = (cluster.clone(), violations.clone());
-    let memory = Arc::new(Mutex::new(Memory::default()));
-    let seen = cluster.clone();
-    let remembered = memory.clone();
-    let told = violations.clone();
+    let state = Arc::new(Mutex::new(State::default()));
+    let cluster_handle = cluster.clone();
+    let state_handle = state.clone();
+    let violations_handle = violations.clone();
     world.observe_sends(move |_, from, _, _, message| {
         let Message::FromServer(FromServer::Vote { chunk, incarnation, vote, .. }) = message else { return };
-        let memory = &mut *lock(&remembered);
+        let state = &mut *lock(&state_handle);
         if *vote != Vote::OtherIncarnation {
-            memory.given.entry(from.to_owned()).or_default().push((*chunk, *incarnation));
+            state.just_sent.entry(from.to_owned()).or_default().push((*chunk, *incarnation));
         }
         let Vote::Prefix { length, .. } = vote else { return };
         // Check at send time, because the disk may change while the vote is in flight.
-        let Some(grant) = memory.grants.get(chunk) else { return };
+        let Some(grant) = state.grants.get(chunk) else { return };
         if grant.durability == Durability::Sync
-            && !memory.settled.contains(chunk)
-            && !on_disk(&seen, from, grant, *length)
+            && !state.finalized.contains(chunk)
+            && !on_disk(&cluster_handle, from, grant, *length)
         {
-            told.add(NAME, format!("{from} votes {length} bytes of {chunk}, which are not on its disk"));
+            violations_handle
+                .add(NAME, format!("{from} votes {length} bytes of {chunk}, which are not on its disk"));
         }
     });
-    let seen = cluster.clone();
-    let remembered = memory.clone();
-    let told = violations.clone();
+    let cluster_handle = cluster.clone();
+    let state_handle = state.clone();
+    let violations_handle = violations.clone();
     world.observe_chunkserver(move |_, name, server| {
-        let memory = &mut *lock(&remembered);
-        let Some(given) = memory.given.remove(name) else { return };
-        for (chunk, incarnation) in given {
-            let durability = memory.grants.get(&chunk).map_or(Durability::Sync, |grant| grant.durability);
-            if !(0..seen.volumes(name)).any(|v| incarnation.stands(durability, server.incarnation(v))) {
-                told.add(
+        let state = &mut *lock(&state_handle);
+        let Some(just_sent) = state.just_sent.remove(name) else { return };
+        for (chunk, incarnation) in just_sent {
+            let durability = state.grants.get(&chunk).map_or(Durability::Sync, |grant| grant.durability);
+            if !(0..cluster_handle.volumes(name))
+                .any(|volume| incarnation.stands(durability, server.incarnation(volume)))
+            {
+                violations_handle.add(
                     NAME,
                     format!("{name} votes on {chunk} as {incarnation:?}, which is not its incarnation"),
                 );
@@ -123,10 +128,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
     });
     world.observe_messages(move |now, from, _, message| {
-        let memory = &mut *lock(&memory);
-        if let Some(old) = granted(message).and_then(|grant| remember(&mut memory.grants, grant.chunk, grant))
+        let state = &mut *lock(&state);
+        if let Some(old) =
+            grant_in(message).and_then(|grant| remember_grant(&mut state.grants, grant.chunk, grant))
         {
-            memory.members.retain(|(chunk, _), _| *chunk != old);
+            state.replicas.retain(|(chunk, _), _| *chunk != old);
         }
         match message {
             Message::ToServer(
@@ -134,15 +140,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 | ToServer::Copy { sealed: SealedChunk { chunk, .. }, .. }
                 | ToServer::Drop { chunk, .. },
             ) => {
-                memory.settled.insert(*chunk);
+                state.finalized.insert(*chunk);
             }
             Message::Append(AppendMessage::Ready { chunk, version, ends }) => {
                 let Some(own) = ends.first() else { return };
-                let member = memory.member(*chunk, from);
-                member.ready = member.ready.max(*own);
-                let short = member.vote.filter(|v| v.length < *own && v.version == *version);
-                if let Some(vote) = short
-                    && !member.lost_journal(&cluster, from)
+                let history = state.history(*chunk, from);
+                history.ready = history.ready.max(*own);
+                let shorter_vote =
+                    history.vote.filter(|other| other.length < *own && other.version == *version);
+                if let Some(vote) = shorter_vote
+                    && !history.lost_journal(&cluster, from)
                 {
                     violations.add(
                         NAME,
@@ -159,7 +166,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     Vote::Absent => 0,
                     _ => return,
                 };
-                let grant = memory.grants.get(chunk);
+                let grant = state.grants.get(chunk);
                 let is_granted = |grant: &Grant| {
                     grant.members.iter().any(|m| m.incarnation().stands(grant.durability, *incarnation))
                 };
@@ -169,17 +176,18 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     return;
                 }
                 let durability = grant.map_or(Durability::Async, |grant| grant.durability);
-                let member = memory.member(*chunk, from);
-                let ready = member.ready;
+                let history = state.history(*chunk, from);
+                let ready = history.ready;
                 let (version, incarnation) = (*version, *incarnation);
-                let weightier =
-                    |v: CastVote| v.length > length && v.incarnation.stands(v.durability, incarnation);
-                if !member.vote.is_some_and(weightier) {
-                    member.vote = Some(CastVote { version, incarnation, durability, length });
+                let is_longer = |other: CastVote| {
+                    other.length > length && other.incarnation.stands(other.durability, incarnation)
+                };
+                if !history.vote.is_some_and(is_longer) {
+                    history.vote = Some(CastVote { version, incarnation, durability, length });
                 }
-                if length < ready && member.lost_journal(&cluster, from) {
+                if length < ready && history.lost_journal(&cluster, from) {
                     // Undetectable corruption destroyed the rest, so the vote is the new baseline.
-                    member.ready = length;
+                    history.ready = length;
                 } else if length < ready {
                     violations.add(
                         NAME,
@@ -190,11 +198,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 }
             }
             Message::FromServer(FromServer::Register { process, .. }) => {
-                let start = memory.starts.entry(from.to_owned()).or_default();
+                let start = state.starts.entry(from.to_owned()).or_default();
                 if start.processes.insert(*process) {
                     start.previous = std::mem::replace(&mut start.current, now);
                 }
-                for (chunk, vote) in retracted_votes(&cluster, from, *process, memory) {
+                for (chunk, vote) in retracted_votes(&cluster, from, *process, state) {
                     violations.add(
                         NAME,
                         format!(
@@ -214,55 +222,57 @@ fn retracted_votes(
     cluster: &Cluster,
     server: &str,
     process: ProcessId,
-    memory: &Memory,
+    state: &State,
 ) -> Vec<(ChunkId, CastVote)> {
-    let found = cluster.world.inspect(server, |machine: &Chunkserver| {
+    let inspected = cluster.world.inspect(server, |machine: &Chunkserver| {
         let replicas: BTreeMap<ChunkId, _> = machine.replicas().map(|r| (r.chunk, r)).collect();
-        let now: Vec<Incarnation> =
+        let incarnations: Vec<Incarnation> =
             (0..cluster.volumes(server)).map(|volume| machine.incarnation(volume)).collect();
-        (replicas, now)
+        (replicas, incarnations)
     });
-    let Some((replicas, now)) = found else { return Vec::new() };
+    let Some((replicas, incarnations)) = inspected else { return Vec::new() };
     // A dead process's registration may arrive before the next process has read its disks.
-    if now.iter().any(|now| now.process != process) {
+    if incarnations.iter().any(|incarnation| incarnation.process != process) {
         return Vec::new();
     }
-    let is_harmed = |chunk: ChunkId| {
+    let may_be_damaged = |chunk: ChunkId| {
         cluster.had_io_error(server, |error| may_affect(error.path(), chunk))
             || cluster.was_damaged(server, |damage| may_affect(&damage.path, chunk))
     };
-    let own = memory.members.iter().filter(|((_, of), _)| of == server);
-    let fallen = own.filter_map(|((chunk, _), member)| {
-        let vote = member.vote?;
-        let is_less = match replicas.get(chunk) {
+    let own = state.replicas.iter().filter(|((_, holder), _)| holder == server);
+    let retracted = own.filter_map(|((chunk, _), history)| {
+        let vote = history.vote?;
+        let is_shorter = match replicas.get(chunk) {
             Some(replica) => {
-                let stands = vote.incarnation.stands(vote.durability, now[usize::from(replica.volume_index)]);
+                let is_valid =
+                    vote.incarnation.stands(vote.durability, incarnations[usize::from(replica.volume_index)]);
                 let fenced = replica.state == ReplicaState::Fenced && replica.version == vote.version;
-                stands && fenced && replica.ready < vote.length
+                is_valid && fenced && replica.ready < vote.length
             }
             None => {
-                let stands = now.iter().any(|now| vote.incarnation.stands(vote.durability, *now));
-                stands && vote.length > 0 && !memory.settled.contains(chunk) && !is_harmed(*chunk)
+                let is_valid =
+                    incarnations.iter().any(|current| vote.incarnation.stands(vote.durability, *current));
+                is_valid && vote.length > 0 && !state.finalized.contains(chunk) && !may_be_damaged(*chunk)
             }
         };
         // A sealed chunk is not voted on again, and bytes beyond the seal may be truncated.
-        let is_retracted = is_less && !memory.settled.contains(chunk);
-        (is_retracted && !member.lost_journal(cluster, server)).then_some((*chunk, vote))
+        let is_retracted = is_shorter && !state.finalized.contains(chunk);
+        (is_retracted && !history.lost_journal(cluster, server)).then_some((*chunk, vote))
     });
-    fallen.collect()
+    retracted.collect()
 }
 
 fn on_disk(cluster: &Cluster, server: &str, grant: &Grant, end: u64) -> bool {
     let path = chunk_path(grant.cluster, grant.chunk);
-    let there =
+    let is_durable_on =
         |volume| cluster.world.durable_length(server, volume, &path).is_some_and(|length| length >= end);
     let now = cluster.world.now();
     end == 0
-        || (0..cluster.volumes(server)).any(there)
+        || (0..cluster.volumes(server)).any(is_durable_on)
         || durable_bytes(cluster, server, grant.chunk, &path, 0..end).is_some()
-        || cluster.was_damaged(server, |d| {
-            let wiped = d.kind == DamageKind::Wipe && now.since(d.at) < RECENT_WIPE_WINDOW;
+        || cluster.was_damaged(server, |damage| {
+            let wiped = damage.kind == DamageKind::Wipe && now.since(damage.at) < RECENT_WIPE_WINDOW;
             // The checker cannot parse a journal past a corruption.
-            wiped || d.path == path || is_journal(&d.path)
+            wiped || damage.path == path || is_journal(&damage.path)
         })
 }

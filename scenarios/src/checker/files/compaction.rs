@@ -30,7 +30,9 @@ const DEAD_PERCENT: u8 = 20;
 /// writing.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let until = cluster.world.now() + WITHIN;
-    while let Some((chunk, path)) = cluster.catalog(|catalog| Needed::of(catalog).left()).flatten() {
+    while let Some((chunk, path)) =
+        cluster.catalog(|catalog| SpaceModel::of(catalog).chunk_to_compact()).flatten()
+    {
         if cluster.world.now() > until {
             let users = master(&cluster.clients[0], MasterRequest::FindUsers { chunk }).await;
             let entry = cluster.catalog(|catalog| catalog.chunk(chunk)).flatten();
@@ -47,10 +49,10 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         cluster.world.sleep(STEP).await;
     }
     let until = cluster.world.now() + WITHIN;
-    while let Some(needed) = cluster.catalog(Needed::of) {
-        let result = ask(cluster, &needed).await;
+    while let Some(model) = cluster.catalog(SpaceModel::of) {
+        let result = check_reported_space(cluster, &model).await;
         // A query can take seconds, during which the chunks that compaction has just written are sealed.
-        let is_outdated = || cluster.catalog(Needed::of).is_some_and(|now| now != needed);
+        let is_outdated = || cluster.catalog(SpaceModel::of).is_some_and(|now| now != model);
         if result.is_ok() || !is_outdated() || cluster.world.now() > until {
             return violations.add_err(NAME, result);
         }
@@ -59,29 +61,32 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
 
 /// Checks the reported live bytes of the first and the last chunk, and the reclaimable space of the oldest
 /// snapshot.
-async fn ask(cluster: &Cluster, needed: &Needed) -> Result<(), String> {
+async fn check_reported_space(cluster: &Cluster, model: &SpaceModel) -> Result<(), String> {
     let client = &cluster.clients[0];
-    let chunks = [needed.chunks.first_key_value(), needed.chunks.last_key_value()];
-    for (chunk, need) in chunks.into_iter().flatten().filter(|(_, need)| !need.is_hidden) {
+    let chunks = [model.chunks.first_key_value(), model.chunks.last_key_value()];
+    for (chunk, usage) in chunks.into_iter().flatten().filter(|(_, usage)| !usage.has_unnamed_users) {
         match master(client, MasterRequest::FindUsers { chunk: *chunk }).await {
-            Ok(MasterReply::Users(ChunkUsers { needed, .. })) if needed != need.bytes(None) => {
+            Ok(MasterReply::Users(ChunkUsers { needed, .. })) if needed != usage.bytes(None) => {
                 return Err(format!(
                     "the master reports {needed} live bytes in {chunk}, instead of {}",
-                    need.bytes(None)
+                    usage.bytes(None)
                 ));
             }
             _ => {}
         }
     }
-    let Some(SnapshotStatus { path, name, .. }) = needed.snapshots.first().cloned() else { return Ok(()) };
-    let frees: u64 = needed.chunks.values().map(|need| need.frees(0)).sum();
+    let Some(SnapshotStatus { path, name, .. }) = model.snapshots.first().cloned() else { return Ok(()) };
+    let reclaimable: u64 = model.chunks.values().map(|usage| usage.freed_by_deleting(0)).sum();
     let request = MasterRequest::WeighSnapshots { path: path.clone(), names: vec![name.clone()] };
     match master(client, request).await {
         // The trash may also need the deleted bytes.
         Ok(MasterReply::Weight { bytes })
-            if bytes > frees || bytes < frees && !needed.chunks.values().any(|need| need.is_hidden) =>
+            if bytes > reclaimable
+                || bytes < reclaimable && !model.chunks.values().any(|usage| usage.has_unnamed_users) =>
         {
-            Err(format!("snapshot {name} of {path} is reported to retain {bytes} bytes, instead of {frees}"))
+            Err(format!(
+                "snapshot {name} of {path} is reported to retain {bytes} bytes, instead of {reclaimable}"
+            ))
         }
         _ => Ok(()),
     }
@@ -89,12 +94,12 @@ async fn ask(cluster: &Cluster, needed: &Needed) -> Result<(), String> {
 
 /// The byte ranges of a chunk that live files and snapshots need.
 #[derive(PartialEq)]
-struct Need {
+struct ChunkUsage {
     path: String,
     length: u64,
     replicas: u64,
     /// Whether something without a path also has extents in it: a deleted file, or a pack.
-    is_hidden: bool,
+    has_unnamed_users: bool,
     /// Whether the chunk can be compacted.
     is_compactable: bool,
     is_encoded: bool,
@@ -104,14 +109,14 @@ struct Need {
     snapshots: BTreeMap<usize, Vec<Range<u64>>>,
 }
 
-impl Need {
+impl ChunkUsage {
     /// Returns the number of live bytes, ignoring the snapshot `without`.
     fn bytes(&self, without: Option<usize>) -> u64 {
         let others = self.snapshots.iter().filter(|(number, _)| Some(**number) != without);
-        let mut all: Vec<&Range<u64>> = others.flat_map(|(_, bytes)| bytes).chain(&self.files).collect();
-        all.sort_by_key(|range| range.start);
+        let mut ranges: Vec<&Range<u64>> = others.flat_map(|(_, bytes)| bytes).chain(&self.files).collect();
+        ranges.sort_by_key(|range| range.start);
         let (mut bytes, mut end) = (0, 0);
-        for range in all {
+        for range in ranges {
             bytes += range.end.saturating_sub(range.start.max(end));
             end = end.max(range.end);
         }
@@ -122,34 +127,36 @@ impl Need {
     fn is_separable(&self) -> bool {
         let files = || self.files.iter().zip(&self.classes);
         let overlaps = |one: &Range<u64>, other: &Range<u64>| one.start < other.end && other.start < one.end;
-        let is_tied = |(bytes, class)| files().any(|(others, its)| its != class && overlaps(bytes, others));
+        let is_tied = |(bytes, class)| {
+            files().any(|(others, other_class)| other_class != class && overlaps(bytes, others))
+        };
         self.classes.iter().any(|class| *class != self.classes[0])
             && self.snapshots.is_empty()
             && !files().any(is_tied)
     }
 
-    fn frees(&self, snapshot: usize) -> u64 {
+    fn freed_by_deleting(&self, snapshot: usize) -> u64 {
         (self.bytes(None) - self.bytes(Some(snapshot))) * self.replicas
     }
 }
 
 #[derive(PartialEq)]
-struct Needed {
-    chunks: BTreeMap<ChunkId, Need>,
+struct SpaceModel {
+    chunks: BTreeMap<ChunkId, ChunkUsage>,
     snapshots: Vec<SnapshotStatus>,
 }
 
-impl Needed {
-    fn of(catalog: &Catalog) -> Needed {
+impl SpaceModel {
+    fn of(catalog: &Catalog) -> SpaceModel {
         let snapshots = stored::snapshots(catalog);
-        let mut chunks: BTreeMap<ChunkId, Need> = BTreeMap::new();
+        let mut chunks: BTreeMap<ChunkId, ChunkUsage> = BTreeMap::new();
         let mut references: BTreeMap<ChunkId, u64> = BTreeMap::new();
-        let tops = snapshots.iter().map(stored::top);
+        let tops = snapshots.iter().map(stored::snapshot_path);
         for (number, top) in std::iter::once(String::new()).chain(tops).enumerate() {
-            let mut seen = BTreeSet::new();
+            let mut visited = BTreeSet::new();
             for (path, status, parts) in stored::files_below(catalog, top) {
                 // A file may have several hard links.
-                if !seen.insert(status.node) {
+                if !visited.insert(status.node) {
                     continue;
                 }
                 for part in parts {
@@ -157,11 +164,11 @@ impl Needed {
                     let Some(entry) = catalog.chunk(chunk).filter(|entry| entry.open().is_none()) else {
                         continue;
                     };
-                    let need = chunks.entry(chunk).or_insert_with(|| Need {
+                    let usage = chunks.entry(chunk).or_insert_with(|| ChunkUsage {
                         path: path.clone(),
                         length: part.chunk.length,
                         replicas: entry.goal.into(),
-                        is_hidden: false,
+                        has_unnamed_users: false,
                         is_compactable: entry.in_parts,
                         is_encoded: entry.is_encoded(),
                         files: Vec::new(),
@@ -171,33 +178,36 @@ impl Needed {
                     let bytes = part.chunk_offset..part.chunk_offset + part.length;
                     match number.checked_sub(1) {
                         None => {
-                            need.files.push(bytes);
-                            need.classes.push(catalog.class_of(status.node));
+                            usage.files.push(bytes);
+                            usage.classes.push(catalog.class_of(status.node));
                             *references.entry(chunk).or_default() +=
                                 if entry.in_parts { part.length } else { 1 };
                         }
-                        Some(snapshot) => need.snapshots.entry(snapshot).or_default().push(bytes),
+                        Some(snapshot) => usage.snapshots.entry(snapshot).or_default().push(bytes),
                     }
                 }
             }
         }
-        for (chunk, need) in &mut chunks {
+        for (chunk, usage) in &mut chunks {
             let refs = catalog.chunk(*chunk).map_or(0, |entry| entry.refs);
-            need.is_hidden = refs > references.get(chunk).copied().unwrap_or(0);
+            usage.has_unnamed_users = refs > references.get(chunk).copied().unwrap_or(0);
         }
-        Needed { chunks, snapshots }
+        SpaceModel { chunks, snapshots }
     }
 
     /// Returns a chunk that still needs compaction, with a path that references it. Files without a name hold
     /// their chunks until they expire.
-    fn left(&self) -> Option<(ChunkId, String)> {
-        let is_left = |need: &Need| {
-            let dead = need.length.saturating_sub(need.bytes(None));
+    fn chunk_to_compact(&self) -> Option<(ChunkId, String)> {
+        let needs_compaction = |usage: &ChunkUsage| {
+            let dead = usage.length.saturating_sub(usage.bytes(None));
             // Erasure-coded data may stay if too little of it moves to fill a stripe, unless even its replicas would take less space.
-            let may_stay = need.is_encoded && need.bytes(None) * need.replicas > need.length;
-            let is_sparse = !may_stay && dead * 100 >= need.length * u64::from(DEAD_PERCENT);
-            need.is_compactable && !need.is_hidden && (is_sparse || need.is_separable())
+            let may_stay = usage.is_encoded && usage.bytes(None) * usage.replicas > usage.length;
+            let is_sparse = !may_stay && dead * 100 >= usage.length * u64::from(DEAD_PERCENT);
+            usage.is_compactable && !usage.has_unnamed_users && (is_sparse || usage.is_separable())
         };
-        self.chunks.iter().find(|(_, need)| is_left(need)).map(|(chunk, need)| (*chunk, need.path.clone()))
+        self.chunks
+            .iter()
+            .find(|(_, usage)| needs_compaction(usage))
+            .map(|(chunk, usage)| (*chunk, usage.path.clone()))
     }
 }

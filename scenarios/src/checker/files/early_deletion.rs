@@ -27,14 +27,14 @@ impl PurgedPaths {
     }
 
     /// Whether the operation restores one of them.
-    pub fn prevents(&self, operation: &Operation) -> bool {
+    pub fn is_restored_by(&self, operation: &Operation) -> bool {
         matches!(operation, Operation::Restore { path } if lock(&self.0).contains(path))
     }
 }
 
 /// Checks each decision at the moment when the leader takes it.
 pub fn watch(cluster: &Cluster, violations: &Violations) -> PurgedPaths {
-    let watched = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     let purged = PurgedPaths::default();
     let (paths, mut checked) = (purged.clone(), PerNode::default());
@@ -46,16 +46,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) -> PurgedPaths {
         let (trash, _) = master.catalog().list_trash(&stored::root(), None, u32::MAX, u64::MAX);
         let deleted = trash.into_iter().filter(|entry| deletion.trash_entries.contains(&entry.id));
         lock(&paths.0).extend(deleted.map(|entry| entry.path));
-        violations.add_err(NAME, judge(&watched, master, deletion));
+        violations.add_err(NAME, check_deletion(&cluster_handle, master, deletion));
     });
     purged
 }
 
 /// The ranges of chunks that some set of files needs.
 #[derive(Clone, Default)]
-struct Needed(BTreeMap<ChunkId, BTreeSet<(u64, u64)>>);
+struct LiveRanges(BTreeMap<ChunkId, BTreeSet<(u64, u64)>>);
 
-impl Needed {
+impl LiveRanges {
     fn add(&mut self, extents: Vec<ExtentPlan>) {
         for ExtentPlan { chunk, chunk_offset, length, .. } in extents {
             self.0.entry(chunk.chunk).or_default().insert((chunk_offset, chunk_offset + length));
@@ -77,7 +77,7 @@ impl Needed {
 }
 
 /// Returns the bytes of a replica that compaction or a drop would certainly free.
-fn garbage_in(catalog: &Catalog, in_snapshots: &Needed, chunk: ChunkId, length: u64) -> u64 {
+fn garbage_in(catalog: &Catalog, in_snapshots: &LiveRanges, chunk: ChunkId, length: u64) -> u64 {
     let Some(entry) = catalog.chunk(chunk) else {
         return if catalog.has_allocated(chunk) { length } else { 0 };
     };
@@ -87,37 +87,42 @@ fn garbage_in(catalog: &Catalog, in_snapshots: &Needed, chunk: ChunkId, length: 
     if is_compactable { dead } else { 0 }
 }
 
-fn judge(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) -> Result<(), String> {
+fn check_deletion(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) -> Result<(), String> {
     let (catalog, shape) = (master.catalog(), &cluster.shape);
     if catalog.retained_bytes() > 0 {
         return Err("the leader deletes restorable data while it retains extents for backups".into());
     }
-    let (mut permanent, mut in_snapshots) = <(Needed, Needed)>::default();
+    let (mut permanent, mut in_snapshots) = <(LiveRanges, LiveRanges)>::default();
     permanent.add_tree(catalog, String::new());
     for snapshot in stored::snapshots(catalog) {
-        in_snapshots.add_tree(catalog, stored::top(&snapshot));
+        in_snapshots.add_tree(catalog, stored::snapshot_path(&snapshot));
         if !snapshot.by_schedule || !shape.master.snapshots_yield {
-            permanent.add_tree(catalog, stored::top(&snapshot));
+            permanent.add_tree(catalog, stored::snapshot_path(&snapshot));
         }
     }
     // These keep their reservations.
     let stuck: Vec<ChunkId> = master.stuck_tails().iter().map(|tail| tail.chunk).collect();
-    let needed = shape.chunkserver.reserve_bytes + shape.master.min_free_bytes + deletion.chunk_bytes;
+    let required_bytes = shape.chunkserver.reserve_bytes + shape.master.min_free_bytes + deletion.chunk_bytes;
     // Journals grow and shrink between two heartbeats.
     let slack = 2 * shape.chunkserver.journal_bytes + deletion.chunk_bytes;
-    let (mut roomy, mut helped) = (BTreeSet::new(), BTreeSet::new());
+    let (mut servers_with_room, mut servers_helped) = (BTreeSet::new(), BTreeSet::new());
     for server in Background(master).servers().iter().filter(|server| !server.is_draining) {
-        let Some(name) = catalog.place(server.id).map(|place| place.address.0.to_string()) else { continue };
+        let Some(name) = catalog.place(server.id).map(|location| location.address.0.to_string()) else {
+            continue;
+        };
         for index in cluster.disks(&name) {
             let Some(reported) = server.volumes.get(usize::from(index)) else { continue };
             // A fault may have resized the disk since the last heartbeat.
             let (mut without_deleting, mut at_best) = (reported.total_bytes, reported.total_bytes);
-            for (path, length) in cluster.world.files(&name, index).into_iter().filter(|it| !is_purged(&it.0))
+            for (path, length) in
+                cluster.world.files(&name, index).into_iter().filter(|file| !is_purged(&file.0))
             {
-                let (now, least) = match chunk_of(&path) {
+                let (current, minimum) = match chunk_of(&path) {
                     Some(chunk) if stuck.contains(&chunk) => (shape.master.chunk_bytes, 0),
                     Some(chunk)
-                        if catalog.chunk(chunk).is_some_and(|it| matches!(it.owner, Owner::Upload(_))) =>
+                        if catalog
+                            .chunk(chunk)
+                            .is_some_and(|entry| matches!(entry.owner, Owner::Upload(_))) =>
                     {
                         (length, length)
                     }
@@ -128,25 +133,25 @@ fn judge(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) -> Result
                     None if is_journal(&path) => (length, 0),
                     None => (length, length),
                 };
-                without_deleting = without_deleting.saturating_sub(now);
-                at_best = at_best.saturating_sub(least);
+                without_deleting = without_deleting.saturating_sub(current);
+                at_best = at_best.saturating_sub(minimum);
             }
             let is_working =
                 matches!(reported.condition, Some(VolumeCondition::Good | VolumeCondition::Full));
-            if is_working && without_deleting >= needed + slack {
-                roomy.insert(name.clone());
+            if is_working && without_deleting >= required_bytes + slack {
+                servers_with_room.insert(name.clone());
             }
-            if at_best >= needed {
-                helped.insert(name.clone());
+            if at_best >= required_bytes {
+                servers_helped.insert(name.clone());
             }
         }
     }
     match usize::from(deletion.quorum) {
-        quorum if roomy.len() >= quorum => {
-            Err(format!("{deletion:?} is unnecessary: {roomy:?} can make room without it"))
+        quorum if servers_with_room.len() >= quorum => {
+            Err(format!("{deletion:?} is unnecessary: {servers_with_room:?} can make room without it"))
         }
-        quorum if helped.len() < quorum => {
-            Err(format!("{deletion:?} cannot help: at best, {helped:?} have room"))
+        quorum if servers_helped.len() < quorum => {
+            Err(format!("{deletion:?} cannot help: at best, {servers_helped:?} have room"))
         }
         _ => Ok(()),
     }

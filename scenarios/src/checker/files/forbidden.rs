@@ -82,10 +82,10 @@ fn acting<'a, C>(client: &'a C, user: &str) -> Acting<'a, C> {
 pub(crate) async fn check(cluster: &Cluster, violations: &Violations) {
     let mut rng = cluster.world.rng(NAME);
     let grant = Grant::draw(&mut rng);
-    let tried = async {
+    let attempts = async {
         Answer::Ok([try_all(cluster, &grant).await?, indirect::try_all(cluster, &mut rng).await?].concat())
     };
-    match tried.await {
+    match attempts.await {
         Ok(allowed) if allowed.is_empty() => {}
         Ok(allowed) => {
             violations.add(NAME, format!("another user is not denied {}, with {grant:?}", allowed.join("; ")))
@@ -159,14 +159,14 @@ async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
     if !grant.allows(READ) {
         let copies = [in_snapshot.id].into_iter().chain(keeps_trash.then_some(deleted.id));
         requests.extend(copies.map(|file| R::LocateFile { file, offset: 0, length: 1 }));
-        let seen = status(user, "Stat", R::Stat { path: FILE.into() }).await;
-        if seen.is_ok_and(|seen| seen.crc != 0) {
+        let file_status = status(user, "Stat", R::Stat { path: FILE.into() }).await;
+        if file_status.is_ok_and(|file_status| file_status.crc != 0) {
             allowed.push("the file's checksum".to_owned());
         }
     }
-    requests.extend(for_root(cluster));
-    requests.extend(for_owner(file.node));
-    requests.extend(beyond(grant, &file, own.node));
+    requests.extend(root_only_requests(cluster));
+    requests.extend(owner_only_requests(file.node));
+    requests.extend(ungranted_requests(grant, &file, own.node));
     let data = Bytes::from_static(b"forbidden");
     let edits = [
         FileEdit::Append { data: data.clone() },
@@ -201,7 +201,7 @@ fn is_denied(result: &ClientResult) -> bool {
     }
 }
 
-fn for_root(cluster: &Cluster) -> Vec<MasterRequest> {
+fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
     use MasterRequest as R;
     let server = cluster.catalog(|catalog| catalog.places().next().map(|(id, _)| id)).flatten();
     let mut requests = vec![
@@ -233,7 +233,7 @@ fn for_root(cluster: &Cluster) -> Vec<MasterRequest> {
 }
 
 /// The requests that no grant permits, because the directory is either sticky or not writable.
-fn for_owner(file: FileId) -> Vec<MasterRequest> {
+fn owner_only_requests(file: FileId) -> Vec<MasterRequest> {
     use MasterRequest as R;
     let path = || FILE.to_owned();
     let directory = || DIRECTORY.to_owned();
@@ -268,12 +268,12 @@ fn for_owner(file: FileId) -> Vec<MasterRequest> {
         R::DeleteWithSnapshots { path: directory(), recursive: true, dry_run: false },
     ];
     requests.extend([(FILE, OWN), (OWN, FILE)].into_iter().flat_map(|(from, to)| {
-        moves(from, to).into_iter().chain([R::Exchange { first: from.into(), second: to.into() }])
+        rename_requests(from, to).into_iter().chain([R::Exchange { first: from.into(), second: to.into() }])
     }));
     requests
 }
 
-fn moves(from: &str, to: &str) -> [MasterRequest; 4] {
+fn rename_requests(from: &str, to: &str) -> [MasterRequest; 4] {
     let (from, to) = (|| from.to_owned(), || to.to_owned());
     [
         MasterRequest::Rename { from: from(), to: to(), replace: true },
@@ -290,7 +290,7 @@ fn moves(from: &str, to: &str) -> [MasterRequest; 4] {
 }
 
 /// The requests that another grant would permit.
-fn beyond(grant: &Grant, status: &FileStatus, own: FileId) -> Vec<MasterRequest> {
+fn ungranted_requests(grant: &Grant, status: &FileStatus, own: FileId) -> Vec<MasterRequest> {
     use MasterRequest as R;
     let (file, options, mode, mut requests) = (status.node, StorageOptions::default(), 0o644, Vec::new());
     if !grant.allows(READ) {
@@ -330,7 +330,7 @@ fn beyond(grant: &Grant, status: &FileStatus, own: FileId) -> Vec<MasterRequest>
         requests.extend([R::Stat { path: FILE.into() }, R::StatFile { file }, R::Xattrs { file }]);
     }
     if !grant.directory_allows(WRITE | SEARCH) {
-        requests.extend(moves(OWN, INSIDE));
+        requests.extend(rename_requests(OWN, INSIDE));
         requests.extend([
             R::Mkdir { path: format!("{INSIDE}/below"), parents: true, mode },
             R::CreateFile { path: INSIDE.into(), mode, options },

@@ -35,14 +35,14 @@ pub async fn watch(cluster: &Cluster, violations: &Violations) {
         return;
     }
     let Some(entry) = delete(&cluster.clients[0]).await else { return };
-    let over = cluster.world.now() + Span::from_ms(master.undelete_ms) + SLACK;
+    let deadline = cluster.world.now() + Span::from_ms(master.undelete_ms) + SLACK;
     let (cluster, violations) = (cluster.clone(), violations.clone());
     let world = cluster.world.clone();
     world.spawn(async move {
-        while cluster.world.now() < over {
+        while cluster.world.now() < deadline {
             cluster.world.sleep(POLL_INTERVAL).await;
             if cluster.catalog(|catalog| catalog.is_being_freed(entry)) == Some(true) {
-                return ask(&cluster.clients[0], entry, &violations).await;
+                return expect_restore_to_fail(&cluster.clients[0], entry, &violations).await;
             }
         }
     });
@@ -50,9 +50,9 @@ pub async fn watch(cluster: &Cluster, violations: &Violations) {
 
 async fn delete(client: &ClientHandle) -> Option<TrashId> {
     let path = format!("{TREE}{}", "/d".repeat(DEPTH));
-    let make = Operation::Mkdir { path, parents: true };
+    let mkdir = Operation::Mkdir { path, parents: true };
     let delete = Operation::Delete { path: TREE.to_owned(), recursive: true };
-    for operation in [make, delete] {
+    for operation in [mkdir, delete] {
         if perform(client, &operation).await != Outcome::Done {
             return None;
         }
@@ -60,7 +60,7 @@ async fn delete(client: &ClientHandle) -> Option<TrashId> {
     trash(client).await.ok()?.into_iter().find(|entry| entry.path == TREE).map(|entry| entry.id)
 }
 
-async fn ask(client: &ClientHandle, entry: TrashId, violations: &Violations) {
+async fn expect_restore_to_fail(client: &ClientHandle, entry: TrashId, violations: &Violations) {
     for entry in [Some(entry), None] {
         let (path, to) = (TREE.to_owned(), Some(RESTORED.to_owned()));
         if master(client, MasterRequest::Restore { entry, path, to }).await.is_ok() {

@@ -26,9 +26,10 @@ pub async fn check(cluster: &Cluster, seed: u64, mut released: Vec<Released>, vi
         let file = hold_through_collection(cluster, violations).await.ok();
         released.extend(file.map(|file| Released { file, is_unnamed: false }));
     }
-    let left = || released.iter().find(|released| !is_freed(cluster, released.file));
-    if !cluster.world.eventually(WITHIN, || left().is_none()).await {
-        violations.add(NAME, format!("{:?} has no name and is not held, but it is not freed", left()));
+    let find_unfreed = || released.iter().find(|released| !is_freed(cluster, released.file));
+    if !cluster.world.eventually(WITHIN, || find_unfreed().is_none()).await {
+        violations
+            .add(NAME, format!("{:?} has no name and is not held, but it is not freed", find_unfreed()));
     }
 }
 
@@ -42,7 +43,7 @@ fn is_freed(cluster: &Cluster, file: FileId) -> bool {
 /// Then releases the file and returns it.
 async fn hold_through_collection(cluster: &Cluster, violations: &Violations) -> Answer<FileId> {
     let client = &cluster.clients[0];
-    let make = |path: &str| MasterRequest::MakeNode {
+    let make_node = |path: &str| MasterRequest::MakeNode {
         path: path.to_owned(),
         mode: 0o644,
         kind: FileKind::Regular,
@@ -50,8 +51,8 @@ async fn hold_through_collection(cluster: &Cluster, violations: &Violations) -> 
         options: cluster.shape.storage().options(),
     };
     let paths @ [held_path, unheld_path] = ["/held-open", "/held-by-none"];
-    let file = status(client, "MakeNode", make(held_path)).await?.node;
-    let unheld = status(client, "MakeNode", make(unheld_path)).await?.node;
+    let file = status(client, "MakeNode", make_node(held_path)).await?.node;
+    let unheld = status(client, "MakeNode", make_node(unheld_path)).await?.node;
     let holder = begin_lease(client).await?;
     hold_files(client, holder, Some(Hold { file, is_writable: true }), None).await?;
     for path in paths {

@@ -11,16 +11,16 @@ use crate::workload::shared::{ROOT, looks};
 const NAME: &str = "linearizability";
 
 /// The name of the user that makes the final reads.
-const JUDGE: &str = "judge";
+const FINAL_READER: &str = "judge";
 
 /// Reads every shared name as a final user, which extends the history.
 pub async fn read_all(cluster: &Cluster, names: &[String], recorder: &Recorder) {
     // Without a history, no user accessed shared names, so the directory does not exist.
     let Some(client) = cluster.clients.first().filter(|_| !recorder.history().is_empty()) else { return };
     for operation in looks(names) {
-        let asked = recorder.ask(JUDGE, &operation, cluster.world.now());
+        let call = recorder.ask(FINAL_READER, &operation, cluster.world.now());
         let outcome = perform(client, &operation).await;
-        recorder.answer(asked, &outcome);
+        recorder.answer(call, &outcome);
     }
 }
 
@@ -32,9 +32,9 @@ pub async fn check(
     violations: &Violations,
 ) -> HistoryVerdict {
     read_all(cluster, names, recorder).await;
-    let judgement = judge(&recorder.history(), ROOT, MAX_SEARCH_STEPS);
-    for text in &judgement.contradictions {
+    let verdict = judge(&recorder.history(), ROOT, MAX_SEARCH_STEPS);
+    for text in &verdict.contradictions {
         violations.add(NAME, text);
     }
-    judgement
+    verdict
 }

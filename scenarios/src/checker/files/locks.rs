@@ -16,7 +16,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::{ClientHandle, World};
 
-use self::ledger::{Asked, BYTES, Ledger, excludes};
+use self::ledger::{BYTES, Ledger, LockRequest, excludes};
 use crate::cluster::{Cluster, lock};
 use crate::nemesis::Fault;
 use crate::plan::Plan;
@@ -42,14 +42,15 @@ const WHOLE: LockPlace = LockPlace { whole: true, from: 0, to: u64::MAX };
 type Programs = Vec<Box<dyn Future<Output = ()> + Send + Unpin>>;
 
 /// Returns how long a pack lives while the master hears nothing from its client.
-fn life_ms(cluster: &Cluster) -> u64 {
+fn pack_lifetime_ms(cluster: &Cluster) -> u64 {
     cluster.shape.master.upload_expiry_ms.min(PACK_SILENCE_MS)
 }
 
 /// Starts the programs of a plan, each at its scheduled time.
 pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Programs {
-    let life_ms = life_ms(cluster);
-    let ledger = Arc::new(Mutex::new(Ledger::new(Span::from_ms(life_ms - life_ms / DRIFT))));
+    let pack_lifetime_ms = pack_lifetime_ms(cluster);
+    let ledger =
+        Arc::new(Mutex::new(Ledger::new(Span::from_ms(pack_lifetime_ms - pack_lifetime_ms / DRIFT))));
     let injections = plan.injections.iter().filter(|injection| injection.fault == Fault::Locks);
     let programs = injections.enumerate().map(|(number, injection)| {
         let client = cluster.clients[number % cluster.clients.len()].clone();
@@ -65,10 +66,10 @@ pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Progra
             holder: None,
         };
         let at = Span::from_ms(injection.at_ms);
-        let lasts = Span::from_ms(injection.for_ms);
+        let duration = Span::from_ms(injection.for_ms);
         let task = cluster.world.spawn(async move {
             program.world().sleep(at).await;
-            program.run(program.world().now() + lasts).await;
+            program.run(program.world().now() + duration).await;
         });
         // The task has already reported its findings as violations.
         Box::new(Box::pin(async move { drop(task.await) })) as Box<dyn Future<Output = ()> + Send + Unpin>
@@ -103,10 +104,11 @@ impl Program {
         let mut was_silent = false;
         while (self.now() < until || was_silent) && !self.violations.any() {
             // After a long pause the program writes first, unaware that others may hold its locks by now.
-            let turn = self.turn(was_silent).await;
+            let turn = self.take_turn(was_silent).await;
             self.violations.add_err(NAME, turn);
             was_silent = self.now() < until && self.rng.chance(1, 12);
-            let pause_ms = if was_silent { life_ms(&self.cluster) * 2 } else { 20 + self.rng.below(400) };
+            let pause_ms =
+                if was_silent { pack_lifetime_ms(&self.cluster) * 2 } else { 20 + self.rng.below(400) };
             self.world().sleep(Span::from_ms(pause_ms)).await;
         }
         // Half of the programs just exit, and their locks expire with their packs.
@@ -119,13 +121,13 @@ impl Program {
     }
 
     /// Acquires, converts or releases a lock, or writes.
-    async fn turn(&mut self, writes: bool) -> Result<(), String> {
+    async fn take_turn(&mut self, writes: bool) -> Result<(), String> {
         let number = self.rng.below(FILES);
-        let Some((file, replicas)) = self.file(number).await else { return Ok(()) };
-        let Some(holder) = self.begin().await else { return Ok(()) };
+        let Some((file, replicas)) = self.open_file(number).await else { return Ok(()) };
+        let Some(holder) = self.ensure_pack().await else { return Ok(()) };
         let owner = 1 + self.rng.below(2);
         let process = self.number;
-        let lock = |kind, place| Lock { owner, process, kind, place };
+        let lock = |kind, range| Lock { owner, process, kind, place: range };
         match self.rng.below(8) {
             _ if writes => self.write(holder, file, replicas).await,
             0 => self.write(holder, file, replicas).await,
@@ -136,14 +138,14 @@ impl Program {
             _ => {
                 let kinds = [LockKind::Exclusive, LockKind::Exclusive, LockKind::Shared, LockKind::Free];
                 let kind = kinds[self.rng.below(4) as usize];
-                let place = self.place();
-                self.set(holder, file, lock(kind, place)).await
+                let range = self.random_range();
+                self.set(holder, file, lock(kind, range)).await
             }
         }
     }
 
     /// Returns a random lock range: one byte, several, all from an offset on, or the whole file.
-    fn place(&mut self) -> LockPlace {
+    fn random_range(&mut self) -> LockPlace {
         let last = BYTES as u64 - 1;
         let from = self.rng.below(BYTES as u64);
         let to = if self.rng.chance(1, 3) { from } else { from + self.rng.below(last - from + 1) };
@@ -154,20 +156,20 @@ impl Program {
     }
 
     /// Returns a file that all programs lock, and its replication target.
-    async fn file(&mut self, number: u64) -> Option<(FileId, u8)> {
+    async fn open_file(&mut self, number: u64) -> Option<(FileId, u8)> {
         if let Some(known) = self.files.get(&number) {
             return Some(*known);
         }
-        let found = file(&self.client, number).await?;
-        self.files.insert(number, found);
-        Some(found)
+        let opened = open_or_create(&self.client, number).await?;
+        self.files.insert(number, opened);
+        Some(opened)
     }
 
-    async fn begin(&mut self) -> Option<FileId> {
+    async fn ensure_pack(&mut self) -> Option<FileId> {
         if self.holder.is_none() {
-            let asked = self.now();
-            self.holder = begin(&self.client).await;
-            lock(&self.ledger).begins(self.holder?, &self.host, asked);
+            let requested_at = self.now();
+            self.holder = begin_pack(&self.client).await;
+            lock(&self.ledger).on_holder_started(self.holder?, &self.host, requested_at);
         }
         self.holder
     }
@@ -175,44 +177,44 @@ impl Program {
     /// Locks the ledger, and updates it with the masters' last clock jump.
     fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
         let mut ledger = lock(&self.ledger);
-        ledger.jumped = self.cluster.masters_jumped_at();
+        ledger.last_clock_jump = self.cluster.masters_jumped_at();
         ledger
     }
 
-    async fn set(&mut self, holder: FileId, file: FileId, wanted: Lock) -> Result<(), String> {
-        let asked = Asked { at: self.now(), holder, file, lock: &wanted };
-        self.ledger().asks(asked);
-        let answer =
-            master(&self.client, MasterRequest::SetLock { holder, file, lock: wanted.clone() }).await;
-        match answer {
-            Ok(_) => self.ledger().granted(asked, self.now()),
-            Err(ClientError::Master(MasterError::Taken { .. })) => self.test(holder, file, &wanted).await,
-            Err(error) => self.over(holder, &error),
+    async fn set(&mut self, holder: FileId, file: FileId, requested: Lock) -> Result<(), String> {
+        let lock_request = LockRequest { at: self.now(), holder, file, lock: &requested };
+        self.ledger().on_request(lock_request);
+        let result =
+            master(&self.client, MasterRequest::SetLock { holder, file, lock: requested.clone() }).await;
+        match result {
+            Ok(_) => self.ledger().on_granted(lock_request, self.now()),
+            Err(ClientError::Master(MasterError::Taken { .. })) => self.test(holder, file, &requested).await,
+            Err(error) => self.forget_holder(holder, &error),
         }
     }
 
     /// Checks which conflicting lock the master reports.
-    async fn test(&mut self, holder: FileId, file: FileId, wanted: &Lock) -> Result<(), String> {
-        let asked = Asked { at: self.now(), holder, file, lock: wanted };
-        let before = self.ledger().certain_conflicts(asked, self.now());
-        let request = MasterRequest::TestLock { holder, file, lock: wanted.clone() };
-        let found = match master(&self.client, request).await {
-            Ok(MasterReply::Lock(found)) => found,
+    async fn test(&mut self, holder: FileId, file: FileId, requested: &Lock) -> Result<(), String> {
+        let lock_request = LockRequest { at: self.now(), holder, file, lock: requested };
+        let before = self.ledger().certain_conflicts(lock_request, self.now());
+        let request = MasterRequest::TestLock { holder, file, lock: requested.clone() };
+        let conflicting = match master(&self.client, request).await {
+            Ok(MasterReply::Lock(conflicting)) => conflicting,
             Ok(other) => return Err(format!("TestLock returned {other:?}")),
-            Err(error) => return self.over(holder, &error),
+            Err(error) => return self.forget_holder(holder, &error),
         };
         let ledger = self.ledger();
-        let mut still = ledger.certain_conflicts(asked, self.now());
-        still.retain(|obstacle| before.contains(obstacle));
-        match still.first() {
-            Some((other, ..)) if found.kind == LockKind::Free => {
+        let mut conflicts_now = ledger.certain_conflicts(lock_request, self.now());
+        conflicts_now.retain(|conflict| before.contains(conflict));
+        match conflicts_now.first() {
+            Some((other, ..)) if conflicting.kind == LockKind::Free => {
                 let (host, other) = (&self.host, ledger.host(*other));
                 Err(format!(
-                    "{host} was told that nothing conflicts with {wanted:?}, but a lock of {other} does"
+                    "{host} was told that nothing conflicts with {requested:?}, but a lock of {other} does"
                 ))
             }
-            _ if found.kind != LockKind::Free && !conflicts(&found, wanted) => {
-                Err(format!("{} was told that {found:?} conflicts with {wanted:?}", self.host))
+            _ if conflicting.kind != LockKind::Free && !conflicts(&conflicting, requested) => {
+                Err(format!("{} was told that {conflicting:?} conflicts with {requested:?}", self.host))
             }
             _ => Ok(()),
         }
@@ -220,7 +222,7 @@ impl Program {
 
     /// Writes to a file, guarded by the program's locks.
     async fn write(&mut self, holder: FileId, file: FileId, replicas: u8) -> Result<(), String> {
-        let asked = self.now();
+        let requested_at = self.now();
         let data = Bytes::from(vec![self.number as u8; 1 + self.rng.below(300) as usize]);
         let edits = vec![FileEdit::Guard { holder }, FileEdit::Write { offset: 0, data }];
         match self
@@ -228,19 +230,23 @@ impl Program {
             .call(ClientRequest::Edit { file, storage: (replicas, 0), pack_key: Default::default(), edits })
             .await
         {
-            Ok(ClientResponse::Edited { .. }) => self.ledger().lives(holder, asked, "wrote into a file"),
+            Ok(ClientResponse::Edited { .. }) => {
+                self.ledger().check_alive(holder, requested_at, "wrote into a file")
+            }
             Ok(other) => Err(format!("Edit returned {other:?}")),
             // Only `Taken` means that the locks have ended. Other write failures say nothing about them.
-            Err(ClientError::Master(MasterError::Taken { .. })) => self.over(holder, &ended()),
+            Err(ClientError::Master(MasterError::Taken { .. })) => {
+                self.forget_holder(holder, &pack_gone_error())
+            }
             Err(_) => Ok(()),
         }
     }
 
     /// Forgets a holder whose locks are unknown or have ended.
-    fn over(&mut self, holder: FileId, error: &ClientError) -> Result<(), String> {
+    fn forget_holder(&mut self, holder: FileId, error: &ClientError) -> Result<(), String> {
         let is_gone = matches!(error, ClientError::Master(MasterError::UploadGone(_)));
         let mut ledger = self.ledger();
-        let result = if is_gone { ledger.ended(holder, self.now()) } else { Ok(()) };
+        let result = if is_gone { ledger.check_expired(holder, self.now()) } else { Ok(()) };
         ledger.forget(holder);
         drop(ledger);
         self.holder = None;
@@ -248,26 +254,26 @@ impl Program {
     }
 }
 
-fn ended() -> ClientError {
+fn pack_gone_error() -> ClientError {
     ClientError::Master(MasterError::UploadGone(Default::default()))
 }
 
-fn conflicts(found: &Lock, wanted: &Lock) -> bool {
-    let (one, other) = (&found.place, &wanted.place);
-    excludes(found.kind, wanted.kind)
+fn conflicts(conflicting: &Lock, requested: &Lock) -> bool {
+    let (one, other) = (&conflicting.place, &requested.place);
+    excludes(conflicting.kind, requested.kind)
         && one.whole == other.whole
         && one.from <= other.to
         && other.from <= one.to
 }
 
-async fn begin(client: &ClientHandle) -> Option<FileId> {
+async fn begin_pack(client: &ClientHandle) -> Option<FileId> {
     match master(client, MasterRequest::BeginPack { options: StorageOptions::default() }).await {
         Ok(MasterReply::Pack(pack)) => Some(pack.file),
         _ => None,
     }
 }
 
-async fn file(client: &ClientHandle, number: u64) -> Option<(FileId, u8)> {
+async fn open_or_create(client: &ClientHandle, number: u64) -> Option<(FileId, u8)> {
     let path = format!("{ROOT}/{number}");
     let stat = || master(client, MasterRequest::Stat { path: path.clone() });
     if let Ok(MasterReply::Status(status)) = stat().await {
@@ -293,7 +299,7 @@ pub async fn check(cluster: &Cluster, programs: Programs, violations: &Violation
         program.await;
     }
     let client = &cluster.clients[0];
-    let until = cluster.world.now() + Span::from_ms(life_ms(cluster) * (DRIFT + 1) / DRIFT) + SLACK;
+    let until = cluster.world.now() + Span::from_ms(pack_lifetime_ms(cluster) * (DRIFT + 1) / DRIFT) + SLACK;
     let mut last = "nothing can be locked".to_owned();
     while cluster.world.now() < until {
         match lock_all(client).await {
@@ -306,14 +312,14 @@ pub async fn check(cluster: &Cluster, programs: Programs, violations: &Violation
 }
 
 async fn lock_all(client: &ClientHandle) -> Result<(), String> {
-    let holder = begin(client).await.ok_or("cannot start a pack")?;
+    let holder = begin_pack(client).await.ok_or("cannot start a pack")?;
     let mut result = Ok(());
     for number in 0..FILES {
-        let Some((file, _)) = file(client, number).await else { continue };
-        for place in [ALL, WHOLE] {
-            let lock = Lock { owner: 1, process: u32::MAX, kind: LockKind::Exclusive, place };
-            let answer = master(client, MasterRequest::SetLock { holder, file, lock }).await;
-            result = result.and(answer.map(drop).map_err(|error| format!("{ROOT}/{number}: {error}")));
+        let Some((file, _)) = open_or_create(client, number).await else { continue };
+        for range in [ALL, WHOLE] {
+            let lock = Lock { owner: 1, process: u32::MAX, kind: LockKind::Exclusive, place: range };
+            let response = master(client, MasterRequest::SetLock { holder, file, lock }).await;
+            result = result.and(response.map(drop).map_err(|error| format!("{ROOT}/{number}: {error}")));
         }
     }
     // Release the locks, so that they do not block a later attempt.

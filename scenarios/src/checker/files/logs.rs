@@ -25,7 +25,7 @@ const STEP: Span = Span::from_ms(100);
 pub struct Followers {
     client: Option<ClientHandle>,
     tasks: Vec<Pin<Box<dyn Future<Output = ()>>>>,
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
 }
 
 /// Starts a follower, from offset 0, for each file that the plan appends to.
@@ -33,15 +33,15 @@ pub fn follow(cluster: &Cluster, plan: &Plan, ledger: &Ledger) -> Followers {
     let steps = plan.users.iter().flatten().filter(|step| is_log(&step.operation));
     let paths: BTreeSet<String> =
         steps.flat_map(|step| step.operation.paths()).map(ToOwned::to_owned).collect();
-    let is_over = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::new(AtomicBool::new(false));
     let client = (!paths.is_empty()).then(|| cluster.start_follower());
     let tasks = paths.into_iter().zip(client.iter().cycle()).map(|(path, client)| {
         let client = client.clone();
         let world = cluster.world.clone();
         let ledger = ledger.clone();
-        let is_over = is_over.clone();
+        let should_stop = should_stop.clone();
         let task = cluster.world.spawn(async move {
-            while !is_over.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 // If the file does not exist yet or the client was killed, start over.
                 let _ = follow_file(&client, &path, &ledger).await;
                 world.sleep(STEP).await;
@@ -51,7 +51,7 @@ pub fn follow(cluster: &Cluster, plan: &Plan, ledger: &Ledger) -> Followers {
         Box::pin(async move { drop(task.await) }) as Pin<Box<dyn Future<Output = ()>>>
     });
     let tasks = tasks.collect();
-    Followers { client, tasks, is_over }
+    Followers { client, tasks, should_stop }
 }
 
 /// Checks that each follower reads the whole file, and does not stop at the point of a fault.
@@ -69,7 +69,7 @@ pub async fn check_followers(
         }
         cluster.world.sleep(STEP).await;
     }
-    followers.is_over.store(true, Ordering::Relaxed);
+    followers.should_stop.store(true, Ordering::Relaxed);
     if let Some(client) = followers.client {
         cluster.world.kill(client.name());
     }
@@ -83,14 +83,14 @@ pub async fn check(cluster: &Cluster, ledger: &Ledger, violations: &Violations) 
     let Some(client) = cluster.clients.first() else { return 0 };
     let mut records = 0;
     for path in ledger.paths() {
-        let judged = match read_log(client, &path).await {
+        let result = match read_log(client, &path).await {
             Ok((_, bytes)) => ledger.judge(&path, &bytes),
             // No writer may have got as far as creating the file.
             Err(_) if ledger.is_blank(&path) => Ok(0),
             Err(error) => Err(format!("{path} can't be read: {error}")),
         };
-        match judged {
-            Ok(found) => records += found,
+        match result {
+            Ok(count) => records += count,
             Err(text) => violations.add(NAME, text),
         }
     }

@@ -66,7 +66,7 @@ impl Replay {
         let catalog = &mut self.catalog;
         let is_retry =
             command.origin.is_some_and(|(client, request)| catalog.outcome_of(client, request).is_some());
-        let open: Tails =
+        let open_tails: Tails =
             if self.limited.is_empty() { Tails::new() } else { catalog.tails_after(FileId(0)).collect() };
         let refusal = catalog.apply(command).reply.err().and_then(|error| error.quota_violation());
         if let Some(refusal) = refusal.filter(|refusal| !is_retry && !self.justifies(refusal)) {
@@ -82,7 +82,7 @@ impl Replay {
             let new = || Limited { limits, used, tails: None, delegated: BTreeMap::new() };
             let mut limited =
                 before.remove(&directory).filter(|known| known.limits == limits).unwrap_or_else(new);
-            limited.advance(catalog, directory, used, &command.change, &open).map_err(|text| {
+            limited.advance(catalog, directory, used, &command.change, &open_tails).map_err(|text| {
                 format!(
                     "has brought {} {text}",
                     catalog.path_of(directory).unwrap_or_else(|| directory.to_string())
@@ -95,25 +95,25 @@ impl Replay {
 
     /// Returns whether a refusal quotes a real limit and the real usage, and needs more than is free.
     fn justifies(&self, refusal: &QuotaViolation) -> bool {
-        let is_quoted = |Limited { limits, used, .. }: &Limited| {
+        let matches_refusal = |Limited { limits, used, .. }: &Limited| {
             [(limits.bytes, used[0]), (limits.inodes, used[1])].contains(&(Some(refusal.limit), refusal.used))
                 || limits.snapshots == Some(refusal.limit)
         };
         refusal.needs > 0
             && refusal.used + refusal.needs > refusal.limit
-            && self.limited.values().any(is_quoted)
+            && self.limited.values().any(matches_refusal)
     }
 }
 
 impl Limited {
-    /// Checks the usage after a record. `open` has the tails from before it.
+    /// Checks the usage after a record. `open_tails` has the tails from before it.
     fn advance(
         &mut self,
         catalog: &Catalog,
         directory: FileId,
         used: [u64; 2],
         change: &Change,
-        open: &Tails,
+        open_tails: &Tails,
     ) -> Result<(), String> {
         let tail = |file: &FileStatus| catalog.tail(file.node).map(|(chunk, ..)| chunk);
         for (resource, limit) in [self.limits.bytes, self.limits.inodes].into_iter().enumerate() {
@@ -134,7 +134,9 @@ impl Limited {
                 let is_excused =
                     |chunk: &ChunkId| self.tails.as_ref().is_none_or(|tails| tails.contains(chunk));
                 let is_sealed = |file: &&FileStatus| {
-                    open.get(&file.node).is_some_and(|chunk| tail(file) != Some(*chunk) && is_excused(chunk))
+                    open_tails
+                        .get(&file.node)
+                        .is_some_and(|chunk| tail(file) != Some(*chunk) && is_excused(chunk))
                 };
                 files_below(catalog, directory).iter().filter(is_sealed).map(|file| file.chunk_bytes).sum()
             } else {
@@ -143,9 +145,9 @@ impl Limited {
             if excess > allowed {
                 let from = self.used[resource];
                 let to = used[resource];
-                let what = RESOURCES[resource];
+                let resource_name = RESOURCES[resource];
                 return Err(format!(
-                    "from {from} to {to} {what}, but its limit is {limit}, and tails and mounts explain {allowed} more"
+                    "from {from} to {to} {resource_name}, but its limit is {limit}, and tails and mounts explain {allowed} more"
                 ));
             }
         }

@@ -22,22 +22,22 @@ const ROOT: FileId = FileId(1);
 
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let ever_held: Arc<Mutex<BTreeSet<FileId>>> = Arc::default();
-    let requested = ever_held.clone();
+    let ever_held_handle = ever_held.clone();
     cluster.world.observe_messages(move |_, _, _, message| {
         if let Message::MasterRequest { body: MasterRequest::HoldFiles { hold, .. }, .. } = message {
-            lock(&requested).extend(hold.iter().map(|hold| hold.file));
+            lock(&ever_held_handle).extend(hold.iter().map(|hold| hold.file));
         }
     });
-    let (violations, mut due) = (violations.clone(), 0);
+    let (violations, mut next_index) = (violations.clone(), 0);
     cluster.world.observe_master(move |_, master: &Master| {
         let index = master.applied_index();
-        if index < due {
+        if index < next_index {
             return;
         }
         let mut walk = Walk { catalog: master.catalog(), visited: 0 };
-        let result = walk.everything(&lock(&ever_held));
+        let result = walk.check_all(&lock(&ever_held));
         violations.add_err(NAME, result.map_err(|text| format!("after record {index}, {text}")));
-        due = index + 1 + walk.visited / VISITS_PER_RECORD;
+        next_index = index + 1 + walk.visited / VISITS_PER_RECORD;
     });
 }
 
@@ -47,56 +47,60 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn everything(&mut self, ever_held: &BTreeSet<FileId>) -> Result<(), String> {
+    fn check_all(&mut self, ever_held: &BTreeSet<FileId>) -> Result<(), String> {
         let catalog = self.catalog;
         for top in catalog.restorable_trash().into_iter().chain([ROOT]) {
-            self.tree(top)?;
+            self.check_tree(top)?;
         }
         for file in ever_held.iter().filter(|file| catalog.is_held(**file)) {
             let status =
                 catalog.stat_file(&root(), *file).map_err(|error| format!("{file} is held, but {error}"))?;
-            self.file(status.id, false)?;
+            self.check_file(status.id, false)?;
         }
         let (snapshots, _) = catalog.list_snapshots(&root(), None, &BTreeMap::new()).unwrap_or_default();
         for snapshot in snapshots {
-            self.snapshot(&format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name))?;
+            self.check_snapshot(&format!(
+                "{}/.snapshot/{}",
+                snapshot.path.trim_end_matches('/'),
+                snapshot.name
+            ))?;
         }
         Ok(())
     }
 
-    fn tree(&mut self, node: FileId) -> Result<(), String> {
+    fn check_tree(&mut self, node: FileId) -> Result<(), String> {
         if !self.catalog.is_directory(node) {
-            return self.file(node, false);
+            return self.check_file(node, false);
         }
         for entry in self.catalog.children(node) {
-            self.tree(if entry.directory { entry.node } else { entry.id })?;
+            self.check_tree(if entry.directory { entry.node } else { entry.id })?;
         }
         Ok(())
     }
 
-    fn snapshot(&mut self, path: &str) -> Result<(), String> {
+    fn check_snapshot(&mut self, path: &str) -> Result<(), String> {
         let (entries, _) = self.catalog.list(&root(), path, None, u32::MAX).unwrap_or_default();
         for entry in entries {
             let name = entry.path.rsplit('/').next().unwrap_or_default();
             if entry.directory {
-                self.snapshot(&format!("{path}/{name}"))?;
+                self.check_snapshot(&format!("{path}/{name}"))?;
             } else if entry.kind == FileKind::Regular {
-                self.file(entry.id, true).map_err(|text| format!("in {path}, {text}"))?;
+                self.check_file(entry.id, true).map_err(|text| format!("in {path}, {text}"))?;
             }
         }
         Ok(())
     }
 
-    fn file(&mut self, content: FileId, is_in_snapshot: bool) -> Result<(), String> {
+    fn check_file(&mut self, content: FileId, is_in_snapshot: bool) -> Result<(), String> {
         let catalog = self.catalog;
         // Symbolic links and special files have no plan.
         let Ok(plan) = catalog.plan_by_content_id(&root(), content, 0, u64::MAX, usize::MAX) else {
             return Ok(());
         };
         self.visited += 1 + plan.extents.len() as u64;
-        let found: u64 = plan.extents.iter().map(|extent| extent.length).sum();
-        if found != plan.length {
-            return Err(format!("{content} has {} bytes, but chunks for only {found}", plan.length));
+        let covered: u64 = plan.extents.iter().map(|extent| extent.length).sum();
+        if covered != plan.length {
+            return Err(format!("{content} has {} bytes, but chunks for only {covered}", plan.length));
         }
         for extent in plan.extents.iter().filter(|extent| !extent.is_hole) {
             let chunk = extent.chunk.chunk;

@@ -24,7 +24,7 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 const WITHIN: Span = Span::from_ms(45_000);
 const STEP: Span = Span::from_ms(1_000);
 /// Long enough for the master to evaluate the schedules twice.
-const TWICE: Span = Span::from_ms(22_000);
+const TWO_EVALUATIONS: Span = Span::from_ms(22_000);
 const YEAR: u64 = 365 * 24;
 /// The number of hours to simulate. The master sees the start of all but the first.
 const HOURS: u64 = 3;
@@ -33,8 +33,8 @@ const RETENTION: Schedule = Schedule { hourly: 2, daily: 1, weekly: 1 };
 /// Offsets the wall clocks of all masters by `ahead_hours`.
 pub(crate) fn set_clocks(cluster: &Cluster, ahead_hours: i64) {
     for name in cluster.masters() {
-        let UnixMs(right) = cluster.world.wall_clock(&name).at_zero;
-        let at_zero = UnixMs(right.saturating_add_signed(ahead_hours * HOUR_MS as i64));
+        let UnixMs(correct) = cluster.world.wall_clock(&name).at_zero;
+        let at_zero = UnixMs(correct.saturating_add_signed(ahead_hours * HOUR_MS as i64));
         cluster.world.tell(&name, MasterCall::Clock(WallClock { at_zero }));
     }
 }
@@ -46,48 +46,50 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violation
         return;
     }
     let client = &cluster.clients[0];
-    let result = follow(cluster).await;
+    let result = simulate_hours(cluster).await;
     set_clocks(cluster, 0);
-    violations.add_err(NAME, result.and(keep(client, Schedule::default()).await));
+    violations.add_err(NAME, result.and(set_schedule(client, Schedule::default()).await));
 }
 
-async fn follow(cluster: &Cluster) -> Result<(), String> {
+async fn simulate_hours(cluster: &Cluster) -> Result<(), String> {
     let client = &cluster.clients[0];
     let old = list(client).await?;
     // Clear the schedule first: an identical one may exist, whose snapshots were deleted when the cluster was
     // full.
-    keep(client, Schedule::default()).await?;
-    keep(client, RETENTION).await?;
+    set_schedule(client, Schedule::default()).await?;
+    set_schedule(client, RETENTION).await?;
     for hour in 0..HOURS {
         set_clocks(cluster, hour as i64);
         wait_for_retention(cluster, hour, &old).await?;
     }
-    let mut own = list(client).await?;
-    own.retain(|found| found.by_schedule && !is_among(found, &old));
-    if let Some(SnapshotStatus { path, name, period, .. }) = own.pop() {
+    let mut scheduled = list(client).await?;
+    scheduled.retain(|snapshot| snapshot.by_schedule && !is_among(snapshot, &old));
+    if let Some(SnapshotStatus { path, name, period, .. }) = scheduled.pop() {
         let request = MasterRequest::DeleteSnapshot { path, name: name.clone() };
         master(client, request).await.map_err(|error| format!("{name} can't be deleted: {error}"))?;
-        cluster.world.sleep(TWICE).await;
+        cluster.world.sleep(TWO_EVALUATIONS).await;
         let now = list(client).await?;
-        if now.iter().any(|found| found.period == period && !is_among(found, &old)) {
+        if now.iter().any(|snapshot| snapshot.period == period && !is_among(snapshot, &old)) {
             return Err(format!("{name} was deleted, but has been recreated"));
         }
-        own.retain(|found| is_among(found, &now));
+        scheduled.retain(|snapshot| is_among(snapshot, &now));
     }
     set_clocks(cluster, YEAR as i64);
-    cluster.world.sleep(TWICE).await;
+    cluster.world.sleep(TWO_EVALUATIONS).await;
     let now = list(client).await?;
-    match own.iter().find(|found| !is_among(found, &now)) {
-        Some(gone) => Err(format!("{} was deleted after the clocks jumped a year ahead", gone.name)),
+    match scheduled.iter().find(|snapshot| !is_among(snapshot, &now)) {
+        Some(deleted) => Err(format!("{} was deleted after the clocks jumped a year ahead", deleted.name)),
         None => Ok(()),
     }
 }
 
-fn is_among(one: &SnapshotStatus, all: &[SnapshotStatus]) -> bool {
-    all.iter().any(|other| (&other.path, &other.name, other.at) == (&one.path, &one.name, one.at))
+fn is_among(snapshot: &SnapshotStatus, snapshots: &[SnapshotStatus]) -> bool {
+    snapshots
+        .iter()
+        .any(|other| (&other.path, &other.name, other.at) == (&snapshot.path, &snapshot.name, snapshot.at))
 }
 
-async fn keep(client: &ClientHandle, schedule: Schedule) -> Result<(), String> {
+async fn set_schedule(client: &ClientHandle, schedule: Schedule) -> Result<(), String> {
     let request = MasterRequest::KeepSnapshots { path: PATH.to_owned(), schedule };
     master(client, request).await.map(drop).map_err(|error| format!("cannot set a schedule: {error}"))
 }
@@ -123,19 +125,21 @@ fn check_retention(
     hour: u64,
 ) -> Result<(), String> {
     // Weeks begin on Monday; 1970 began on a Thursday.
-    for (kind, keep, lasts, shift) in [
+    for (kind, keep, period_ms, shift) in [
         ("hourly", RETENTION.hourly, HOUR_MS, 0),
         ("daily", RETENTION.daily, 24 * HOUR_MS, 0),
         ("weekly", RETENTION.weekly, 168 * HOUR_MS, 72 * HOUR_MS),
     ] {
-        let own = || snapshots.iter().filter(|found| found.by_schedule && found.name.starts_with(kind));
-        let there: BTreeSet<u64> = own().map(|found| (found.at.0 + shift) / lasts).collect();
-        let last = (now + shift) / lasts;
-        let first = last - if lasts == HOUR_MS { hour.min(u64::from(keep) - 1) } else { 0 };
-        if (first..=last).any(|one| !there.contains(&one))
-            || own().filter(|found| !is_among(found, old)).count() > usize::from(keep)
+        let scheduled =
+            || snapshots.iter().filter(|snapshot| snapshot.by_schedule && snapshot.name.starts_with(kind));
+        let periods: BTreeSet<u64> =
+            scheduled().map(|snapshot| (snapshot.at.0 + shift) / period_ms).collect();
+        let last = (now + shift) / period_ms;
+        let first = last - if period_ms == HOUR_MS { hour.min(u64::from(keep) - 1) } else { 0 };
+        if (first..=last).any(|period| !periods.contains(&period))
+            || scheduled().filter(|snapshot| !is_among(snapshot, old)).count() > usize::from(keep)
         {
-            let names: Vec<&str> = own().map(|found| found.name.as_str()).collect();
+            let names: Vec<&str> = scheduled().map(|snapshot| snapshot.name.as_str()).collect();
             return Err(format!(
                 "{hour} h after a schedule was set for {keep} {kind} snapshots there are {names:?}"
             ));

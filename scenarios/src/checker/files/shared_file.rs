@@ -156,8 +156,8 @@ impl User {
         rng: &mut Rng,
     ) -> Answer<()> {
         let Target { file, handle, .. } = target;
-        let seen = status(&self.client, "StatFile", MasterRequest::StatFile { file }).await?;
-        mount.step(|path| path.open(handle, &seen, path.room_epoch(), self.identity.clone(), true));
+        let file_status = status(&self.client, "StatFile", MasterRequest::StatFile { file }).await?;
+        mount.step(|path| path.open(handle, &file_status, path.room_epoch(), self.identity.clone(), true));
         let write = |index: Option<u64>, number: u64| {
             let write = Write {
                 offset: index.map(|index| index * NUMBER_BYTES),
@@ -201,7 +201,7 @@ impl User {
         let masters = cluster.masters();
         let newcomer = self.newcomer.clone();
         let count = cluster.shape.master.remembered_clients;
-        let network = world.clone();
+        let world_handle = world.clone();
         let mut unsent = Some((masters.clone(), host.clone()));
         // The task below heals the partition, so the observer must not act after that task has given up.
         let is_cut_off = Arc::new(AtomicBool::new(false));
@@ -211,7 +211,7 @@ impl User {
             if let Some((masters, host)) =
                 unsent.take_if(|(_, host)| is_edit && host == from && Arc::strong_count(&is_edit_sent) > 1)
             {
-                network.partition(&masters, &[host]);
+                world_handle.partition(&masters, &[host]);
                 is_edit_sent.store(true, Relaxed);
             }
         });
@@ -265,10 +265,10 @@ fn verify(numbers: &[u64], users: &[User]) -> Result<(), String> {
         return fail("the file has data that no permitted user wrote".into());
     }
     for User { slot, records, .. } in users {
-        let found: Vec<u64> = appended.iter().copied().filter(|record| record / 100 == *slot).collect();
-        let is_complete = records.iter().all(|record| found.contains(record))
+        let stored: Vec<u64> = appended.iter().copied().filter(|record| record / 100 == *slot).collect();
+        let is_complete = records.iter().all(|record| stored.contains(record))
             && records.last() <= slots.get(*slot as usize);
-        if !is_complete || !found.is_sorted_by(|one, next| one < next) {
+        if !is_complete || !stored.is_sorted_by(|one, next| one < next) {
             return fail(format!("user {slot} stored {records:?}, which must appear once each and in order"));
         }
     }

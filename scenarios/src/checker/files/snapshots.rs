@@ -28,11 +28,11 @@ const GC_PASSES: u64 = 6;
 const STEP: Span = Span::from_ms(500);
 
 /// A snapshot's name and what was read from it.
-type Seen = (String, Vec<(Operation, Outcome)>);
+type SnapshotReads = (String, Vec<(Operation, Outcome)>);
 
 /// All snapshots that were created.
 #[derive(Clone, Default)]
-pub struct Snapshots(Arc<Mutex<Vec<Seen>>>);
+pub struct Snapshots(Arc<Mutex<Vec<SnapshotReads>>>);
 
 /// Creates the snapshots of a plan at their scheduled times, and reads the shared names in each. The
 /// result is ready once those reads have ended.
@@ -49,25 +49,25 @@ pub fn follow(
         let at = Span::from_ms(injection.at_ms);
         let client = cluster.clients[number % cluster.clients.len()].clone();
         let recorder = recorder.clone();
-        let seen = snapshots.clone();
-        let looks = looks(names);
+        let snapshots_handle = snapshots.clone();
+        let reads = looks(names);
         tasks.push(cluster.world.spawn(async move {
             world.sleep(at).await;
             let name = format!("{number}");
             // Everything read from the snapshot reflects a time after this point.
-            let asked: Vec<_> =
-                looks.iter().map(|look| recorder.ask("snapshot", look, world.now())).collect();
+            let calls: Vec<_> =
+                reads.iter().map(|read| recorder.ask("snapshot", read, world.now())).collect();
             let request = MasterRequest::CreateSnapshot { path: "/".into(), name: name.clone() };
             if master(&client, request).await.is_err() {
                 return;
             }
-            let mut of_this = Vec::new();
-            for (look, asked) in looks.into_iter().zip(asked) {
-                let outcome = perform(&client, &within(&look, &name)).await;
-                recorder.answer(asked, &outcome);
-                of_this.push((look, outcome));
+            let mut results = Vec::new();
+            for (read, calls) in reads.into_iter().zip(calls) {
+                let outcome = perform(&client, &in_snapshot(&read, &name)).await;
+                recorder.answer(calls, &outcome);
+                results.push((read, outcome));
             }
-            lock(&seen.0).push((name, of_this));
+            lock(&snapshots_handle.0).push((name, results));
         }));
     }
     async move {
@@ -80,54 +80,55 @@ pub fn follow(
 }
 
 /// Redirects an operation into a snapshot of the root.
-fn within(look: &Operation, name: &str) -> Operation {
-    let mut look = look.clone();
-    for path in look.paths_mut() {
+fn in_snapshot(read: &Operation, name: &str) -> Operation {
+    let mut read = read.clone();
+    for path in read.paths_mut() {
         *path = format!("/.snapshot/{name}{path}");
     }
-    look
+    read
 }
 
-/// Reads all snapshots again and deletes them. `are_all` means that no other user retains any.
+/// Reads all snapshots again and deletes them. `owns_all` means that no other user retains any.
 pub async fn check(
     cluster: &Cluster,
     plan: &Plan,
     snapshots: &Snapshots,
-    are_all: bool,
+    owns_all: bool,
     violations: &Violations,
 ) {
     let Some(client) = cluster.clients.first() else { return };
     schedules::check(cluster, plan, violations).await;
-    let all = std::mem::take(&mut *lock(&snapshots.0));
-    for (name, looks) in &all {
-        for (look, was) in looks {
-            let now = perform(client, &within(look, name)).await;
-            let is_lost = matches!(now, Outcome::Failed(_) | Outcome::Unknown(_) | Outcome::Broken(_));
-            let is_known = !matches!(was, Outcome::Failed(_) | Outcome::Unknown(_));
-            if is_lost || is_known && now.brief() != was.brief() {
-                let (look, was, now) = (look.brief(), was.brief(), now.brief());
-                violations.add(NAME, format!("{look} in snapshot {name}: {was}, and now {now}"));
+    let existing = std::mem::take(&mut *lock(&snapshots.0));
+    for (name, reads) in &existing {
+        for (read, earlier) in reads {
+            let outcome = perform(client, &in_snapshot(read, name)).await;
+            let is_lost = matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_) | Outcome::Broken(_));
+            let is_known = !matches!(earlier, Outcome::Failed(_) | Outcome::Unknown(_));
+            if is_lost || is_known && outcome.brief() != earlier.brief() {
+                let (read, earlier, outcome) = (read.brief(), earlier.brief(), outcome.brief());
+                violations.add(NAME, format!("{read} in snapshot {name}: {earlier}, and now {outcome}"));
             }
         }
     }
-    violations.add_err(NAME, delete_all(client, cluster, are_all).await);
+    violations.add_err(NAME, delete_all(client, cluster, owns_all).await);
 }
 
 /// Deletes the snapshots, including those whose creators never received a response.
-async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> Result<(), String> {
+async fn delete_all(client: &ClientHandle, cluster: &Cluster, owns_all: bool) -> Result<(), String> {
     let mut until = cluster.world.now() + WITHIN;
     loop {
         let status = health::status(client).await?;
         if status.snapshots > 0 {
             until = until.max(cluster.world.now() + WITHIN + gc_time(cluster, status.snapshots));
-            let all = schedules::list(client).await?;
-            for SnapshotStatus { path, name, .. } in all.into_iter().filter(|one| are_all || one.path == "/")
+            let existing = schedules::list(client).await?;
+            for SnapshotStatus { path, name, .. } in
+                existing.into_iter().filter(|snapshot| owns_all || snapshot.path == "/")
             {
                 // A failed request is retried in the next round.
                 let _ = master(client, MasterRequest::DeleteSnapshot { path, name }).await;
             }
         }
-        if !are_all || status.snapshots == 0 && status.snapshot_bytes == 0 {
+        if !owns_all || status.snapshots == 0 && status.snapshot_bytes == 0 {
             return Ok(());
         }
         if cluster.world.now() > until {
@@ -144,10 +145,10 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> 
 /// visits only a few names and chunks.
 fn gc_time(cluster: &Cluster, snapshots: u64) -> Span {
     let config = &cluster.shape.master;
-    let looks = cluster.master(|master| {
+    let visits = cluster.master(|master| {
         let counts = master.catalog().counts();
         2 * (counts.files + counts.directories) + 4 * counts.chunks
     });
-    let steps = looks.unwrap_or(0) * snapshots / u64::from(config.step_budget);
+    let steps = visits.unwrap_or(0) * snapshots / u64::from(config.step_budget);
     Span::from_ms(steps * config.heartbeat_ms / 4 * GC_PASSES)
 }

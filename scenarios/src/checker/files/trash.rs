@@ -45,7 +45,7 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     let delete = |path: &str| Operation::Delete { path: path.to_owned(), recursive: false };
     let mkdir = Operation::Mkdir { path: ROOT.to_owned(), parents: false };
     for operation in [mkdir, put(RESTORED), put(DELETED)] {
-        did(client, &operation, violations).await?;
+        expect_success(client, &operation, violations).await?;
     }
     if has_short_retention(cluster) {
         // Retention counts from the deletion, however old the file is.
@@ -53,28 +53,28 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     }
     let trashed = Trashed(world.now());
     for operation in [delete(RESTORED), delete(DELETED)] {
-        did(client, &operation, violations).await?;
+        expect_success(client, &operation, violations).await?;
     }
     if !has_short_retention(cluster) {
         let leader = cluster.leader();
-        let right = world.wall_clock(&leader);
-        let wrong = WallClock { at_zero: UnixMs(right.at_zero.0 + YEARS_MS) };
-        for clock in [wrong, right] {
+        let correct = world.wall_clock(&leader);
+        let wrong = WallClock { at_zero: UnixMs(correct.at_zero.0 + YEARS_MS) };
+        for clock in [wrong, correct] {
             world.tell(&leader, MasterCall::Clock(clock));
             world.sleep(WRONG_CLOCK_DURATION).await;
         }
     }
     let restored = perform(client, &Operation::Restore { path: RESTORED.to_owned() }).await;
-    let may_be_over = || world.now() + SLACK > trashed.over(cluster);
-    if may_be_over() {
+    let may_have_expired = || world.now() + SLACK > trashed.expires_at(cluster);
+    if may_have_expired() {
         return None;
     }
     if restored != Outcome::Done {
         violations.add(NAME, format!("{RESTORED} can't be restored: {}", short(&restored)));
         return None;
     }
-    let listed = listed(client, violations).await?;
-    if !may_be_over() && listed != [DELETED] {
+    let listed = own_entries(client, violations).await?;
+    if !may_have_expired() && listed != [DELETED] {
         violations
             .add(NAME, format!("{DELETED} should be the only trash entry, but the entries are {listed:?}"));
     }
@@ -91,27 +91,27 @@ pub async fn check(
     violations: &Violations,
 ) {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
-    let soon = has_short_retention(cluster);
+    let expires_soon = has_short_retention(cluster);
     // The whole cluster has just restarted, and a master frees nothing during its startup grace period.
     let grace = Span::from_ms(cluster.shape.master.startup_grace_ms);
-    let over = trashed.over(cluster).max(restarted + grace) + SLACK + SLACK;
-    while soon && world.now() < over {
+    let expired_at = trashed.expires_at(cluster).max(restarted + grace) + SLACK + SLACK;
+    while expires_soon && world.now() < expired_at {
         world.sleep(SLACK).await;
     }
     let outcome = perform(client, &Operation::Get { path: RESTORED.to_owned() }).await;
     if !matches!(outcome, Outcome::Read { content: Some(CONTENT), .. }) {
         violations.add(NAME, format!("{RESTORED} was restored, and is now {}", short(&outcome)));
     }
-    let Some(listed) = listed(client, violations).await else { return };
+    let Some(listed) = own_entries(client, violations).await else { return };
     // If the file was deleted while a clock was ahead, a restart has corrected the clock since, and the entry
     // expires later.
     if cluster.masters().iter().any(|master| cluster.clock_jumped(master, Time::ZERO)) {
         return;
     }
-    let expected: &[&str] = if soon { &[] } else { &[DELETED] };
+    let expected: &[&str] = if expires_soon { &[] } else { &[DELETED] };
     if listed != expected {
         violations.add(NAME, format!("the trash should hold {expected:?} of {ROOT}, but lists {listed:?}"));
-    } else if !soon && let Err(text) = purge_entries(client, other_user).await {
+    } else if !expires_soon && let Err(text) = purge_entries(client, other_user).await {
         violations.add(NAME, text);
     }
 }
@@ -127,13 +127,13 @@ async fn purge_entries(client: &ClientHandle, other_user: &ClientHandle) -> Resu
     master(client, purge()).await.map_err(|error| format!("cannot purge {DELETED}: {error}"))?;
     match below(client, ROOT).await?.as_slice() {
         [] => Ok(()),
-        left => Err(format!("still in the trash after a purge: {left:?}")),
+        remaining => Err(format!("still in the trash after a purge: {remaining:?}")),
     }
 }
 
 impl Trashed {
     /// Returns when the entries expire.
-    fn over(&self, cluster: &Cluster) -> Time {
+    fn expires_at(&self, cluster: &Cluster) -> Time {
         self.0 + Span::from_ms(cluster.shape.master.undelete_ms)
     }
 }
@@ -142,7 +142,7 @@ fn has_short_retention(cluster: &Cluster) -> bool {
     cluster.shape.master.undelete_ms < 60_000
 }
 
-async fn did(client: &ClientHandle, operation: &Operation, violations: &Violations) -> Option<()> {
+async fn expect_success(client: &ClientHandle, operation: &Operation, violations: &Violations) -> Option<()> {
     match perform(client, operation).await {
         Outcome::Done | Outcome::Stored { .. } => Some(()),
         other => {
@@ -153,13 +153,13 @@ async fn did(client: &ClientHandle, operation: &Operation, violations: &Violatio
 }
 
 /// Returns the paths of the checker's own trash entries.
-async fn listed(client: &ClientHandle, violations: &Violations) -> Option<Vec<String>> {
+async fn own_entries(client: &ClientHandle, violations: &Violations) -> Option<Vec<String>> {
     let entries = below(client, ROOT).await.map_err(|text| violations.add(NAME, text)).ok()?;
     Some(entries.into_iter().map(|entry| entry.path).collect())
 }
 
 /// Returns the trash entries below a directory.
 pub(crate) async fn below(client: &ClientHandle, root: &str) -> Result<Vec<TrashEntry>, String> {
-    let all = trash(client).await.map_err(|error| format!("the trash can't be listed: {error}"))?;
-    Ok(all.into_iter().filter(|entry| entry.path.starts_with(root)).collect())
+    let entries = trash(client).await.map_err(|error| format!("the trash can't be listed: {error}"))?;
+    Ok(entries.into_iter().filter(|entry| entry.path.starts_with(root)).collect())
 }

@@ -29,22 +29,22 @@ struct Totals {
 /// a checkpoint or its log, and that of each master whose recount has advanced.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
-    let mut seen: PerNode<(u64, Option<FileId>)> = PerNode::default();
-    let mut due = 0;
+    let mut last_checked: PerNode<(u64, Option<FileId>)> = PerNode::default();
+    let mut next_index = 0;
     cluster.world.observe(move |_, name, master: &Master| {
         let index = master.applied_index();
-        let seen = seen.of(name);
-        if index == seen.0 {
+        let last_checked = last_checked.of(name);
+        if index == last_checked.0 {
             return;
         }
         let catalog = master.catalog();
-        let (before, cursor) = std::mem::replace(seen, (index, catalog.recount_cursor()));
+        let (before, cursor) = std::mem::replace(last_checked, (index, catalog.recount_cursor()));
         let has_loaded = before == 0 || index < before;
-        if index < due && !has_loaded && cursor == seen.1 {
+        if index < next_index && !has_loaded && cursor == last_checked.1 {
             return;
         }
         match compare(catalog) {
-            Ok(visited) => due = due.max(index + visited / VISITS_PER_RECORD),
+            Ok(visited) => next_index = next_index.max(index + visited / VISITS_PER_RECORD),
             Err(text) => violations.add(NAME, format!("after record {index} on {name}, {text}")),
         }
     });

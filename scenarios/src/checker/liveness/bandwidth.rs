@@ -12,7 +12,7 @@ pub(super) struct Bandwidth(BTreeMap<ServerId, Time>);
 impl Bandwidth {
     /// Returns how far a server is ahead of the rate.
     pub(super) fn debt(&self, now: Time, server: ServerId) -> Span {
-        self.0.get(&server).map_or(Span::ZERO, |paid| now.max(*paid).since(now))
+        self.0.get(&server).map_or(Span::ZERO, |paid_until| now.max(*paid_until).since(now))
     }
 
     pub(super) fn charge(&mut self, now: Time, server: ServerId, bytes: u64, bytes_per_second: u64) {
@@ -21,7 +21,7 @@ impl Bandwidth {
     }
 
     pub(super) fn is_used(&self, now: Time) -> bool {
-        self.0.values().any(|paid| now < *paid)
+        self.0.values().any(|paid_until| now < *paid_until)
     }
 }
 

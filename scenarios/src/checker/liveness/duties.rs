@@ -76,28 +76,34 @@ impl fmt::Display for Duty {
 }
 
 /// Adds the duties that concern no particular chunk.
-pub(super) fn of_cluster(leader: Background<'_>, found: &mut Duties) {
+pub(super) fn of_cluster(leader: Background<'_>, due_duties: &mut Duties) {
     if leader.is_log_idle() && leader.has_expired_trash() {
-        found.push((Duty::FreeTrash, Allowance::NONE));
+        due_duties.push((Duty::FreeTrash, Allowance::NONE));
     }
 }
 
 /// Adds the duties of one chunk. `was_copied` means that this leader has ordered a copy of it before.
-pub(super) fn of_chunk(view: &View<'_>, id: ChunkId, was_copied: bool, may_move: bool, found: &mut Duties) {
+pub(super) fn of_chunk(
+    view: &View<'_>,
+    id: ChunkId,
+    was_copied: bool,
+    may_move: bool,
+    due_duties: &mut Duties,
+) {
     let Some(chunk) = ChunkView::of(view.leader, id) else {
-        return found.extend(orphan(view, id));
+        return due_duties.extend(orphan(view, id));
     };
     for copy in view.copies.iter().filter(|copy| copy.chunk == id) {
         // A reconstruction reads k shards, and gets k times as long.
         let timeout = ms(view.config.repair_timeout_ms * copy.sources.len() as u64);
-        found.push((Duty::AbandonCopy(id, copy.target), Allowance::NONE.after(timeout)));
+        due_duties.push((Duty::AbandonCopy(id, copy.target), Allowance::NONE.after(timeout)));
     }
-    found.extend(repair(view, &chunk, was_copied));
-    found.extend(stripes::reconstruction(view, &chunk));
-    found.extend(surplus(view, &chunk));
+    due_duties.extend(repair(view, &chunk, was_copied));
+    due_duties.extend(stripes::reconstruction(view, &chunk));
+    due_duties.extend(surplus(view, &chunk));
     if may_move && chunk.replicas.len() == chunk.target && chunk.is_plain() {
-        found.extend(moves::rack_move(view, &chunk));
-        found.extend(moves::balancing_move(view, &chunk));
+        due_duties.extend(moves::rack_move(view, &chunk));
+        due_duties.extend(moves::balancing_move(view, &chunk));
     }
 }
 

@@ -52,13 +52,13 @@ const ENCODING_SEARCH_INTERVAL: u64 = 32;
 /// Checks every order and every background step of each leader.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let sent: Arc<Mutex<Vec<Order>>> = Arc::default();
-    let outbox = sent.clone();
+    let sent_handle = sent.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         if let Message::ToServer(message) = message
             && let Some(order) = Order::of(to, message)
             && is_master(from)
         {
-            lock(&outbox).push(order);
+            lock(&sent_handle).push(order);
         }
     });
     let violations = violations.clone();
@@ -129,8 +129,8 @@ impl Term {
             self.timers.restart(|_| true);
             return Ok(());
         }
-        let mut found = Vec::new();
-        duties::of_cluster(leader, &mut found);
+        let mut due_duties = Vec::new();
+        duties::of_cluster(leader, &mut due_duties);
         let chunks = self.chunks_to_examine(leader);
         let searches = leader.0.catalog().has_cold()
             && (self.steps.is_multiple_of(ENCODING_SEARCH_INTERVAL)
@@ -139,13 +139,13 @@ impl Term {
             let view = View::new(leader);
             let may_move = moves::is_idle(&view, self.orders.bandwidth());
             for chunk in chunks {
-                duties::of_chunk(&view, chunk, self.orders.was_copied(chunk), may_move, &mut found);
+                duties::of_chunk(&view, chunk, self.orders.was_copied(chunk), may_move, &mut due_duties);
             }
             if searches && may_move {
-                found.extend(stripes::encoding(&view));
+                due_duties.extend(stripes::encoding(&view));
             }
         }
-        match self.timers.step(now, found) {
+        match self.timers.step(now, due_duties) {
             Some(overdue) => Err(format!(
                 "the master has not {}, although it could for {} background steps ({} ms)",
                 overdue.key,

@@ -75,14 +75,15 @@ impl Disk<'_> {
 
 fn disks<'a>(view: &View<'a>) -> Vec<Disk<'a>> {
     use VolumeCondition::{Full, Good, NoInodes};
-    let all =
+    let candidates =
         view.hosts().flat_map(|host| host.volumes.iter().map(|status| Disk { server: host.id, status }));
-    all.filter(|Disk { status, .. }| {
-        matches!(status.condition, None | Some(Good | Full | NoInodes))
-            && status.medium != Some(Medium::Ram)
-            && status.total_bytes > 0
-    })
-    .collect()
+    candidates
+        .filter(|Disk { status, .. }| {
+            matches!(status.condition, None | Some(Good | Full | NoInodes))
+                && status.medium != Some(Medium::Ram)
+                && status.total_bytes > 0
+        })
+        .collect()
 }
 
 pub(super) fn balancing_move(view: &View<'_>, chunk: &ChunkView) -> Option<(Duty, Allowance)> {

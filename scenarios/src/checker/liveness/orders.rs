@@ -177,8 +177,8 @@ impl Orders {
         if rate == 0 {
             return Err("`background_bytes_per_second` is 0".into());
         }
-        let ends = view.leader.moving_from(chunk.id).into_iter().chain([copy.target]);
-        for server in ends.clone() {
+        let endpoints = view.leader.moving_from(chunk.id).into_iter().chain([copy.target]);
+        for server in endpoints.clone() {
             let debt = self.bandwidth.debt(now, server);
             if debt > step_interval(view.leader) {
                 return Err(format!(
@@ -187,7 +187,7 @@ impl Orders {
                 ));
             }
         }
-        ends.for_each(|server| self.bandwidth.charge(now, server, chunk.length, rate));
+        endpoints.for_each(|server| self.bandwidth.charge(now, server, chunk.length, rate));
         Ok(())
     }
 

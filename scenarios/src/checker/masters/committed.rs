@@ -24,17 +24,17 @@ const POLL_INTERVAL: Span = Span::from_ms(200);
 
 /// The records that masters have applied so far.
 #[derive(Clone, Default)]
-pub(crate) struct Decided(Arc<Mutex<Known>>);
+pub(crate) struct CommittedLog(Arc<Mutex<History>>);
 
 #[derive(Default)]
-struct Known {
+struct History {
     /// The cluster that the log belongs to. A blank master may start another cluster.
     cluster: Option<ClusterId>,
     /// When the log was last accepted with `--accept-backup`.
     accepted: Option<UnixMs>,
     records: Records,
     /// The last record examined on each master.
-    seen: BTreeMap<String, u64>,
+    examined: BTreeMap<String, u64>,
     /// Set when another history may legitimately begin. The known records must then survive, and no more are
     /// added.
     is_closed: bool,
@@ -42,17 +42,17 @@ struct Known {
     unreachable: u64,
 }
 
-impl Decided {
+impl CommittedLog {
     /// Returns the index of the last record that any master has applied.
     pub(crate) fn last(&self) -> u64 {
         lock(&self.0).records.last_key_value().map_or(0, |(last, _)| *last)
     }
 
     /// Returns whether a catalog belongs to this cluster, and to its latest history.
-    pub(crate) fn is_of(&self, catalog: &Catalog) -> bool {
-        let known = lock(&self.0);
-        known.cluster.is_none_or(|cluster| cluster == catalog.cluster())
-            && catalog.adopted() >= known.accepted
+    pub(crate) fn is_history_of(&self, catalog: &Catalog) -> bool {
+        let history = lock(&self.0);
+        history.cluster.is_none_or(|cluster| cluster == catalog.cluster())
+            && catalog.adopted() >= history.accepted
     }
 
     /// Stops recording, because no running node may remember the committed records. They must still remain on
@@ -75,44 +75,44 @@ impl Decided {
     /// Stops recording, and forgets the records after `last`, with which `--accept-backup` began a history that
     /// has lost.
     pub(crate) fn overrule(&self, last: u64) {
-        let known = &mut *lock(&self.0);
-        known.records.retain(|index, _| *index <= last);
-        known.accepted = None;
-        known.is_closed = true;
+        let history = &mut *lock(&self.0);
+        history.records.retain(|index, _| *index <= last);
+        history.accepted = None;
+        history.is_closed = true;
     }
 
     /// Records what the masters have applied since the last call.
     ///
     /// # Errors
     /// Two masters have applied different records at the same index.
-    pub(crate) fn learn(&self, cluster: &Cluster) -> Result<(), String> {
-        let known = &mut *lock(&self.0);
-        if known.is_closed {
+    pub(crate) fn update(&self, cluster: &Cluster) -> Result<(), String> {
+        let history = &mut *lock(&self.0);
+        if history.is_closed {
             return Ok(());
         }
-        if known.cluster.is_none() {
-            known.cluster = cluster.catalog(|catalog| catalog.cluster());
+        if history.cluster.is_none() {
+            history.cluster = cluster.catalog(|catalog| catalog.cluster());
         }
         let accepted = |name: &String| cluster.inspect_master(name, |master| master.catalog().adopted())?;
-        known.accepted = known.accepted.max(cluster.masters().iter().filter_map(accepted).max());
+        history.accepted = history.accepted.max(cluster.masters().iter().filter_map(accepted).max());
         for name in cluster.masters() {
-            let look = |master: &Master| (master.applied_index(), Some(master.catalog().cluster()));
-            let Some((applied, of)) = cluster.inspect_master(&name, look) else { continue };
+            let inspect = |master: &Master| (master.applied_index(), Some(master.catalog().cluster()));
+            let Some((applied, cluster_id)) = cluster.inspect_master(&name, inspect) else { continue };
             // A restarted master has applied less than before, and may have a different disk.
-            let seen = known.seen.get(&name).copied().unwrap_or(0).min(applied);
-            known.seen.insert(name.clone(), applied);
+            let examined = history.examined.get(&name).copied().unwrap_or(0).min(applied);
+            history.examined.insert(name.clone(), applied);
             // Abandoned masters may still elect a leader, whose first records form a history of their own.
-            let is_abandoned = cluster.is_abandoned(&name) || accepted(&name) < known.accepted;
-            if of != known.cluster || seen == applied || is_abandoned {
+            let is_abandoned = cluster.is_abandoned(&name) || accepted(&name) < history.accepted;
+            if cluster_id != history.cluster || examined == applied || is_abandoned {
                 continue;
             }
-            let (log, is_corrupt) = log_after(&cluster.world, &name, seen);
+            let (log, is_corrupt) = log_after(&cluster.world, &name, examined);
             if is_corrupt {
                 // The unreadable part may replace readable records, which the master then never applied.
                 continue;
             }
             for (index, record) in log.range(..=applied) {
-                let first = known.records.entry(*index).or_insert_with(|| record.clone());
+                let first = history.records.entry(*index).or_insert_with(|| record.clone());
                 if first != record {
                     return Err(format!("{name} applied a different record {index} than another master"));
                 }
@@ -123,11 +123,11 @@ impl Decided {
 
     /// Returns whether a master's disk has all committed records, even after losing all unsynced data.
     pub(crate) fn is_on(&self, world: &World, master: &str) -> bool {
-        let known = lock(&self.0);
-        let Some((last, record)) = known.records.last_key_value() else { return true };
+        let history = lock(&self.0);
+        let Some((last, record)) = history.records.last_key_value() else { return true };
         let (log, _) = log_after(world, master, last - 1);
         match log.get(last) {
-            Some(found) => found == record,
+            Some(stored) => stored == record,
             // A checkpoint received from another master has no log before it.
             None => {
                 let covers = |(path, _): &(String, u64)| checkpoint::index(path) >= Some(*last);
@@ -177,7 +177,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 /// Waits until a master serves or reports outdated state. If chunkservers were rolled back too, the masters
 /// may find two histories without a way to choose between them, and must then report that.
-pub async fn settles(cluster: &Cluster, violations: &Violations) {
+pub async fn await_settled(cluster: &Cluster, violations: &Violations) {
     let (world, since) = (&cluster.world, cluster.world.now());
     while world.now().since(since) < CONVERGENCE_TIMEOUT {
         let status = match cluster.clients.first() {
@@ -195,11 +195,14 @@ pub async fn settles(cluster: &Cluster, violations: &Violations) {
 }
 
 fn check(cluster: &Cluster) -> Result<(), String> {
-    cluster.decided.learn(cluster)?;
-    if cluster.masters().iter().any(|master| cluster.decided.is_on(&cluster.world, master)) {
+    cluster.committed_log.update(cluster)?;
+    if cluster.masters().iter().any(|master| cluster.committed_log.is_on(&cluster.world, master)) {
         return Ok(());
     }
-    Err(format!("record {} was committed, but is no longer on any master's disk", cluster.decided.last()))
+    Err(format!(
+        "record {} was committed, but is no longer on any master's disk",
+        cluster.committed_log.last()
+    ))
 }
 
 #[cfg(test)]

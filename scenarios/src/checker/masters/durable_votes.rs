@@ -17,10 +17,10 @@ use crate::violation::Violations;
 const NAME: &str = "promises";
 
 /// Only one in this many acknowledgements is compared with the log, because reading it is slow.
-const EVERY: u64 = 8;
+const SAMPLE_INTERVAL: u64 = 8;
 
 /// The file that stores the vote (`docs/internals/on-disk-format.md`).
-const VOTE: &str = "master-vote";
+const VOTE_FILE: &str = "master-vote";
 
 /// Inspects the disk when a Raft message is sent, and the term when a master restarts.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
@@ -29,40 +29,49 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     }
     // Each node's latest id, and the highest term in which it has made a promise under that id.
     let promised: Arc<Mutex<PerNode<(u64, u64)>>> = Arc::default();
-    let seen = cluster.world.clone();
-    let found = violations.clone();
-    let told = promised.clone();
+    let world_handle = cluster.world.clone();
+    let violations_handle = violations.clone();
+    let promised_handle = promised.clone();
     let mut peer_messages = 0_u64;
     cluster.world.observe_sends(move |_, name, _, _, message| {
         let Message::Masters(peer_message) = message else { return };
         let Some(envelope) = Envelope::read(peer_message) else { return };
         let Some(promise) = envelope.agreement().and_then(|body| promise(body)) else { return };
-        let (term, lacks) = match promise {
+        let (term, is_missing) = match promise {
             // A master that has moved to a later term is no longer bound by its vote in this one.
             Promise::Vote { term, vote } => {
-                let is_kept = |kept: (u64, u64)| kept == (term, vote) || kept.0 > term;
-                (term, !durable_vote(&seen, name).is_some_and(is_kept))
+                let covers_vote = |stored: (u64, u64)| stored == (term, vote) || stored.0 > term;
+                (term, !durable_vote(&world_handle, name).is_some_and(covers_vote))
             }
             Promise::Records { term, index } => {
                 peer_messages += 1;
-                (term, peer_messages.is_multiple_of(EVERY) && index > 0 && !has_record(&seen, name, index))
+                (
+                    term,
+                    peer_messages.is_multiple_of(SAMPLE_INTERVAL)
+                        && index > 0
+                        && !has_record(&world_handle, name, index),
+                )
             }
         };
-        if lacks {
-            found.add(NAME, format!("{name} sends {promise:?}, which is not on its disk"));
+        if is_missing {
+            violations_handle.add(NAME, format!("{name} sends {promise:?}, which is not on its disk"));
         }
-        let mut promised = lock(&told);
+        let mut promised = lock(&promised_handle);
         let (id, last) = promised.of(name);
         *last = if *id == envelope.sender() { term.max(*last) } else { term };
         *id = envelope.sender();
     });
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
         let (term, (id, promised)) = (master.standing().term, *lock(&promised).of(name));
         // A master has no term before it has read its log, and one with a rolled-back disk cannot know its
         // later terms.
-        if term > 0 && term < promised && !lost_disk(&seen, name) && !has_new_id(&seen.world, name, id) {
+        if term > 0
+            && term < promised
+            && !lost_disk(&cluster_handle, name)
+            && !has_new_id(&cluster_handle.world, name, id)
+        {
             violations.add(
                 NAME,
                 format!("{name} is in term {term}, but voted or acknowledged records in term {promised}"),
@@ -78,7 +87,7 @@ fn lost_disk(cluster: &Cluster, master: &str) -> bool {
 
 /// Returns whether a master has replaced its id `old`. The promises of an id do not bind its successor.
 fn has_new_id(world: &World, master: &str, old: u64) -> bool {
-    world.with_file(master, 0, VOTE, |bytes| number(bytes, 12)).flatten().is_some_and(|id| id != old)
+    world.with_file(master, 0, VOTE_FILE, |bytes| number(bytes, 12)).flatten().is_some_and(|id| id != old)
 }
 
 fn number(bytes: &[u8], at: usize) -> Option<u64> {
@@ -87,21 +96,21 @@ fn number(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// Returns the term and vote that would survive a power loss.
 fn durable_vote(world: &World, master: &str) -> Option<(u64, u64)> {
-    world.with_durable(master, 0, VOTE, |bytes| Some((number(bytes, 20)?, number(bytes, 28)?)))?
+    world.with_durable(master, 0, VOTE_FILE, |bytes| Some((number(bytes, 20)?, number(bytes, 28)?)))?
 }
 
 /// Returns whether a record, or a checkpoint that covers it, would survive a power loss.
 pub(super) fn has_record(world: &World, master: &str, index: u64) -> bool {
-    let has_it = |(path, _): &(String, u64)| checkpoint::index(path).is_some_and(|last| last >= index);
-    if world.files(master, 0).iter().any(has_it) {
+    let covers_record = |(path, _): &(String, u64)| checkpoint::index(path).is_some_and(|last| last >= index);
+    if world.files(master, 0).iter().any(covers_record) {
         return true;
     }
     // Later segments start at higher indexes, so search the newest first.
     log_segments(world, master).iter().rev().any(|(path, _)| {
-        let has = |segment: &[u8]| {
+        let find_record = |segment: &[u8]| {
             let mut scan = scan(segment)?;
             std::iter::from_fn(|| scan.next_record()).find(|(other, ..)| *other == index)
         };
-        world.with_durable(master, 0, path, has).flatten().is_some()
+        world.with_durable(master, 0, path, find_record).flatten().is_some()
     })
 }

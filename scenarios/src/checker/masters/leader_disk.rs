@@ -31,7 +31,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             while !is_only_fault(&cluster, &cluster.leader()) {
                 cluster.world.sleep(POLL_INTERVAL).await;
             }
-            if let Some(leader) = refuses(&cluster, number).await {
+            if let Some(leader) = find_stuck_leader(&cluster, number).await {
                 let text = format!(
                     "the disk of {leader} is full or hung, and changes still fail after {} s",
                     WITHIN.as_ms() / 1_000
@@ -45,12 +45,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Returns whether the only fault is that this master's disk is full or hung.
 fn is_only_fault(cluster: &Cluster, leader: &str) -> bool {
     let faults = cluster.world.disk_faults(leader, 0);
-    let is_it = faults.capacity_bytes == 1 || faults.stuck_syncs;
+    let is_disk_unusable = faults.capacity_bytes == 1 || faults.stuck_syncs;
     let nodes = cluster.node_names();
-    let is_that = |(node, trouble): &(String, String)| {
-        node == leader && [FULL, HANGS].contains(&trouble.as_str()) || !nodes.contains(node)
+    let is_expected = |(node, condition): &(String, String)| {
+        node == leader && [FULL, HANGS].contains(&condition.as_str()) || !nodes.contains(node)
     };
-    is_it && cluster.world.troubles().iter().all(is_that) && others_have_quorum(cluster, leader)
+    is_disk_unusable
+        && cluster.world.troubles().iter().all(is_expected)
+        && others_have_quorum(cluster, leader)
 }
 
 /// Returns whether a majority has a vote without `leader`. A master that lost its disk has none until it has
@@ -67,17 +69,17 @@ fn others_have_quorum(cluster: &Cluster, leader: &str) -> bool {
 }
 
 /// Returns the leader if a change does not succeed in time solely because of its disk.
-async fn refuses(cluster: &Cluster, number: u64) -> Option<String> {
+async fn find_stuck_leader(cluster: &Cluster, number: u64) -> Option<String> {
     let (world, leader) = (&cluster.world, cluster.leader());
     let since = world.now();
     let change = MasterRequest::Mkdir { path: format!("/room-{number}"), parents: true, mode: 0o755 };
     loop {
-        let left = WITHIN.0.saturating_sub(world.now().since(since).0);
-        let asked = master(cluster.clients.first()?, change.clone());
-        let mut asked = std::pin::pin!(world.within(Span(left.max(1)), asked));
+        let remaining = WITHIN.0.saturating_sub(world.now().since(since).0);
+        let request = master(cluster.clients.first()?, change.clone());
+        let mut request = std::pin::pin!(world.within(Span(remaining.max(1)), request));
         // Another fault can begin and end while the request is pending.
         let is_excused = loop {
-            let outcome = world.within(POLL_INTERVAL, asked.as_mut()).await;
+            let outcome = world.within(POLL_INTERVAL, request.as_mut()).await;
             match outcome {
                 _ if cluster.exempts("another fault", !is_only_fault(cluster, &leader)) => break true,
                 Some(result) => break result.is_some_and(|result| result.is_ok()),

@@ -49,17 +49,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     // Until a master serves, what it read at startup may not be durable, and has not been exposed to any
     // client.
     let served: Arc<Mutex<PerNode<bool>>> = Arc::default();
-    let seen = cluster.clone();
-    let found = violations.clone();
-    let has_served = served.clone();
+    let cluster_handle = cluster.clone();
+    let violations_handle = violations.clone();
+    let served_handle = served.clone();
     cluster.world.observe_ends(move |name, master: &Master| {
-        if std::mem::take(lock(&has_served).of(name))
-            && let Err(text) = compare(&seen, name, applied(master))
+        if std::mem::take(lock(&served_handle).of(name))
+            && let Err(text) = compare(&cluster_handle, name, applied(master))
         {
-            found.add(NAME, format!("when a master exited: {text}"));
+            violations_handle.add(NAME, format!("when a master exited: {text}"));
         }
     });
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
         let mut served = lock(&served);
@@ -69,7 +69,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             *served = false;
         }
         if master.is_ready() && !std::mem::replace(served, true) {
-            violations.add_err(NAME, compare(&seen, name, applied(master)));
+            violations.add_err(NAME, compare(&cluster_handle, name, applied(master)));
         }
     });
 }
@@ -77,11 +77,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Replays each master's durable log and compares the result with its state.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     for name in cluster.masters() {
-        let agreed = match cluster.inspect_master(&name, applied) {
+        let result = match cluster.inspect_master(&name, applied) {
             Some(applied) => compare(cluster, &name, applied),
             None => Err("the master is down".to_owned()),
         };
-        violations.add_err(NAME, agreed);
+        violations.add_err(NAME, result);
     }
 }
 
@@ -103,8 +103,8 @@ fn compare(cluster: &Cluster, name: &str, state: AppliedState) -> Result<(), Str
     // An empty log is padded with the records that any master has removed.
     let is_empty_after_checkpoint =
         last < applied && cluster.world.files(name, 0).iter().any(is_applied_checkpoint);
-    let is_whole = last == records.len() as u64 && !is_empty_after_checkpoint;
-    if !is_whole && cluster.shape.masters > 1 {
+    let is_complete = last == records.len() as u64 && !is_empty_after_checkpoint;
+    if !is_complete && cluster.shape.masters > 1 {
         // The master received a checkpoint from another and has no log before it. `one_log` compares the
         // masters with each other.
         return Ok(());

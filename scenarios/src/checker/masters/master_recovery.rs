@@ -23,14 +23,14 @@ const AFTER_NAME_CHANGE: u64 = 6;
 
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let changes_names = Arc::new(AtomicBool::new(false));
-    let flag = changes_names.clone();
+    let changes_names_handle = changes_names.clone();
     cluster.world.observe_disks(move |_, node, request| {
         use DiskRequest::{Remove, Rename, SyncDir, Truncate};
         if is_master(node) && matches!(request, Rename { .. } | Remove(_) | Truncate { .. } | SyncDir(_)) {
-            flag.store(true, Relaxed);
+            changes_names_handle.store(true, Relaxed);
         }
     });
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     let mut rng = cluster.world.rng(NAME);
     let (mut applied, mut checks) = (PerNode::<u64>::default(), 0);
@@ -46,25 +46,25 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let has_started = master.is_ready() || master.standing().term > 0 && master.standing().leader != 0;
         if has_started && master.applied_index() > 0 && rng.chance(1, interval * (1 + checks)) {
             checks += 1;
-            violations.add_err(NAME, check(&seen, name, master, &mut rng));
+            violations.add_err(NAME, check(&cluster_handle, name, master, &mut rng));
         }
     });
 }
 
 fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Result<(), String> {
     let world = &cluster.world;
-    let again = rng.chance(1, 4).then(|| Again {
+    let second_crash = rng.chance(1, 4).then(|| Again {
         after: rng.below(20),
         changing: false,
         power: true,
         unreadable: None,
     });
-    let crash = Crash { power: rng.chance(3, 4), again };
+    let crash = Crash { power: rng.chance(3, 4), again: second_crash };
     let factory = world.master_factory(cluster.shape.master.clone(), false, Vec::new());
     let recovered = world.recovery_check(name, crash.clone(), rng, factory);
     let (applied, next) = (master.applied_index(), &recovered.machine);
     let last = next.applied_index().max(next.standing().end.1);
-    let harm = match &recovered.halted {
+    let problem = match &recovered.halted {
         Some(reason) => format!("halt: {reason}"),
         None if last < applied => {
             format!("have {last} records, but has applied {applied}; its alarms: {:?}", recovered.alarms)
@@ -83,5 +83,5 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
     {
         return Ok(());
     }
-    Err(format!("after {crash:?}, {name} would {harm}"))
+    Err(format!("after {crash:?}, {name} would {problem}"))
 }

@@ -21,27 +21,27 @@ const POLL_INTERVAL: Span = Span::from_ms(50);
 
 /// A copy of the files in a master's directory.
 #[derive(Clone, Debug)]
-pub struct Copy {
+pub struct DiskImage {
     master: String,
     files: Vec<(String, Vec<u8>)>,
 }
 
-impl Copy {
+impl DiskImage {
     /// Copies the first master's directory.
-    pub fn of(cluster: &Cluster) -> Copy {
-        Copy::of_master(cluster, MASTER)
+    pub fn of(cluster: &Cluster) -> DiskImage {
+        DiskImage::of_master(cluster, MASTER)
     }
 
     /// Copies a master's directory.
-    pub fn of_master(cluster: &Cluster, master: &str) -> Copy {
+    pub fn of_master(cluster: &Cluster, master: &str) -> DiskImage {
         let world = &cluster.world;
         let names = world.files(master, 0).into_iter().map(|(path, _)| path);
         let files = names.filter_map(|path| Some((path.clone(), world.read_file(master, 0, &path)?)));
-        Copy { master: master.to_owned(), files: files.collect() }
+        DiskImage { master: master.to_owned(), files: files.collect() }
     }
 
     /// Replaces the master's files with this copy. The master must be down.
-    pub fn put_back(&self, cluster: &Cluster) {
+    pub fn restore(&self, cluster: &Cluster) {
         for (path, _) in cluster.world.files(&self.master, 0) {
             cluster.world.remove_file(&self.master, 0, &path);
         }
@@ -52,14 +52,14 @@ impl Copy {
 }
 
 /// Takes a backup in one run of four, but never in single-user runs, whose traces are meant to be read.
-pub fn prepare(cluster: &Cluster, seed: u64) -> Option<Copy> {
-    let tries = cluster.shape.users > 1 && Rng::stream(seed, NAME).chance(1, 4);
-    tries.then(|| Copy::of(cluster))
+pub fn prepare(cluster: &Cluster, seed: u64) -> Option<DiskImage> {
+    let is_selected = cluster.shape.users > 1 && Rng::stream(seed, NAME).chance(1, 4);
+    is_selected.then(|| DiskImage::of(cluster))
 }
 
 /// Restarts all nodes with the master on the outdated copy, and then restores its own directory. Half of the
 /// runs accept a copy instead.
-pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violations: &Violations) {
+pub async fn check(cluster: &Cluster, older: &DiskImage, ready_within: Span, violations: &Violations) {
     // The other checkers assume a single log, and now there are two.
     violations.restrict_to_checker(&[NAME, namespace::NAME]);
     let world = &cluster.world;
@@ -71,14 +71,14 @@ pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violatio
     for node in cluster.server_names().iter().map(String::as_str).chain([MASTER]) {
         world.kill(node);
     }
-    let right = Copy::of(cluster);
-    older.put_back(cluster);
+    let current = DiskImage::of(cluster);
+    older.restore(cluster);
     for node in cluster.server_names().iter().map(String::as_str).chain([MASTER]) {
         world.restart(node);
     }
     violations.add_err(NAME, refuses_to_serve(cluster).await);
     world.kill(MASTER);
-    right.put_back(cluster);
+    current.restore(cluster);
     world.restart(MASTER);
     if !cluster.until_ready(ready_within).await {
         violations.add(NAME, "the cluster is not ready in time after the current directory was restored");

@@ -21,13 +21,13 @@ const MAX_IN_FLIGHT: u64 = 32;
 /// Reads the whole log, of which each master may hold a different part.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let mut executed_requests: BTreeMap<(ClientId, RequestId), u64> = BTreeMap::new();
-    let mut borrowed = BTreeSet::new();
+    let mut delegation_grants = BTreeSet::new();
     let mut clients = BTreeMap::new();
     let mut repeats = BTreeSet::new();
     let mut strict_from = u64::MAX;
-    let upto = cluster.master(Master::applied_index).unwrap_or(u64::MAX);
+    let applied = cluster.master(Master::applied_index).unwrap_or(u64::MAX);
     for name in cluster.masters() {
-        for (index, (op, payload)) in cluster.records(&name).range(..=upto) {
+        for (index, (op, payload)) in cluster.records(&name).range(..=applied) {
             census::record(*op);
             let Ok(Command { origin, change, .. }) = Command::decode(*op, payload) else { continue };
             if matches!(change, Change::Raise { level, .. } if level >= levels::DURABILITY) {
@@ -43,7 +43,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
                     }]
                 )
             {
-                borrowed.insert(*index);
+                delegation_grants.insert(*index);
             }
             clients.insert(*index, origin.0);
             // Each master's log is read in turn, so the two records may be found in either order.
@@ -51,15 +51,17 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             repeats.extend(other.map(|other| (other.min(*index), other.max(*index), origin)));
         }
     }
-    for (first, again, (client, request)) in repeats {
+    for (first, second, (client, request)) in repeats {
         // A request that was in flight when a directory was delegated is rejected, and is then retried.
-        let was_rejected = borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..first).next().is_some();
+        let was_rejected =
+            delegation_grants.range(first.saturating_sub(MAX_IN_FLIGHT)..first).next().is_some();
         let others: BTreeSet<&ClientId> =
-            clients.range(first..again).map(|(_, other)| other).filter(|other| **other != client).collect();
+            clients.range(first..second).map(|(_, other)| other).filter(|other| **other != client).collect();
         let is_remembered =
             first > strict_from || others.len() < cluster.shape.master.remembered_clients as usize;
         if !was_rejected && is_remembered {
-            let text = format!("{request} of {client} is in the log as record {first}, and again as {again}");
+            let text =
+                format!("{request} of {client} is in the log as record {first}, and again as {second}");
             violations.add(NAME, text);
         }
     }

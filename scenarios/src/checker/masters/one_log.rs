@@ -16,7 +16,7 @@ pub const NAME: &str = "one-log";
 
 /// Catalogs are compared only at multiples of this index, because hashing a catalog is slow. A difference
 /// normally persists.
-const EVERY: u64 = 16;
+const SAMPLE_INTERVAL: u64 = 16;
 
 /// A restarted master must catch up within this time.
 const WITHIN: Span = Span::from_ms(30_000);
@@ -32,7 +32,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut first: BTreeMap<(ClusterId, Option<UnixMs>, u64), (u64, String)> = BTreeMap::new();
     cluster.world.observe(move |_, name, master: &Master| {
         let index = master.applied_index();
-        if std::mem::replace(applied.of(name), index) == index || !index.is_multiple_of(EVERY) {
+        if std::mem::replace(applied.of(name), index) == index || !index.is_multiple_of(SAMPLE_INTERVAL) {
             return;
         }
         let digest = master.catalog().digest();
@@ -53,23 +53,23 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     let state = |name: &String| {
         cluster.inspect_master(name, |master| (master.applied_index(), master.catalog().digest()))
     };
-    let all = || masters.iter().map(state).collect::<Vec<_>>();
-    let agree = || all().windows(2).all(|two| two[0].is_some() && two[0] == two[1]);
-    if !cluster.world.eventually(WITHIN, agree).await {
+    let states = || masters.iter().map(state).collect::<Vec<_>>();
+    let all_agree = || states().windows(2).all(|two| two[0].is_some() && two[0] == two[1]);
+    if !cluster.world.eventually(WITHIN, all_agree).await {
         let seconds = WITHIN.as_ms() / 1000;
-        return violations.add(NAME, format!("after {seconds} s {masters:?} have {:x?}", all()));
+        return violations.add(NAME, format!("after {seconds} s {masters:?} have {:x?}", states()));
     }
-    let upto = cluster.master(Master::applied_index).unwrap_or_default();
+    let applied = cluster.master(Master::applied_index).unwrap_or_default();
     // A master that received a checkpoint has no log before it.
-    let mut all = Records::new();
+    let mut all_records = Records::new();
     for name in &masters {
         let mut log = cluster.records(name);
-        log.split_off(&(upto + 1));
+        log.split_off(&(applied + 1));
         if let Some((index, _)) =
-            log.iter().find(|(index, record)| all.get(index).is_some_and(|known| known != *record))
+            log.iter().find(|(index, record)| all_records.get(index).is_some_and(|known| known != *record))
         {
             violations.add(NAME, format!("record {index} of {name} differs from that of the other masters"));
         }
-        all.append(&mut log);
+        all_records.append(&mut log);
     }
 }

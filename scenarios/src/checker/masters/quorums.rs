@@ -30,7 +30,7 @@ struct Node {
     /// Each follower's latest term and acknowledged index.
     acknowledged: BTreeMap<u64, (u64, u64)>,
     /// When each other master sent the latest message that has arrived here.
-    heard: BTreeMap<u64, Time>,
+    last_received: BTreeMap<u64, Time>,
     /// When this master sent the latest message that each other one is known to have received.
     confirmed: BTreeMap<u64, Time>,
     /// The arrival times of the unanswered reads.
@@ -38,11 +38,11 @@ struct Node {
     /// The voters before the current input.
     voters: Vec<u64>,
     /// The latest term as the leader, and the last index that needs no further check.
-    led: Option<(u64, u64)>,
+    last_led: Option<(u64, u64)>,
 }
 
 #[derive(Default)]
-struct Memory {
+struct State {
     nodes: PerNode<Node>,
     /// When each Raft message was last sent, and what its sender had `heard` by then.
     sent: BTreeMap<Bytes, (Time, BTreeMap<u64, Time>)>,
@@ -68,30 +68,31 @@ fn raft_message(message: &Message) -> Option<(&Bytes, u64, Option<Promise>)> {
 impl Node {
     /// Either the voters before the current input or those after it may have made a decision.
     fn has_majority(&self, master: &Master, agrees: impl Fn(u64) -> bool) -> bool {
-        let is_majority = |all: &[u64]| all.iter().filter(|id| agrees(**id)).count() * 2 > all.len();
+        let is_majority = |ids: &[u64]| ids.iter().filter(|id| agrees(**id)).count() * 2 > ids.len();
         is_majority(&self.voters) || is_majority(&voters(master).collect::<Vec<_>>())
     }
 
     fn check_leader(&mut self, cluster: &Cluster, name: &str, master: &Master) -> Result<(), String> {
         let (standing, applied) = (master.standing(), master.applied_index());
-        let (term, own) = (standing.term, standing.leader);
-        let Some((_, checked)) = self.led.filter(|(led, _)| *led == term) else {
+        let (term, own_id) = (standing.term, standing.leader);
+        let Some((_, checked)) = self.last_led.filter(|(led_term, _)| *led_term == term) else {
             // Earlier leaders may have committed all but the record with which this term begins.
-            self.led = Some((term, standing.end.1.saturating_sub(1).max(applied)));
-            let is_elected = self.has_majority(master, |id| id == own || self.votes.contains(&(term, id)));
+            self.last_led = Some((term, standing.end.1.saturating_sub(1).max(applied)));
+            let is_elected = self.has_majority(master, |id| id == own_id || self.votes.contains(&(term, id)));
             if !is_elected {
                 return Err(format!("{name} leads term {term} without a majority of the votes"));
             }
             return Ok(());
         };
-        self.led = Some((term, checked.max(applied)));
-        let affects_log =
-            |it: &Damage| it.path.is_empty() || it.kind == DamageKind::HandEdit || is_log_segment(&it.path);
-        let has_it = |id| match id == own {
+        self.last_led = Some((term, checked.max(applied)));
+        let affects_log = |damage: &Damage| {
+            damage.path.is_empty() || damage.kind == DamageKind::HandEdit || is_log_segment(&damage.path)
+        };
+        let has_stored = |id| match id == own_id {
             true => has_record(&cluster.world, name, applied) || cluster.was_damaged(name, affects_log),
             false => self.acknowledged.get(&id) >= Some(&(term, applied)),
         };
-        if applied > checked && !self.has_majority(master, has_it) {
+        if applied > checked && !self.has_majority(master, has_stored) {
             return Err(format!(
                 "{name} applies record {applied} in term {term} before a majority has stored it"
             ));
@@ -104,20 +105,20 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
     }
-    let memory: Arc<Mutex<Memory>> = Arc::default();
+    let state: Arc<Mutex<State>> = Arc::default();
     // The first election precedes this checker.
     for name in cluster.masters() {
         let standing = cluster.inspect_master(&name, Master::standing).filter(|standing| standing.leads);
-        lock(&memory).nodes.of(&name).led = standing.map(|standing| (standing.term, standing.end.1));
+        lock(&state).nodes.of(&name).last_led = standing.map(|standing| (standing.term, standing.end.1));
     }
-    let (shared, world) = (memory.clone(), cluster.world.clone());
+    let (shared, world) = (state.clone(), cluster.world.clone());
     cluster.world.observe_arrivals(move |to, _, peer, message| {
         if let Some((bytes, sender, promise)) = raft_message(message) {
-            let Memory { nodes, sent, ids } = &mut *lock(&shared);
+            let State { nodes, sent, ids } = &mut *lock(&shared);
             let node = nodes.of(to);
-            if let Some((sent_at, heard)) = sent.get(bytes) {
-                raise(&mut node.heard, sender, *sent_at);
-                heard.get(ids.of(to)).inspect(|at| raise(&mut node.confirmed, sender, **at));
+            if let Some((sent_at, last_received)) = sent.get(bytes) {
+                raise(&mut node.last_received, sender, *sent_at);
+                last_received.get(ids.of(to)).inspect(|at| raise(&mut node.confirmed, sender, **at));
             }
             match promise {
                 Some(Promise::Vote { term, .. }) => _ = node.votes.insert((term, sender)),
@@ -140,28 +141,28 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             lock(&shared).nodes.of(to).reads.entry((peer.clone(), *request)).or_insert(world.now());
         }
     });
-    let shared = memory.clone();
-    let seen = cluster.clone();
-    let found = violations.clone();
+    let state_handle = state.clone();
+    let cluster_handle = cluster.clone();
+    let violations_handle = violations.clone();
     cluster.world.observe_sends(move |now, from, _, to, message| {
         if let Some((bytes, sender, _)) = raft_message(message) {
-            let Memory { nodes, sent, ids } = &mut *lock(&shared);
+            let State { nodes, sent, ids } = &mut *lock(&state_handle);
             *ids.of(from) = sender;
-            sent.insert(bytes.clone(), (now, nodes.of(from).heard.clone()));
+            sent.insert(bytes.clone(), (now, nodes.of(from).last_received.clone()));
         }
         let Message::MasterReply { request, result: Ok(_) | Err(MasterError::NotFound(_)) } = message else {
             return;
         };
-        let mut memory = lock(&shared);
-        let node = memory.nodes.of(from);
+        let mut state = lock(&state_handle);
+        let node = state.nodes.of(from);
         let Some(arrived) = node.reads.get(&(to.clone(), *request)) else { return };
         let has_confirmed = |id| node.confirmed.get(&id) >= Some(arrived);
         let is_confirmed = |master: &Master| {
             let standing = master.standing();
             standing.term == 0 || node.has_majority(master, |id| id == standing.leader || has_confirmed(id))
         };
-        if seen.inspect_master(from, is_confirmed) == Some(false) {
-            found.add(
+        if cluster_handle.inspect_master(from, is_confirmed) == Some(false) {
+            violations_handle.add(
                 NAME,
                 format!(
                     "{from} serves {request}, but no majority has confirmed its leadership since {arrived}"
@@ -169,14 +170,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             );
         }
     });
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
-        let (mut memory, standing) = (lock(&memory), master.standing());
-        let node = memory.nodes.of(name);
+        let (mut state, standing) = (lock(&state), master.standing());
+        let node = state.nodes.of(name);
         // A master that runs alone has no term.
         if standing.leads && standing.term > 0 {
-            violations.add_err(NAME, node.check_leader(&seen, name, master));
+            violations.add_err(NAME, node.check_leader(&cluster_handle, name, master));
         }
         node.voters.clear();
         node.voters.extend(voters(master));

@@ -16,22 +16,22 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
     }
-    let (decided, violations) = (cluster.decided.clone(), violations.clone());
-    let mut serves: PerNode<bool> = PerNode::default();
+    let (committed_log, violations) = (cluster.committed_log.clone(), violations.clone());
+    let mut was_serving: PerNode<bool> = PerNode::default();
     let mut latest = Term::default();
     cluster.world.observe(move |_, name, master: &Master| {
         let is_serving = master.is_ready() && master.standing().leads;
-        if std::mem::replace(serves.of(name), is_serving) || !is_serving {
+        if std::mem::replace(was_serving.of(name), is_serving) || !is_serving {
             return;
         }
         // A deposed leader that has not noticed yet answers no requests.
         let term = term_of(master);
-        let is_present = term >= latest;
+        let is_current = term >= latest;
         latest = term.max(latest);
         // As the leader, it will commit the records that it has but has not committed yet.
         let applied = master.applied_index().max(master.standing().end.1);
-        let last = decided.last();
-        if applied < last && is_present && decided.is_of(master.catalog()) {
+        let last = committed_log.last();
+        if applied < last && is_current && committed_log.is_history_of(master.catalog()) {
             violations.add(
                 NAME,
                 format!("{name} starts serving with {applied} records, but {last} were committed"),

@@ -17,14 +17,14 @@ use crate::violation::Violations;
 const NAME: &str = "old-news";
 
 #[derive(Debug, Default)]
-struct Memory {
+struct State {
     /// The latest term in which a master has begun to serve.
-    serves_in: Term,
-    /// The value of `serves_in` when each request arrived, by the master that received it.
-    asked: BTreeMap<(String, Peer, RequestId), Term>,
-    /// The value of `serves_in` when a change first reached a master. A change has one outcome however often
+    serving_term: Term,
+    /// The value of `serving_term` when each request arrived, by the master that received it.
+    arrival_terms: BTreeMap<(String, Peer, RequestId), Term>,
+    /// The value of `serving_term` when a change first reached a master. A change has one outcome however often
     /// it is retried, which is sent on every connection that it arrived on.
-    first: BTreeMap<(String, ClientId, RequestId), Term>,
+    first_arrival_terms: BTreeMap<(String, ClientId, RequestId), Term>,
 }
 
 /// Compares each response with the term that was being served when its request arrived.
@@ -32,51 +32,54 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
     }
-    let memory: Arc<Mutex<Memory>> = Arc::default();
-    let noted = memory.clone();
+    let state: Arc<Mutex<State>> = Arc::default();
+    let state_handle = state.clone();
     cluster.world.observe(move |_, _, master: &Master| {
         if master.is_ready() && master.standing().leads {
-            let memory = &mut *lock(&noted);
-            memory.serves_in = term_of(master).max(memory.serves_in);
+            let state = &mut *lock(&state_handle);
+            state.serving_term = term_of(master).max(state.serving_term);
         }
     });
-    let noted = memory.clone();
+    let state_handle = state.clone();
     cluster.world.observe_arrivals(move |to, _, peer, message| {
         // Invariant 84 covers stale reads.
         if let Message::MasterRequest { client, request, body, stale_ms, .. } = message
             && (*stale_ms == 0 || body.rules().changes)
         {
-            let memory = &mut *lock(&noted);
+            let state = &mut *lock(&state_handle);
             let term = match body.rules().changes {
-                true => *memory.first.entry((to.to_owned(), *client, *request)).or_insert(memory.serves_in),
-                false => memory.serves_in,
+                true => *state
+                    .first_arrival_terms
+                    .entry((to.to_owned(), *client, *request))
+                    .or_insert(state.serving_term),
+                false => state.serving_term,
             };
-            memory.asked.insert((to.to_owned(), peer.clone(), *request), term);
+            state.arrival_terms.insert((to.to_owned(), peer.clone(), *request), term);
         }
     });
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         let Message::MasterReply { request, result } = message else { return };
         if !is_master(from) {
             return;
         }
-        let asked = lock(&memory).asked.remove(&(from.to_owned(), to.clone(), *request));
+        let arrival_term = lock(&state).arrival_terms.remove(&(from.to_owned(), to.clone(), *request));
         // Any master may respond that it is unavailable.
         if matches!(result, Err(MasterError::Unavailable(_) | MasterError::Busy(_))) {
             return;
         }
-        let term = seen.inspect_master(from, term_of);
+        let term = cluster_handle.inspect_master(from, term_of);
         // A master that an operator forced to continue alone has no term.
-        if let (Some((newest, asked)), Some((history, term))) = (asked, term)
+        if let (Some((newest, arrival_term)), Some((history, term))) = (arrival_term, term)
             && history == newest
-            && (1..asked).contains(&term)
+            && (1..arrival_term).contains(&term)
         {
             violations.add(
                 NAME,
                 format!(
                     "{from} answers {request} in term {term}, but another master was serving in term \
-            {asked} when it arrived"
+            {arrival_term} when it arrived"
                 ),
             );
         }

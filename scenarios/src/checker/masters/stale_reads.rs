@@ -66,9 +66,10 @@ async fn check(
             return Ok(());
         }
     };
-    let is_missing =
-        |(name, due): &&(String, Time)| *due <= started && listed.iter().all(|entry| entry.0 != *name);
-    let Some((name, due)) = names.iter().find(is_missing) else { return Ok(()) };
+    let is_missing = |(name, visible_from): &&(String, Time)| {
+        *visible_from <= started && listed.iter().all(|entry| entry.0 != *name)
+    };
+    let Some((name, visible_from)) = names.iter().find(is_missing) else { return Ok(()) };
     let reports_age = matches!(reader.call(ClientRequest::Age).await, Ok(ClientResponse::Age(Some(_))));
     if cluster.exempts("no leader", reports_age) {
         // A client keeps reporting that, which would excuse all later reads.
@@ -76,5 +77,5 @@ async fn check(
         names.clear();
         return Ok(());
     }
-    Err(format!("a listing at {started} lacks {DIRECTORY}/{name}, which it must show from {due} on"))
+    Err(format!("a listing at {started} lacks {DIRECTORY}/{name}, which it must show from {visible_from} on"))
 }

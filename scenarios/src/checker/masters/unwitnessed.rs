@@ -34,13 +34,13 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
         return unwitnessed;
     }
     let positions: Arc<Mutex<BTreeMap<String, u64>>> = Arc::default();
-    let received = positions.clone();
+    let positions_handle = positions.clone();
     cluster.world.observe_messages(move |_, _, to, message| {
         if let Message::ToServer(ToServer::HeartbeatAck { position: Some(position), .. }) = message {
-            lock(&received).insert(to.to_owned(), position.index);
+            lock(&positions_handle).insert(to.to_owned(), position.index);
         }
     });
-    let decided = cluster.decided.clone();
+    let committed_log = cluster.committed_log.clone();
     let violations = violations.clone();
     let forked = unwitnessed.0.clone();
     let mut leads: PerNode<bool> = PerNode::default();
@@ -57,8 +57,8 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
         let positions = lock(&positions);
         let needed = if positions.len() < 4 { 1 } else { 2 };
         let is_unknown = positions.values().filter(|index| **index <= inherited).count() >= needed;
-        if is_unknown && inherited < decided.unreachable() {
-            decided.close();
+        if is_unknown && inherited < committed_log.unreachable() {
+            committed_log.close();
             violations.restrict_to_checker(&[committed::NAME]);
             forked.store(true, Ordering::Relaxed);
         }

@@ -19,10 +19,10 @@ const NAME: &str = "alarms";
 #[derive(Default)]
 struct Server {
     /// The number of times that it had detected corruption.
-    found: u64,
+    detections: u64,
     damaged: BTreeSet<ChunkId>,
     /// The number of journals that it had found corrupt.
-    journals: u64,
+    damaged_journals: u64,
     /// The number of failed volumes.
     failed: usize,
     is_recovering: bool,
@@ -31,30 +31,33 @@ struct Server {
 /// Looks for a cause whenever a chunkserver detects corruption.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let mut servers: PerNode<Server> = PerNode::default();
     cluster.changes.observe(move |_, node, machine| {
         let server = servers.of(node);
-        let journals = std::mem::replace(&mut server.journals, machine.damaged_journals());
-        if server.journals > journals && !journal_has_cause(&seen, node) {
+        let journals = std::mem::replace(&mut server.damaged_journals, machine.damaged_journals());
+        if server.damaged_journals > journals && !journal_has_cause(&cluster_handle, node) {
             violations.add(NAME, format!("{node} finds a journal corrupt, although no damage was injected"));
         }
         let failed = std::mem::replace(&mut server.failed, machine.failed_volumes().count());
         let count = machine.damage_found();
         let was_recovering = std::mem::replace(&mut server.is_recovering, !machine.has_recovered());
-        let last = std::mem::replace(&mut server.found, count);
+        let last = std::mem::replace(&mut server.detections, count);
         if last == count {
             // A replica that has been repaired may become corrupt again.
             if machine.has_recovered() {
                 let is_damaged = |chunk: &ChunkId| {
-                    machine.replica(*chunk).is_some_and(|r| r.state == ReplicaState::Damaged)
+                    machine.replica(*chunk).is_some_and(|replica| replica.state == ReplicaState::Damaged)
                 };
                 server.damaged.retain(is_damaged);
             }
             return;
         }
-        let damaged: BTreeSet<ChunkId> =
-            machine.replicas().filter(|r| r.state == ReplicaState::Damaged).map(|r| r.chunk).collect();
+        let damaged: BTreeSet<ChunkId> = machine
+            .replicas()
+            .filter(|replica| replica.state == ReplicaState::Damaged)
+            .map(|replica| replica.chunk)
+            .collect();
         let before = std::mem::replace(&mut server.damaged, damaged.clone());
         if !machine.has_recovered() {
             // The journal remembers known damage, even if its replay has repaired the bytes.
@@ -64,8 +67,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             // The replicas of the failed volume are no longer listed.
             return;
         }
-        let (caused, causeless): (Vec<ChunkId>, Vec<ChunkId>) =
-            damaged.difference(&before).copied().partition(|chunk| has_cause(&seen, node, machine, *chunk));
+        let (explained, unexplained): (Vec<ChunkId>, Vec<ChunkId>) = damaged
+            .difference(&before)
+            .copied()
+            .partition(|chunk| has_cause(&cluster_handle, node, machine, *chunk));
         // A replica that fell behind the others is marked as damaged too, but without an alarm. A new process
         // counts from zero.
         let alarms = count.checked_sub(last).unwrap_or(count) as usize;
@@ -73,10 +78,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let repeated = if was_recovering { damaged.intersection(&before).count() } else { 0 };
         // A corrupt journal also raises alarms for replicas that a better one on another volume hides.
         let may_hide = was_recovering && machine.damaged_journals() > 0;
-        let hidden =
-            machine.replicas().filter(|r| may_hide && machine.has_pending_duplicate(r.chunk)).count();
-        if let Some(chunk) = causeless.first()
-            && caused.len() + repeated + hidden < alarms
+        let hidden = machine
+            .replicas()
+            .filter(|replica| may_hide && machine.has_pending_duplicate(replica.chunk))
+            .count();
+        if let Some(chunk) = unexplained.first()
+            && explained.len() + repeated + hidden < alarms
         {
             violations.add(
                 NAME,
@@ -89,37 +96,44 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Returns whether any injected fault may have damaged one of the node's journals.
 fn journal_has_cause(cluster: &Cluster, node: &str) -> bool {
     cluster.had_io_error(node, |error| is_journal(error.path()))
-        || cluster.was_damaged(node, |d| is_journal(&d.path) || spreads(d.kind))
+        || cluster.was_damaged(node, |damage| is_journal(&damage.path) || is_widespread_kind(damage.kind))
 }
 
 /// Returns whether this kind of damage affects more than the file that it was injected into.
-fn spreads(kind: DamageKind) -> bool {
+fn is_widespread_kind(kind: DamageKind) -> bool {
     matches!(kind, DamageKind::Wipe | DamageKind::SyncFailed)
 }
 
 /// Returns whether any injected fault may have damaged the node's replica of `chunk`.
 fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkId) -> bool {
-    let volume = machine.replica(chunk).map(|r| r.volume_index);
-    let is_there = |other: u16| volume.is_none_or(|volume| volume == other);
+    let volume = machine.replica(chunk).map(|replica| replica.volume_index);
+    let is_replicas_volume = |other: u16| volume.is_none_or(|volume| volume == other);
     let lost_power = cluster.lost_page_cache(node, Time::ZERO);
     if lost_power
-        || cluster.exempts("failed volume", machine.failed_volumes().any(|(failed, _)| is_there(failed)))
+        || cluster
+            .exempts("failed volume", machine.failed_volumes().any(|(failed, _)| is_replicas_volume(failed)))
     {
         return true;
     }
     let is_cause = |error: &IoError| {
         let is_harmless = matches!(error.request, DiskRequest::List(_) | DiskRequest::SyncAll { .. });
-        !is_harmless && is_there(error.volume) && may_affect(error.path(), chunk)
+        !is_harmless && is_replicas_volume(error.volume) && may_affect(error.path(), chunk)
     };
     if cluster.had_io_error(node, is_cause) {
         return true;
     }
-    let is_here = |d: &Damage| {
-        let spread = spreads(d.kind);
-        d.node == node && (spread || may_affect(&d.path, chunk)) && (spread || is_there(d.volume))
+    let affects_replica = |damage: &Damage| {
+        let is_widespread = is_widespread_kind(damage.kind);
+        damage.node == node
+            && (is_widespread || may_affect(&damage.path, chunk))
+            && (is_widespread || is_replicas_volume(damage.volume))
     };
     // Damage to a replica ends when a good copy replaces it.
-    let ends = |d: &Damage| d.path.contains("/chunk-") && !spreads(d.kind) && d.kind != DamageKind::HandEdit;
-    cluster.exempts("damaged disk", cluster.world.remaining_damage().iter().any(is_here))
-        || cluster.was_damaged(node, |d| !ends(d) && is_here(d))
+    let ends_with_repair = |damage: &Damage| {
+        damage.path.contains("/chunk-")
+            && !is_widespread_kind(damage.kind)
+            && damage.kind != DamageKind::HandEdit
+    };
+    cluster.exempts("damaged disk", cluster.world.remaining_damage().iter().any(affects_replica))
+        || cluster.was_damaged(node, |damage| !ends_with_repair(damage) && affects_replica(damage))
 }

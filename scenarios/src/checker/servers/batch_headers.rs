@@ -16,7 +16,7 @@ const NAME: &str = "group-ends";
 
 /// Compares each batch that is about to be written with the synced length of its file.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     let mut synced_whole: BTreeSet<(String, u16)> = BTreeSet::new();
     cluster.world.observe_disks(move |_, node, request| {
@@ -27,29 +27,32 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if !is_journal(&path.name) && !is_log_segment(&path.name) {
             return;
         }
-        let Some(group) = data.first() else { return };
-        let Some(header) = batch_header(group, *offset) else { return };
+        let Some(batch) = data.first() else { return };
+        let Some(header) = batch_header(batch, *offset) else { return };
         // A file whose name is not durable yet either survives completely or not at all.
-        let Some(synced) = seen.world.synced_end(node, path.volume, &path.name) else { return };
-        let (says, synced) = (header.durable_end, synced.max(HEADER_BYTES));
+        let Some(synced) = cluster_handle.world.synced_end(node, path.volume, &path.name) else { return };
+        let (declared, synced) = (header.durable_end, synced.max(HEADER_BYTES));
         // A sync of the whole volume makes more durable than the file's own syncs, but no acknowledgement
         // depends on that.
-        let is_more = says < synced && synced_whole.contains(&(node.to_owned(), path.volume));
-        if says == synced || seen.exempts("volume sync", is_more) {
+        let is_understated = declared < synced && synced_whole.contains(&(node.to_owned(), path.volume));
+        if declared == synced || cluster_handle.exempts("volume sync", is_understated) {
             return;
         }
         // A batch that recovery rewrites unchanged was correct when it was first written.
         let start = *offset as usize;
-        let is_there = |file: &[u8]| file.get(start..start + group.len()) == Some(group);
+        let has_same_batch = |file: &[u8]| file.get(start..start + batch.len()) == Some(batch);
         // A failed sync may have lost anything.
-        let is_excused = seen.world.with_file(node, path.volume, &path.name, is_there) == Some(true)
-            || seen.had_io_error(node, |error| {
+        let is_excused = cluster_handle.world.with_file(node, path.volume, &path.name, has_same_batch)
+            == Some(true)
+            || cluster_handle.had_io_error(node, |error| {
                 !error.is_read() && error.volume == path.volume && [&*path.name, ""].contains(&error.path())
             });
         if !is_excused {
             violations.add(
                 NAME,
-                format!("{node} writes that {path} is durable up to byte {says}, but it is up to {synced}"),
+                format!(
+                    "{node} writes that {path} is durable up to byte {declared}, but it is up to {synced}"
+                ),
             );
         }
     });

@@ -10,24 +10,24 @@ use runtime_sim::World;
 use crate::cluster::lock;
 use crate::per_node::PerNode;
 
-type Watch = Box<dyn FnMut(Time, &str, &Chunkserver) + Send>;
+type Observer = Box<dyn FnMut(Time, &str, &Chunkserver) + Send>;
 
 /// A handle to the registered observers. It is weak, and the world owns them, because most observers hold
 /// this handle in turn.
 #[derive(Clone)]
-pub(crate) struct Changes(Weak<Mutex<Vec<Watch>>>);
+pub(crate) struct ServerChanges(Weak<Mutex<Vec<Observer>>>);
 
-impl Changes {
+impl ServerChanges {
     /// Starts observing all chunkservers.
-    pub(crate) fn watch(world: &World) -> Changes {
-        let watches: Arc<Mutex<Vec<Watch>>> = Arc::default();
-        let changes = Changes(Arc::downgrade(&watches));
+    pub(crate) fn watch(world: &World) -> ServerChanges {
+        let observers: Arc<Mutex<Vec<Observer>>> = Arc::default();
+        let changes = ServerChanges(Arc::downgrade(&observers));
         let mut last: PerNode<StateSummary> = PerNode::default();
         world.observe_chunkserver(move |now, node, machine| {
-            let (glance, last) = (machine.glance(), last.of(node));
-            if glance != *last {
-                *last = glance;
-                lock(&watches).iter_mut().for_each(|watch| watch(now, node, machine));
+            let (summary, last) = (machine.glance(), last.of(node));
+            if summary != *last {
+                *last = summary;
+                lock(&observers).iter_mut().for_each(|watch| watch(now, node, machine));
             }
         });
         changes
@@ -36,8 +36,8 @@ impl Changes {
     /// Calls `watch` after each input that changed a chunkserver's [`StateSummary`], which defines the state that
     /// is covered.
     pub(crate) fn observe(&self, watch: impl FnMut(Time, &str, &Chunkserver) + Send + 'static) {
-        if let Some(watches) = self.0.upgrade() {
-            lock(&watches).push(Box::new(watch));
+        if let Some(observers) = self.0.upgrade() {
+            lock(&observers).push(Box::new(watch));
         }
     }
 }

@@ -12,7 +12,7 @@ use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
 use crate::checker::{health, replication};
-use crate::cluster::{Cluster, MASTER, Place};
+use crate::cluster::{Cluster, FileLocation, MASTER};
 use crate::masters::replayable;
 use crate::nemesis::{hang_lists, hide_volume, restore_disks};
 use crate::violation::Violations;
@@ -32,9 +32,9 @@ const CHUNKS: u64 = 10;
 
 /// Possibly drains and removes a server, and then checks all grants. Returns whether a server was removed.
 pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
-    let is_gone = drain_and_remove(cluster, seed, violations).await;
+    let is_removed = drain_and_remove(cluster, seed, violations).await;
     check_log(cluster, violations);
-    is_gone
+    is_removed
 }
 
 /// Drains a server and removes it. Meanwhile files are written, and either another server is slow to report a
@@ -50,14 +50,16 @@ async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations)
     let Some(storage) = cluster.shape.storages.iter().min_by_key(|s| s.chunk_bytes).copied() else {
         return false;
     };
-    let goal = cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
-    let (Some(Some(goal)), [leaver, other, ..]) = (goal, &names[..]) else { return false };
-    if usize::from(goal.max(storage.replication)) >= names.len() {
+    let target = cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
+    let (Some(Some(target)), [server_name, other, ..]) = (target, &names[..]) else { return false };
+    if usize::from(target.max(storage.replication)) >= names.len() {
         // No other server could take its place.
         return false;
     }
     let world = &cluster.world;
-    let Some(server) = world.inspect(leaver, |machine: &Chunkserver| machine.server()) else { return false };
+    let Some(server) = world.inspect(server_name, |machine: &Chunkserver| machine.server()) else {
+        return false;
+    };
     let client = &cluster.clients[0];
     cluster.record_injection();
     toggle_drain(cluster, client, server, storage, rng).await;
@@ -68,20 +70,20 @@ async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations)
         // All other chunks of the server have been copied by then.
         let hidden_ms = 10_000 + rng.below(20_000);
         let late_ms = rng.below(cluster.shape.master.dead_after_ms);
-        if !(rng.chance(1, 2) && hide_chunk(cluster, leaver, hidden_ms, late_ms)) {
-            lose_replica(cluster, leaver, other, noticed_ms + 500 + rng.below(4_000));
+        if !(rng.chance(1, 2) && hide_chunk(cluster, server_name, hidden_ms, late_ms)) {
+            lose_replica(cluster, server_name, other, noticed_ms + 500 + rng.below(4_000));
         }
         // Until the master notices that a process is gone, it cannot know that its replicas may be gone too.
         world.sleep(Span::from_ms(noticed_ms)).await;
     }
-    let mut judged = wait_until_drained(cluster, client, leaver, server, false).await;
-    if judged == Ok(DrainOutcome::Drained) && rng.chance(1, 2) {
-        judged = die_together(cluster, client, leaver, server).await;
+    let mut outcome = wait_until_drained(cluster, client, server_name, server, false).await;
+    if outcome == Ok(DrainOutcome::Drained) && rng.chance(1, 2) {
+        outcome = kill_with_other_holder(cluster, client, server_name, server).await;
     }
-    if let Err(text) = judged {
-        violations.add(NAME, format!("{leaver}: {text}"));
+    if let Err(text) = outcome {
+        violations.add(NAME, format!("{server_name}: {text}"));
     }
-    world.kill(leaver);
+    world.kill(server_name);
     true
 }
 
@@ -116,12 +118,12 @@ fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
     });
 }
 
-/// Makes `other` lose a replica that `leaver` also has, and report that only after its listings have hung for
+/// Makes `other` lose a replica that `server_name` also has, and report that only after its listings have hung for
 /// a while.
-fn lose_replica(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
-    let held = cluster.chunks_on(leaver);
+fn lose_replica(cluster: &Cluster, server_name: &str, other: &str, late_ms: u64) {
+    let leaver_chunks = cluster.chunks_on(server_name);
     let files = cluster.chunk_files(other);
-    if let Some((volume, path, ..)) = files.iter().find(|(.., chunk)| held.contains(chunk)) {
+    if let Some((volume, path, ..)) = files.iter().find(|(.., chunk)| leaver_chunks.contains(chunk)) {
         hang_lists_for(cluster, other, late_ms);
         cluster.world.kill(other);
         cluster.world.remove_file(other, *volume, path);
@@ -129,22 +131,22 @@ fn lose_replica(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
     }
 }
 
-/// Makes a chunk of `leaver` temporarily missing: none of its holders can read the volume that it is on. All
-/// of them then restart with their disks, `leaver` last. Returns whether there is such a chunk whose holders
+/// Makes a chunk of `server_name` temporarily missing: none of its holders can read the volume that it is on. All
+/// of them then restart with their disks, `server_name` last. Returns whether there is such a chunk whose holders
 /// all have other volumes too.
-fn hide_chunk(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64) -> bool {
-    let can_hide = |holders: &Vec<Place>| {
-        holders.iter().any(|(server, ..)| server == leaver)
+fn hide_chunk(cluster: &Cluster, server_name: &str, hidden_ms: u64, late_ms: u64) -> bool {
+    let can_hide = |holders: &Vec<FileLocation>| {
+        holders.iter().any(|(server, ..)| server == server_name)
             && holders.iter().all(|(server, ..)| cluster.volumes(server) > 1)
     };
-    let Some(holders) = cluster.places().into_values().find(can_hide) else { return false };
+    let Some(holders) = cluster.chunk_locations().into_values().find(can_hide) else { return false };
     for (server, volume, _) in &holders {
         hide_volume(cluster, server, *volume);
     }
-    let (cluster, leaver) = (cluster.clone(), leaver.to_owned());
+    let (cluster, server_name) = (cluster.clone(), server_name.to_owned());
     cluster.world.clone().spawn(async move {
         cluster.world.sleep(Span::from_ms(hidden_ms)).await;
-        hang_lists_for(&cluster, &leaver, late_ms);
+        hang_lists_for(&cluster, &server_name, late_ms);
         holders.iter().for_each(|(server, ..)| restore_disks(&cluster, server, true));
     });
     true
@@ -157,24 +159,25 @@ enum DrainOutcome {
     Drained,
     /// The server was down long enough for the master to consider it removed. If it returns, it stays in the
     /// cluster.
-    IsGone,
+    Removed,
 }
 
 /// Kills a drained server together with another holder of one of its chunks, and checks that the master still
 /// lists it. Both then return, and the drain completes again.
-async fn die_together(
+async fn kill_with_other_holder(
     cluster: &Cluster,
     client: &ClientHandle,
-    leaver: &str,
+    server_name: &str,
     server: ServerId,
 ) -> Result<DrainOutcome, String> {
-    let is_relied_on =
-        |other: &String| other != leaver && replication::check_without(cluster, leaver, Some(other)).is_err();
+    let is_relied_on = |other: &String| {
+        other != server_name && replication::check_without(cluster, server_name, Some(other)).is_err()
+    };
     let Some(other) = cluster.server_names().into_iter().find(is_relied_on) else {
         return Ok(DrainOutcome::Drained);
     };
     let (world, dead_after_ms) = (&cluster.world, cluster.shape.master.dead_after_ms);
-    world.kill(leaver);
+    world.kill(server_name);
     world.kill(&other);
     // The master receives the last messages of both, and finds them dead at the same moment when it resumes.
     world.sleep(Span::from_ms(dead_after_ms / 2)).await;
@@ -183,9 +186,9 @@ async fn die_together(
     world.resume(MASTER);
     loop {
         let servers = health::status(client).await?.servers;
-        match servers.iter().find(|shown| shown.server == server) {
+        match servers.iter().find(|entry| entry.server == server) {
             // The end of `hide_chunk` may have restarted it.
-            Some(shown) if shown.live && !world.is_up(leaver) => world.sleep(POLL_INTERVAL).await,
+            Some(entry) if entry.live && !world.is_up(server_name) => world.sleep(POLL_INTERVAL).await,
             Some(_) => break,
             None => {
                 return Err(format!(
@@ -194,47 +197,51 @@ async fn die_together(
             }
         }
     }
-    world.restart(leaver);
+    world.restart(server_name);
     world.restart(&other);
     // The record that ends the drain of an absent server may have been in flight when the server was killed.
-    wait_until_drained(cluster, client, leaver, server, true).await
+    wait_until_drained(cluster, client, server_name, server, true).await
 }
 
 async fn wait_until_drained(
     cluster: &Cluster,
     client: &ClientHandle,
-    leaver: &str,
+    server_name: &str,
     server: ServerId,
     mut was_draining: bool,
 ) -> Result<DrainOutcome, String> {
     let world = &cluster.world;
-    let (mut min, mut since) = (u64::MAX, world.now());
+    let (mut fewest, mut since) = (u64::MAX, world.now());
     loop {
         let before = replication::targets(cluster);
-        let has_risen = |(chunk, goal): (ChunkId, u8)| before.get(&chunk).is_some_and(|then| goal > *then);
+        let has_risen =
+            |(chunk, target): (ChunkId, u8)| before.get(&chunk).is_some_and(|earlier| target > *earlier);
         // A master that has just started may not respond in time.
         let servers = health::status(client).await.map(|status| status.servers).unwrap_or_default();
-        let shown = servers.iter().find(|shown| shown.server == server);
-        match shown.and_then(|shown| shown.needed_for) {
+        let entry = servers.iter().find(|entry| entry.server == server);
+        match entry.and_then(|entry| entry.needed_for) {
             // The response is outdated if a stripe was dissolved while it was in flight.
             Some(0) if replication::targets(cluster).into_iter().any(has_risen) => {}
             Some(0) => {
-                return replication::check_without(cluster, leaver, None).map(|()| DrainOutcome::Drained);
+                return replication::check_without(cluster, server_name, None)
+                    .map(|()| DrainOutcome::Drained);
             }
-            Some(left) if left < min => (min, since) = (left, world.now()),
-            left if world.now().since(since) > DRAIN_PROGRESS_TIMEOUT => {
+            Some(remaining) if remaining < fewest => (fewest, since) = (remaining, world.now()),
+            remaining if world.now().since(since) > DRAIN_PROGRESS_TIMEOUT => {
                 return Err(format!(
-                    "still needed after {} s, for {left:?} chunks",
+                    "still needed after {} s, for {remaining:?} chunks",
                     DRAIN_PROGRESS_TIMEOUT.as_ms() / 1000
                 ));
             }
             _ => {}
         }
         // A master that is starting does not know yet.
-        let known = cluster.master(|master| master.is_ready().then(|| master.catalog().is_draining(server)));
-        if let Some(Some(is_draining)) = known {
+        let draining_state =
+            cluster.master(|master| master.is_ready().then(|| master.catalog().is_draining(server)));
+        if let Some(Some(is_draining)) = draining_state {
             if was_draining && !is_draining {
-                return replication::check_without(cluster, leaver, None).map(|()| DrainOutcome::IsGone);
+                return replication::check_without(cluster, server_name, None)
+                    .map(|()| DrainOutcome::Removed);
             }
             was_draining = is_draining;
         }
@@ -255,8 +262,9 @@ fn check_log(cluster: &Cluster, violations: &Violations) {
     for (index, command) in commands {
         let applied = catalog.apply(&command);
         let Change::GrantChunk { members, .. } = &command.change else { continue };
-        let leaver = members.iter().map(|member| member.server).find(|server| catalog.is_draining(*server));
-        if let (Some(Event::ChunkGranted(chunk)), Some(server)) = (applied.events.first(), leaver) {
+        let server_name =
+            members.iter().map(|member| member.server).find(|server| catalog.is_draining(*server));
+        if let (Some(Event::ChunkGranted(chunk)), Some(server)) = (applied.events.first(), server_name) {
             let text = format!("record {index} grants {chunk} to {server}, which is draining");
             violations.add(NAME, text);
         }

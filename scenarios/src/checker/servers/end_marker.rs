@@ -3,7 +3,7 @@
 
 use cairn_core::time::Span;
 
-use crate::cluster::{Cluster, MASTER, Place, is_journal, log_segments};
+use crate::cluster::{Cluster, FileLocation, MASTER, is_journal, log_segments};
 use crate::reread::ending;
 use crate::violation::Violations;
 
@@ -13,21 +13,21 @@ const NAME: &str = "marked-log";
 const IDLE: Span = Span::from_ms(3_000);
 
 /// Maximum number of waits for an idle log. Trash may expire meanwhile and cause writes.
-const TRIES: usize = 2;
+const MAX_ATTEMPTS: usize = 2;
 
 /// A log's node, volume, path and contents.
 type Log = (String, u16, String, Vec<u8>);
 
 /// Checks the end of the master's last segment and of each volume's journal.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         let unmarked = unmarked(cluster);
         if unmarked.is_empty() {
             return;
         }
         cluster.world.sleep(IDLE).await;
-        let now = all(cluster);
-        if let Some((node, volume, path, _)) = unmarked.iter().find(|log| now.contains(log)) {
+        let current = latest_logs(cluster);
+        if let Some((node, volume, path, _)) = unmarked.iter().find(|log| current.contains(log)) {
             let seconds = IDLE.as_ms() / 1000;
             return violations.add(
                 NAME,
@@ -37,9 +37,9 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-fn all(cluster: &Cluster) -> Vec<Log> {
+fn latest_logs(cluster: &Cluster) -> Vec<Log> {
     let world = &cluster.world;
-    let mut paths: Vec<Place> = Vec::new();
+    let mut paths: Vec<FileLocation> = Vec::new();
     paths.extend(log_segments(world, MASTER).pop().map(|(path, _)| (MASTER.to_owned(), 0, path)));
     for server in cluster.server_names() {
         for volume in 0..cluster.volumes(&server) {
@@ -48,7 +48,7 @@ fn all(cluster: &Cluster) -> Vec<Log> {
             paths.extend(journal.map(|path| (server.clone(), volume, path)));
         }
     }
-    let read = |(node, volume, path): Place| {
+    let read = |(node, volume, path): FileLocation| {
         let bytes = world.read_file(&node, volume, &path)?;
         Some((node, volume, path, bytes))
     };
@@ -61,16 +61,18 @@ fn unmarked(cluster: &Cluster) -> Vec<Log> {
     let is_durable = |(node, volume, path, bytes): &Log| {
         cluster.world.with_durable(node, *volume, path, |durable| durable.starts_with(bytes)) == Some(true)
     };
-    let harm = cluster.world.damage_injected();
+    let injected = cluster.world.damage_injected();
     // The marker itself may have been corrupted.
-    let is_sound = |(node, volume, path, _): &Log| {
+    let is_undamaged = |(node, volume, path, _): &Log| {
         !cluster.exempts(
             "damaged log",
-            harm.iter().any(|d| d.node == *node && d.volume == *volume && d.path == *path),
+            injected
+                .iter()
+                .any(|damage| damage.node == *node && damage.volume == *volume && damage.path == *path),
         )
     };
-    let mut logs = all(cluster);
-    logs.retain(|log| !is_marked(&log.3) && is_durable(log) && is_sound(log));
+    let mut logs = latest_logs(cluster);
+    logs.retain(|log| !is_marked(&log.3) && is_durable(log) && is_undamaged(log));
     logs
 }
 

@@ -148,14 +148,14 @@ async fn discard_lost_data(cluster: &Cluster, status: &ClusterStatus) {
                 continue;
             };
             for user in users {
-                let _ = master(client, removal(user)).await;
+                let _ = master(client, removal_request(user)).await;
             }
         }
     }
 }
 
 /// Returns the request that ends a reference to a lost chunk.
-fn removal(ChunkUser { kind, path, .. }: ChunkUser) -> MasterRequest {
+fn removal_request(ChunkUser { kind, path, .. }: ChunkUser) -> MasterRequest {
     // The response names a trash entry only after the path, where an operator reads it in `cairn fsck` too.
     let entry = path.rsplit_once("(trash-").and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok());
     match (kind, entry) {

@@ -30,15 +30,15 @@ const STEP: Span = Span::from_ms(500);
 /// Chunks with at least this share of dead bytes are compacted.
 const DEAD_PERCENT: u8 = 20;
 /// The space that chunkservers and the master keep free, including writes in flight.
-const LEFT: u64 = 2 << 20;
+const RESERVED_BYTES: u64 = 2 << 20;
 /// More files than can fit on disks this small.
 const FILES: u32 = 100;
 const FILE_CHUNKS: u64 = 2;
 /// The number of files to store after the new server has joined.
-const LATER: u32 = 4;
+const FILES_AFTER_JOIN: u32 = 4;
 
 /// The number of replicas that fit on each disk, by server.
-type Rooms = BTreeMap<String, Vec<u64>>;
+type FreeChunks = BTreeMap<String, Vec<u64>>;
 
 /// Fills the disks, which have different amounts of free space. This happens in one run of eight, but never
 /// in single-user runs, whose traces are meant to be read.
@@ -46,8 +46,8 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     let rng = &mut Rng::stream(seed, NAME);
     let shape = &cluster.shape;
     // Journals that are larger than chunks may consume the space that deleted files free.
-    let is_fair = shape.chunkserver.journal_bytes < shape.master.chunk_bytes;
-    if shape.users == 1 || !rng.chance(1, 8) || !is_fair {
+    let has_small_journals = shape.chunkserver.journal_bytes < shape.master.chunk_bytes;
+    if shape.users == 1 || !rng.chance(1, 8) || !has_small_journals {
         return;
     }
     cluster.record_injection();
@@ -57,19 +57,19 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
         .into_iter()
         .flat_map(|server| (0..cluster.volumes(&server)).map(move |volume| (server.clone(), volume)))
         .collect();
-    let mut rooms = Rooms::new();
+    let mut free_chunks = FreeChunks::new();
     for (server, volume) in &volumes {
         let used: u64 = world.files(server, *volume).into_iter().map(|(_, length)| length).sum();
         // Leave room for at least one file, or purging files would not make room for one.
         let chunks = 3 + rng.below(8);
         if cluster.disks(server).any(|disk| disk == *volume) {
-            rooms.entry(server.clone()).or_default().push(chunks);
+            free_chunks.entry(server.clone()).or_default().push(chunks);
         }
-        let capacity_bytes = used + LEFT + cluster.shape.master.chunk_bytes * chunks;
+        let capacity_bytes = used + RESERVED_BYTES + cluster.shape.master.chunk_bytes * chunks;
         let faults = world.disk_faults(server, *volume);
         world.set_disk_faults(server, *volume, DiskFaults { capacity_bytes, ..faults });
     }
-    violations.add_err(NAME, fill(cluster, &rooms).await);
+    violations.add_err(NAME, fill(cluster, &free_chunks).await);
     for (server, volume) in &volumes {
         let faults = world.disk_faults(server, *volume);
         let capacity_bytes = DiskFaults::default().capacity_bytes;
@@ -78,22 +78,24 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
 }
 
 /// Returns how many files may stay, so that deleting the others must make room for a new one.
-fn max_kept(cluster: &Cluster, rooms: &Rooms) -> u64 {
+fn max_kept(cluster: &Cluster, free_chunks: &FreeChunks) -> u64 {
     // The files that stay may be under-replicated, and their missing replicas take the freed space first.
     // Fast writers overshoot the limit before the master learns of it, so a quarter of their files may exceed
     // half of the room.
     let replication = classes::effective_storage(cluster).0.replication;
-    let in_half = (rooms.values().flatten().sum::<u64>() / 2 / (FILE_CHUNKS * u64::from(replication))).max(1);
+    let in_half =
+        (free_chunks.values().flatten().sum::<u64>() / 2 / (FILE_CHUNKS * u64::from(replication))).max(1);
     // Racks can force a replica of every chunk onto a small disk. Enough servers must then be able to hold
     // them all, and the new file too.
-    let mut smallest: Vec<u64> = rooms.values().filter_map(|disks| disks.iter().min().copied()).collect();
+    let mut smallest: Vec<u64> =
+        free_chunks.values().filter_map(|disks| disks.iter().min().copied()).collect();
     smallest.sort_unstable_by(|a, b| b.cmp(a));
     smallest.truncate(replication.into());
     smallest.last().map_or(in_half, |room| in_half.min(room / FILE_CHUNKS - 1))
 }
 
 /// Fills the disks, frees some space, and checks that the cluster can use it.
-async fn fill(cluster: &Cluster, rooms: &Rooms) -> Result<(), String> {
+async fn fill(cluster: &Cluster, free_chunks: &FreeChunks) -> Result<(), String> {
     let client = &cluster.clients[0];
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
     let mut stored = Vec::new();
@@ -103,20 +105,20 @@ async fn fill(cluster: &Cluster, rooms: &Rooms) -> Result<(), String> {
     if stored.len() == FILES as usize {
         return Err(format!("{FILES} files fit on disks that have no room for them"));
     }
-    let max_kept = max_kept(cluster, rooms);
+    let max_kept = max_kept(cluster, free_chunks);
     let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < max_kept;
-    let (kept, gone): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
-    delete_and_purge(cluster, &gone).await?;
+    let (retained, deleted): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
+    delete_and_purge(cluster, &deleted).await?;
     put_when_space_allows(cluster, FILES).await?;
-    for number in kept.iter().copied().chain([FILES]) {
-        let found = perform(client, &Operation::Get { path: path(number) }).await;
-        if !matches!(found, Outcome::Read { content: Some(read), .. } if read == content(cluster, number)) {
-            return Err(format!("{} was stored, and is now {}", path(number), short(&found)));
+    for number in retained.iter().copied().chain([FILES]) {
+        let outcome = perform(client, &Operation::Get { path: path(number) }).await;
+        if !matches!(outcome, Outcome::Read { content: Some(read), .. } if read == content(cluster, number)) {
+            return Err(format!("{} was stored, and is now {}", path(number), short(&outcome)));
         }
     }
-    delete_and_purge(cluster, &kept).await?;
+    delete_and_purge(cluster, &retained).await?;
     delete_and_purge(cluster, &[FILES]).await?;
-    join(cluster).await
+    check_new_server(cluster).await
 }
 
 /// Deletes files and purges them from the trash.
@@ -124,9 +126,9 @@ async fn delete_and_purge(cluster: &Cluster, files: &[u32]) -> Result<(), String
     let client = &cluster.clients[0];
     for number in files {
         let path = path(*number);
-        let gone = perform(client, &Operation::Delete { path: path.clone(), recursive: false }).await;
-        if gone != Outcome::Done {
-            return Err(format!("{path} can't be deleted from full disks: {}", short(&gone)));
+        let deleted = perform(client, &Operation::Delete { path: path.clone(), recursive: false }).await;
+        if deleted != Outcome::Done {
+            return Err(format!("{path} can't be deleted from full disks: {}", short(&deleted)));
         }
     }
     let entries = trash::below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
@@ -140,8 +142,8 @@ async fn put_when_space_allows(cluster: &Cluster, number: u32) -> Result<(), Str
     let until = cluster.world.now() + WITHIN;
     while let Err(refusal) = put(cluster, number).await {
         if cluster.world.now() > until {
-            let taken = taken(cluster).join(", ");
-            return Err(format!("no space a minute after files were purged: {refusal}; disks have {taken}"));
+            let usage = describe_usage(cluster).join(", ");
+            return Err(format!("no space a minute after files were purged: {refusal}; disks have {usage}"));
         }
         // Small files may share chunks, which the leader compacts automatically in a real cluster.
         let _ = clean(&cluster.clients[0], DEAD_PERCENT, u64::MAX, false).await;
@@ -151,8 +153,8 @@ async fn put_when_space_allows(cluster: &Cluster, number: u32) -> Result<(), Str
 }
 
 /// Describes the space usage of each disk.
-fn taken(cluster: &Cluster) -> Vec<String> {
-    let mut all = Vec::new();
+fn describe_usage(cluster: &Cluster) -> Vec<String> {
+    let mut descriptions = Vec::new();
     for server in cluster.server_names() {
         for volume in 0..cluster.volumes(&server) {
             let mut kinds: BTreeMap<String, u64> = BTreeMap::new();
@@ -161,15 +163,15 @@ fn taken(cluster: &Cluster) -> Vec<String> {
                 *kinds.entry(kind.to_owned()).or_default() += length;
             }
             let capacity = cluster.world.disk_faults(&server, volume).capacity_bytes;
-            all.push(format!("{server}:{volume} {kinds:?} of {capacity}"));
+            descriptions.push(format!("{server}:{volume} {kinds:?} of {capacity}"));
         }
     }
-    all
+    descriptions
 }
 
 /// Adds a server, and checks that it gets a replica of everything stored afterwards: its rack has none, and
 /// the others are full.
-async fn join(cluster: &Cluster) -> Result<(), String> {
+async fn check_new_server(cluster: &Cluster) -> Result<(), String> {
     if cluster.racks().len() >= usize::from(cluster.shape.storage().replication) {
         // There are enough racks without the new one.
         return Ok(());
@@ -181,13 +183,13 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
     }
     // Nothing is stored on its disk until the master knows that the volume belongs to the cluster.
     let joined = cluster.world.now();
-    while !takes_chunks(cluster, &name).await {
+    while !accepts_chunks(cluster, &name).await {
         if cluster.world.now().since(joined) > WITHIN {
             return Err(format!("{name} takes no chunks a minute after it has joined"));
         }
         cluster.world.sleep(STEP).await;
     }
-    for number in FILES + 1..=FILES + LATER {
+    for number in FILES + 1..=FILES + FILES_AFTER_JOIN {
         put_when_space_allows(cluster, number).await?;
         until_copied(cluster, &name, &path(number)).await?;
         // The other servers have room for only one file at a time.
@@ -202,7 +204,7 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
 async fn until_copied(cluster: &Cluster, server: &str, path: &str) -> Result<(), String> {
     let mut arrived = BTreeSet::new();
     let mut until = cluster.world.now() + WITHIN;
-    while let Some(chunk) = lacking(cluster, server, path) {
+    while let Some(chunk) = missing_chunk(cluster, server, path) {
         let before = arrived.len();
         arrived.extend(cluster.chunks_on(server));
         if arrived.len() > before {
@@ -215,7 +217,7 @@ async fn until_copied(cluster: &Cluster, server: &str, path: &str) -> Result<(),
     Ok(())
 }
 
-async fn takes_chunks(cluster: &Cluster, name: &str) -> bool {
+async fn accepts_chunks(cluster: &Cluster, name: &str) -> bool {
     let status = health::status(&cluster.clients[0]).await;
     let servers = status.map(|status| status.servers).unwrap_or_default();
     let server = servers.iter().find(|server| *server.address.0 == *name);
@@ -223,17 +225,17 @@ async fn takes_chunks(cluster: &Cluster, name: &str) -> bool {
 }
 
 /// Returns a chunk of the file at `path` that the server does not have.
-fn lacking(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId> {
+fn missing_chunk(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId> {
     let other_racks = cluster.racks().len() - 1;
     let chunks = cluster.catalog(|catalog| {
-        let is_of = |chunk: &_| catalog.chunk_path(*chunk).is_some_and(|its| its == path);
+        let is_of_file = |chunk: &_| catalog.chunk_path(*chunk).is_some_and(|owner_path| owner_path == path);
         // A storage class may have lowered the replication target to what the other racks can hold.
-        let needing =
+        let replicated =
             catalog.chunks_after(None).filter(|(_, chunk)| usize::from(chunk.replicas()) > other_racks);
-        needing.map(|(chunk, _)| chunk).filter(is_of).collect::<Vec<_>>()
+        replicated.map(|(chunk, _)| chunk).filter(is_of_file).collect::<Vec<_>>()
     });
-    let has = cluster.chunks_on(server);
-    chunks.into_iter().flatten().find(|chunk| !has.contains(chunk))
+    let present = cluster.chunks_on(server);
+    chunks.into_iter().flatten().find(|chunk| !present.contains(chunk))
 }
 
 fn path(number: u32) -> String {

@@ -16,32 +16,35 @@ pub(crate) const ADOPTION_REFUSED: &str = "nothing was changed. Start";
 
 /// Checks that a volume fails only if a fault was injected into its disk. A full disk is still readable.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.changes.observe(move |_, node, machine| {
-        for (volume, why) in machine.failed_volumes() {
-            if !is_excused(&seen, node, volume, why) {
-                violations.add(NAME, format!("{node}, although no damage was injected: {why}"));
+        for (volume, reason) in machine.failed_volumes() {
+            if !is_excused(&cluster_handle, node, volume, reason) {
+                violations.add(NAME, format!("{node}, although no damage was injected: {reason}"));
             }
         }
     });
 }
 
 /// Returns whether a volume had I/O errors, or damage that affects more than a chunk or the journal.
-fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
+fn is_excused(cluster: &Cluster, node: &str, volume: u16, reason: &str) -> bool {
     // A blank disk may be too full to be formatted, but a formatted one has no such excuse.
-    let starts = why.contains("can't be recovered");
+    let failed_at_startup = reason.contains("can't be recovered");
     // Replacing a corrupt journal needs free space too.
-    let is_full = why.contains("no space left");
+    let is_full = reason.contains("no space left");
     let is_local = |path: &str| chunk_of_any(path).is_some() || is_journal(path) && !is_full;
-    let harms =
-        |d: &Damage| d.volume == volume && !is_local(&d.path) && (d.kind != DamageKind::Wipe || starts);
+    let is_severe = |damage: &Damage| {
+        damage.volume == volume
+            && !is_local(&damage.path)
+            && (damage.kind != DamageKind::Wipe || failed_at_startup)
+    };
     // A power loss leaves a memory volume blank.
     let is_erased = cluster.medium(node, volume) == Medium::Ram && cluster.power_cut_at(node).is_some();
     let process = cluster.world.process(node);
-    cluster.exempts("erased memory volume", is_erased && starts && is_full)
+    cluster.exempts("erased memory volume", is_erased && failed_at_startup && is_full)
         || cluster.had_io_error(node, |error| error.process == process && error.volume == volume)
-        || cluster.was_damaged(node, harms)
+        || cluster.was_damaged(node, is_severe)
 }
 
 /// Checks every halt of a state machine at the end of fault injection, including those that have been
@@ -49,19 +52,19 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
 pub fn check(cluster: &Cluster, violations: &Violations) {
     // A full disk cannot be formatted, and no master starts on a corrupt log. It does start without its
     // newest checkpoint.
-    let excuses = |node: &str, process| {
-        let harms = |d: &Damage| {
-            let is_log = is_master(node) && checkpoint::index(&d.path).is_none();
-            d.kind == DamageKind::Wipe || is_log
+    let has_excuse = |node: &str, process| {
+        let is_severe = |damage: &Damage| {
+            let is_log = is_master(node) && checkpoint::index(&damage.path).is_none();
+            damage.kind == DamageKind::Wipe || is_log
         };
-        cluster.had_io_error(node, |error| error.process == process) || cluster.was_damaged(node, harms)
+        cluster.had_io_error(node, |error| error.process == process) || cluster.was_damaged(node, is_severe)
     };
     // Each failed volume was checked when it failed, and rejecting a harmful operator request is correct.
-    let is_judged = |reason: &str| {
+    let is_checked_elsewhere = |reason: &str| {
         reason.starts_with("none of the volumes can be used") || reason.contains(ADOPTION_REFUSED)
     };
     for (node, process, reason) in cluster.world.failures() {
-        if !is_judged(&reason) && !excuses(&node, process) {
+        if !is_checked_elsewhere(&reason) && !has_excuse(&node, process) {
             violations.add(NAME, format!("{node} halted: {reason}"));
         }
     }

@@ -22,37 +22,38 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let unnoticed: Arc<Mutex<BTreeSet<String>>> = Arc::default();
     // The journals that each process has read. Later corruption is for the next process to find.
     let read: Arc<Mutex<BTreeSet<(String, DiskPath)>>> = Arc::default();
-    let rotten = unnoticed.clone();
-    let seen = cluster.clone();
-    let known = read.clone();
+    let unnoticed_handle = unnoticed.clone();
+    let cluster_handle = cluster.clone();
+    let read_handle = read.clone();
     world.observe_disks(move |_, node, request| match request {
         DiskRequest::Rename { to, .. } if is_journal(&to.name) => {
-            seen.record_new_journal(node, to);
+            cluster_handle.record_new_journal(node, to);
         }
         DiskRequest::Read { path, offset: 0, .. } if is_journal(&path.name) => {
-            let unbroken = seen.journal_boot(node, path.volume, &path.name) == Some(seen.world.boot(node));
-            if lock(&known).insert((node.to_owned(), path.clone()))
-                && has_bit_rot(&seen, node, path, unbroken)
+            let is_same_boot = cluster_handle.journal_boot(node, path.volume, &path.name)
+                == Some(cluster_handle.world.boot(node));
+            if lock(&read_handle).insert((node.to_owned(), path.clone()))
+                && has_bit_rot(&cluster_handle, node, path, is_same_boot)
             {
-                lock(&rotten).insert(node.to_owned());
+                lock(&unnoticed_handle).insert(node.to_owned());
             }
         }
         _ => {}
     });
-    let noticed = unnoticed.clone();
+    let unnoticed_handle = unnoticed.clone();
     let (volumes, same) = (cluster.clone(), violations.clone());
-    let mut starts: BTreeMap<String, Start> = BTreeMap::new();
+    let mut starts: BTreeMap<String, Startup> = BTreeMap::new();
     cluster.changes.observe(move |_, node, machine: &Chunkserver| {
         if is_new(machine) {
-            lock(&read).retain(|(of, _)| of != node);
+            lock(&read).retain(|(reader, _)| reader != node);
             // The journal that the previous process had started to read may be gone.
-            lock(&noticed).remove(node);
+            lock(&unnoticed_handle).remove(node);
         }
         if !machine.has_recovered() {
             let start = starts.entry(node.to_owned()).or_default();
-            same.add_err(NAME, start.look(node, volumes.volumes(node), machine));
+            same.add_err(NAME, start.check_identity(node, volumes.volumes(node), machine));
         }
-        let mut unnoticed = lock(&noticed);
+        let mut unnoticed = lock(&unnoticed_handle);
         if !unnoticed.is_empty() && machine.damaged_journals() > 0 {
             unnoticed.remove(node);
         }
@@ -68,36 +69,36 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 /// The state tracked for a starting server.
 #[derive(Default)]
-struct Start {
+struct Startup {
     /// All volumes that it ever had.
     volumes: BTreeSet<VolumeId>,
     damaged: u64,
 }
 
-impl Start {
+impl Startup {
     /// Checks that a volume that lost its journal gets a new identity, so that its earlier acknowledgements
     /// are no longer relied on.
-    fn look(&mut self, node: &str, count: u16, machine: &Chunkserver) -> Result<(), String> {
+    fn check_identity(&mut self, node: &str, count: u16, machine: &Chunkserver) -> Result<(), String> {
         let damaged = machine.damaged_journals();
-        let found = damaged.saturating_sub(self.damaged);
+        let newly_damaged = damaged.saturating_sub(self.damaged);
         self.damaged = damaged;
         let before = self.volumes.len();
         self.volumes
             .extend((0..count).map(|volume| machine.incarnation(volume).volume).filter(|id| id.0 != 0));
-        if (self.volumes.len() - before) as u64 >= found {
+        if (self.volumes.len() - before) as u64 >= newly_damaged {
             return Ok(());
         }
         Err(format!("{node} found a corrupt journal, but its volume keeps the same identity"))
     }
 }
 
-/// Returns whether a file has bit flips that cannot be mistaken for a torn last write. `unbroken` means that
+/// Returns whether a file has bit flips that cannot be mistaken for a torn last write. `is_same_boot` means that
 /// no power loss can have torn it. A file with a corrupt header can look like anything.
-fn has_bit_rot(cluster: &Cluster, node: &str, path: &DiskPath, unbroken: bool) -> bool {
-    let here = |d: &runtime_sim::Damage| {
-        d.volume == path.volume && d.path == *path.name && d.kind == DamageKind::BitFlip
+fn has_bit_rot(cluster: &Cluster, node: &str, path: &DiskPath, is_same_boot: bool) -> bool {
+    let is_flip_in_file = |damage: &runtime_sim::Damage| {
+        damage.volume == path.volume && damage.path == *path.name && damage.kind == DamageKind::BitFlip
     };
-    let seems_torn = |bytes: &[u8]| ending(bytes).is_some_and(|end| !end.is_holed || !unbroken);
-    cluster.world.remaining_damage_at(node).iter().any(here)
+    let seems_torn = |bytes: &[u8]| ending(bytes).is_some_and(|end| !end.is_holed || !is_same_boot);
+    cluster.world.remaining_damage_at(node).iter().any(is_flip_in_file)
         && cluster.world.with_file(node, path.volume, &path.name, |bytes| !seems_torn(bytes)).unwrap_or(false)
 }

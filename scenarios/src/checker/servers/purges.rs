@@ -24,7 +24,7 @@ const NEW_IDENTITY: &str = "cairn-volume.new";
 
 #[derive(Default)]
 struct Server {
-    promised: BTreeSet<ChunkId>,
+    acknowledged: BTreeSet<ChunkId>,
     /// The volumes of copies that were the server's first acknowledged replica of their chunk. A file of that
     /// chunk on another volume is the remnant of an unacknowledged write.
     sole_copies: BTreeMap<ChunkId, u16>,
@@ -32,7 +32,7 @@ struct Server {
     dropped: BTreeSet<ChunkId>,
     /// Replicas whose sidecar was quarantined while another volume also had one. The data file may follow,
     /// whatever happens to the other volume, and does so again if a crash undid its move.
-    seconds: BTreeSet<(u16, ChunkId)>,
+    duplicates: BTreeSet<(u16, ChunkId)>,
     /// For each chunk that the master wants dropped or replaced here, the number of orders not yet executed.
     ordered: BTreeMap<ChunkId, u64>,
     volumes: BTreeMap<u16, Journal>,
@@ -47,43 +47,43 @@ struct Journal {
     found_damaged: Option<Time>,
 }
 
-type Memory = PerNode<Server>;
+type State = PerNode<Server>;
 
 /// Tracks acknowledgements, orders, and moves into the quarantine.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
-    let memory: Arc<Mutex<Memory>> = Arc::default();
-    let promises = memory.clone();
+    let state: Arc<Mutex<State>> = Arc::default();
+    let state_handle = state.clone();
     world.observe_sends(move |_, node, _, _, message| match message {
         // A failed drop may have been partly executed, so its order stays pending.
         Message::FromServer(FromServer::DropDone { chunk, dropped: true, .. }) => {
-            let mut memory = lock(&promises);
-            let server = memory.of(node);
-            server.carry_out(*chunk);
-            server.promised.remove(chunk);
+            let mut state = lock(&state_handle);
+            let server = state.of(node);
+            server.finish_order(*chunk);
+            server.acknowledged.remove(chunk);
             server.dropped.insert(*chunk);
         }
         // The disk was replaced since the acknowledgement. Any later data of this chunk is the start of a
         // copy.
         Message::FromServer(FromServer::Vote { chunk, vote: Vote::Absent, .. }) => {
-            lock(&promises).of(node).promised.remove(chunk);
+            lock(&state_handle).of(node).acknowledged.remove(chunk);
         }
         message => {
-            if let Some(chunk) = promise(message) {
-                let mut memory = lock(&promises);
-                let server = memory.of(node);
+            if let Some(chunk) = acknowledged_chunk(message) {
+                let mut state = lock(&state_handle);
+                let server = state.of(node);
                 if matches!(message, Message::FromServer(FromServer::CopyDone { .. })) {
-                    server.carry_out(chunk);
+                    server.finish_order(chunk);
                     server.dropped.remove(&chunk);
                 }
-                server.seconds.retain(|(_, second)| *second != chunk);
+                server.duplicates.retain(|(_, duplicate)| *duplicate != chunk);
                 if !server.dropped.contains(&chunk) {
-                    server.promised.insert(chunk);
+                    server.acknowledged.insert(chunk);
                 }
             }
         }
     });
-    let orders = memory.clone();
+    let state_handle = state.clone();
     world.observe_messages(move |_, _, to, message| {
         let chunk = match message {
             Message::ToServer(ToServer::Drop { chunk, .. }) => *chunk,
@@ -92,51 +92,51 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             _ => return,
         };
-        *lock(&orders).of(to).ordered.entry(chunk).or_default() += 1;
+        *lock(&state_handle).of(to).ordered.entry(chunk).or_default() += 1;
     });
-    let started = memory.clone();
+    let state_handle = state.clone();
     cluster.changes.observe(move |_, node, machine| {
         if is_new(machine) {
-            let mut memory = lock(&started);
-            memory.of(node).volumes.values_mut().for_each(|volume| volume.is_renaming = false);
+            let mut state = lock(&state_handle);
+            state.of(node).volumes.values_mut().for_each(|volume| volume.is_renaming = false);
         }
     });
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     world.observe_disks(move |at, node, request| match request {
         DiskRequest::Write { path, .. } => {
-            let renames = &*path.name == NEW_IDENTITY;
-            if renames || path.name.starts_with("journal") {
-                lock(&memory).of(node).volumes.entry(path.volume).or_default().write(at, renames);
+            let is_identity_file = &*path.name == NEW_IDENTITY;
+            if is_identity_file || path.name.starts_with("journal") {
+                lock(&state).of(node).volumes.entry(path.volume).or_default().write(at, is_identity_file);
             }
         }
         DiskRequest::Rename { from, to } if from.name.starts_with("staging/") && !is_purged(&to.name) => {
             let Some(chunk) = chunk_of(&to.name) else { return };
-            let mut memory = lock(&memory);
-            let server = memory.of(node);
-            match server.promised.contains(&chunk) {
+            let mut state = lock(&state);
+            let server = state.of(node);
+            match server.acknowledged.contains(&chunk) {
                 true => server.sole_copies.remove(&chunk),
                 false => server.sole_copies.insert(chunk, to.volume),
             };
         }
         DiskRequest::Rename { from, to } if is_purged(&to.name) => {
             let Some(chunk) = chunk_of_data_or_sidecar(&from.name) else { return };
-            let mut memory = lock(&memory);
-            let server = memory.of(node);
-            let second = (from.volume, chunk);
+            let mut state = lock(&state);
+            let server = state.of(node);
+            let duplicate = (from.volume, chunk);
             if chunk_of(&from.name).is_none() {
-                if is_second(&seen, node, from.volume, &from.name) {
-                    server.seconds.insert(second);
+                if has_duplicate(&cluster_handle, node, from.volume, &from.name) {
+                    server.duplicates.insert(duplicate);
                 }
                 return;
             }
-            let found = server.volumes.get(&from.volume).and_then(|journal| journal.found_damaged);
-            if server.promised.contains(&chunk)
+            let found_damaged = server.volumes.get(&from.volume).and_then(|journal| journal.found_damaged);
+            if server.acknowledged.contains(&chunk)
                 && server.sole_copies.get(&chunk).is_none_or(|volume| *volume == from.volume)
                 && !server.ordered.contains_key(&chunk)
-                && !is_excused(&seen, node, from.volume, chunk, found)
-                && !server.seconds.contains(&second)
-                && !is_second(&seen, node, from.volume, &sidecar(&from.name))
+                && !is_excused(&cluster_handle, node, from.volume, chunk, found_damaged)
+                && !server.duplicates.contains(&duplicate)
+                && !has_duplicate(&cluster_handle, node, from.volume, &sidecar(&from.name))
             {
                 violations.add(
                     NAME,
@@ -149,10 +149,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 impl Server {
-    fn carry_out(&mut self, chunk: ChunkId) {
-        if let Some(left) = self.ordered.get_mut(&chunk) {
-            *left -= 1;
-            if *left == 0 {
+    fn finish_order(&mut self, chunk: ChunkId) {
+        if let Some(pending) = self.ordered.get_mut(&chunk) {
+            *pending -= 1;
+            if *pending == 0 {
                 self.ordered.remove(&chunk);
             }
         }
@@ -162,8 +162,8 @@ impl Server {
 impl Journal {
     /// The identity is written first. By the time a journal write follows, it is durable, and no later
     /// process trusts the old journal.
-    fn write(&mut self, at: Time, renames: bool) {
-        if renames {
+    fn write(&mut self, at: Time, is_identity_file: bool) {
+        if is_identity_file {
             self.is_renaming = true;
         } else if self.is_renaming {
             self.is_renaming = false;
@@ -173,7 +173,7 @@ impl Journal {
 }
 
 /// Returns the chunk whose bytes the sender claims to have.
-fn promise(message: &Message) -> Option<ChunkId> {
+fn acknowledged_chunk(message: &Message) -> Option<ChunkId> {
     match message {
         Message::Append(AppendMessage::Ready { chunk, ends, .. }) => {
             ends.first().is_some_and(|end| *end > 0).then_some(*chunk)
@@ -190,20 +190,30 @@ fn promise(message: &Message) -> Option<ChunkId> {
 }
 
 /// Returns whether another volume of the server has a sealed replica of the same chunk. One is enough.
-fn is_second(cluster: &Cluster, node: &str, volume: u16, sidecar: &str) -> bool {
-    let has = |other| cluster.world.with_file(node, other, sidecar, |_| ()).is_some();
-    (0..cluster.volumes(node)).any(|other| other != volume && has(other))
+fn has_duplicate(cluster: &Cluster, node: &str, volume: u16, sidecar: &str) -> bool {
+    let has_sidecar = |other| cluster.world.with_file(node, other, sidecar, |_| ()).is_some();
+    (0..cluster.volumes(node)).any(|other| other != volume && has_sidecar(other))
 }
 
 /// Returns whether a fault voided the acknowledgement: a power loss in `async` mode, a manual removal, or
 /// corruption that looks like the torn end of a journal.
-fn is_excused(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId, found: Option<Time>) -> bool {
-    let cut = cluster.lost_page_cache(node, Time::ZERO);
-    let harmed = cluster.was_damaged(node, |d| match d.kind {
+fn is_excused(
+    cluster: &Cluster,
+    node: &str,
+    volume: u16,
+    chunk: ChunkId,
+    found_damaged: Option<Time>,
+) -> bool {
+    let lost_power = cluster.lost_page_cache(node, Time::ZERO);
+    let is_damaged = cluster.was_damaged(node, |damage| match damage.kind {
         DamageKind::HandEdit | DamageKind::SyncFailed => {
-            d.path.is_empty() || chunk_of_data_or_sidecar(&d.path) == Some(chunk)
+            damage.path.is_empty() || chunk_of_data_or_sidecar(&damage.path) == Some(chunk)
         }
-        _ => is_journal(&d.path) && d.volume == volume && found.is_none_or(|found| found < d.at),
+        _ => {
+            is_journal(&damage.path)
+                && damage.volume == volume
+                && found_damaged.is_none_or(|found_damaged| found_damaged < damage.at)
+        }
     });
-    cut || harmed
+    lost_power || is_damaged
 }

@@ -22,15 +22,15 @@ const TOLERANCE: Span = Span::from_ms(10);
 
 /// What a server was told to free immediately.
 #[derive(Default)]
-struct Needed {
+struct PurgeOrders {
     /// Everything that was in its quarantine at this time.
     all_until: Option<Time>,
     chunks: BTreeSet<ChunkId>,
 }
 
-impl Needed {
+impl PurgeOrders {
     /// Returns whether this covers the file that was moved to `path` at `moved`.
-    fn has(&self, moved: Time, path: &str) -> bool {
+    fn covers(&self, moved: Time, path: &str) -> bool {
         self.all_until.is_some_and(|until| moved <= until)
             || chunk_of_any(path).is_some_and(|chunk| self.chunks.contains(&chunk))
     }
@@ -38,19 +38,19 @@ impl Needed {
 
 /// Tracks every move into the quarantine and every removal from it.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
-    let min = Span::from_ms(cluster.shape.chunkserver.quarantine_ms);
-    let min = Span((min.0 - min.0 / DRIFT).saturating_sub(TOLERANCE.0));
+    let min_retention = Span::from_ms(cluster.shape.chunkserver.quarantine_ms);
+    let min_retention = Span((min_retention.0 - min_retention.0 / DRIFT).saturating_sub(TOLERANCE.0));
     let mut moved: BTreeMap<(String, DiskPath), Time> = BTreeMap::new();
-    let needed: Arc<Mutex<BTreeMap<String, Needed>>> = Arc::default();
-    let told = needed.clone();
+    let purge_orders: Arc<Mutex<BTreeMap<String, PurgeOrders>>> = Arc::default();
+    let purge_orders_handle = purge_orders.clone();
     cluster.world.observe_messages(move |now, _, to, message| match message {
         Message::ToServer(ToServer::EmptyQuarantine) => {
-            lock(&told).entry(to.to_owned()).or_default().all_until = Some(now);
+            lock(&purge_orders_handle).entry(to.to_owned()).or_default().all_until = Some(now);
         }
         Message::ToServer(ToServer::Drop { chunk, reason: DropReason::SpaceNeeded, .. }) => {
-            lock(&told).entry(to.to_owned()).or_default().chunks.insert(*chunk);
+            lock(&purge_orders_handle).entry(to.to_owned()).or_default().chunks.insert(*chunk);
         }
         _ => {}
     });
@@ -63,11 +63,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 violations.add(NAME, format!("{node} removes {}, which must be retained", path.name));
             }
             let since = moved.remove(&(node.to_owned(), path.clone()));
-            let needed = lock(&needed);
-            let is_needed = |at| needed.get(node).is_some_and(|needed| needed.has(at, &path.name));
-            if let Some(at) =
-                since.filter(|at| now.since(*at) < min && !seen.clock_jumped(node, *at) && !is_needed(*at))
-            {
+            let purge_orders = lock(&purge_orders);
+            let is_ordered =
+                |at| purge_orders.get(node).is_some_and(|purge_orders| purge_orders.covers(at, &path.name));
+            if let Some(at) = since.filter(|at| {
+                now.since(*at) < min_retention && !cluster_handle.clock_jumped(node, *at) && !is_ordered(*at)
+            }) {
                 let ms = now.since(at).as_ms();
                 violations.add(NAME, format!("{node} removes {} after {ms} ms", path.name));
             }

@@ -19,7 +19,7 @@ struct Removed {
     path: String,
     chunk: ChunkId,
     /// Whether the report in progress lists the replica as usable.
-    counted: bool,
+    is_listed: bool,
     /// The number of reports by the current process since the removal, excluding those made while its syncs
     /// hung or its directory listings failed.
     reports: u32,
@@ -30,7 +30,7 @@ impl Removed {
     /// an unsealed replica, so it does not need the sidecar that an unfinished seal has left behind.
     fn contradicts(&self, report: &ReplicaReport) -> bool {
         let needs_file = report.state == ReplicaState::Sealed || !self.path.ends_with(SIDECAR);
-        report.chunk == self.chunk && counts(report) && needs_file
+        report.chunk == self.chunk && is_relied_on(report) && needs_file
     }
 }
 
@@ -39,52 +39,53 @@ struct Server {
     process: ProcessId,
     removed: Vec<Removed>,
     /// The number of injected damage entries already examined.
-    seen: usize,
+    examined: usize,
 }
 
 /// Checks the block reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let seen = cluster.clone();
+    let cluster_handle = cluster.clone();
     let violations = violations.clone();
     let mut servers: PerNode<Server> = PerNode::default();
     cluster.world.observe_sends(move |_, node, process, _, message| {
         let (replicas, last) = match message {
             Message::FromServer(FromServer::BlockReport { replicas, last, .. }) => (&replicas[..], *last),
-            Message::FromServer(FromServer::ReplicaChanged(report)) if !counts(report) => {
+            Message::FromServer(FromServer::ReplicaChanged(report)) if !is_relied_on(report) => {
                 let server = servers.of(node);
-                server.look(&seen, node, process);
+                server.record_removals(&cluster_handle, node, process);
                 return server.removed.retain(|removed| removed.chunk != report.chunk);
             }
             _ => return,
         };
         let server = servers.of(node);
-        server.look(&seen, node, process);
+        server.record_removals(&cluster_handle, node, process);
         for removed in &mut server.removed {
-            removed.counted |= replicas.iter().any(|report| removed.contradicts(report));
-            if removed.counted && removed.reports >= MAX_STALE_REPORTS {
+            removed.is_listed |= replicas.iter().any(|report| removed.contradicts(report));
+            if removed.is_listed && removed.reports >= MAX_STALE_REPORTS {
                 let Removed { chunk, path, .. } = removed;
                 violations
                     .add(NAME, format!("{node} still reports {chunk}, although {path} was removed by hand"));
             }
         }
         if last {
-            server.removed.retain(|removed| removed.counted);
+            server.removed.retain(|removed| removed.is_listed);
             // A replica stays in use for as long as syncs hang, and a volume that cannot be listed is reported
             // unchecked.
-            let mut faults = (0..seen.volumes(node)).map(|volume| seen.world.disk_faults(node, volume));
-            let looked = u32::from(
+            let mut faults = (0..cluster_handle.volumes(node))
+                .map(|volume| cluster_handle.world.disk_faults(node, volume));
+            let counted_reports = u32::from(
                 !faults.any(|f| f.stuck_syncs || f.stuck_dir_syncs || f.read_errors_per_million > 0),
             );
             for removed in &mut server.removed {
-                removed.counted = false;
-                removed.reports = removed.reports + looked;
+                removed.is_listed = false;
+                removed.reports += counted_reports;
             }
         }
     });
 }
 
 /// Returns whether this report makes the master rely on the replica.
-fn counts(report: &ReplicaReport) -> bool {
+fn is_relied_on(report: &ReplicaReport) -> bool {
     match report.state {
         ReplicaState::Sealed => true,
         ReplicaState::Fenced => report.length > 0,
@@ -95,23 +96,25 @@ fn counts(report: &ReplicaReport) -> bool {
 
 impl Server {
     /// Records new removals. A file that exists again, on any volume, has been replaced.
-    fn look(&mut self, cluster: &Cluster, node: &str, process: ProcessId) {
+    fn record_removals(&mut self, cluster: &Cluster, node: &str, process: ProcessId) {
         if self.process != process {
             self.process = process;
-            self.removed.iter_mut().for_each(|removed| (removed.counted, removed.reports) = (false, 0));
+            self.removed.iter_mut().for_each(|removed| (removed.is_listed, removed.reports) = (false, 0));
         }
-        let all = cluster.world.damage_injected();
-        for harm in &all[self.seen..] {
-            if harm.node == node
-                && harm.kind == DamageKind::HandEdit
-                && let Some(chunk) = chunk_of_data_or_sidecar(&harm.path)
+        let injected = cluster.world.damage_injected();
+        for damage in &injected[self.examined..] {
+            if damage.node == node
+                && damage.kind == DamageKind::HandEdit
+                && let Some(chunk) = chunk_of_data_or_sidecar(&damage.path)
             {
-                let path = harm.path.clone();
-                self.removed.push(Removed { path, chunk, counted: false, reports: 0 });
+                let path = damage.path.clone();
+                self.removed.push(Removed { path, chunk, is_listed: false, reports: 0 });
             }
         }
-        self.seen = all.len();
-        let has = |volume, r: &Removed| cluster.world.with_file(node, volume, &r.path, |_| ()).is_some();
-        self.removed.retain(|removed| !(0..cluster.volumes(node)).any(|volume| has(volume, removed)));
+        self.examined = injected.len();
+        let exists_on = |volume, replica: &Removed| {
+            cluster.world.with_file(node, volume, &replica.path, |_| ()).is_some()
+        };
+        self.removed.retain(|removed| !(0..cluster.volumes(node)).any(|volume| exists_on(volume, removed)));
     }
 }

@@ -38,12 +38,12 @@ struct Candidate {
 /// Returns whether every write must wait for `slow`: the quorum is all replicas, and placement cannot skip that
 /// server, because racks and media take precedence over speed.
 fn quorum_needs(slow: &str, servers: &[Candidate], replicas: usize, quorum: usize) -> bool {
-    let mut left: Vec<&Candidate> = servers.iter().collect();
+    let mut remaining: Vec<&Candidate> = servers.iter().collect();
     let mut chosen: Vec<&Candidate> = Vec::new();
-    while chosen.len() < replicas && !left.is_empty() {
+    while chosen.len() < replicas && !remaining.is_empty() {
         let load = |rack: &str| chosen.iter().filter(|other| other.rack == rack).count();
-        left.sort_by_key(|server| (load(&server.rack), server.is_unsuitable, server.name == slow));
-        chosen.push(left.remove(0));
+        remaining.sort_by_key(|server| (load(&server.rack), server.is_unsuitable, server.name == slow));
+        chosen.push(remaining.remove(0));
     }
     chosen.iter().filter(|server| server.name != slow).count() < quorum
 }
@@ -75,10 +75,11 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     let disks = servers
         .iter()
         .flat_map(|server| (0..cluster.volumes(&server.name)).map(|volume| (&server.name, volume)));
-    let was: Vec<_> = disks.map(|(name, volume)| (name, volume, world.disk_faults(name, volume))).collect();
+    let saved_faults: Vec<_> =
+        disks.map(|(name, volume)| (name, volume, world.disk_faults(name, volume))).collect();
     let slow_factor = 20 + rng.below(u64::from(SLOWEST) - 20) as u32;
     // Some runs slow down every disk, which would be another fault.
-    for &(name, volume, faults) in &was {
+    for &(name, volume, faults) in &saved_faults {
         let slow_factor = if name == slow { slow_factor } else { 1 };
         world.set_disk_faults(name, volume, DiskFaults { slow_factor, ..faults });
     }
@@ -93,23 +94,23 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         let content = Content { number: u32::MAX - 2047 + 8 * number, length: storage.chunk_bytes as u32 };
         let path = format!("/quick-{number}");
         let put = Operation::Put { path: path.clone(), content, replace: true, piece: 65_536, storage };
-        let asked = world.now();
+        let started = world.now();
         let stored = perform(&cluster.clients[0], &put).await;
-        let took = world.now().since(asked);
-        let late_ms = took.as_ms().saturating_sub(WITHIN.as_ms() + paced_ms);
+        let elapsed = world.now().since(started);
+        let late_ms = elapsed.as_ms().saturating_sub(WITHIN.as_ms() + paced_ms);
         let has_failed = !matches!(stored, Outcome::Stored { .. });
         // The client's deadline may be shorter than that wait.
-        let has_timed_out = has_failed && took.as_ms() >= cluster.shape.client.operation_deadline_ms;
+        let has_timed_out = has_failed && elapsed.as_ms() >= cluster.shape.client.operation_deadline_ms;
         let is_late = (late_ms > 0 || has_timed_out) && late_ms >= std::mem::take(&mut detection_ms);
         if has_failed && !has_timed_out || is_late {
             let text = format!(
                 "the disks of {slow} are {slow_factor} times slower than normal, and {path} took {} ms",
-                took.as_ms()
+                elapsed.as_ms()
             );
             violations.add(NAME, format!("{text}: {}", short(&stored)));
         }
     }
-    for (name, volume, faults) in was {
+    for (name, volume, faults) in saved_faults {
         world.set_disk_faults(name, volume, faults);
     }
 }

@@ -27,25 +27,25 @@ pub(crate) fn stop_minority(cluster: &Cluster, plan: &Plan) -> Vec<String> {
     rng.shuffle(&mut masters);
     masters.sort_by_key(|name| world.damage_injected().iter().all(|damage| damage.node != *name));
     masters.truncate((shape.masters - 1) / 2);
-    let mut absent: Vec<String> = masters.into_iter().chain([cluster.resolve(&server)]).collect();
-    absent.retain(|node| !cluster.is_lost(node));
-    for node in &absent {
+    let mut stopped: Vec<String> = masters.into_iter().chain([cluster.resolve(&server)]).collect();
+    stopped.retain(|node| !cluster.is_lost(node));
+    for node in &stopped {
         // Without power, a machine does not even reset its connections.
         crate::nemesis::bring_down(cluster, node, !shape.is_relaxed() && rng.chance(1, 2));
         cluster.record_lost_server(node);
     }
-    absent
+    stopped
 }
 
 /// Stores new data in every way, and performs `reads` of acknowledged data. Then restarts the absent nodes.
 pub(crate) async fn check(
     cluster: &Cluster,
-    absent: &[String],
+    stopped: &[String],
     mut reads: Vec<Operation>,
     violations: &Violations,
 ) {
     let had_errors =
-        |server: &String| !absent.contains(server) && cluster.had_io_error(server, |error| !error.is_read());
+        |server: &String| !stopped.contains(server) && cluster.had_io_error(server, |error| !error.is_read());
     if cluster.exempts("write quorum of 1", cluster.shape.max_victims() == 0)
         || cluster.server_names().iter().any(had_errors)
     {
@@ -69,10 +69,10 @@ pub(crate) async fn check(
         let result = until_success(cluster, operation).await;
         violations.add_err(
             NAME,
-            result.map(drop).map_err(|text| format!("without {}, {text}", absent.join(" and "))),
+            result.map(drop).map_err(|text| format!("without {}, {text}", stopped.join(" and "))),
         );
     }
-    for node in absent {
+    for node in stopped {
         cluster.forget_loss(node);
         cluster.restart(node);
     }

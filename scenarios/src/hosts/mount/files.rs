@@ -15,8 +15,8 @@ use super::{Answer, Mount, known, unexpected};
 use crate::hosts::model;
 
 impl Mount {
-    pub(super) fn with_written(&mut self, number: u64, seen: Known) -> Known {
-        self.nodes.with_written(number, seen, |version| {
+    pub(super) fn with_written(&mut self, number: u64, fetched: Known) -> Known {
+        self.nodes.with_written(number, fetched, |version| {
             self.writes.step(|path| path.sight(FileId(number), version))
         })
     }
@@ -25,9 +25,9 @@ impl Mount {
     pub(in crate::hosts) fn open(&mut self, handle: u64, status: &FileStatus) -> Known {
         self.writes.step(|path| path.open(handle, status, path.room_epoch(), self.identity.clone(), true));
         let number = status.node.0;
-        let seen = self.nodes.seen(status.node.0, known(status));
+        let fetched = self.nodes.seen(status.node.0, known(status));
         self.nodes.opened(number);
-        self.tell(number, seen, true)
+        self.attributes_for_kernel(number, fetched, true)
     }
 
     pub(in crate::hosts) async fn call(&self, target: Target, call: FileCall) -> Answer<Reply> {
@@ -90,7 +90,7 @@ impl Mount {
         self.nodes.cached(target.file.0).into_iter().for_each(|cached| cached.resized(length));
         let pages = self.pages.entry(target.file.0).or_default();
         pages.drop_from(0);
-        pages.told(length);
+        pages.set_size(length);
         Ok(())
     }
 
@@ -134,12 +134,12 @@ impl Mount {
         if let Prefetch::Start { after } =
             self.prefetcher.on_miss(now, Miss { directory, entries, name: &name })
         {
-            let fetched = match locate_batch(&self.client, path, after).await {
+            let batch = match locate_batch(&self.client, path, after).await {
                 Ok(located) => read_batch(&self.client, self.prefetcher.select(located)).await,
                 Err(error) => Err(error),
             };
             now = self.world.clock(self.client.name());
-            self.prefetcher.finish(now, (directory, reader.clone()), fetched);
+            self.prefetcher.finish(now, (directory, reader.clone()), batch);
         }
         let bytes = self.prefetcher.read(now, &reader, version, range);
         self.prefetcher.bypassed(now, version.0);
@@ -173,8 +173,8 @@ impl Mount {
     pub(in crate::hosts) async fn release(&mut self, target: Target) -> Answer<()> {
         let freed = self.call(target, FileCall::Release).await;
         let number = target.file.0;
-        if let Some(seen) = self.nodes.known(number) {
-            self.with_written(number, seen);
+        if let Some(fetched) = self.nodes.known(number) {
+            self.with_written(number, fetched);
         }
         self.nodes.closed(number);
         self.writes.step(|path| path.remove(target.file, target.handle));
@@ -182,9 +182,9 @@ impl Mount {
     }
 
     /// Acquires or releases an `flock`. Returns whether it succeeded without a conflict.
-    pub(in crate::hosts) async fn flock(&mut self, target: Target, takes: bool) -> Answer<bool> {
+    pub(in crate::hosts) async fn flock(&mut self, target: Target, acquires: bool) -> Answer<bool> {
         let free = Owner { file: target.file, id: target.handle, whole: true }.free();
-        let kind = if takes { LockKind::Exclusive } else { LockKind::Free };
+        let kind = if acquires { LockKind::Exclusive } else { LockKind::Free };
         Ok(self.call(target, FileCall::Lock(Lock { kind, ..free })).await? == Reply::Done)
     }
 
@@ -192,8 +192,8 @@ impl Mount {
         self.writes.step(WritePath::renew_locks);
     }
 
-    pub(in crate::hosts) async fn delegations(&self, asked: DelegationCall) -> Answer<ClientResponse> {
-        self.client.call(ClientRequest::Delegations(asked)).await
+    pub(in crate::hosts) async fn delegations(&self, call: DelegationCall) -> Answer<ClientResponse> {
+        self.client.call(ClientRequest::Delegations(call)).await
     }
 
     /// Passes a loss of the write-back queue on to the write path.

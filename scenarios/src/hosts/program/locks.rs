@@ -8,16 +8,17 @@ use crate::hosts::Hosts;
 impl Hosts {
     pub(super) fn release_claim(&mut self, handle: Handle, is_certain: bool) {
         self.claims.retain_mut(|claim| {
-            let is_its = claim.handle == handle.id;
-            claim.is_granted &= !is_its;
-            !(is_its && is_certain && !claim.is_doubtful)
+            let is_of_handle = claim.handle == handle.id;
+            claim.is_granted &= !is_of_handle;
+            !(is_of_handle && is_certain && !claim.is_doubtful)
         });
     }
 
     /// Lets a program write under a lock that a program on another host has waited for, long enough for the
     /// first host's lock to expire without keep-alives.
     pub(super) async fn contend(&mut self, host: usize, handle: Handle) -> Result<(), String> {
-        let is_granted = |all: &[Claim], id| all.iter().any(|claim| claim.handle == id && claim.is_granted);
+        let is_granted =
+            |claims: &[Claim], id| claims.iter().any(|claim| claim.handle == id && claim.is_granted);
         let other = (host + 1) % self.hosts.len();
         let world = self.cluster.world.clone();
         self.lock(host, handle).await?;
@@ -27,26 +28,26 @@ impl Hosts {
         }
         let Ok(status) = self.hosts[other].mount.find_listed(handle.number).await else { return Ok(()) };
         self.open(other, &status).await?;
-        let Some(theirs) = self.hosts[other].handles.last().copied() else { return Ok(()) };
+        let Some(other_handle) = self.hosts[other].handles.last().copied() else { return Ok(()) };
         world.sleep(until.since(world.now())).await;
-        if self.has(other, theirs)? {
-            self.lock(other, theirs).await?;
+        if self.has_open_handle(other, other_handle)? {
+            self.lock(other, other_handle).await?;
         }
-        if self.has(host, handle)? && self.write(host, handle).await? {
-            self.send(host, handle.node()).await?;
+        if self.has_open_handle(host, handle)? && self.write(host, handle).await? {
+            self.flush(host, handle.node()).await?;
         }
         Ok(())
     }
 
     /// Returns whether a host is running and has this handle open.
-    pub(super) fn has(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
+    pub(super) fn has_open_handle(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
         Ok(self.is_available(host)? && self.hosts[host].handles.iter().any(|open| open.id == handle.id))
     }
 
     /// Acquires a file's lock, or releases it if it is held.
     pub(super) async fn lock(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let Handle { id, tag, .. } = handle;
-        if !self.send(host, handle.node()).await? {
+        if !self.flush(host, handle.node()).await? {
             return Ok(());
         }
         if self.claims.iter().any(|claim| claim.handle == id) {
@@ -73,7 +74,7 @@ impl Hosts {
             is_taken_over: false,
             is_doubtful: !is_granted,
         });
-        if is_granted && self.look(host, handle, true).await? {
+        if is_granted && self.check_attributes(host, handle, true).await? {
             self.hosts[host].fresh.insert(tag);
         }
         Ok(())

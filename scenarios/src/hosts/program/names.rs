@@ -4,11 +4,11 @@ use cairn_core::message::FileStatus;
 
 use super::{Handle, MAX_OPEN, MAX_TAGS, Node, ROOT_NODE};
 use crate::hosts::model::{Call, CallResult, TOP, Tag};
-use crate::hosts::{Hosts, heard};
+use crate::hosts::{Hosts, to_call_result};
 use crate::workload::perform::Answer;
 
 impl Hosts {
-    pub(super) fn place(&mut self, host: usize) -> (Node, &'static str) {
+    pub(super) fn random_entry(&mut self, host: usize) -> (Node, &'static str) {
         let open = &self.hosts[host].directories;
         let directory = match self.rng.below(6) {
             0 => None,
@@ -19,11 +19,11 @@ impl Hosts {
     }
 
     pub(super) async fn use_names(&mut self, host: usize) -> Result<(), String> {
-        let (directory, name) = self.place(host);
+        let (directory, name) = self.random_entry(host);
         if self.rng.chance(1, 6) {
             return self.read_names(host, directory).await;
         }
-        let (at, place) = (directory.entry(name), (directory.tag, name));
+        let (mount_entry, model_entry) = (directory.entry(name), (directory.tag, name));
         let Ok(status) = self.find(host, directory, name).await? else {
             let is_directory = self.rng.chance(if directory.tag == TOP { 3 } else { 1 }, 4);
             return self.make(host, directory, name, is_directory).await.map(drop);
@@ -31,25 +31,26 @@ impl Hosts {
         match self.rng.below(8) {
             0 | 1 => self.unlink(host, directory, name, status.directory).await,
             2 | 3 => {
-                let (other, new) = self.place(host);
+                let (other, new) = self.random_entry(host);
                 // The kernel looks up both names, and the mount first sends the buffered writes.
-                let found = self.find(host, other, new).await?;
-                if heard(&found, |_| CallResult::Done).is_none()
-                    || !self.send(host, Node::of(&status)).await?
+                let lookup = self.find(host, other, new).await?;
+                if to_call_result(&lookup, |_| CallResult::Done).is_none()
+                    || !self.flush(host, Node::of(&status)).await?
                 {
                     return Ok(());
                 }
                 if self.hosts[host].mount.is_upgraded
-                    && self.rng.chance(if found.is_ok() { 4 } else { 1 }, 10)
+                    && self.rng.chance(if lookup.is_ok() { 4 } else { 1 }, 10)
                 {
                     return self.exchange(host, directory, name, other, new).await;
                 }
-                let keeps = self.keeps && self.hosts[host].mount.is_open(other.entry(new));
-                let done = self.hosts[host].mount.rename(at, other.entry(new)).await;
-                self.learn(
+                let retains_open_files =
+                    self.retains_open_files && self.hosts[host].mount.is_open(other.entry(new));
+                let outcome = self.hosts[host].mount.rename(mount_entry, other.entry(new)).await;
+                self.record_call(
                     host,
-                    Call::Move(place, (other.tag, new), keeps),
-                    heard(&done, |()| CallResult::Done),
+                    Call::Move(model_entry, (other.tag, new), retains_open_files),
+                    to_call_result(&outcome, |()| CallResult::Done),
                 )
             }
             4 | 5 if status.directory && directory.tag == TOP => {
@@ -67,13 +68,13 @@ impl Hosts {
         name: &'static str,
         is_directory: bool,
     ) -> Result<(), String> {
-        let at = directory.entry(name);
-        let keeps = self.keeps && self.hosts[host].mount.is_open(at);
-        let done = self.hosts[host].mount.unlink(at, is_directory).await;
-        self.learn(
+        let mount_entry = directory.entry(name);
+        let retains_open_files = self.retains_open_files && self.hosts[host].mount.is_open(mount_entry);
+        let outcome = self.hosts[host].mount.unlink(mount_entry, is_directory).await;
+        self.record_call(
             host,
-            Call::Unlink((directory.tag, name), is_directory, keeps),
-            heard(&done, |()| CallResult::Done),
+            Call::Unlink((directory.tag, name), is_directory, retains_open_files),
+            to_call_result(&outcome, |()| CallResult::Done),
         )
     }
 
@@ -85,12 +86,12 @@ impl Hosts {
         if !self.is_available(other)? || self.find(other, ROOT_NODE, name).await?.is_err() {
             return Ok(());
         }
-        if heard(&self.find(other, ROOT_NODE, new).await?, |_| CallResult::Done).is_some() {
-            let done = self.hosts[other].mount.rename(ROOT_NODE.entry(name), ROOT_NODE.entry(new)).await;
-            self.learn(
+        if to_call_result(&self.find(other, ROOT_NODE, new).await?, |_| CallResult::Done).is_some() {
+            let outcome = self.hosts[other].mount.rename(ROOT_NODE.entry(name), ROOT_NODE.entry(new)).await;
+            self.record_call(
                 other,
                 Call::Move((TOP, name), (TOP, new), false),
-                heard(&done, |()| CallResult::Done),
+                to_call_result(&outcome, |()| CallResult::Done),
             )?;
         }
         if self.is_available(host)? {
@@ -105,14 +106,14 @@ impl Hosts {
         directory: Node,
         name: &'static str,
     ) -> Result<Answer<FileStatus>, String> {
-        let found = self.hosts[host].mount.find(directory.entry(name)).await;
-        self.learn(
+        let lookup = self.hosts[host].mount.find(directory.entry(name)).await;
+        self.record_call(
             host,
             Call::Find((directory.tag, name)),
-            heard(&found, |status| CallResult::Found(Tag::of(status))),
+            to_call_result(&lookup, |status| CallResult::Found(Tag::of(status))),
         )?;
-        found.iter().try_for_each(|status| self.tag(status).map(drop))?;
-        Ok(found)
+        lookup.iter().try_for_each(|status| self.tag(status).map(drop))?;
+        Ok(lookup)
     }
 
     /// Creates and opens a directory or file. Returns whether it was created.
@@ -123,14 +124,18 @@ impl Hosts {
         name: &'static str,
         is_directory: bool,
     ) -> Result<bool, String> {
-        if self.made == MAX_TAGS {
+        if self.last_tag == MAX_TAGS {
             return Ok(false);
         }
-        self.made += 1;
-        let tag = if is_directory { Tag::Directory(self.made) } else { Tag::File(self.made) };
-        let made = self.hosts[host].mount.make(directory.entry(name), tag.mode(), is_directory).await;
-        self.learn(host, Call::Make((directory.tag, name), tag), heard(&made, |_| CallResult::Done))?;
-        let Ok(status) = made else { return Ok(false) };
+        self.last_tag += 1;
+        let tag = if is_directory { Tag::Directory(self.last_tag) } else { Tag::File(self.last_tag) };
+        let created = self.hosts[host].mount.make(directory.entry(name), tag.mode(), is_directory).await;
+        self.record_call(
+            host,
+            Call::Make((directory.tag, name), tag),
+            to_call_result(&created, |_| CallResult::Done),
+        )?;
+        let Ok(status) = created else { return Ok(false) };
         self.tag(&status)?;
         self.open(host, &status).await.map(|()| true)
     }
@@ -139,19 +144,23 @@ impl Hosts {
     pub(super) async fn open(&mut self, host: usize, status: &FileStatus) -> Result<(), String> {
         let number = status.node.0;
         let tag = Tag::of(status);
-        let here = &mut self.hosts[host];
+        let host_state = &mut self.hosts[host];
         if status.directory {
-            here.directories.push(Node { number, tag });
-            here.directories.drain(..here.directories.len().saturating_sub(MAX_OPEN));
+            host_state.directories.push(Node { number, tag });
+            host_state.directories.drain(..host_state.directories.len().saturating_sub(MAX_OPEN));
             return Ok(());
         }
         self.handles += 1;
-        let told = here.mount.open(self.handles, status);
-        here.handles.push(Handle { id: self.handles, number, tag });
-        here.fresh.insert(tag);
-        let oldest = here.handles.first().copied().filter(|_| here.handles.len() > MAX_OPEN);
-        let call = Call::Look(tag, self.held(host, tag));
-        self.learn(host, call, Some(CallResult::Attributes(told.length, Some(told.modified))))?;
+        let attributes = host_state.mount.open(self.handles, status);
+        host_state.handles.push(Handle { id: self.handles, number, tag });
+        host_state.fresh.insert(tag);
+        let oldest = host_state.handles.first().copied().filter(|_| host_state.handles.len() > MAX_OPEN);
+        let call = Call::Look(tag, self.unsent_writes(host, tag));
+        self.record_call(
+            host,
+            call,
+            Some(CallResult::Attributes(attributes.length, Some(attributes.modified))),
+        )?;
         match oldest {
             Some(oldest) => self.close(host, oldest).await,
             None => Ok(()),
@@ -164,12 +173,12 @@ impl Hosts {
         directory: Node,
     ) -> Result<Answer<Vec<FileStatus>>, String> {
         // A late change could take effect between two pages, and so appear in only one.
-        let limit = if self.judge.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
+        let limit = if self.oracle.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
         let listed = self.hosts[host].mount.list(directory.number, limit).await;
-        let names = |all: &Vec<FileStatus>| {
-            CallResult::Names(all.iter().map(|one| (one.path.clone(), Tag::of(one))).collect())
+        let names = |entries: &Vec<FileStatus>| {
+            CallResult::Names(entries.iter().map(|entry| (entry.path.clone(), Tag::of(entry))).collect())
         };
-        self.learn(host, Call::List(directory.tag), heard(&listed, names))?;
+        self.record_call(host, Call::List(directory.tag), to_call_result(&listed, names))?;
         Ok(listed)
     }
 
@@ -178,13 +187,13 @@ impl Hosts {
     async fn read_names(&mut self, host: usize, directory: Node) -> Result<(), String> {
         let (before, entries) = self.hosts[host].listing.take().unwrap_or_default();
         for status in entries {
-            let told = self.hosts[host].mount.listed(before, &status);
+            let attributes = self.hosts[host].mount.listed(before, &status);
             let tag = Tag::of(&status);
             if self.is_fresh(host, tag) && self.hosts[host].handles.iter().any(|handle| handle.tag == tag) {
-                self.learn(
+                self.record_call(
                     host,
-                    Call::Look(tag, self.held(host, tag)),
-                    Some(CallResult::Attributes(told.length, None)),
+                    Call::Look(tag, self.unsent_writes(host, tag)),
+                    Some(CallResult::Attributes(attributes.length, None)),
                 )?;
             }
         }

@@ -30,7 +30,7 @@ impl Hosts {
     async fn change_under_delegation(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let temporary = self.names[1];
         for _ in 0..2 {
-            if self.judge.has_too_many_unknowns() {
+            if self.oracle.has_too_many_unknowns() {
                 return Ok(());
             }
             if self.make(host, ROOT_NODE, temporary, false).await?
@@ -42,10 +42,10 @@ impl Hosts {
         }
         if self.rng.chance(1, 2) {
             self.write_on(host, handle.tag).await?;
-        } else if self.has(host, handle)? {
+        } else if self.has_open_handle(host, handle)? {
             self.touch(host, handle).await?;
         }
-        if self.has(host, handle)? && self.send(host, handle.node()).await? {
+        if self.has_open_handle(host, handle)? && self.flush(host, handle.node()).await? {
             self.sync(host, handle.target(), handle.tag).await?;
         }
         Ok(())

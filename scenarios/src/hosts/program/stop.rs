@@ -14,12 +14,12 @@ impl Hosts {
     pub(in crate::hosts) fn is_stop_due(&mut self, host: usize) -> Result<bool, String> {
         Ok(self.stops_mounts && self.is_available(host)? && {
             let one_in = if self.has_queued_work(host)? { 5 } else { 40 };
-            self.rng.chance(1, one_in) && !self.judge.has_too_many_unknowns()
+            self.rng.chance(1, one_in) && !self.oracle.has_too_many_unknowns()
         })
     }
 
     fn has_queued_work(&mut self, host: usize) -> Result<bool, String> {
-        Ok(self.update_delegation_state(host)? || !self.hosts[host].held.is_empty())
+        Ok(self.update_delegation_state(host)? || !self.hosts[host].unsent_writes.is_empty())
     }
 
     /// Makes the calls of an unmount, and then ends the mount's process and starts a new one.
@@ -32,8 +32,8 @@ impl Hosts {
         self.cluster.world.note(format_args!("host{host} stops its mount"));
         let _ = self.hosts[host].mount.delegations(DelegationCall::Stop).await;
         for handle in self.hosts[host].handles.clone() {
-            if !self.judge.has_too_many_unknowns() {
-                self.send(host, handle.node()).await?;
+            if !self.oracle.has_too_many_unknowns() {
+                self.flush(host, handle.node()).await?;
             }
         }
         let flushed = self.hosts[host].mount.delegations(DelegationCall::Settle(None)).await;

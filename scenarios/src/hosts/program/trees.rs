@@ -3,26 +3,26 @@
 
 use cairn_core::time::{Span, Time};
 
-use super::{CallResult, Hosts, heard};
+use super::{CallResult, Hosts, to_call_result};
 
 impl Hosts {
     pub(super) async fn unpack(&mut self, host: usize) -> Result<(), String> {
-        let mut is_made = false;
+        let mut is_created = false;
         for _ in 0..4 {
-            let (directory, name) = self.place(host);
-            if !is_made && self.find(host, directory, name).await?.is_err() {
-                is_made = self.make(host, directory, name, true).await?;
+            let (directory, name) = self.random_entry(host);
+            if !is_created && self.find(host, directory, name).await?.is_err() {
+                is_created = self.make(host, directory, name, true).await?;
             }
         }
-        let Some(directory) = self.hosts[host].directories.last().copied().filter(|_| is_made) else {
+        let Some(directory) = self.hosts[host].directories.last().copied().filter(|_| is_created) else {
             return Ok(());
         };
         // No other host can know the inode number of a directory that has not been sent.
         self.unpacked = Some((host, (!self.update_delegation_state(host)?).then_some(directory)));
         for name in self.names.into_iter().take(1 + self.rng.below(2) as usize) {
-            let is_made =
-                !self.judge.has_too_many_unknowns() && self.make(host, directory, name, false).await?;
-            let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| is_made) else {
+            let is_created =
+                !self.oracle.has_too_many_unknowns() && self.make(host, directory, name, false).await?;
+            let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| is_created) else {
                 return Ok(());
             };
             for _ in 0..1 + self.rng.below(2) {
@@ -33,7 +33,7 @@ impl Hosts {
             if self.hosts[host].handles.iter().any(|open| open.id == handle.id) && self.rng.chance(1, 2) {
                 match self.rng.below(3) {
                     0 => self.use_file(host, handle).await?,
-                    1 => drop(self.look(host, handle, false).await?),
+                    1 => drop(self.check_attributes(host, handle, false).await?),
                     _ => self.sync(host, handle.target(), handle.tag).await?,
                 }
             }
@@ -44,12 +44,12 @@ impl Hosts {
     /// Mimics `make` in a directory with earlier build output: deletes existing names and creates missing
     /// ones, and then writes and inspects a file that was already open.
     pub(super) async fn rebuild(&mut self, host: usize) -> Result<(), String> {
-        let (directory, _) = self.place(host);
+        let (directory, _) = self.random_entry(host);
         let log = self.hosts[host].handles.first().copied();
         // No other host can know the inode number of a directory that has not been sent.
         self.unpacked = Some((host, (!self.update_delegation_state(host)?).then_some(directory)));
         for name in self.names.into_iter().cycle().take(4 + self.rng.below(3) as usize) {
-            if self.judge.has_too_many_unknowns() {
+            if self.oracle.has_too_many_unknowns() {
                 return Ok(());
             }
             match self.find(host, directory, name).await? {
@@ -58,7 +58,9 @@ impl Hosts {
             }
         }
         match log {
-            Some(log) if self.write_on(host, log.tag).await? => self.look(host, log, false).await.map(drop),
+            Some(log) if self.write_on(host, log.tag).await? => {
+                self.check_attributes(host, log, false).await.map(drop)
+            }
             _ => Ok(()),
         }
     }
@@ -66,33 +68,33 @@ impl Hosts {
     /// Has another host enter the unpacked directory, whose inode number it knows from a listing of the
     /// parent. Then both hosts look again.
     pub(in crate::hosts) async fn follow_up(&mut self, until: Time) -> Result<(), String> {
-        let Some((maker, Some(directory))) = self.unpacked.take().filter(|_| self.rng.chance(3, 4)) else {
+        let Some((creator, Some(directory))) = self.unpacked.take().filter(|_| self.rng.chance(3, 4)) else {
             return Ok(());
         };
-        let host = (maker + 1) % self.hosts.len();
+        let host = (creator + 1) % self.hosts.len();
         let world = self.cluster.world.clone();
         let name = self.names[self.rng.below(3) as usize];
         let mut looks_first = self.rng.chance(3, 4);
         while looks_first && world.now() < until && self.is_available(host)? {
-            looks_first = heard(&self.list(host, directory).await?, |_| CallResult::Done).is_none();
+            looks_first = to_call_result(&self.list(host, directory).await?, |_| CallResult::Done).is_none();
             world.sleep(Span::from_ms(50 * u64::from(looks_first))).await;
         }
-        if world.now() >= until || self.judge.has_too_many_unknowns() || !self.is_available(host)? {
+        if world.now() >= until || self.oracle.has_too_many_unknowns() || !self.is_available(host)? {
             return Ok(());
         }
         self.make(host, directory, name, false).await?;
-        if !self.has_died(maker) && world.is_up(self.clients[maker].name()) && self.rng.chance(1, 2) {
+        if !self.has_died(creator) && world.is_up(self.clients[creator].name()) && self.rng.chance(1, 2) {
             // The host may still be partitioned.
-            self.find(maker, directory, name).await.map(drop)?;
+            self.find(creator, directory, name).await.map(drop)?;
         }
-        world.sleep(self.hosts[maker].away_until.since(world.now()) + Span::from_ms(1)).await;
-        if self.is_available(maker)? {
-            self.find(maker, directory, name).await.map(drop)?;
-            let open = self.hosts[maker].handles.last().copied();
-            if let Some(handle) = open
-                .filter(|handle| !self.hosts[maker].held.contains_key(&handle.tag) && self.rng.chance(1, 2))
-            {
-                self.sync(maker, handle.target(), handle.tag).await?;
+        world.sleep(self.hosts[creator].away_until.since(world.now()) + Span::from_ms(1)).await;
+        if self.is_available(creator)? {
+            self.find(creator, directory, name).await.map(drop)?;
+            let open = self.hosts[creator].handles.last().copied();
+            if let Some(handle) = open.filter(|handle| {
+                !self.hosts[creator].unsent_writes.contains_key(&handle.tag) && self.rng.chance(1, 2)
+            }) {
+                self.sync(creator, handle.target(), handle.tag).await?;
             }
         }
         Ok(())

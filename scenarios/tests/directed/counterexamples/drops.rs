@@ -14,13 +14,13 @@ fn rule_14_late_drop_order_spares_a_replica_with_a_newer_version() {
 fn run_scenario(defect: Option<Defect>, left: Option<ReplicaState>) {
     world(async move |world| {
         switch(defect);
-        let lonely = IsolatedServers::start(world).await;
-        let grant = lonely.write("cs0", 5, b"abc").await;
-        lonely.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
-        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
+        let isolated = IsolatedServers::start(world).await;
+        let grant = isolated.write("cs0", 5, b"abc").await;
+        isolated.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
+        assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
         let (version, volume) = (grant.version, grant.members[0].volume);
         let order = ToServer::Drop { chunk: grant.chunk, version, volume, reason: DropReason::Stale };
-        lonely.order("cs0", order).await;
-        assert_eq!(lonely.state("cs0", grant.chunk), left);
+        isolated.order("cs0", order).await;
+        assert_eq!(isolated.state("cs0", grant.chunk), left);
     });
 }

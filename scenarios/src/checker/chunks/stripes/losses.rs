@@ -53,13 +53,13 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> b
         if violations.any() {
             return false;
         }
-        let cue = begin(cluster, activity, &mut files, rng).await;
+        let cue = begin_activity(cluster, activity, &mut files, rng).await;
         if let Some(cue) = cue {
             cluster.world.within(Span::from_ms(5_000), cue_watcher.wait(cue, None)).await;
             let within_us = 1 << rng.below(19);
             cluster.world.sleep_exactly(Span(rng.below(within_us) * 1_000)).await;
         }
-        violations.add_err(NAME, lose(cluster, activity, &files, rng).await);
+        violations.add_err(NAME, lose_servers(cluster, activity, &files, rng).await);
     }
     convergence::check(cluster, violations).await;
     violations.add_err(NAME, read(cluster, &files).await);
@@ -77,7 +77,7 @@ fn content(cluster: &Cluster, number: u32) -> Content {
 }
 
 pub(super) fn set_class(cluster: &Cluster, class: StorageClass) {
-    classes::say(cluster, ROOT, Some(Keeping { class, replicas: 3 }), None);
+    classes::set_class(cluster, ROOT, Some(Keeping { class, replicas: 3 }), None);
 }
 
 /// Writes the test files, and returns the numbers of those that were stored.
@@ -96,7 +96,12 @@ pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
 }
 
 /// Starts an activity, and returns the cue to wait for.
-async fn begin(cluster: &Cluster, activity: Activity, files: &mut Vec<u32>, rng: &mut Rng) -> Option<Cue> {
+async fn begin_activity(
+    cluster: &Cluster,
+    activity: Activity,
+    files: &mut Vec<u32>,
+    rng: &mut Rng,
+) -> Option<Cue> {
     let client = &cluster.clients[0];
     match activity {
         Activity::Nothing => return None,
@@ -121,26 +126,33 @@ async fn begin(cluster: &Cluster, activity: Activity, files: &mut Vec<u32>, rng:
 /// Returns whether all data is guaranteed to survive the loss of these three servers.
 fn survives(cluster: &Cluster, lost: &[String]) -> bool {
     let others = cluster.server_names().into_iter().filter(|server| !lost.contains(server));
-    let left: BTreeSet<ChunkId> = others.flat_map(|server| cluster.chunks_on(&server)).collect();
-    let all = |catalog: &Catalog| {
+    let surviving_chunks: BTreeSet<ChunkId> = others.flat_map(|server| cluster.chunks_on(&server)).collect();
+    let all_survive = |catalog: &Catalog| {
         catalog.chunks_after(None).all(|(id, chunk)| {
             match chunk.group.and_then(|(name, _)| Some((name, catalog.group(name)?))) {
-                Some((_, group)) if chunk.is_encoded() && group.parity == 3 => true,
-                Some((name, group)) => {
-                    group.members(name).filter(|id| !left.contains(id)).count() <= group.parity.into()
+                Some((_, stripe)) if chunk.is_encoded() && stripe.parity == 3 => true,
+                Some((name, stripe)) => {
+                    stripe.members(name).filter(|id| !surviving_chunks.contains(id)).count()
+                        <= stripe.parity.into()
                 }
-                None => left.contains(&id),
+                None => surviving_chunks.contains(&id),
             }
         })
     };
-    cluster.catalog(all) == Some(true)
+    cluster.catalog(all_survive) == Some(true)
 }
 
-async fn lose(cluster: &Cluster, activity: Activity, files: &[u32], rng: &mut Rng) -> Result<(), String> {
+async fn lose_servers(
+    cluster: &Cluster,
+    activity: Activity,
+    files: &[u32],
+    rng: &mut Rng,
+) -> Result<(), String> {
     let (world, mut servers) = (&cluster.world, cluster.server_names());
     rng.shuffle(&mut servers);
-    let is_three = activity == Activity::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
-    servers.truncate(if is_three { 3 } else { 2 });
+    let loses_three =
+        activity == Activity::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
+    servers.truncate(if loses_three { 3 } else { 2 });
     cluster.record_injection();
     cluster.injected.record("stripe-losses");
     world.note(format_args!("{servers:?} are lost permanently during {activity:?}"));
@@ -177,7 +189,9 @@ async fn read_as(cluster: &Cluster, reader: &impl Caller, files: &[u32]) -> Resu
             match perform(reader, &Operation::Get { path: path(*number) }).await {
                 Outcome::Read { content: Some(read), .. } if read == content(cluster, *number) => break,
                 Outcome::Failed(_) if cluster.world.now() < until => cluster.world.sleep(STEP).await,
-                found => return Err(format!("{} was stored, and is now {}", path(*number), short(&found))),
+                outcome => {
+                    return Err(format!("{} was stored, and is now {}", path(*number), short(&outcome)));
+                }
             }
         }
     }

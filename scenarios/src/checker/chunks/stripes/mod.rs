@@ -1,6 +1,6 @@
 //! Checks erasure-coded stripes (invariants 70 to 72): parity matches the data byte for byte, each shard has
 //! its own server, no unneeded shard is retained, and no stripe is dissolved before its chunks are replicated
-//! again. `beliefs` checks whether a replica may be dropped.
+//! again. `counted_replicas` checks whether a replica may be dropped.
 
 pub mod losses;
 pub mod shrinking;
@@ -14,19 +14,19 @@ use cairn_core::master::Master;
 use cairn_core::master::catalog::{Catalog, Chunk, ShardRole, Stripe};
 use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, StorageClass};
 
-use crate::cluster::{Cluster, Place, lock};
+use crate::cluster::{Cluster, FileLocation, lock};
 use crate::violation::Violations;
 
 pub const NAME: &str = "groups";
 
 /// Returns whether each shard can be assigned a distinct server from among those that hold it.
-pub(super) fn is_whole<T: PartialEq + Clone>(members: &[Vec<T>], taken: &[T]) -> bool {
-    let Some((last, others)) = members.split_last() else { return true };
+pub(super) fn has_distinct_servers<T: PartialEq + Clone>(shards: &[Vec<T>], taken: &[T]) -> bool {
+    let Some((last, others)) = shards.split_last() else { return true };
     let mut free = last.iter().filter(|server| !taken.contains(server));
-    free.any(|server| is_whole(others, &[taken, std::slice::from_ref(server)].concat()))
+    free.any(|server| has_distinct_servers(others, &[taken, std::slice::from_ref(server)].concat()))
 }
 
-fn all(catalog: &Catalog) -> BTreeMap<ChunkId, Stripe> {
+fn all_stripes(catalog: &Catalog) -> BTreeMap<ChunkId, Stripe> {
     catalog.stripes_after(ChunkId(0)).filter_map(|name| Some((name, catalog.group(name)?))).collect()
 }
 
@@ -34,18 +34,18 @@ fn all(catalog: &Catalog) -> BTreeMap<ChunkId, Stripe> {
 /// know of the loss yet.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let holders: Arc<Mutex<BTreeMap<ChunkId, BTreeSet<String>>>> = Arc::default();
-    let told = holders.clone();
+    let holders_handle = holders.clone();
     cluster.world.observe_sends(move |_, from, _, _, message| match message {
         Message::FromServer(FromServer::ReplicaChanged(replica)) if replica.state == ReplicaState::Sealed => {
-            lock(&told).entry(replica.chunk).or_default().insert(from.to_owned());
+            lock(&holders_handle).entry(replica.chunk).or_default().insert(from.to_owned());
         }
         Message::FromServer(FromServer::BlockReport { report: 1, replicas, .. }) => {
             for replica in replicas {
-                lock(&told).entry(replica.chunk).or_default().insert(from.to_owned());
+                lock(&holders_handle).entry(replica.chunk).or_default().insert(from.to_owned());
             }
         }
         Message::FromServer(FromServer::DropDone { chunk, dropped: true, .. }) => {
-            lock(&told).entry(*chunk).or_default().remove(from);
+            lock(&holders_handle).entry(*chunk).or_default().remove(from);
         }
         _ => {}
     });
@@ -58,15 +58,18 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             return;
         }
         applied = catalog.applied();
-        let ended = std::mem::replace(&mut before, all(catalog))
+        let dissolved = std::mem::replace(&mut before, all_stripes(catalog))
             .into_iter()
             .filter(|(name, _)| catalog.group(*name).is_none());
-        for (name, chunk) in ended
-            .flat_map(|(name, group): (_, Stripe)| group.data.into_iter().map(move |chunk| (name, chunk)))
+        for (name, chunk) in dissolved
+            .flat_map(|(name, stripe): (_, Stripe)| stripe.data.into_iter().map(move |chunk| (name, chunk)))
         {
-            let have = lock(&holders).get(&chunk).map_or(0, BTreeSet::len);
-            if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none()) && have < 2 {
-                violations.add(NAME, format!("stripe {name} is dissolved while {chunk} has {have} replicas"));
+            let replica_count = lock(&holders).get(&chunk).map_or(0, BTreeSet::len);
+            if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none()) && replica_count < 2 {
+                violations.add(
+                    NAME,
+                    format!("stripe {name} is dissolved while {chunk} has {replica_count} replicas"),
+                );
             }
         }
     });
@@ -76,9 +79,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let read = |catalog: &Catalog| {
         let chunks = catalog.chunks_after(None);
-        catalog.has_cold().then(|| (all(catalog), chunks.collect::<BTreeMap<ChunkId, Chunk>>()))
+        catalog.has_cold().then(|| (all_stripes(catalog), chunks.collect::<BTreeMap<ChunkId, Chunk>>()))
     };
-    let Some((groups, chunks)) = cluster.catalog(read).flatten() else { return Ok(()) };
+    let Some((stripes, chunks)) = cluster.catalog(read).flatten() else { return Ok(()) };
     let cold = status.cold.clone().unwrap_or_default();
     if cold.hurt > 0 || cold.making > 0 {
         return Err(format!("{} stripes are degraded, {} are being encoded", cold.hurt, cold.making));
@@ -91,85 +94,92 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     }
     let length =
         |id: &ChunkId| chunks.get(id).and_then(|chunk| chunk.sealed(*id)).map_or(0, |sealed| sealed.length);
-    let those = |is: &dyn Fn(&Chunk) -> bool| {
-        Vec::from_iter(chunks.iter().filter(|(_, chunk)| is(chunk)).map(|(id, _)| *id))
+    let chunks_where = |predicate: &dyn Fn(&Chunk) -> bool| {
+        Vec::from_iter(chunks.iter().filter(|(_, chunk)| predicate(chunk)).map(|(id, _)| *id))
     };
-    let role = |role| those(&|chunk| chunk.group.is_some_and(|(_, its)| its == role));
+    let role = |role| chunks_where(&|chunk| chunk.group.is_some_and(|(_, shard_role)| shard_role == role));
     if let Some(chunk) = [role(ShardRole::Dead), role(ShardRole::Leaving)].concat().first()
         && cold.code.is_some()
     {
         return Err(format!("{chunk} is still retained in its stripe: {:?}", chunks[chunk]));
     }
-    let encoded = those(&Chunk::is_encoded);
+    let encoded = chunks_where(&Chunk::is_encoded);
     let saved = encoded.iter().map(|id| length(id) * u64::from(chunks[id].goal - 1)).sum();
     let bytes = |ids: &[ChunkId]| ids.iter().map(length).sum::<u64>();
     let counted = (
-        groups.len() as u64,
+        stripes.len() as u64,
         bytes(&encoded),
         saved,
         bytes(&role(ShardRole::Parity)),
         bytes(&role(ShardRole::Dead)),
     );
-    let shown = (cold.groups, cold.coded_bytes, cold.saved_bytes, cold.parity_bytes, cold.dead_bytes);
-    if shown != counted {
+    let reported = (cold.groups, cold.coded_bytes, cold.saved_bytes, cold.parity_bytes, cold.dead_bytes);
+    if reported != counted {
         return Err(format!(
-            "stripes and encoded, saved, parity and dead bytes are reported as {shown:?}, \
+            "stripes and encoded, saved, parity and dead bytes are reported as {reported:?}, \
             but are {counted:?}"
         ));
     }
-    let left = those(&|chunk| chunk.class == StorageClass::Cold && chunk.group.is_none() && chunk.goal > 1);
-    let longest =
-        left.iter().map(length).max().filter(|longest| *longest >= cluster.shape.master.cold_least_bytes);
-    let alike = left.iter().filter(|id| Some(length(id)) == longest).count();
-    if cold.code.is_some_and(|code| alike >= code.data.into()) {
-        return Err(format!("{alike} cold chunks of equal length are not encoded"));
+    let unencoded =
+        chunks_where(&|chunk| chunk.class == StorageClass::Cold && chunk.group.is_none() && chunk.goal > 1);
+    let longest = unencoded
+        .iter()
+        .map(length)
+        .max()
+        .filter(|longest| *longest >= cluster.shape.master.cold_least_bytes);
+    let equal_lengths = unencoded.iter().filter(|id| Some(length(id)) == longest).count();
+    if cold.code.is_some_and(|code| equal_lengths >= code.data.into()) {
+        return Err(format!("{equal_lengths} cold chunks of equal length are not encoded"));
     }
-    let files = cluster.places();
-    for (name, group) in &groups {
-        let members: Vec<&[Place]> =
-            group.members(*name).map(|id| files.get(&id).map_or(&[][..], Vec::as_slice)).collect();
-        let warm = group.data.iter().filter(|id| !encoded.contains(id)).count();
-        if warm == group.data.len() || cold.code.is_some() && warm * 3 >= group.data.len() {
-            return Err(format!("{warm} chunks of stripe {name} no longer need it"));
+    let files = cluster.chunk_locations();
+    for (name, stripe) in &stripes {
+        let shards: Vec<&[FileLocation]> =
+            stripe.members(*name).map(|id| files.get(&id).map_or(&[][..], Vec::as_slice)).collect();
+        let replicated = stripe.data.iter().filter(|id| !encoded.contains(id)).count();
+        if replicated == stripe.data.len() || cold.code.is_some() && replicated * 3 >= stripe.data.len() {
+            return Err(format!("{replicated} chunks of stripe {name} no longer need it"));
         }
-        check_stripe(cluster, group, &members).map_err(|text| format!("stripe {name}: {text}"))?;
+        check_stripe(cluster, stripe, &shards).map_err(|text| format!("stripe {name}: {text}"))?;
     }
     tolerance::check_reported(cluster, &tolerance::racks_of_servers(cluster))
 }
 
-/// Checks a stripe's placement and parity. `members` lists the files of each shard.
-fn check_stripe(cluster: &Cluster, group: &Stripe, members: &[&[Place]]) -> Result<(), String> {
+/// Checks a stripe's placement and parity. `shards` lists the files of each shard.
+fn check_stripe(cluster: &Cluster, stripe: &Stripe, shards: &[&[FileLocation]]) -> Result<(), String> {
     let servers: Vec<Vec<&str>> =
-        members.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
-    if !is_whole(&servers, &[]) {
+        shards.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
+    if !has_distinct_servers(&servers, &[]) {
         return Err(format!("its shards are on {servers:?}"));
     }
     let racks = cluster.racks();
     for rack in racks.iter().filter(|_| racks.len() > 1) {
-        let here = cluster.servers_of_rack(rack);
+        let rack_servers = cluster.servers_of_rack(rack);
         let lost = servers
             .iter()
-            .filter(|of| of.iter().all(|server| here.iter().any(|name| name == server)))
+            .filter(|holders| holders.iter().all(|server| rack_servers.iter().any(|name| name == server)))
             .count();
-        if lost > group.parity.into() {
+        if lost > stripe.parity.into() {
             return Err(format!("it would lose {lost} shards with {rack}"));
         }
     }
-    let read = |files: &&[Place]| {
+    let read = |files: &&[FileLocation]| {
         files
             .first()
             .and_then(|(server, volume, path)| cluster.world.read_file(server, *volume, path))
             .unwrap_or_default()
     };
-    let bytes: Vec<Vec<u8>> = members.iter().map(read).collect();
-    let (data, parity) = bytes.split_at(group.data.len());
+    let bytes: Vec<Vec<u8>> = shards.iter().map(read).collect();
+    let (data, parity) = bytes.split_at(stripe.data.len());
     for (j, parity) in parity.iter().enumerate() {
-        let sum = horner(data, j);
-        let (found, trailer) = parity.split_at(sum.len().min(parity.len()));
-        let names = |(i, chunk): (usize, &ChunkId)| {
+        let expected = compute_parity(data, j);
+        let (actual, trailer) = parity.split_at(expected.len().min(parity.len()));
+        let is_in_trailer = |(i, chunk): (usize, &ChunkId)| {
             trailer.get(20 + 24 * i..28 + 24 * i) == Some(&chunk.0.to_le_bytes())
         };
-        if found != sum || trailer.get(11) != Some(&(j as u8)) || !group.data.iter().enumerate().all(names) {
+        if actual != expected
+            || trailer.get(11) != Some(&(j as u8))
+            || !stripe.data.iter().enumerate().all(is_in_trailer)
+        {
             return Err(format!("parity shard {j} does not match the data"));
         }
     }
@@ -178,15 +188,15 @@ fn check_stripe(cluster: &Cluster, group: &Stripe, members: &[&[Place]]) -> Resu
 
 /// Computes parity shard `j` by Horner's rule, with doubling only, which is independent of the daemons'
 /// implementation.
-fn horner(data: &[Vec<u8>], j: usize) -> Vec<u8> {
+fn compute_parity(data: &[Vec<u8>], j: usize) -> Vec<u8> {
     let doubled: Vec<u8> = (0..=255)
         .map(|byte| (0..j).fold(byte, |byte: u8, _| (byte << 1) ^ if byte > 127 { 0x1d } else { 0 }))
         .collect();
-    let mut sum = vec![0_u8; data.iter().map(Vec::len).max().unwrap_or(0)];
+    let mut parity = vec![0_u8; data.iter().map(Vec::len).max().unwrap_or(0)];
     for chunk in data.iter().rev() {
-        for (at, byte) in sum.iter_mut().enumerate() {
+        for (at, byte) in parity.iter_mut().enumerate() {
             *byte = doubled[usize::from(*byte)] ^ chunk.get(at).copied().unwrap_or(0);
         }
     }
-    sum
+    parity
 }

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Span = Span::from_ms(150);
 
 /// Runs at the end of a plan with this phase, and leaves the cluster smaller.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
-    // Some runs already end by removing a server (`taken_away`), and this check starts from a complete cluster.
+    // Some runs already end by removing a server (`drain`), and this check starts from a complete cluster.
     let is_complete = cluster.server_names().iter().all(|server| cluster.world.is_up(server));
     if !plan.has_phase(Phase::Shrinking) || !is_complete || violations.any() {
         return;
@@ -75,14 +75,15 @@ impl Shrinking<'_> {
             self.cluster.world.sleep(Span::from_ms(self.rng.below(4_000))).await;
             self.cluster.world.kill_and_restart(&self.cluster.leader());
         }
-        self.until("the guaranteed tolerance is not restored", true, |status| self.is_restored(status)).await
+        self.poll_until("the guaranteed tolerance is not restored", true, |status| self.is_restored(status))
+            .await
     }
 
-    /// Polls the status until `condition` holds. `compares`: the master can know of every change, so it must not overstate anything meanwhile.
-    async fn until(
+    /// Polls the status until `condition` holds. `checks_reports`: the master can know of every change, so it must not overstate anything meanwhile.
+    async fn poll_until(
         &self,
-        what: &str,
-        compares: bool,
+        failure: &str,
+        checks_reports: bool,
         condition: impl Fn(&ClusterStatus) -> Result<(), String>,
     ) -> Result<(), String> {
         let world = &self.cluster.world;
@@ -90,12 +91,12 @@ impl Shrinking<'_> {
         loop {
             let outcome =
                 health::status(&self.cluster.clients[0]).await.and_then(|status| condition(&status));
-            if compares {
+            if checks_reports {
                 check_reported(self.cluster, &self.racks)?;
             }
             match outcome {
-                Err(why) if world.now() > deadline => {
-                    return Err(format!("{what} on {:?}: {why}", self.racks));
+                Err(reason) if world.now() > deadline => {
+                    return Err(format!("{failure} on {:?}: {reason}", self.racks));
                 }
                 Err(_) => world.sleep(POLL_INTERVAL).await,
                 Ok(()) => return Ok(()),
@@ -121,7 +122,7 @@ impl Shrinking<'_> {
             Some(server) => Err(format!("{server} is shown as connected")),
             None => Ok(()),
         };
-        self.until("the master does not notice a loss", false, is_noticed).await
+        self.poll_until("the master does not notice a loss", false, is_noticed).await
     }
 
     async fn drain(&mut self, name: &str) -> Result<(), String> {
@@ -136,9 +137,10 @@ impl Shrinking<'_> {
                 Some(0) => Ok(()),
                 needed_for => Err(format!("{name} is needed for {needed_for:?} chunks")),
             };
-        self.until("a drain does not finish", true, is_released).await?;
+        self.poll_until("a drain does not finish", true, is_released).await?;
         self.racks.remove(name);
-        self.has_guarantee(false).map_err(|why| format!("{name} was released, but without it {why}"))?;
+        self.has_guarantee(false)
+            .map_err(|reason| format!("{name} was released, but without it {reason}"))?;
         self.lose(&[name.to_owned()]).await
     }
 
@@ -151,7 +153,7 @@ impl Shrinking<'_> {
             world.note(format_args!("{server} moves to {rack}"));
             world.set_rack(server, &rack);
             world.kill_and_restart(server);
-            let is_back = |status: &ClusterStatus| {
+            let has_returned = |status: &ClusterStatus| {
                 // If the rack is unchanged, the status may still show the previous process.
                 let is_registered = world.inspect(server, Chunkserver::is_ready) == Some(true);
                 match is_registered && entries(status, server).any(|entry| entry.rack == rack) {
@@ -159,7 +161,7 @@ impl Shrinking<'_> {
                     false => Err(format!("{server} has not registered in {rack}")),
                 }
             };
-            self.until("a server does not return", false, is_back).await?;
+            self.poll_until("a server does not return", false, has_returned).await?;
             self.racks.insert(server.clone(), rack);
             check_reported(self.cluster, &self.racks)?;
         }
@@ -181,12 +183,12 @@ impl Shrinking<'_> {
                 status.under_replicated
             ));
         }
-        let reaches = |told: FaultTolerance, guaranteed: FaultTolerance| {
-            told.servers >= guaranteed.servers && told.racks >= guaranteed.racks
+        let reaches = |reported: FaultTolerance, guaranteed: FaultTolerance| {
+            reported.servers >= guaranteed.servers && reported.racks >= guaranteed.racks
         };
         if cold
             .guaranteed
-            .is_some_and(|guaranteed| cold.tolerance.is_none_or(|told| !reaches(told, guaranteed)))
+            .is_some_and(|guaranteed| cold.tolerance.is_none_or(|reported| !reaches(reported, guaranteed)))
         {
             return Err(format!("{:?} is reported, and {:?} guaranteed", cold.tolerance, cold.guaranteed));
         }
@@ -207,13 +209,13 @@ impl Shrinking<'_> {
             });
             Vec::from_iter(encoded.chain(replicated))
         };
-        let all = self.cluster.catalog(read).ok_or("there is no leader")?;
+        let protected_sets = self.cluster.catalog(read).ok_or("there is no leader")?;
         let has_racks = self.racks.values().collect::<BTreeSet<_>>().len() > 1;
         let disks = Disks::read(self.cluster, &self.racks);
-        for (name, servers, data) in all {
-            let real = disks.tolerance(&data);
-            if real.servers < servers || has_racks && servers > 0 && real.racks == 0 {
-                return Err(format!("{name} has {real:?} on the disks"));
+        for (name, servers, data) in protected_sets {
+            let actual = disks.tolerance(&data);
+            if actual.servers < servers || has_racks && servers > 0 && actual.racks == 0 {
+                return Err(format!("{name} has {actual:?} on the disks"));
             }
         }
         Ok(())

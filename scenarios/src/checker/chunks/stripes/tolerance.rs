@@ -8,7 +8,7 @@ use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::message::FaultTolerance;
 
-use super::all;
+use super::all_stripes;
 use crate::cluster::Cluster;
 
 /// No stripe has more parity, so larger failures need not be tried.
@@ -30,7 +30,7 @@ pub(super) struct Protected {
 
 pub(super) fn stripes(catalog: &Catalog) -> BTreeMap<ChunkId, Protected> {
     let holds_data = |id: ChunkId| (id, catalog.chunk(id).is_some_and(|chunk| chunk.is_live_data()));
-    let stripes = all(catalog).into_iter();
+    let stripes = all_stripes(catalog).into_iter();
     stripes
         .map(|(name, stripe)| {
             (
@@ -61,22 +61,25 @@ impl<'a> Disks<'a> {
 
     pub(super) fn tolerance(&self, data: &Protected) -> FaultTolerance {
         FaultTolerance {
-            servers: self.survived(data, |server| server),
-            racks: self.survived(data, |server| &self.racks[server]),
+            servers: self.failures_survived(data, |server| server),
+            racks: self.failures_survived(data, |server| &self.racks[server]),
         }
     }
 
-    fn survived(&self, data: &Protected, domain_of: impl Fn(&'a str) -> &'a str) -> u8 {
+    fn failures_survived(&self, data: &Protected, domain_of: impl Fn(&'a str) -> &'a str) -> u8 {
         let domains_of = |chunk: &ChunkId| -> Vec<&str> {
             self.holders.get(chunk).into_iter().flatten().map(|server| domain_of(server)).collect()
         };
         let chunks: Vec<(Vec<&str>, bool)> =
             data.chunks.iter().map(|(id, is_data)| (domains_of(id), *is_data)).collect();
-        let domains =
-            Vec::from_iter(BTreeSet::from_iter(chunks.iter().flat_map(|(at, _)| at.iter().copied())));
+        let domains = Vec::from_iter(BTreeSet::from_iter(
+            chunks.iter().flat_map(|(chunk_domains, _)| chunk_domains.iter().copied()),
+        ));
         let loses_data = |failed: &[&str]| {
-            let mut gone = chunks.iter().filter(|(at, _)| at.iter().all(|domain| failed.contains(domain)));
-            gone.clone().count() > data.parity.into() && gone.any(|(_, is_data)| *is_data)
+            let mut lost_chunks = chunks
+                .iter()
+                .filter(|(chunk_domains, _)| chunk_domains.iter().all(|domain| failed.contains(domain)));
+            lost_chunks.clone().count() > data.parity.into() && lost_chunks.any(|(_, is_data)| *is_data)
         };
         let is_survived = |count: &u8| !any_failure(&domains, *count, &mut Vec::new(), &loses_data);
         (1..=MAX_FAILURES).take_while(is_survived).count() as u8
@@ -94,9 +97,9 @@ fn any_failure<'a>(
         || more > 0
             && (0..domains.len()).any(|index| {
                 failed.push(domains[index]);
-                let found = any_failure(&domains[index + 1..], more - 1, failed, is_fatal);
+                let has_fatal = any_failure(&domains[index + 1..], more - 1, failed, is_fatal);
                 failed.pop();
-                found
+                has_fatal
             })
 }
 
@@ -111,10 +114,13 @@ pub(super) fn check_reported(cluster: &Cluster, racks: &Racks) -> Result<(), Str
     };
     let disks = Disks::read(cluster, racks);
     for (name, stripe, reported) in stripes {
-        let real = disks.tolerance(&stripe);
-        let exceeds = |told: &FaultTolerance| told.servers > real.servers || told.racks > real.racks;
-        if let Some(told) = reported.into_iter().chain(lowest).find(exceeds) {
-            return Err(format!("the master reports {told:?}, but on the disks stripe {name} has {real:?}"));
+        let actual = disks.tolerance(&stripe);
+        let exceeds =
+            |claimed: &FaultTolerance| claimed.servers > actual.servers || claimed.racks > actual.racks;
+        if let Some(claimed) = reported.into_iter().chain(lowest).find(exceeds) {
+            return Err(format!(
+                "the master reports {claimed:?}, but on the disks stripe {name} has {actual:?}"
+            ));
         }
     }
     Ok(())

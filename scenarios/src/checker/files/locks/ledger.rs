@@ -10,19 +10,19 @@ use cairn_core::time::{Span, Time};
 /// The number of individually locked bytes of a file. The last one stands for all that follow.
 pub(super) const BYTES: usize = 12;
 /// One more slot stands for the whole file, as locked by `flock`.
-const PLACES: usize = BYTES + 1;
+const SLOTS: usize = BYTES + 1;
 
 /// The lock that a program holds in each slot, and since when.
-type Places = [(LockKind, Time); PLACES];
+type Slots = [(LockKind, Time); SLOTS];
 
 /// A client with a pack, and the locks of the programs that it acts for.
 #[derive(Debug)]
 struct Holder {
     host: String,
     /// By file and owner.
-    has: BTreeMap<(FileId, u64), Places>,
+    slots: BTreeMap<(FileId, u64), Slots>,
     /// The master has heard from the holder at or after this time.
-    told: Time,
+    last_contact: Time,
     /// Set when another holder acquired a lock that this one had not released, which means that its pack had
     /// ended.
     lost: Option<(Time, String)>,
@@ -33,14 +33,14 @@ struct Holder {
 pub(super) struct Ledger {
     holders: BTreeMap<FileId, Holder>,
     /// A pack certainly lives this long after the master has heard from its client.
-    life: Span,
+    pack_lifetime: Span,
     /// The last jump of a master's clock, which voids that guarantee.
-    pub(super) jumped: Option<Time>,
+    pub(super) last_clock_jump: Option<Time>,
 }
 
 /// A request for a lock, and when it was sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked<'a> {
+pub(super) struct LockRequest<'a> {
     pub(super) at: Time,
     pub(super) holder: FileId,
     pub(super) file: FileId,
@@ -48,15 +48,16 @@ pub(super) struct Asked<'a> {
 }
 
 /// A conflicting lock: holder, owner, slot, and since when it is held.
-pub(super) type Obstacle = (FileId, u64, usize, Time);
+pub(super) type Conflict = (FileId, u64, usize, Time);
 
 impl Ledger {
-    pub(super) fn new(life: Span) -> Ledger {
-        Ledger { holders: BTreeMap::new(), life, jumped: None }
+    pub(super) fn new(pack_lifetime: Span) -> Ledger {
+        Ledger { holders: BTreeMap::new(), pack_lifetime, last_clock_jump: None }
     }
 
-    pub(super) fn begins(&mut self, holder: FileId, host: &str, asked: Time) {
-        let new = Holder { host: host.to_owned(), has: BTreeMap::new(), told: asked, lost: None };
+    pub(super) fn on_holder_started(&mut self, holder: FileId, host: &str, requested_at: Time) {
+        let new =
+            Holder { host: host.to_owned(), slots: BTreeMap::new(), last_contact: requested_at, lost: None };
         self.holders.insert(holder, new);
     }
 
@@ -66,63 +67,65 @@ impl Ledger {
     }
 
     fn is_certain(&self, holder: &Holder, now: Time) -> bool {
-        now < holder.told + self.life && self.jumped.is_none_or(|jumped| jumped < holder.told)
+        now < holder.last_contact + self.pack_lifetime
+            && self.last_clock_jump.is_none_or(|jumped| jumped < holder.last_contact)
     }
 
     /// Records a request. From now on the program may hold no more in that range than it requested.
-    pub(super) fn asks(&mut self, asked: Asked<'_>) {
-        let Some(holder) = self.holders.get_mut(&asked.holder) else { return };
-        let Some(has) = holder.has.get_mut(&(asked.file, asked.lock.owner)) else { return };
-        for place in places(&asked.lock.place) {
-            if strength(asked.lock.kind) < strength(has[place].0) {
-                has[place].0 = asked.lock.kind;
+    pub(super) fn on_request(&mut self, request: LockRequest<'_>) {
+        let Some(holder) = self.holders.get_mut(&request.holder) else { return };
+        let Some(slots) = holder.slots.get_mut(&(request.file, request.lock.owner)) else { return };
+        for slot in slots_of(&request.lock.place) {
+            if strength(request.lock.kind) < strength(slots[slot].0) {
+                slots[slot].0 = request.lock.kind;
             }
         }
     }
 
     /// Records a granted lock, and checks it for conflicts.
-    pub(super) fn granted(&mut self, asked: Asked<'_>, now: Time) -> Result<(), String> {
-        self.lives(asked.holder, asked.at, "got a lock")?;
-        let Asked { at, holder: id, file, lock } = asked;
+    pub(super) fn on_granted(&mut self, request: LockRequest<'_>, now: Time) -> Result<(), String> {
+        self.check_alive(request.holder, request.at, "got a lock")?;
+        let LockRequest { at, holder: id, file, lock } = request;
         let Some(holder) = self.holders.get_mut(&id) else { return Ok(()) };
-        holder.told = holder.told.max(at);
-        let has = holder.has.entry((file, lock.owner)).or_insert([(LockKind::Free, now); PLACES]);
-        places(&lock.place).for_each(|place| has[place] = (lock.kind, now));
+        holder.last_contact = holder.last_contact.max(at);
+        let slots = holder.slots.entry((file, lock.owner)).or_insert([(LockKind::Free, now); SLOTS]);
+        slots_of(&lock.place).for_each(|slot| slots[slot] = (lock.kind, now));
         let host = holder.host.clone();
         let is_certain = self.is_certain(&self.holders[&id], now);
-        for (other, _, place, since) in self.conflicting_locks(asked) {
-            let theirs = &self.holders[&other];
-            if is_certain && self.is_certain(theirs, now) {
-                let what = if place == BYTES { "the whole file".to_owned() } else { format!("byte {place}") };
+        for (other, _, slot, since) in self.conflicting_locks(request) {
+            let other_holder = &self.holders[&other];
+            if is_certain && self.is_certain(other_holder, now) {
+                let range_name =
+                    if slot == BYTES { "the whole file".to_owned() } else { format!("byte {slot}") };
                 return Err(format!(
-                    "{host} got {:?} on {file}, but {} has held a conflicting lock on {what} since {since:?}",
-                    lock.kind, theirs.host
+                    "{host} got {:?} on {file}, but {} has held a conflicting lock on {range_name} since {since:?}",
+                    lock.kind, other_holder.host
                 ));
             }
             if since < at
-                && let Some(theirs) = self.holders.get_mut(&other)
+                && let Some(other_holder) = self.holders.get_mut(&other)
             {
-                theirs.lost.get_or_insert_with(|| (now, host.clone()));
+                other_holder.lost.get_or_insert_with(|| (now, host.clone()));
             }
         }
         Ok(())
     }
 
     /// Checks a success that requires the holder's pack to be alive.
-    pub(super) fn lives(&self, holder: FileId, asked: Time, did: &str) -> Result<(), String> {
+    pub(super) fn check_alive(&self, holder: FileId, requested_at: Time, action: &str) -> Result<(), String> {
         match self.holders.get(&holder) {
-            Some(Holder { host, lost: Some((at, by)), .. }) if *at < asked => {
-                Err(format!("{host} {did} after its locks had ended and {by} had acquired one of them"))
-            }
+            Some(Holder { host, lost: Some((at, successor)), .. }) if *at < requested_at => Err(format!(
+                "{host} {action} after its locks had ended and {successor} had acquired one of them"
+            )),
             _ => Ok(()),
         }
     }
 
     /// Checks the master's report that a pack has ended.
-    pub(super) fn ended(&self, holder: FileId, now: Time) -> Result<(), String> {
+    pub(super) fn check_expired(&self, holder: FileId, now: Time) -> Result<(), String> {
         match self.holders.get(&holder).filter(|holder| self.is_certain(holder, now)) {
-            Some(Holder { host, told, .. }) => {
-                let silent = now.since(*told).as_ms();
+            Some(Holder { host, last_contact, .. }) => {
+                let silent = now.since(*last_contact).as_ms();
                 Err(format!("{host} lost its locks, but contacted the master at most {silent} ms ago"))
             }
             None => Ok(()),
@@ -130,27 +133,27 @@ impl Ledger {
     }
 
     /// Returns the locks granted to others that conflict with this one.
-    fn conflicting_locks(&self, asked: Asked<'_>) -> Vec<Obstacle> {
-        let Asked { holder, file, lock, .. } = asked;
-        let mut found = Vec::new();
+    fn conflicting_locks(&self, request: LockRequest<'_>) -> Vec<Conflict> {
+        let LockRequest { holder, file, lock, .. } = request;
+        let mut conflicts = Vec::new();
         for (id, other) in &self.holders {
-            let others = other
-                .has
-                .iter()
-                .filter(|((of, owner), _)| *of == file && (*id, *owner) != (holder, lock.owner));
-            for ((_, owner), has) in others {
-                let excludes = |place: &usize| excludes(has[*place].0, lock.kind);
-                found.extend(places(&lock.place).filter(excludes).map(|at| (*id, *owner, at, has[at].1)));
+            let others = other.slots.iter().filter(|((locked_file, owner), _)| {
+                *locked_file == file && (*id, *owner) != (holder, lock.owner)
+            });
+            for ((_, owner), slots) in others {
+                let excludes = |slot: &usize| excludes(slots[*slot].0, lock.kind);
+                conflicts
+                    .extend(slots_of(&lock.place).filter(excludes).map(|at| (*id, *owner, at, slots[at].1)));
             }
         }
-        found
+        conflicts
     }
 
     /// Returns the conflicting locks that are certainly still held.
-    pub(super) fn certain_conflicts(&self, asked: Asked<'_>, now: Time) -> Vec<Obstacle> {
-        let mut found = self.conflicting_locks(asked);
-        found.retain(|(id, ..)| self.is_certain(&self.holders[id], now));
-        found
+    pub(super) fn certain_conflicts(&self, request: LockRequest<'_>, now: Time) -> Vec<Conflict> {
+        let mut conflicts = self.conflicting_locks(request);
+        conflicts.retain(|(id, ..)| self.is_certain(&self.holders[id], now));
+        conflicts
     }
 
     pub(super) fn host(&self, holder: FileId) -> &str {
@@ -158,10 +161,10 @@ impl Ledger {
     }
 }
 
-fn places(place: &LockPlace) -> std::ops::Range<usize> {
-    match place.whole {
-        true => BYTES..PLACES,
-        false => place.from as usize..place.to.min(BYTES as u64 - 1) as usize + 1,
+fn slots_of(range: &LockPlace) -> std::ops::Range<usize> {
+    match range.whole {
+        true => BYTES..SLOTS,
+        false => range.from as usize..range.to.min(BYTES as u64 - 1) as usize + 1,
     }
 }
 

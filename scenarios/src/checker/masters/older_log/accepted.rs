@@ -10,9 +10,9 @@ use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
-use super::{Copy, NAME, POLL_INTERVAL, refuses_to_serve};
+use super::{DiskImage, NAME, POLL_INTERVAL, refuses_to_serve};
 use crate::checker::health;
-use crate::cluster::{Cluster, MASTER, Place, sidecar};
+use crate::cluster::{Cluster, FileLocation, MASTER, sidecar};
 use crate::masters::{finish_restore, remaining_restore_steps};
 use crate::violation::Violations;
 use crate::workload::content::Content;
@@ -69,7 +69,7 @@ impl User<'_> {
             self.store().await;
         }
         let first_chunk = cluster.catalog(Catalog::next_chunk).unwrap_or(ChunkId(u64::MAX));
-        let background = self.begin_both();
+        let background = self.begin_upload_and_append();
         // An upload can finish within a few milliseconds.
         let longest = if self.rng.chance(1, 2) { 100_000_000 } else { 10_000_000 };
         world.sleep(Span(self.rng.below(longest))).await;
@@ -78,10 +78,10 @@ impl User<'_> {
         }
         let mut before = BTreeMap::new();
         for path in &self.logs {
-            before.insert(path.clone(), self.log(path).await?);
+            before.insert(path.clone(), self.read_log(path).await?);
         }
-        let copy = Copy::of(cluster);
-        let kept = self.files.clone();
+        let copy = DiskImage::of(cluster);
+        let backed_up_files = self.files.clone();
         let logs = self.logs.clone();
         let uploading = cluster.catalog(|catalog| upload_chunks(catalog, first_chunk)).unwrap_or_default();
         for _ in 0..self.rng.below(10) {
@@ -104,13 +104,13 @@ impl User<'_> {
         }
         let mut after = BTreeMap::new();
         for path in logs.difference(&self.deleted) {
-            after.insert(path.clone(), self.log(path).await?);
+            after.insert(path.clone(), self.read_log(path).await?);
         }
 
         let nodes: Vec<String> = cluster.server_names().into_iter().chain([MASTER.to_owned()]).collect();
         nodes.iter().for_each(|node| world.kill(node));
         let stored = self.sealed_files();
-        copy.put_back(cluster);
+        copy.restore(cluster);
         if is_noticed {
             nodes.iter().for_each(|node| world.restart(node));
             refuses_to_serve(cluster).await?;
@@ -126,7 +126,7 @@ impl User<'_> {
         }
         self.await_block_reports(ready_within).await?;
         world.spawn(finish_restore(cluster.clone()));
-        self.check_files(&kept).await?;
+        self.check_files(&backed_up_files).await?;
         // A log whose tail has no replica is unavailable until the operator has finished the restore.
         if !world.eventually(ready_within, || remaining_restore_steps(cluster).is_empty()).await {
             return Err("the operator cannot finish the restore in time".to_owned());
@@ -176,7 +176,7 @@ impl User<'_> {
         world.within(within, reports).await.ok_or("block reports are missing after a restore".to_owned())
     }
 
-    fn number(&mut self, count: u32) -> u32 {
+    fn allocate_numbers(&mut self, count: u32) -> u32 {
         self.next += count;
         self.next - count
     }
@@ -184,13 +184,13 @@ impl User<'_> {
     fn put(&mut self, path: &str, chunks: u64) -> (Content, Operation) {
         let length = 8 + self.rng.below(self.storage.chunk_bytes.max(1) * chunks) as u32;
         // The copy needs the chunks that compaction replaces, which are kept only as long as the trash.
-        let is_kept = |number| {
+        let retains_chunks = |number| {
             retains_compacted_chunks(number) && self.cluster.shape.master.undelete_ms > LONGEST_RUN_MS
         };
-        while compacts(self.next) && !is_kept(self.next) {
+        while compacts(self.next) && !retains_chunks(self.next) {
             self.next += 1;
         }
-        let content = Content { number: self.number(1), length };
+        let content = Content { number: self.allocate_numbers(1), length };
         (content, Operation::put(path, content, false, self.cluster.shape.client.frame_bytes, self.storage))
     }
 
@@ -199,7 +199,7 @@ impl User<'_> {
         let longest = self.storage.chunk_bytes.clamp(16, 100_000) / 2;
         let lengths: Vec<u32> =
             (0..1 + self.rng.below(5)).map(|_| 8 + self.rng.below(longest - 7) as u32).collect();
-        let first = self.number(lengths.len() as u32);
+        let first = self.allocate_numbers(lengths.len() as u32);
         let (path, storage) = (path.to_owned(), self.storage);
         Operation::Append { path, first, lengths, storage, at_once: false, alone: false }
     }
@@ -222,7 +222,7 @@ impl User<'_> {
     }
 
     /// Starts an upload and an append in the background.
-    fn begin_both(&mut self) -> [impl Future + use<>; 2] {
+    fn begin_upload_and_append(&mut self) -> [impl Future + use<>; 2] {
         let (_, put) = self.put(UPLOAD, 8);
         let append = self.append("/backup-log0");
         [put, append].map(|operation| {
@@ -254,17 +254,17 @@ impl User<'_> {
         }
     }
 
-    async fn log(&self, path: &str) -> Result<Vec<u8>, String> {
+    async fn read_log(&self, path: &str) -> Result<Vec<u8>, String> {
         match perform(&self.cluster.clients[0], &Operation::ReadLog { path: path.to_owned() }).await {
             Outcome::Log { bytes, .. } => Ok(bytes),
             other => Err(format!("{path} can't be read: {}", other.brief())),
         }
     }
 
-    async fn check_files(&self, kept: &BTreeMap<String, Content>) -> Result<(), String> {
-        for (path, content) in kept {
+    async fn check_files(&self, backed_up_files: &BTreeMap<String, Content>) -> Result<(), String> {
+        for (path, content) in backed_up_files {
             match perform(&self.cluster.clients[0], &Operation::Get { path: path.clone() }).await {
-                Outcome::Read { content: Some(found), .. } if found == *content => {}
+                Outcome::Read { content: Some(actual), .. } if actual == *content => {}
                 Outcome::Failed(_) | Outcome::Refused(_) if self.deleted.contains(path) => {}
                 other => {
                     let text = format!("{path} was complete in the accepted copy, but reads as");
@@ -280,7 +280,7 @@ impl User<'_> {
     async fn check_log(&mut self, path: &str, before: &[u8], after: Option<&Vec<u8>>) -> Result<(), String> {
         let mut bytes = Vec::new();
         if let Some(after) = after {
-            bytes = self.log(path).await?;
+            bytes = self.read_log(path).await?;
             if !bytes.starts_with(before) || !after.starts_with(&bytes) {
                 let lengths = (before.len(), bytes.len(), after.len());
                 return Err(format!(
@@ -295,20 +295,22 @@ impl User<'_> {
             other => return Err(format!("cannot append to {path}: {}", other.brief())),
         }
         match after {
-            Some(_) if !self.log(path).await?.starts_with(&bytes) => Err(format!("{path} was overwritten")),
+            Some(_) if !self.read_log(path).await?.starts_with(&bytes) => {
+                Err(format!("{path} was overwritten"))
+            }
             _ => Ok(()),
         }
     }
 
     /// Returns the sealed replicas on the disks, with the names of their servers.
     fn sealed_files(&self) -> BTreeSet<(String, ChunkId)> {
-        let is_sealed = |(server, volume, path): &Place| {
+        let is_sealed = |(server, volume, path): &FileLocation| {
             self.cluster.world.with_file(server, *volume, &sidecar(path), |_| ()).is_some()
         };
-        let of = |(chunk, places): (ChunkId, Vec<Place>)| {
-            places.into_iter().filter(is_sealed).map(move |(server, ..)| (server, chunk))
+        let sealed_replicas = |(chunk, locations): (ChunkId, Vec<FileLocation>)| {
+            locations.into_iter().filter(is_sealed).map(move |(server, ..)| (server, chunk))
         };
-        self.cluster.places().into_iter().flat_map(of).collect()
+        self.cluster.chunk_locations().into_iter().flat_map(sealed_replicas).collect()
     }
 
     /// Checks that the replicas in `stored` remain if the copy does not know their chunk, or knew it only as
@@ -323,13 +325,14 @@ impl User<'_> {
         };
         let is_unknown =
             |chunk: ChunkId| self.cluster.catalog(|catalog| is_stray(catalog, chunk)) == Some(true);
-        let left = self.sealed_files();
+        let remaining = self.sealed_files();
         // A surplus replica may be dropped while the log still knows the chunk. Only this user has written
         // since the copy was made, so its replication target applies, unless a class overrides it.
         let class = self.cluster.catalog(|catalog| catalog.class_for_new_file(UPLOAD)).flatten();
-        let goal = usize::from(class.map_or(self.storage.replication, |class| class.replicas)).max(1);
-        let has_enough = |chunk: ChunkId| left.iter().filter(|(_, one)| *one == chunk).count() >= goal;
-        match stored.difference(&left).find(|(_, chunk)| is_unknown(*chunk) && !has_enough(*chunk)) {
+        let target = usize::from(class.map_or(self.storage.replication, |class| class.replicas)).max(1);
+        let has_enough =
+            |chunk: ChunkId| remaining.iter().filter(|(_, other)| *other == chunk).count() >= target;
+        match stored.difference(&remaining).find(|(_, chunk)| is_unknown(*chunk) && !has_enough(*chunk)) {
             Some((server, chunk)) => {
                 Err(format!("{server} has removed {chunk}, which the accepted copy does not know"))
             }

@@ -70,15 +70,15 @@ impl Cue {
 const BACKOFF_AFTER: u64 = 4;
 /// The number of inputs during which files are assumed to move after a drop or seal order, or after a
 /// recovery that found a chunk twice.
-const MOVES: u64 = 20;
+const INPUTS_WHILE_MOVING: u64 = 20;
 
 /// A moment at which to run the check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Moment {
     /// Whether files are being moved, in which case two crashes reveal more than one.
-    pub(super) is_in_between: bool,
+    pub(super) is_moving_files: bool,
     /// Whether the chunk of interest is one that exists on two volumes.
-    pub(super) of_doubled: bool,
+    pub(super) is_about_duplicate: bool,
     /// The chunk that was just acknowledged or reported.
     pub(super) chunk: Option<ChunkId>,
 }
@@ -88,12 +88,12 @@ pub(super) type Votes = BTreeMap<ChunkId, (ChunkVersion, u64)>;
 
 /// The state tracked for all servers.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct State {
     pub(super) servers: PerNode<Server>,
     /// The check frequency, relative to that of a full-length run.
     frequency_factor: u64,
     /// The number of checks so far, by cue.
-    taken: BTreeMap<Cue, u64>,
+    check_counts: BTreeMap<Cue, u64>,
 }
 
 /// The state tracked for one server.
@@ -107,7 +107,7 @@ pub(super) struct Server {
     /// than its journal does, but it has not acknowledged them.
     pub(super) ordered_to_seal: BTreeSet<ChunkId>,
     /// The cue for what it sent in response to the current input, and the chunk concerned.
-    promising: Option<(Cue, Option<ChunkId>)>,
+    just_sent: Option<(Cue, Option<ChunkId>)>,
     /// Whether its current process is still recovering.
     recovering: bool,
     /// Set while it is moving files: the number of inputs for which that is assumed to continue, and the cue.
@@ -117,7 +117,7 @@ pub(super) struct Server {
     /// The chunk and length of a seal order in the current input.
     sealing: Option<(ChunkId, u64)>,
     /// Chunks that were sealed below the length that it had acknowledged.
-    cut: BTreeSet<ChunkId>,
+    truncated: BTreeSet<ChunkId>,
     /// Chunks whose sidecar it has purged. Their data file was removed earlier or will follow.
     purged: BTreeSet<ChunkId>,
 }
@@ -129,86 +129,88 @@ pub(super) struct Copies {
     damage_found: u64,
     /// Whether the existing replica was good while the copy was in progress. Once its files start to be
     /// replaced, the server marks it as damaged to prevent reads.
-    was_sound: BTreeMap<ChunkId, bool>,
+    was_intact: BTreeMap<ChunkId, bool>,
     /// Copies in progress, excluding chunks that the server already has.
-    making: BTreeSet<ChunkId>,
-    made: BTreeSet<ChunkId>,
+    in_progress: BTreeSet<ChunkId>,
+    completed: BTreeSet<ChunkId>,
 }
 
 impl Copies {
     /// Updates the state, and returns whether a copy is replacing a good replica.
-    fn look(&mut self, machine: &Chunkserver) -> bool {
-        if self.was_sound.is_empty() {
+    fn update(&mut self, machine: &Chunkserver) -> bool {
+        if self.was_intact.is_empty() {
             return false;
         }
         let found_more = machine.damage_found() != self.damage_found;
         self.damage_found = machine.damage_found();
         let mut replacing = false;
-        for (chunk, was_sound) in &mut self.was_sound {
+        for (chunk, was_intact) in &mut self.was_intact {
             let replica = machine.replica(*chunk);
             if replica.is_none_or(|replica| replica.is_moving) {
-                self.making.insert(*chunk);
+                self.in_progress.insert(*chunk);
             }
             if let Some(replica) = replica {
                 let is_damaged = replica.state == ReplicaState::Damaged;
                 if !is_damaged || !replica.is_moving || found_more {
-                    *was_sound = replica.is_moving && !is_damaged;
+                    *was_intact = replica.is_moving && !is_damaged;
                 }
-                replacing |= is_damaged && *was_sound;
+                replacing |= is_damaged && *was_intact;
             }
         }
         replacing
     }
 
     fn end(&mut self, chunk: ChunkId, is_done: bool) {
-        self.was_sound.remove(&chunk);
-        if self.making.remove(&chunk) && is_done {
-            self.made.insert(chunk);
+        self.was_intact.remove(&chunk);
+        if self.in_progress.remove(&chunk) && is_done {
+            self.completed.insert(chunk);
         }
     }
 
     /// Returns whether a replica is a completed copy that has not been found damaged since. The journal has
     /// then durably forgotten the previous replica.
     pub(super) fn is_copy(&self, chunk: ChunkId) -> bool {
-        self.made.contains(&chunk)
+        self.completed.contains(&chunk)
     }
 
     /// Returns whether a replica is marked as damaged only because a copy is replacing it.
     pub(super) fn is_replaced(&self, replica: &ReplicaView) -> bool {
-        replica.state == ReplicaState::Damaged && self.was_sound.get(&replica.chunk) == Some(&true)
+        replica.state == ReplicaState::Damaged && self.was_intact.get(&replica.chunk) == Some(&true)
     }
 }
 
 /// Tracks the servers' orders, their messages and their disk operations.
-pub(super) fn follow(cluster: &Cluster, frequency_factor: u64) -> Arc<Mutex<Memory>> {
-    let memory = Arc::new(Mutex::new(Memory { frequency_factor, ..Memory::default() }));
-    let told = memory.clone();
-    cluster.world.observe_sends(move |_, node, _, _, message| lock(&told).servers.of(node).hear(message));
-    let ordered = memory.clone();
+pub(super) fn follow(cluster: &Cluster, frequency_factor: u64) -> Arc<Mutex<State>> {
+    let state = Arc::new(Mutex::new(State { frequency_factor, ..State::default() }));
+    let state_handle = state.clone();
+    cluster
+        .world
+        .observe_sends(move |_, node, _, _, message| lock(&state_handle).servers.of(node).on_send(message));
+    let state_handle = state.clone();
     cluster.world.observe_messages(move |_, _, to, message| {
         if let Message::ToServer(order) = message {
-            lock(&ordered).servers.of(to).order(order);
+            lock(&state_handle).servers.of(to).on_order(order);
         }
     });
-    let asked = memory.clone();
+    let state_handle = state.clone();
     cluster.world.observe_disks(move |_, node, request| match request {
         DiskRequest::Remove(path) => {
             if let Some(chunk) = purged_sidecar(&path.name) {
-                lock(&asked).servers.of(node).purged.insert(chunk);
+                lock(&state_handle).servers.of(node).purged.insert(chunk);
             }
         }
-        DiskRequest::Rename { from, to } => lock(&asked).servers.of(node).rename(from, to),
+        DiskRequest::Rename { from, to } => lock(&state_handle).servers.of(node).on_rename(from, to),
         _ => {}
     });
-    memory
+    state
 }
 
-impl Memory {
+impl State {
     /// Inspects a server after an input, and decides whether to run a check now.
-    pub(super) fn look(&mut self, node: &str, machine: &Chunkserver, rng: &mut Rng) -> Option<Moment> {
-        let Memory { servers, taken, frequency_factor } = self;
+    pub(super) fn next_moment(&mut self, node: &str, machine: &Chunkserver, rng: &mut Rng) -> Option<Moment> {
+        let State { servers, check_counts, frequency_factor } = self;
         let server = servers.of(node);
-        let promising = server.promising.take();
+        let just_sent = server.just_sent.take();
         if !machine.has_recovered() {
             if !server.recovering {
                 server.recovering = true;
@@ -217,46 +219,47 @@ impl Memory {
             }
             return None;
         }
-        let replacing = server.copies.look(machine);
+        let replacing = server.copies.update(machine);
         let recovered = std::mem::take(&mut server.recovering);
         if recovered && machine.duplicate_replicas() > 0 {
-            server.moving = Some((MOVES, Cue::Recovered));
+            server.moving = Some((INPUTS_WHILE_MOVING, Cue::Recovered));
         }
         server.examine_seal_order(machine);
-        let moving = server.is_moving();
+        let moving = server.take_moving_cue();
         let flushed = std::mem::replace(&mut server.flushed, machine.flushed());
         let returning = machine.failed_volumes().next().is_some();
         let cues = [
-            promising.map(|(cue, _)| cue),
+            just_sent.map(|(cue, _)| cue),
             returning.then_some(Cue::Returning),
             moving,
             recovered.then_some(Cue::Recovered),
             (server.flushed > 0 && server.flushed != flushed).then_some(Cue::Flushed),
             replacing.then_some(Cue::Replacing),
         ];
-        let likely = |cue| (one_in(cue, taken, *frequency_factor), cue);
-        let (one_in, cue) = cues.into_iter().flatten().map(likely).min().unwrap_or_else(|| likely(Cue::Any));
+        let with_odds = |cue| (one_in(cue, check_counts, *frequency_factor), cue);
+        let (one_in, cue) =
+            cues.into_iter().flatten().map(with_odds).min().unwrap_or_else(|| with_odds(Cue::Any));
         if !rng.chance(1, one_in) {
             return None;
         }
-        *taken.entry(cue).or_default() += 1;
-        server.votes.retain(|chunk, (version, length)| stands(machine, *chunk, *version, *length));
+        *check_counts.entry(cue).or_default() += 1;
+        server.votes.retain(|chunk, (version, length)| still_holds_vote(machine, *chunk, *version, *length));
         Some(Moment {
-            is_in_between: moving.is_some() || returning,
-            of_doubled: recovered || returning,
-            chunk: promising.and_then(|(_, chunk)| chunk),
+            is_moving_files: moving.is_some() || returning,
+            is_about_duplicate: recovered || returning,
+            chunk: just_sent.and_then(|(_, chunk)| chunk),
         })
     }
 }
 
 /// Returns n such that one in n inputs with this cue is followed by a check, given the checks so far.
-fn one_in(cue: Cue, taken: &BTreeMap<Cue, u64>, frequency_factor: u64) -> u64 {
-    let worn = taken.get(&cue).copied().unwrap_or(0) / (BACKOFF_AFTER * frequency_factor);
-    cue.one_in().div_ceil(frequency_factor) * (1 + worn)
+fn one_in(cue: Cue, check_counts: &BTreeMap<Cue, u64>, frequency_factor: u64) -> u64 {
+    let backoff = check_counts.get(&cue).copied().unwrap_or(0) / (BACKOFF_AFTER * frequency_factor);
+    cue.one_in().div_ceil(frequency_factor) * (1 + backoff)
 }
 
 impl Server {
-    fn hear(&mut self, message: &Message) {
+    fn on_send(&mut self, message: &Message) {
         let promise = match message {
             Message::FromServer(FromServer::Vote { chunk, version, vote, .. }) => {
                 if let Vote::Prefix { length, .. } = vote {
@@ -267,7 +270,7 @@ impl Server {
             Message::FromServer(FromServer::ReplicaChanged(replica)) => {
                 if replica.state == ReplicaState::Damaged {
                     self.reported_damaged.insert(replica.chunk);
-                    self.copies.made.remove(&replica.chunk);
+                    self.copies.completed.remove(&replica.chunk);
                 }
                 (Cue::Settled, Some(replica.chunk))
             }
@@ -281,46 +284,46 @@ impl Server {
             }
             _ => return,
         };
-        self.promising = Some(promise);
+        self.just_sent = Some(promise);
     }
 
-    fn order(&mut self, order: &ToServer) {
+    fn on_order(&mut self, order: &ToServer) {
         match order {
-            ToServer::Drop { .. } => self.moving = Some((MOVES, Cue::Moving)),
+            ToServer::Drop { .. } => self.moving = Some((INPUTS_WHILE_MOVING, Cue::Moving)),
             ToServer::Seal { sealed, .. } => {
-                self.moving.get_or_insert((MOVES, Cue::Sealing));
+                self.moving.get_or_insert((INPUTS_WHILE_MOVING, Cue::Sealing));
                 self.sealing = Some((sealed.chunk, sealed.length));
                 self.ordered_to_seal.insert(sealed.chunk);
             }
             ToServer::Copy { sealed, .. } | ToServer::Derive { sealed, .. } => {
-                self.copies.was_sound.insert(sealed.chunk, false);
+                self.copies.was_intact.insert(sealed.chunk, false);
             }
             _ => {}
         }
     }
 
-    fn rename(&mut self, from: &DiskPath, to: &DiskPath) {
-        if self.purged.is_empty() && self.cut.is_empty() {
+    fn on_rename(&mut self, from: &DiskPath, to: &DiskPath) {
+        if self.purged.is_empty() && self.truncated.is_empty() {
             return;
         }
         let Some(chunk) = chunk_of_any(&from.name) else { return };
         // Once a sidecar is moved or recreated, no data file is left to follow the previous sidecar.
         if self.purged.remove(&chunk) && chunk_of(&from.name).is_some() {
-            self.moving = Some((3 * MOVES, Cue::Purging));
+            self.moving = Some((3 * INPUTS_WHILE_MOVING, Cue::Purging));
         } else if is_purged(&to.name)
             && chunk_of_data_or_sidecar(&from.name).is_some()
-            && self.cut.remove(&chunk)
+            && self.truncated.remove(&chunk)
         {
             // The drop order waited behind a slow seal, so the journal may still hold the acknowledged
             // length.
-            self.moving = Some((MOVES, Cue::Cutting));
+            self.moving = Some((INPUTS_WHILE_MOVING, Cue::Cutting));
         }
     }
 
     /// Returns the reason why files are being moved, if they are.
-    fn is_moving(&mut self) -> Option<Cue> {
-        let (left, cue) = self.moving?;
-        self.moving = (left > 1).then_some((left - 1, cue));
+    fn take_moving_cue(&mut self) -> Option<Cue> {
+        let (remaining, cue) = self.moving?;
+        self.moving = (remaining > 1).then_some((remaining - 1, cue));
         Some(cue)
     }
 
@@ -331,9 +334,9 @@ impl Server {
             && let Some(replica) = machine.replica(chunk)
             && (replica.promised > length || length == 0)
         {
-            self.moving = Some((MOVES, Cue::Cutting));
+            self.moving = Some((INPUTS_WHILE_MOVING, Cue::Cutting));
             if replica.promised > length {
-                self.cut.insert(chunk);
+                self.truncated.insert(chunk);
             }
         }
     }
@@ -341,9 +344,12 @@ impl Server {
 
 /// Returns whether a server still holds its vote. Another checker covers votes that the server itself
 /// retracts.
-fn stands(machine: &Chunkserver, chunk: ChunkId, version: ChunkVersion, length: u64) -> bool {
-    machine.replica(chunk).is_some_and(|r| {
-        r.state == ReplicaState::Fenced && r.version == version && r.ready >= length && r.fence.is_some()
+fn still_holds_vote(machine: &Chunkserver, chunk: ChunkId, version: ChunkVersion, length: u64) -> bool {
+    machine.replica(chunk).is_some_and(|replica| {
+        replica.state == ReplicaState::Fenced
+            && replica.version == version
+            && replica.ready >= length
+            && replica.fence.is_some()
     })
 }
 
@@ -356,12 +362,12 @@ mod tests {
 
     #[test]
     fn frequent_cue_backs_off_without_affecting_others() {
-        let mut taken = BTreeMap::new();
-        taken.insert(Cue::Moving, BACKOFF_AFTER - 1);
-        assert_eq!(one_in(Cue::Moving, &taken, 1), Cue::Moving.one_in());
-        taken.insert(Cue::Moving, 3 * BACKOFF_AFTER);
-        assert_eq!(one_in(Cue::Moving, &taken, 1), 4 * Cue::Moving.one_in());
-        assert_eq!(one_in(Cue::Settled, &taken, 1), Cue::Settled.one_in());
+        let mut check_counts = BTreeMap::new();
+        check_counts.insert(Cue::Moving, BACKOFF_AFTER - 1);
+        assert_eq!(one_in(Cue::Moving, &check_counts, 1), Cue::Moving.one_in());
+        check_counts.insert(Cue::Moving, 3 * BACKOFF_AFTER);
+        assert_eq!(one_in(Cue::Moving, &check_counts, 1), 4 * Cue::Moving.one_in());
+        assert_eq!(one_in(Cue::Settled, &check_counts, 1), Cue::Settled.one_in());
     }
 
     /// The sidecar of a replica that was sealed below its acknowledged length is moved long after the order,
@@ -370,11 +376,11 @@ mod tests {
     fn drop_of_truncated_replica_triggers_a_check_when_its_files_move() {
         let mut server = Server::default();
         let (chunk, other) = (ChunkId(5), ChunkId(6));
-        server.cut.insert(chunk);
+        server.truncated.insert(chunk);
         let path = |name: String| DiskPath::new(0, &name);
-        let mut rename = |of: ChunkId| {
-            let own = format!("chunk-{}{SIDECAR}", ChunkUuid::new(ClusterId(1), of));
-            server.rename(&path(format!("chunks/05/{own}")), &path(format!("quarantine/{own}.1")));
+        let mut rename = |subject: ChunkId| {
+            let own = format!("chunk-{}{SIDECAR}", ChunkUuid::new(ClusterId(1), subject));
+            server.on_rename(&path(format!("chunks/05/{own}")), &path(format!("quarantine/{own}.1")));
             server.moving.take().map(|(_, cue)| cue)
         };
         assert_eq!(rename(other), None);

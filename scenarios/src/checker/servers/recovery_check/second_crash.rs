@@ -36,9 +36,9 @@ pub(super) fn draw_second_crash(
     // Until the data is read, only the journal may know that a replica is damaged.
     let damaged: Vec<ReplicaView> =
         replicas.into_iter().filter(|r| r.state == ReplicaState::Damaged).collect();
-    let known = rng.pick(&damaged).copied().filter(|_| rng.chance(1, 3));
+    let known_damaged = rng.pick(&damaged).copied().filter(|_| rng.chance(1, 3));
     let of_interest = of_interest.and_then(|chunk| machine.replica(chunk));
-    let replica = known.or(of_interest).unwrap_or(drawn);
+    let replica = known_damaged.or(of_interest).unwrap_or(drawn);
     let mut path = chunk_path(machine.cluster(), replica.chunk);
     if rng.chance(3, 4) {
         path.push_str(SIDECAR);
@@ -49,7 +49,7 @@ pub(super) fn draw_second_crash(
 }
 
 /// Returns a chunk that has files on two of the server's volumes.
-pub(super) fn doubled(cluster: &Cluster, node: &str) -> Option<ChunkId> {
-    let mut seen = BTreeSet::new();
-    cluster.chunk_files(node).into_iter().map(|(.., chunk)| chunk).find(|chunk| !seen.insert(*chunk))
+pub(super) fn duplicated_chunk(cluster: &Cluster, node: &str) -> Option<ChunkId> {
+    let mut visited = BTreeSet::new();
+    cluster.chunk_files(node).into_iter().map(|(.., chunk)| chunk).find(|chunk| !visited.insert(*chunk))
 }

@@ -3,44 +3,44 @@
 
 use super::*;
 
-/// The cluster id of a puppet that plays the master.
+/// The cluster id of a scripted peer that plays the master.
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab);
 
-/// The puppet that plays a client.
+/// The scripted peer that plays a client.
 pub(crate) const WRITER: &str = "writer";
 
 #[derive(Default)]
-pub(crate) struct Puppet {
+pub(crate) struct ScriptedPeer {
     /// Whether it accepts every registration and renews every lease.
     plays_master: bool,
-    heard: Vec<Message>,
+    received: Vec<Message>,
     servers: BTreeMap<Address, (ConnId, FromServer, SessionId)>,
 }
 
-/// A message for the puppet to send.
+/// A message for the scripted peer to send.
 #[derive(Hash)]
-pub(crate) struct Line {
+pub(crate) struct Outgoing {
     to: Peer,
     message: Message,
 }
 
-impl Machine for Puppet {
-    type Request = Line;
+impl Machine for ScriptedPeer {
+    type Request = Outgoing;
     type Response = ();
 
-    fn handle(&mut self, _: Time, input: Input<Line>, effects: &mut Effects<()>) {
+    fn handle(&mut self, _: Time, input: Input<Outgoing>, effects: &mut Effects<()>) {
         match input {
             Input::Call { call, request } => {
                 effects.send(request.to, request.message);
                 effects.reply(call, ());
             }
             Input::Message { from, message } => {
-                if let (true, Peer::Conn(conn), Message::FromServer(said)) =
+                if let (true, Peer::Conn(conn), Message::FromServer(report)) =
                     (self.plays_master, &from, &message)
                 {
-                    self.serve(*conn, said, effects);
+                    self.serve(*conn, report, effects);
                 }
-                self.heard.push(message);
+                self.received.push(message);
             }
             Input::Wake | Input::DiskDone { .. } | Input::Proven { .. } | Input::PeerLost { .. } => {}
         }
@@ -51,12 +51,12 @@ impl Machine for Puppet {
     }
 }
 
-impl Puppet {
-    fn serve(&mut self, conn: ConnId, said: &FromServer, effects: &mut Effects<()>) {
-        let answer = match said {
+impl ScriptedPeer {
+    fn serve(&mut self, conn: ConnId, report: &FromServer, effects: &mut Effects<()>) {
+        let response = match report {
             FromServer::Register { address, .. } => {
-                let session = SessionId(self.heard.len() as u64 + 1);
-                self.servers.insert(address.clone(), (conn, said.clone(), session));
+                let session = SessionId(self.received.len() as u64 + 1);
+                self.servers.insert(address.clone(), (conn, report.clone(), session));
                 ToServer::Registered { cluster: CLUSTER, session, heartbeat_ms: 100, block_report_ms: 1_000 }
             }
             FromServer::Heartbeat { sequence, .. } => ToServer::HeartbeatAck {
@@ -69,31 +69,33 @@ impl Puppet {
             },
             _ => return,
         };
-        effects.send(Peer::Conn(conn), answer);
+        effects.send(Peer::Conn(conn), response);
     }
 
-    /// Starts a puppet named `name`.
+    /// Starts a scripted peer named `name`.
     pub(crate) fn start(world: &World, name: &str, plays_master: bool) {
-        world.start_machine(name, 0, move |_| Puppet { plays_master, ..Puppet::default() });
+        world.start_machine(name, 0, move |_| ScriptedPeer { plays_master, ..ScriptedPeer::default() });
     }
 
-    /// Returns all messages that a puppet has received, in order.
-    pub(crate) fn heard(world: &World, name: &str) -> Vec<Message> {
-        world.inspect(name, |puppet: &Puppet| puppet.heard.clone()).expect("the puppet is running")
+    /// Returns all messages that a scripted peer has received, in order.
+    pub(crate) fn received(world: &World, name: &str) -> Vec<Message> {
+        world
+            .inspect(name, |scripted_peer: &ScriptedPeer| scripted_peer.received.clone())
+            .expect("the scripted peer is running")
     }
 
-    /// Returns the connection, registration and session of a server that has registered with the puppet.
+    /// Returns the connection, registration and session of a server that has registered with the scripted peer.
     pub(crate) fn server(world: &World, name: &str, server: &str) -> Option<(Peer, FromServer, SessionId)> {
-        let known = |puppet: &Puppet| puppet.servers.get(&Address::new(server)).cloned();
+        let known = |scripted_peer: &ScriptedPeer| scripted_peer.servers.get(&Address::new(server)).cloned();
         let (conn, registration, session) = world.inspect(name, known)??;
         Some((Peer::Conn(conn), registration, session))
     }
 
-    /// Makes a puppet send a message.
-    pub(crate) async fn say(world: &World, name: &str, to: Peer, message: impl Into<Message>) {
-        let line = Line { to, message: message.into() };
-        let said: Option<()> = world.call(name, line).await;
-        said.expect("the puppet is running");
+    /// Makes a scripted peer send a message.
+    pub(crate) async fn send(world: &World, name: &str, to: Peer, message: impl Into<Message>) {
+        let outgoing = Outgoing { to, message: message.into() };
+        let report: Option<()> = world.call(name, outgoing).await;
+        report.expect("the scripted peer is running");
     }
 }
 
@@ -103,13 +105,13 @@ pub(crate) fn dial(node: &str) -> Peer {
 }
 
 /// Sleeps for `ms` simulated milliseconds.
-pub(crate) async fn pass(world: &World, ms: u64) {
+pub(crate) async fn sleep_ms(world: &World, ms: u64) {
     world.sleep(Span::from_ms(ms)).await;
 }
 
 /// Waits until `condition` holds, and panics after 30 simulated seconds.
-pub(crate) async fn until(world: &World, what: &str, condition: impl FnMut() -> bool) {
-    assert!(world.eventually(Span::from_ms(30_000), condition).await, "timed out waiting for: {what}");
+pub(crate) async fn until(world: &World, description: &str, condition: impl FnMut() -> bool) {
+    assert!(world.eventually(Span::from_ms(30_000), condition).await, "timed out waiting for: {description}");
 }
 
 /// Whether a chunkserver runs, and is registered.
@@ -118,15 +120,15 @@ pub(crate) fn is_ready(world: &World, server: &str) -> bool {
 }
 
 /// Sends a request from the writer to the master, and waits for the response.
-pub(crate) async fn ask(world: &World, body: MasterRequest) -> Result<MasterReply, MasterError> {
-    let request = begin_to_ask(world, body).await;
-    until(world, "the master's response", || answer(world, request).is_some()).await;
-    answer(world, request).expect("it was waited for")
+pub(crate) async fn request(world: &World, body: MasterRequest) -> Result<MasterReply, MasterError> {
+    let request = send_request(world, body).await;
+    until(world, "the master's response", || response_to(world, request).is_some()).await;
+    response_to(world, request).expect("it was waited for")
 }
 
-async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
+async fn send_request(world: &World, body: MasterRequest) -> RequestId {
     let (client, request) = (ClientId(7), RequestId(world.now().0));
-    say(
+    send(
         world,
         MASTER,
         Message::MasterRequest {
@@ -140,48 +142,48 @@ async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
         },
     )
     .await;
-    pass(world, 1).await;
+    sleep_ms(world, 1).await;
     request
 }
 
 /// Returns the master's response to a request, if it has arrived.
-pub(crate) fn answer(world: &World, asked: RequestId) -> Option<Result<MasterReply, MasterError>> {
-    Puppet::heard(world, WRITER).into_iter().find_map(|message| match message {
-        Message::MasterReply { request, result } if request == asked => Some(result),
+pub(crate) fn response_to(world: &World, request_id: RequestId) -> Option<Result<MasterReply, MasterError>> {
+    ScriptedPeer::received(world, WRITER).into_iter().find_map(|message| match message {
+        Message::MasterReply { request, result } if request == request_id => Some(result),
         _ => None,
     })
 }
 
-async fn say(world: &World, to: &str, message: impl Into<Message>) {
-    Puppet::say(world, WRITER, dial(to), message).await;
+async fn send(world: &World, to: &str, message: impl Into<Message>) {
+    ScriptedPeer::send(world, WRITER, dial(to), message).await;
 }
 
 /// Begins an upload as the writer. Returns `None` if the master rejects it.
 pub(crate) async fn begin_upload(world: &World, replication: u8, quorum: u8) -> Option<UploadId> {
     let options = StorageOptions { replication, quorum, chunk_bytes: 1 << 20, durability: Durability::Sync };
     let begin = MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o644, options };
-    let Ok(MasterReply::Upload { upload, .. }) = ask(world, begin).await else { return None };
+    let Ok(MasterReply::Upload { upload, .. }) = request(world, begin).await else { return None };
     Some(upload)
 }
 
 /// The grant of an upload's first chunk.
 pub(crate) async fn first_grant(world: &World, upload: UploadId) -> Grant {
-    match ask(world, MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() }).await {
+    match request(world, MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() }).await {
         Ok(MasterReply::Grant(grant)) => grant,
         other => panic!("{other:?}"),
     }
 }
 
 /// Requests the seal as the writer, without waiting for it.
-pub(crate) async fn begin_to_seal(world: &World, upload: UploadId, grant: &Grant) -> RequestId {
+pub(crate) async fn request_seal(world: &World, upload: UploadId, grant: &Grant) -> RequestId {
     let (chunk, version) = (grant.chunk, grant.version);
-    begin_to_ask(world, MasterRequest::SealChunk { upload, chunk, version, length: None }).await
+    send_request(world, MasterRequest::SealChunk { upload, chunk, version, length: None }).await
 }
 
 /// Opens a chunk at its primary, which forwards the request.
 pub(crate) async fn open(world: &World, grant: &Grant) {
     let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(7) };
-    say(world, &grant.addresses[0].0, open).await;
+    send(world, &grant.addresses[0].0, open).await;
 }
 
 /// Sends a record from the writer to the primary.
@@ -191,5 +193,5 @@ pub(crate) async fn send_record(world: &World, grant: &Grant, record: u64, offse
     let writer = WriterId(7);
     let payload = Payload::new(offset, Bytes::copy_from_slice(bytes));
     let data = AppendMessage::Data { chunk, version, writer, record, committed: 0, payload };
-    say(world, &grant.addresses[0].0, data).await;
+    send(world, &grant.addresses[0].0, data).await;
 }

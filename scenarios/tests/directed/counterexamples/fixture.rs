@@ -26,7 +26,7 @@ const WORLDS: u64 = 6;
 pub(crate) type ScenarioResult = Result<(), String>;
 
 /// A cluster with a writer that holds the grant for a file's first chunk.
-pub(crate) struct Rig {
+pub(crate) struct ProtocolFixture {
     pub(crate) world: World,
     upload: UploadId,
     pub(crate) grant: Grant,
@@ -38,13 +38,13 @@ pub(crate) fn check_rule(
     rule: &str,
     replicas: u8,
     quorum: u8,
-    scenario: impl AsyncFnOnce(Rig) -> ScenarioResult + Clone + Send + 'static,
+    scenario: impl AsyncFnOnce(ProtocolFixture) -> ScenarioResult + Clone + Send + 'static,
 ) {
     for seed in 1..=WORLDS {
         let (correct, trace) = run_scenario(seed, None, replicas, quorum, scenario.clone());
         assert_eq!(correct, Ok(()), "without a mutant\n{trace}");
     }
-    for (_, name) in RULES.iter().filter(|(its, _)| *its == rule) {
+    for (_, name) in RULES.iter().filter(|(name_of_rule, _)| *name_of_rule == rule) {
         let defect = Some(Defect::by_name(name).expect("the mutant exists"));
         let breaks = |seed| run_scenario(seed, defect, replicas, quorum, scenario.clone()).0.is_err();
         assert!(!HAS_MUTANTS || (1..=WORLDS).any(breaks), "{name} must make this scenario fail");
@@ -56,19 +56,19 @@ fn run_scenario(
     defect: Option<Defect>,
     replicas: u8,
     quorum: u8,
-    scenario: impl AsyncFnOnce(Rig) -> ScenarioResult + Send + 'static,
+    scenario: impl AsyncFnOnce(ProtocolFixture) -> ScenarioResult + Send + 'static,
 ) -> (ScenarioResult, String) {
     let options = Options { trace: TraceMode::Full, ..options(&shape()) };
     let outcome = runtime_sim::run(seed, options, move |world| async move {
         switch(defect);
-        scenario(Rig::start(world, replicas, quorum).await).await
+        scenario(ProtocolFixture::start(world, replicas, quorum).await).await
     });
-    let told = outcome.result.unwrap_or_else(|failure| panic!("{}\n{failure}", outcome.trace));
-    (told, outcome.trace)
+    let result = outcome.result.unwrap_or_else(|failure| panic!("{}\n{failure}", outcome.trace));
+    (result, outcome.trace)
 }
 
-impl Rig {
-    async fn start(world: World, replicas: u8, quorum: u8) -> Rig {
+impl ProtocolFixture {
+    async fn start(world: World, replicas: u8, quorum: u8) -> ProtocolFixture {
         let mut shape = shape();
         // The scenarios test the order of chunk file syncs, so bypass the journal.
         shape.chunkserver.small_write_bytes = 0;
@@ -85,47 +85,48 @@ impl Rig {
         for server in ["cs0", "cs1", "cs2"] {
             world.start_chunkserver(server, "", 2, shape.chunkserver.clone(), &[MASTER]);
         }
-        Puppet::start(&world, WRITER, false);
+        ScriptedPeer::start(&world, WRITER, false);
         until_ready(&world).await;
         let upload = begin_upload(&world, replicas, quorum).await.expect("an upload");
-        Rig { grant: first_grant(&world, upload).await, world, upload }
+        ProtocolFixture { grant: first_grant(&world, upload).await, world, upload }
     }
 
     /// Returns the server names of the first `N` replicas.
     pub(crate) fn members<const N: usize>(&self) -> [String; N] {
-        std::array::from_fn(|place| self.grant.addresses[place].0.to_string())
+        std::array::from_fn(|position| self.grant.addresses[position].0.to_string())
     }
 
     /// Opens the chunk at its primary, which forwards the request.
     pub(crate) async fn open(&self) {
-        puppet::open(&self.world, &self.grant).await;
-        self.pass(20).await;
+        scripted_peer::open(&self.world, &self.grant).await;
+        self.sleep_ms(20).await;
     }
 
     /// Sends a record to the primary, and waits for it to be processed.
     pub(crate) async fn append(&self, record: u64, offset: u64, bytes: &[u8]) {
-        puppet::send_record(&self.world, &self.grant, record, offset, bytes).await;
-        self.pass(200).await;
+        scripted_peer::send_record(&self.world, &self.grant, record, offset, bytes).await;
+        self.sleep_ms(200).await;
     }
 
     /// Returns the committed length and the last record that were acknowledged to the writer.
     pub(crate) fn committed(&self) -> (u64, u64) {
-        let told = Puppet::heard(&self.world, WRITER).into_iter().filter_map(|message| match message {
-            Message::Append(AppendMessage::Committed { end, record, .. }) => Some((end, record)),
-            _ => None,
-        });
-        told.max().unwrap_or_default()
+        let result =
+            ScriptedPeer::received(&self.world, WRITER).into_iter().filter_map(|message| match message {
+                Message::Append(AppendMessage::Committed { end, record, .. }) => Some((end, record)),
+                _ => None,
+            });
+        result.max().unwrap_or_default()
     }
 
     /// Requests the seal without waiting for it.
-    pub(crate) async fn begin_to_seal(&self) -> RequestId {
-        puppet::begin_to_seal(&self.world, self.upload, &self.grant).await
+    pub(crate) async fn request_seal(&self) -> RequestId {
+        scripted_peer::request_seal(&self.world, self.upload, &self.grant).await
     }
 
     /// Returns the seal, if the master reports it within `ms`.
-    pub(crate) async fn sealed_within(&self, asked: RequestId, ms: u64) -> Option<SealedChunk> {
-        self.world.eventually(Span::from_ms(ms), || answer(&self.world, asked).is_some()).await;
-        match answer(&self.world, asked) {
+    pub(crate) async fn sealed_within(&self, request_id: RequestId, ms: u64) -> Option<SealedChunk> {
+        self.world.eventually(Span::from_ms(ms), || response_to(&self.world, request_id).is_some()).await;
+        match response_to(&self.world, request_id) {
             Some(Ok(MasterReply::Sealed(sealed))) => Some(sealed),
             _ => None,
         }
@@ -133,20 +134,21 @@ impl Rig {
 
     /// Requests the seal, and waits up to ten seconds for it.
     pub(crate) async fn seal(&self) -> Option<SealedChunk> {
-        self.sealed_within(self.begin_to_seal().await, 10_000).await
+        self.sealed_within(self.request_seal().await, 10_000).await
     }
 
     /// Returns a server's view of its replica.
     pub(crate) fn replica(&self, server: &str) -> Option<ReplicaView> {
         self.world.inspect(server, |machine: &Chunkserver| {
-            machine.replicas().find(|r| r.chunk == self.grant.chunk)
+            machine.replicas().find(|replica| replica.chunk == self.grant.chunk)
         })?
     }
 
     /// Returns the volume and path of a server's files for the chunk.
     pub(crate) fn files(&self, server: &str) -> Vec<(u16, String)> {
-        let on = |volume| self.world.files(server, volume).into_iter().map(move |(path, _)| (volume, path));
-        (0..2).flat_map(on).filter(|(_, path)| chunk_of(path) == Some(self.grant.chunk)).collect()
+        let files_on =
+            |volume| self.world.files(server, volume).into_iter().map(move |(path, _)| (volume, path));
+        (0..2).flat_map(files_on).filter(|(_, path)| chunk_of(path) == Some(self.grant.chunk)).collect()
     }
 
     /// How many servers would still have these bytes of the chunk after losing power now.
@@ -175,31 +177,31 @@ impl Rig {
     pub(crate) async fn restart(&self, server: &str) {
         self.world.restart(server);
         until(&self.world, "it is registered", || is_ready(&self.world, server)).await;
-        self.pass(500).await;
+        self.sleep_ms(500).await;
     }
 
-    pub(crate) async fn pass(&self, ms: u64) {
-        pass(&self.world, ms).await;
+    pub(crate) async fn sleep_ms(&self, ms: u64) {
+        sleep_ms(&self.world, ms).await;
     }
 }
 
 /// Waits until the master considers all three servers live, and a little longer for their leases.
 async fn until_ready(world: &World) {
     for _ in 0..1_000 {
-        if let Ok(MasterReply::Cluster(status)) = ask(world, MasterRequest::ClusterStatus).await
+        if let Ok(MasterReply::Cluster(status)) = request(world, MasterRequest::ClusterStatus).await
             && status.servers.iter().filter(|s| s.live).count() >= 3
             && !status.starting
         {
-            return pass(world, 500).await;
+            return sleep_ms(world, 500).await;
         }
-        pass(world, 50).await;
+        sleep_ms(world, 50).await;
     }
     panic!("the cluster does not start");
 }
 
 /// Checks the invariant of most scenarios: the seal covers everything that was acknowledged to the writer.
-pub(crate) fn seal_covers_commits(rig: &Rig, sealed: Option<SealedChunk>) -> ScenarioResult {
-    let (end, _) = rig.committed();
+pub(crate) fn seal_covers_commits(fixture: &ProtocolFixture, sealed: Option<SealedChunk>) -> ScenarioResult {
+    let (end, _) = fixture.committed();
     match sealed {
         Some(sealed) if sealed.length < end => {
             Err(format!("{end} bytes were acknowledged, the chunk was sealed at {}", sealed.length))

@@ -17,22 +17,22 @@ pub(crate) struct IsolatedServers {
 impl IsolatedServers {
     /// Starts two chunkservers and waits until they have registered.
     pub(crate) async fn start(world: World) -> IsolatedServers {
-        Puppet::start(&world, MASTER, true);
-        Puppet::start(&world, WRITER, false);
+        ScriptedPeer::start(&world, MASTER, true);
+        ScriptedPeer::start(&world, WRITER, false);
         for server in ["cs0", "cs1"] {
             // The journal must not repair what a test does to a chunk file.
             let config = ChunkserverConfig { small_write_bytes: 0, ..shape().chunkserver };
             world.start_chunkserver(server, "", 2, config, &[MASTER]);
         }
         until(&world, "they are registered", || is_ready(&world, "cs0") && is_ready(&world, "cs1")).await;
-        pass(&world, 500).await;
+        sleep_ms(&world, 500).await;
         IsolatedServers { world }
     }
 
     /// Returns a grant's entry for a replica on the server's first volume.
     pub(crate) fn member(&self, server: &str) -> Member {
         let (_, registration, session) =
-            Puppet::server(&self.world, MASTER, server).expect("it is registered");
+            ScriptedPeer::server(&self.world, MASTER, server).expect("it is registered");
         let FromServer::Register { server, boot, process, volumes, .. } = registration else {
             panic!("{registration:?}")
         };
@@ -41,7 +41,7 @@ impl IsolatedServers {
 
     /// Returns the server's second volume.
     pub(crate) fn other_volume(&self, server: &str) -> VolumeId {
-        match Puppet::server(&self.world, MASTER, server) {
+        match ScriptedPeer::server(&self.world, MASTER, server) {
             Some((_, FromServer::Register { volumes, .. }, _)) => volumes[1].volume,
             other => panic!("{other:?}"),
         }
@@ -49,9 +49,9 @@ impl IsolatedServers {
 
     /// Sends an order from the scripted master.
     pub(crate) async fn order(&self, server: &str, order: ToServer) {
-        let (peer, ..) = Puppet::server(&self.world, MASTER, server).expect("it is registered");
-        Puppet::say(&self.world, MASTER, peer, order).await;
-        pass(&self.world, 300).await;
+        let (peer, ..) = ScriptedPeer::server(&self.world, MASTER, server).expect("it is registered");
+        ScriptedPeer::send(&self.world, MASTER, peer, order).await;
+        sleep_ms(&self.world, 300).await;
     }
 
     /// Opens `chunk` on one server alone and writes `bytes` into it.
@@ -70,7 +70,7 @@ impl IsolatedServers {
         };
         open(&self.world, &grant).await;
         send_record(&self.world, &grant, 1, 0, bytes).await;
-        pass(&self.world, 300).await;
+        sleep_ms(&self.world, 300).await;
         grant
     }
 
@@ -102,7 +102,7 @@ impl IsolatedServers {
 
     /// Returns the last vote that the master received.
     pub(crate) fn last_vote(&self) -> Option<Vote> {
-        Puppet::heard(&self.world, MASTER).into_iter().rev().find_map(|message| match message {
+        ScriptedPeer::received(&self.world, MASTER).into_iter().rev().find_map(|message| match message {
             Message::FromServer(FromServer::Vote { vote, .. }) => Some(vote),
             _ => None,
         })
@@ -110,7 +110,9 @@ impl IsolatedServers {
 
     /// The state of a server's replica, if it has one.
     pub(crate) fn state(&self, server: &str, chunk: ChunkId) -> Option<ReplicaState> {
-        let find = |machine: &Chunkserver| machine.replicas().find(|r| r.chunk == chunk).map(|r| r.state);
+        let find = |machine: &Chunkserver| {
+            machine.replicas().find(|replica| replica.chunk == chunk).map(|replica| replica.state)
+        };
         self.world.inspect(server, find)?
     }
 }

@@ -67,7 +67,7 @@ pub(crate) fn storage() -> Storage {
 
 /// A cluster for a directed test.
 #[derive(Clone)]
-pub(crate) struct Stage {
+pub(crate) struct Fixture {
     pub(crate) cluster: Cluster,
     pub(crate) world: World,
     violations: Violations,
@@ -75,16 +75,16 @@ pub(crate) struct Stage {
 
 /// Runs a scenario on a cluster of [`shape`]. At the end the cluster must converge, and no checker may report
 /// a violation.
-pub(crate) fn run_scenario(seed: u64, scenario: impl AsyncFnOnce(Stage) + Send + 'static) {
+pub(crate) fn run_scenario(seed: u64, scenario: impl AsyncFnOnce(Fixture) + Send + 'static) {
     run_scenario_on(seed, shape(), true, scenario);
 }
 
-/// Runs a scenario on the given cluster. With `heals`, the cluster must converge at the end.
+/// Runs a scenario on the given cluster. With `must_converge`, the cluster must converge at the end.
 pub(crate) fn run_scenario_on(
     seed: u64,
     shape: Shape,
-    heals: bool,
-    scenario: impl AsyncFnOnce(Stage) + Send + 'static,
+    must_converge: bool,
+    scenario: impl AsyncFnOnce(Fixture) + Send + 'static,
 ) {
     let mut world_options = options(&shape);
     // The file for the test's trace: see docs/internals/testing/debugging-a-seed.md.
@@ -94,19 +94,19 @@ pub(crate) fn run_scenario_on(
     }
     let outcome = runtime_sim::run(seed, world_options, move |world| async move {
         let cluster = Cluster::start(&world, &shape).await;
-        let stage = Stage { cluster: cluster.clone(), world, violations: Violations::default() };
-        ack_durability::watch(&cluster, &stage.violations);
-        log_agreement::watch(&cluster, &stage.violations);
-        one_primary::watch(&cluster, &stage.violations);
-        claims::watch(&cluster, &stage.violations);
-        tokens::watch(&cluster, &stage.violations);
-        versions::watch(&cluster, &stage.violations);
+        let fixture = Fixture { cluster: cluster.clone(), world, violations: Violations::default() };
+        ack_durability::watch(&cluster, &fixture.violations);
+        log_agreement::watch(&cluster, &fixture.violations);
+        one_primary::watch(&cluster, &fixture.violations);
+        claims::watch(&cluster, &fixture.violations);
+        tokens::watch(&cluster, &fixture.violations);
+        versions::watch(&cluster, &fixture.violations);
         assert!(cluster.until_ready(Span::from_ms(20_000)).await, "the cluster does not start");
-        scenario(stage.clone()).await;
-        if heals {
-            convergence::check(&cluster, &stage.violations).await;
+        scenario(fixture.clone()).await;
+        if must_converge {
+            convergence::check(&cluster, &fixture.violations).await;
         }
-        stage.violations.take()
+        fixture.violations.take()
     });
     if let Some(path) = traced {
         std::fs::write(path, &outcome.trace).expect("the trace file is writable");
@@ -122,7 +122,7 @@ pub(crate) fn content(number: u32, length: u64) -> Content {
     Content { number, length: length as u32 }
 }
 
-impl Stage {
+impl Fixture {
     /// Performs an operation as client 0.
     pub(crate) async fn perform(&self, operation: &Operation) -> Outcome {
         perform(&self.cluster.clients[0], operation).await
@@ -159,15 +159,15 @@ impl Stage {
 
     /// Makes a call as client 0, which must succeed.
     pub(crate) async fn call(&self, request: ClientRequest) -> ClientResponse {
-        let shown = format!("{request:?}");
+        let description = format!("{request:?}");
         match self.cluster.clients[0].call(request).await {
             Ok(response) => response,
-            Err(error) => panic!("{shown:.200}: {error}"),
+            Err(error) => panic!("{description:.200}: {error}"),
         }
     }
 
     /// Sends a request to the master as client 0, which must succeed.
-    pub(crate) async fn ask(&self, request: MasterRequest) -> MasterReply {
+    pub(crate) async fn request(&self, request: MasterRequest) -> MasterReply {
         match self.call(ClientRequest::Master(request)).await {
             ClientResponse::Master(reply) => reply,
             other => panic!("{other:?}"),
@@ -194,18 +194,18 @@ impl Stage {
     }
 
     /// Cuts the power of these nodes, and restarts them after `ms`.
-    pub(crate) async fn black_out(&self, nodes: &[impl AsRef<str>], ms: u64) {
+    pub(crate) async fn power_cycle(&self, nodes: &[impl AsRef<str>], ms: u64) {
         nodes.iter().for_each(|node| self.world.power_cut(node.as_ref()));
-        self.pass(ms).await;
+        self.sleep_ms(ms).await;
         nodes.iter().for_each(|node| self.world.restart(node.as_ref()));
     }
 
     /// Counts the messages of a kind that arrive from now on.
-    pub(crate) fn count(&self, is: fn(&Message) -> bool) -> impl Fn() -> u32 + use<> {
+    pub(crate) fn count(&self, predicate: fn(&Message) -> bool) -> impl Fn() -> u32 + use<> {
         let count = Arc::new(AtomicU32::new(0));
-        let seen = count.clone();
+        let count_handle = count.clone();
         self.world.observe_messages(move |_, _, _, message| {
-            seen.fetch_add(is(message).into(), Ordering::Relaxed);
+            count_handle.fetch_add(predicate(message).into(), Ordering::Relaxed);
         });
         move || count.load(Ordering::Relaxed)
     }
@@ -234,30 +234,30 @@ impl Stage {
     }
 
     /// Sleeps for `ms` simulated milliseconds.
-    pub(crate) async fn pass(&self, ms: u64) {
+    pub(crate) async fn sleep_ms(&self, ms: u64) {
         self.world.sleep(Span::from_ms(ms)).await;
     }
 
     /// Waits until `condition` holds, and panics after 60 simulated seconds.
-    pub(crate) async fn until(&self, what: &str, condition: impl FnMut() -> bool) {
+    pub(crate) async fn until(&self, description: &str, condition: impl FnMut() -> bool) {
         assert!(
             self.world.eventually(Span::from_ms(60_000), condition).await,
-            "timed out waiting for: {what}"
+            "timed out waiting for: {description}"
         );
     }
 
     /// Waits until the cluster has converged, according to both the disks and the master.
     pub(crate) async fn until_converged(&self) {
         convergence::check(&self.cluster, &self.violations).await;
-        let broken = self.violations.take();
-        assert_eq!(broken, []);
+        let violations = self.violations.take();
+        assert_eq!(violations, []);
     }
 
     /// Discards the violations so far, which must all come from these checkers. The test caused them on
     /// purpose.
     pub(crate) fn expect_violations_only_from(&self, checkers: &[&str]) {
-        let found = self.violations.take();
-        assert!(found.iter().all(|v| checkers.contains(&v.checker.as_str())), "{found:?}");
+        let violations = self.violations.take();
+        assert!(violations.iter().all(|v| checkers.contains(&v.checker.as_str())), "{violations:?}");
     }
 
     /// A server that holds chunk files, with one of them: `(server, volume, path, length)`.
