@@ -57,11 +57,12 @@ impl ProgressCheck<'_> {
             Some(after) => self.cx.catalog.next_below(top, after),
             None => Some(top),
         };
-        let (mut progress, mut looks) = (ClassProgress::default(), 0);
+        let mut progress = ClassProgress::default();
+        let mut examined = 0;
         while let Some(name) = next {
-            looks += 1 + self.count_file(self.cx.catalog.resolve_hard_link(name), &mut progress);
+            examined += 1 + self.count_file(self.cx.catalog.resolve_hard_link(name), &mut progress);
             next = self.cx.catalog.next_below(top, name);
-            if looks >= PAGE_BUDGET {
+            if examined >= PAGE_BUDGET {
                 progress.next = next.map(|_| name);
                 break;
             }
@@ -78,36 +79,39 @@ impl ProgressCheck<'_> {
             progress.pending += u64::from(is_due || in_memory || self.cluster.could_widen(self.cx, tail));
             progress.in_memory += u64::from(in_memory);
         }
-        let wishes = self.cx.catalog.chunk_targets_of(file, self.cx.wall.at(self.cx.now));
+        let chunk_targets = self.cx.catalog.chunk_targets_of(file, self.cx.wall.at(self.cx.now));
         let (bytes, encoded) = self.cx.catalog.encoded_share(file);
-        (progress.bytes, progress.coded_bytes) =
-            (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(encoded));
+        progress.bytes = progress.bytes.saturating_add(bytes);
+        progress.coded_bytes = progress.coded_bytes.saturating_add(encoded);
         self.count_unencoded(file, bytes.saturating_sub(encoded), progress);
         let mut awaits_scan = false;
-        for ChunkTarget { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none())
+        for ChunkTarget { id, chunk, asked: requested, goal } in
+            chunk_targets.iter().filter(|target| target.chunk.open().is_none())
         {
-            let (locations, expected) = (&self.cluster.locations, self.cx.expected(*id));
+            let locations = &self.cluster.locations;
+            let expected = self.cx.expected(*id);
             if !locations.is_readable(*id, expected) {
-                *if shards::is_recoverable(self.cx, self.cluster, *id) {
-                    &mut progress.pending
-                } else {
-                    &mut progress.missing
-                } += 1;
+                match shards::is_recoverable(self.cx, self.cluster, *id) {
+                    true => progress.pending += 1,
+                    false => progress.missing += 1,
+                }
                 continue;
             }
-            let is_held = asked != goal && self.scan.is_held(*id);
+            let is_held = requested != goal && self.scan.is_held(*id);
             // For a shared chunk, it is not yet known what the other files require.
-            let changes = *goal != chunk.keeping() || asked != goal && !is_held && !chunk.in_parts;
-            let (good, replicas) = (locations.good(*id, expected), locations.replicas(*id, expected));
+            let awaits_new_target =
+                *goal != chunk.keeping() || requested != goal && !is_held && !chunk.in_parts;
+            let good = locations.good(*id, expected);
+            let replicas = locations.replicas(*id, expected);
             let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
             let is_ephemeral = chunk.class == StorageClass::Scratch
                 || good <= goal.replicas / 2
                     && !locations.is_memory_durable()
-                    && media.clone().any(|m| m == Some(Medium::Ram));
+                    && media.clone().any(|medium| medium == Some(Medium::Ram));
             let in_memory = is_ephemeral && goal.class != StorageClass::Scratch;
-            let moves =
-                self.balancer.moves_to_media(self.cx) && media.any(|m| tier(m, goal.class, false) != Some(0));
-            let cools = asked.class == StorageClass::Cold
+            let awaits_move = self.balancer.moves_to_media(self.cx)
+                && media.any(|medium| tier(medium, goal.class, false) != Some(0));
+            let awaits_encoding = requested.class == StorageClass::Cold
                 && !chunk.is_encoded()
                 && match chunk.class {
                     // A chunk that is leaving a stripe becomes a candidate again when that stripe has ended.
@@ -122,11 +126,13 @@ impl ProgressCheck<'_> {
                         }
                     },
                 };
-            let lacks = good < if chunk.is_encoded() { 1 } else { goal.replicas };
-            is_due |= changes;
+            let lacks_replicas = good < if chunk.is_encoded() { 1 } else { goal.replicas };
+            is_due |= awaits_new_target;
             let has_surplus = locations.index().is_over_replicated(*id)
                 && !chunk.group.is_some_and(|(stripe, _)| self.stripes.is_crowded(stripe));
-            progress.pending += u64::from(changes || moves || cools || lacks || has_surplus);
+            progress.pending += u64::from(
+                awaits_new_target || awaits_move || awaits_encoding || lacks_replicas || has_surplus,
+            );
             progress.in_memory += u64::from(in_memory);
             progress.held += u64::from(is_held);
         }
@@ -135,16 +141,16 @@ impl ProgressCheck<'_> {
         } else if awaits_scan {
             self.scan.wake();
         }
-        wishes.len()
+        chunk_targets.len()
     }
 
     /// Counts the `unencoded` bytes of a file by reason, and as pending those chunks that will be encoded once they are sealed or compacted.
     fn count_unencoded(&mut self, file: FileId, unencoded: u64, progress: &mut ClassProgress) {
-        let Some(young) = self.cx.catalog.first_young_chunk(file, self.cx.wall.at(self.cx.now)) else {
+        let Some(first_young) = self.cx.catalog.first_young_chunk(file, self.cx.wall.at(self.cx.now)) else {
             progress.other_class_bytes = progress.other_class_bytes.saturating_add(unencoded);
             return;
         };
-        let before = young.min(*self.awaited.before.get_or_insert(self.cx.catalog.next_chunk()));
+        let before = first_young.min(*self.awaited.before.get_or_insert(self.cx.catalog.next_chunk()));
         let tail = self.cx.catalog.tail(file).map(|(chunk, ..)| (chunk, 0));
         for (id, bytes) in self.cx.catalog.bytes_by_chunk(file).into_iter().chain(tail) {
             let Some(chunk) = self.cx.catalog.chunk(id).filter(|chunk| !chunk.is_encoded()) else { continue };
@@ -160,7 +166,7 @@ impl ProgressCheck<'_> {
                     &mut progress.short_bytes
                 }
                 (Some(_), StorageClass::Cold) => &mut progress.unmatched_bytes,
-                (Some(_), _) if id < young => &mut progress.shared_bytes,
+                (Some(_), _) if id < first_young => &mut progress.shared_bytes,
                 _ => &mut progress.young_bytes,
             };
             *reason = reason.saturating_add(bytes);

@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
+use crate::caller::{Caller, Parked};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::{ComponentEvent, Outbox};
@@ -17,15 +18,15 @@ use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{as_root, not_delegated, recall_pending, resolve_options};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, ClientId, FileId, Peer, RequestId, UploadId};
+use cairn_core_types::id::{ChunkId, FileId, UploadId};
 use cairn_core_types::levels;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{
-    DELEGATION_TIMEOUT, DelegatedChange, FileKind, Identity, MAX_QUEUED_BYTES, MasterReply, MasterRequest,
-    Recall, Step, StorageOptions,
+    DELEGATION_TIMEOUT, DelegatedChange, FileKind, MAX_QUEUED_BYTES, MasterReply, MasterRequest, Recall,
+    Step, StorageOptions,
 };
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{invariant_violated, reached};
 
 /// How long a responsive holder has to return a recalled delegation, counted while chunkservers can take its
 /// writes.
@@ -45,16 +46,33 @@ const HEADROOM_CHUNKS: u64 = 4;
 const MAX_LISTED_RECALLS: usize = 100;
 
 /// The holders whose delegations have been recalled. These are no longer renewed.
-type Recalls = BTreeMap<FileId, Wanted>;
+type Recalls = BTreeMap<FileId, PendingRecall>;
 
 #[derive(Clone, Debug, Hash)]
-struct Wanted {
-    since: Time,
-    last: Time,
+struct PendingRecall {
+    started: Time,
+    last_requested: Time,
     /// Since when the holder has been able to flush its changes.
-    could_since: Time,
-    by: String,
-    is_ending: bool,
+    can_flush_since: Time,
+    waiter: String,
+    is_revoking: bool,
+}
+
+/// What delegations use of the rest of the master.
+pub(crate) struct DelegationEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) clients: &'a mut Clients,
+    pub(crate) out: &'a mut Outbox,
+}
+
+/// See [`MasterRequest::Changes`].
+pub(crate) struct ChangesArgs {
+    pub(crate) holder: FileId,
+    pub(crate) pack: FileId,
+    pub(crate) first: u64,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) options: StorageOptions,
 }
 
 /// The leader's view of its own availability to holders.
@@ -66,13 +84,13 @@ struct Availability {
     /// When a holder was last allowed to serve requests from memory.
     last_lease: Time,
     /// The applied index at the last background step, if records were waiting for the log then.
-    waiting_at: Option<u64>,
+    applied_at_last_step: Option<u64>,
 }
 
 impl Availability {
     /// A new leader cannot know which leases its predecessor granted.
     fn new(now: Time) -> Availability {
-        Availability { last_message: now, reachable_since: now, last_lease: now, waiting_at: None }
+        Availability { last_message: now, reachable_since: now, last_lease: now, applied_at_last_step: None }
     }
 }
 
@@ -102,7 +120,7 @@ impl Delegations {
     }
 
     /// Records that a message from a chunkserver or a client has arrived.
-    pub(super) fn note_contact(&mut self, cx: &Context) {
+    pub(super) fn record_contact(&mut self, cx: &Context) {
         if self.is_in_gap(cx) {
             self.availability.reachable_since = cx.now;
         }
@@ -113,94 +131,89 @@ impl Delegations {
         cx.now > self.availability.last_message + MAX_GAP.min(ms(cx.config.heartbeat_ms) + GAP_MARGIN)
     }
 
-    /// Handles [`MasterRequest::Changes`].
-    pub(super) fn on_steps(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        (from, asked): (Peer, (ClientId, RequestId)),
-        identity: &Identity,
-        (holder, pack, first): (FileId, FileId, u64),
-        (steps, options): (Vec<Step>, StorageOptions),
-        out: &mut Outbox,
-    ) {
+    pub(super) fn on_changes(&mut self, env: &mut DelegationEnv<'_>, caller: Caller, args: ChangesArgs) {
+        let DelegationEnv { cx, cluster, out, .. } = env;
+        let ChangesArgs { holder, pack, first, steps, options } = args;
         let resolved = resolve_options(options, &cx.config);
-        if let [Step { change: DelegatedChange::Borrow { path, mode, .. }, .. }] = &steps[..]
-            && !(may_delegate(cx, cluster, resolved.quorum)
-                && cx.catalog.has_class_of_holder(holder, &steps[0].change))
+        if let [Step { change, .. }] = &steps[..]
+            && matches!(change, DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. })
         {
-            let (path, mode, kind, target) = (path.clone(), *mode, FileKind::Regular, String::new());
-            let body = MasterRequest::MakeNode { path, mode, kind, target, options };
-            return out
-                .push(ComponentEvent::Resume((from, asked, identity.clone(), body), ChunkId(u64::MAX)));
-        }
-        if matches!(steps[..], [Step { change: DelegatedChange::BorrowTree { .. }, .. }])
-            && !(may_delegate(cx, cluster, resolved.quorum)
-                && cx.catalog.has_class_of_holder(holder, &steps[0].change))
-        {
-            return out.reply(from, asked.1, Err(not_delegated()));
+            if may_delegate(cx, cluster, resolved.quorum) && cx.catalog.has_class_of_holder(holder, change) {
+                self.availability.last_lease = cx.now;
+            } else if let DelegatedChange::Borrow { path, mode, .. } = change {
+                // The directory is created without a delegation.
+                let body = MasterRequest::MakeNode {
+                    path: path.clone(),
+                    mode: *mode,
+                    kind: FileKind::Regular,
+                    target: String::new(),
+                    options,
+                };
+                return out.push(ComponentEvent::Resume(Parked { caller, body }, ChunkId(u64::MAX)));
+            } else {
+                return out.respond(&caller, Err(not_delegated()));
+            }
         }
         if cx.catalog.rules().level < levels::JOINED {
-            return out.reply(from, asked.1, Err(MasterError::UploadGone(UploadId(holder.0))));
+            return out.respond(&caller, Err(MasterError::UploadGone(UploadId(holder.0))));
         }
-        if matches!(
-            steps[..],
-            [Step { change: DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. }, .. }]
-        ) {
-            self.availability.last_lease = cx.now;
-        }
-        let (identity, client, undelete_ms) = (identity.clone(), asked.0, cx.config.undelete_ms);
-        let change =
-            Change::Changes { identity, client, holder, pack, first, steps, options: resolved, undelete_ms };
-        out.submit(from, asked, change);
+        let change = Change::Changes {
+            identity: caller.identity.clone(),
+            client: caller.key.client,
+            holder,
+            pack,
+            first,
+            steps,
+            options: resolved,
+            undelete_ms: cx.config.undelete_ms,
+        };
+        out.submit(caller, change);
     }
 
     /// Handles [`MasterRequest::Renew`]. [`MasterError::NotEnoughServers`] tells the holder that the cluster
     /// is full.
     pub(super) fn renew(
         &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        clients: &mut Clients,
-        caller: (&Identity, ClientId),
+        env: &mut DelegationEnv<'_>,
+        caller: &Caller,
         holder: FileId,
     ) -> Result<MasterReply, MasterError> {
-        cx.catalog.check_holder(caller, holder)?;
+        let DelegationEnv { cx, cluster, clients, .. } = env;
+        cx.catalog.check_holder((&caller.identity, caller.key.client), holder)?;
         clients.touch_pack(holder, cx.now);
         if is_out_of_space(cx, cluster) {
             return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });
         }
         let is_space_scarce = cx.grace_is_over() && !has_room(cx, cluster, default_quorum(cx));
-        let back = self.recalls.contains_key(&holder)
+        let must_return = self.recalls.contains_key(&holder)
             || cx.catalog.is_revoked(holder)
             || is_space_scarce
             || !cx.catalog.may_refill_allowance(holder);
-        if !back {
+        if !must_return {
             self.availability.last_lease = cx.now;
         }
-        Ok(MasterReply::Renewed { back, clock: cx.wall.at(cx.now) })
+        Ok(MasterReply::Renewed { back: must_return, clock: cx.wall.at(cx.now) })
     }
 
     /// Recalls the delegations of these holders. If there are any, returns the error for the waiting client.
-    pub(super) fn recall_delegations(
+    pub(super) fn recall(
         &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        clients: &Clients,
+        env: &mut DelegationEnv<'_>,
         holders: BTreeSet<FileId>,
-        by: &str,
-        out: &mut Outbox,
+        waiter: &str,
     ) -> Result<(), MasterError> {
+        let DelegationEnv { cx, cluster, clients, out } = env;
         for holder in &holders {
-            let new = Wanted {
-                since: cx.now,
-                last: cx.now,
-                could_since: cx.now,
-                by: String::new(),
-                is_ending: false,
+            let new = PendingRecall {
+                started: cx.now,
+                last_requested: cx.now,
+                can_flush_since: cx.now,
+                waiter: String::new(),
+                is_revoking: false,
             };
-            let wanted = self.recalls.entry(*holder).or_insert(new);
-            (wanted.last, wanted.by) = (cx.now, by.into());
+            let recall = self.recalls.entry(*holder).or_insert(new);
+            recall.last_requested = cx.now;
+            recall.waiter = waiter.into();
             if let Some(reason) = self.reason_to_revoke(cx, cluster, clients, *holder) {
                 self.revoke(cx, *holder, reason, out);
             }
@@ -217,28 +230,33 @@ impl Delegations {
         clients: &Clients,
         holder: FileId,
     ) -> Option<&'static str> {
-        let wanted = self.recalls.get(&holder).filter(|wanted| !wanted.is_ending && !self.is_in_gap(cx))?;
+        let recall = self.recalls.get(&holder)?;
+        if recall.is_revoking || self.is_in_gap(cx) {
+            return None;
+        }
         let Availability { reachable_since, last_lease, .. } = self.availability;
-        let heard = *clients.packs().get(&holder)?;
-        if cx.now >= heard.max(reachable_since) + DELEGATION_TIMEOUT {
+        let last_renewal = *clients.packs().get(&holder)?;
+        if cx.now >= last_renewal.max(reachable_since) + DELEGATION_TIMEOUT {
             return Some("it does not respond");
         }
-        if cx.now >= wanted.could_since.max(reachable_since) + RECALL_TIMEOUT {
+        if cx.now >= recall.can_flush_since.max(reachable_since) + RECALL_TIMEOUT {
             return Some("it has not flushed its changes in time");
         }
         let is_blocking =
-            cx.now >= wanted.since + FULL_CLUSTER_TIMEOUT && cx.now >= last_lease + DELEGATION_TIMEOUT;
+            cx.now >= recall.started + FULL_CLUSTER_TIMEOUT && cx.now >= last_lease + DELEGATION_TIMEOUT;
         (is_blocking && allows_replay(cx) && is_out_of_space(cx, cluster)).then_some("the cluster is full")
     }
 
     fn revoke(&mut self, cx: &Context, holder: FileId, reason: &str, out: &mut Outbox) {
         reached!("loans.holder_ended");
-        let Some(wanted) = self.recalls.get_mut(&holder) else { return };
-        wanted.is_ending = true;
+        let Some(recall) = self.recalls.get_mut(&holder) else {
+            return invariant_violated!(out, "{holder} is revoked without a recall");
+        };
+        recall.is_revoking = true;
         let (host, user) = cx.catalog.holder_names(holder).unwrap_or_default();
-        let by = &wanted.by;
+        let waiter = &recall.waiter;
         let text = alloc::format!(
-            "revoking the delegations of the mount of {user} on {host}: {reason}, and {by} is waiting. Its queued changes are not in the cluster"
+            "revoking the delegations of the mount of {user} on {host}: {reason}, and {waiter} is waiting. Its queued changes are not in the cluster"
         );
         out.note(Level::Warn, text);
         let change = match allows_replay(cx) {
@@ -250,23 +268,24 @@ impl Delegations {
 
     /// Restarts the recall timeouts while holders cannot flush, whether or not a client is waiting at the moment.
     pub(super) fn suspend_recalls(&mut self, cx: &Context, raft: &RaftNode, cluster: &Cluster) {
-        let waiting_at = (raft.backlog() > 0).then(|| cx.catalog.applied());
-        let before = core::mem::replace(&mut self.availability.waiting_at, waiting_at);
-        let is_log_stalled = cx.log.is_full() || waiting_at.is_some() && waiting_at == before;
+        let applied_at_last_step = (raft.backlog() > 0).then(|| cx.catalog.applied());
+        let before = core::mem::replace(&mut self.availability.applied_at_last_step, applied_at_last_step);
+        let is_log_stalled =
+            cx.log.is_full() || applied_at_last_step.is_some() && applied_at_last_step == before;
         if !self.recalls.is_empty() && (is_log_stalled || !has_write_quorum(cx, cluster)) {
-            self.recalls.values_mut().for_each(|wanted| wanted.could_since = cx.now);
+            self.recalls.values_mut().for_each(|recall| recall.can_flush_since = cx.now);
         }
     }
 
     /// Returns the recalls for which a client is currently waiting, for `status`.
     pub(super) fn recalls(&self, cx: &Context) -> Vec<Recall> {
-        let waits = self.recalls.iter().filter(|(_, wanted)| cx.now < wanted.last + WAITER_TTL);
-        let told = waits.filter_map(|(holder, wanted)| {
+        let current = self.recalls.iter().filter(|(_, recall)| cx.now < recall.last_requested + WAITER_TTL);
+        let described = current.filter_map(|(holder, recall)| {
             let (host, user) = cx.catalog.holder_names(*holder)?;
-            let waited_ms = cx.now.since(wanted.since).as_ms();
-            Some(Recall { host: host.into(), user: user.into(), waiter: wanted.by.clone(), waited_ms })
+            let waited_ms = cx.now.since(recall.started).as_ms();
+            Some(Recall { host: host.into(), user: user.into(), waiter: recall.waiter.clone(), waited_ms })
         });
-        told.take(MAX_LISTED_RECALLS).collect()
+        described.take(MAX_LISTED_RECALLS).collect()
     }
 }
 
@@ -310,7 +329,7 @@ pub(super) fn end_abandoned_delegations(cx: &Context, clients: &mut Clients, out
     let silent = clients
         .packs()
         .iter()
-        .filter(|(_, heard)| cx.now >= **heard + ABANDONED_TIMEOUT)
+        .filter(|(_, last_renewal)| cx.now >= **last_renewal + ABANDONED_TIMEOUT)
         .map(|(pack, _)| *pack);
     let holders: Vec<FileId> = silent.filter(|pack| cx.catalog.is_holder(*pack)).collect();
     for holder in holders {

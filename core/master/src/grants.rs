@@ -1,8 +1,10 @@
 //! Opens the next chunk of an upload or the tail of a file: chooses the servers and logs the grant (chunk
 //! protocol, rule 1).
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use crate::caller::{Caller, Parked};
 use crate::cluster::space_demand::Shortage;
 use crate::cluster::{Cluster, placement};
 use crate::context::outbox::{ComponentEvent, Outbox};
@@ -14,57 +16,80 @@ use cairn_core_catalog::Upload;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, ClientId, ExclusiveWriter, FileId, Peer, RequestId, ServerId, UploadId};
+use cairn_core_types::id::{ChunkId, ExclusiveWriter, FileId, ServerId, UploadId};
 use cairn_core_types::message::{
     Grant, Identity, MasterReply, MasterRequest, Member, StorageClass, StorageOptions,
 };
-use cairn_core_types::reached;
+use cairn_core_types::{invariant, reached};
 
-enum Planned {
-    Answer(MasterReply),
-    Log(Change),
+/// What a grant uses of the rest of the master.
+pub(super) struct GrantEnv<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) seals: &'a Seals,
+    pub(super) snapshots: &'a SnapshotJobs,
+    pub(super) out: &'a mut Outbox,
 }
 
-#[expect(clippy::too_many_arguments, reason = "the request's fields")]
-pub(super) fn on_open_chunk(
-    cx: &Context,
-    cluster: &mut Cluster,
-    from: Peer,
-    asked: (ClientId, RequestId),
-    identity: &Identity,
-    upload: UploadId,
-    ordinal: u32,
-    avoid: &[ServerId],
-    out: &mut Outbox,
-) {
-    let change = match plan_grant(cx, cluster, identity, upload, ordinal, avoid) {
-        Ok(Planned::Answer(reply)) => return out.reply(from, asked.1, Ok(reply)),
-        Ok(Planned::Log(change)) => change,
-        Err(error) => return out.reply(from, asked.1, Err(error)),
-    };
-    if let Err(error) = cx.catalog.check(&change) {
-        return out.reply(from, asked.1, Err(error));
+/// See [`MasterRequest::OpenChunk`].
+pub(super) struct OpenChunkArgs {
+    pub(super) upload: UploadId,
+    pub(super) ordinal: u32,
+    pub(super) avoid: Vec<ServerId>,
+}
+
+/// See [`MasterRequest::OpenTail`].
+pub(super) struct OpenTailArgs {
+    pub(super) file: FileId,
+    pub(super) term: ExclusiveWriter,
+    pub(super) avoid: Vec<ServerId>,
+}
+
+/// The requirements for the servers of a new chunk.
+struct PlacementRequest<'a> {
+    options: StorageOptions,
+    class: StorageClass,
+    avoid: &'a [ServerId],
+    /// Only a compactor may use a volume's reserve.
+    is_compactor: bool,
+}
+
+enum GrantPlan {
+    Reply(MasterReply),
+    Propose(Change),
+}
+
+pub(super) fn on_open_chunk(env: &mut GrantEnv<'_>, caller: Caller, args: OpenChunkArgs) {
+    match plan_grant(env.cx, env.cluster, &caller.identity, args) {
+        Ok(GrantPlan::Reply(reply)) => env.out.respond(&caller, Ok(reply)),
+        Ok(GrantPlan::Propose(change)) => propose_grant(env, caller, change),
+        Err(error) => env.out.respond(&caller, Err(error)),
     }
-    // A retry for the same ordinal returns the same chunk (rule 17), so the outcome need not be remembered.
-    out.push(ComponentEvent::ProposeGrant(from, asked, change));
+}
+
+/// A retry returns the same chunk (rule 17), so the outcome need not be remembered.
+fn propose_grant(env: &mut GrantEnv<'_>, caller: Caller, change: Change) {
+    match env.cx.catalog.check(&change) {
+        Ok(()) => env.out.push(ComponentEvent::ProposeGrant(caller, change)),
+        Err(error) => env.out.respond(&caller, Err(error)),
+    }
 }
 
 fn plan_grant(
     cx: &Context,
     cluster: &mut Cluster,
     identity: &Identity,
-    upload: UploadId,
-    ordinal: u32,
-    avoid: &[ServerId],
-) -> Result<Planned, MasterError> {
+    args: OpenChunkArgs,
+) -> Result<GrantPlan, MasterError> {
+    let OpenChunkArgs { upload, ordinal, avoid } = args;
     let entry = cx.catalog.writable_upload(identity, upload)?;
     if let Some(chunk) = entry.chunks.get(ordinal as usize).copied() {
         if let Some(sealed) = cx.catalog.sealed(chunk) {
-            return Ok(Planned::Answer(MasterReply::Sealed(sealed)));
+            return Ok(GrantPlan::Reply(MasterReply::Sealed(sealed)));
         }
         if cx.catalog.grant(chunk).is_some() {
             reached!("grants.repeated");
-            return Ok(Planned::Answer(MasterReply::Grant(known_grant(cx, cluster, chunk)?)));
+            return Ok(GrantPlan::Reply(MasterReply::Grant(existing_grant(cx, cluster, chunk)?)));
         }
     }
     if ordinal as usize > entry.chunks.len() {
@@ -76,8 +101,9 @@ fn plan_grant(
     cx.catalog.check_upload_quota(entry)?;
     let Upload { options, path, .. } = entry;
     let (class, options) = cx.catalog.granted_at(path, *options);
-    let members = choose_replica_servers(cx, cluster, options, class, avoid, false)?;
-    Ok(Planned::Log(Change::GrantChunk {
+    let placement = PlacementRequest { options, class, avoid: &avoid, is_compactor: false };
+    let members = choose_replica_servers(cx, cluster, placement)?;
+    Ok(GrantPlan::Propose(Change::GrantChunk {
         upload,
         ordinal,
         members,
@@ -89,23 +115,13 @@ fn plan_grant(
 }
 
 /// Returns the grant of a file's tail, opening a new tail if there is none.
-#[expect(clippy::too_many_arguments, reason = "the request's fields")]
-pub(super) fn on_open_tail(
-    cx: &Context,
-    cluster: &mut Cluster,
-    seals: &Seals,
-    snapshots: &SnapshotJobs,
-    from: Peer,
-    asked: (ClientId, RequestId),
-    identity: &Identity,
-    file: FileId,
-    term: ExclusiveWriter,
-    avoid: Vec<ServerId>,
-    out: &mut Outbox,
-) {
+pub(super) fn on_open_tail(env: &mut GrantEnv<'_>, caller: Caller, args: OpenTailArgs) {
+    let GrantEnv { cx, cluster, seals, snapshots, out } = env;
+    let OpenTailArgs { file, term, avoid } = args;
+    let identity = &caller.identity;
     let options = match cx.catalog.appendable(identity, file, term) {
         Ok(options) => options,
-        Err(error) => return out.reply(from, asked.1, Err(error)),
+        Err(error) => return out.respond(&caller, Err(error)),
     };
     if let Some((chunk, _, offset)) = cx.catalog.tail(file) {
         let open = cx.catalog.open_chunk(chunk);
@@ -116,36 +132,36 @@ pub(super) fn on_open_tail(
             // This tail accepts no more data. The next one can be opened once its length is known.
             reached!("grants.tail_after_seal");
             let body = MasterRequest::OpenTail { file, term, avoid };
-            return out.after_seal((from, asked, identity.clone(), body), chunk);
+            return out.resume_after_seal(Parked { caller, body }, chunk);
         }
-        let reply = known_grant(cx, cluster, chunk).map(|grant| MasterReply::Tail { grant, offset });
-        return out.reply(from, asked.1, reply);
+        let reply = existing_grant(cx, cluster, chunk).map(|grant| MasterReply::Tail { grant, offset });
+        return out.respond(&caller, reply);
     }
-    if snapshots.is_closing(cx, file) {
-        let why = "a snapshot of a directory that contains this file is in progress";
-        return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
+    if snapshots.blocks_new_tails(cx, file) {
+        let reason = "a snapshot of a directory that contains this file is in progress";
+        return out.respond(&caller, Err(MasterError::Busy(reason.into())));
     }
     let (class, options) = cx.catalog.granted_to(file, options);
-    let is_compactor = cluster.is_compactor(cx, asked.0);
-    let change =
-        choose_replica_servers(cx, cluster, options, class, &avoid, is_compactor).and_then(|members| {
+    let is_compactor = cluster.is_compactor(cx, caller.key.client);
+    match choose_replica_servers(
+        cx,
+        cluster,
+        PlacementRequest { options, class, avoid: &avoid, is_compactor },
+    ) {
+        Ok(members) => {
             let change = Change::GrantTail { identity: identity.clone(), file, term, members };
-            cx.catalog.check(&change).map(|()| change)
-        });
-    match change {
-        Ok(change) => {
-            out.push(ComponentEvent::ProposeGrant(from, asked, change));
+            propose_grant(env, caller, change);
         }
-        Err(error) => out.reply(from, asked.1, Err(error)),
+        Err(error) => out.respond(&caller, Err(error)),
     }
 }
 
 /// Returns the grant of an open chunk. Fails while a new leader is still waiting for one of its servers to
 /// register.
-fn known_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant, MasterError> {
+fn existing_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant, MasterError> {
     let grant = cx.catalog.grant(chunk).ok_or(MasterError::ChunkNotOpen(chunk))?;
-    let unknown = |m: &Member| cluster.servers.by_id(m.server).is_none();
-    if cx.is_new(RECONNECT_TIMEOUT) && grant.members.iter().any(unknown) {
+    let is_unregistered = |member: &Member| cluster.servers.by_id(member.server).is_none();
+    if cx.is_new(RECONNECT_TIMEOUT) && grant.members.iter().any(is_unregistered) {
         // Without that server's address, the writer could only abandon the chunk.
         reached!("grants.members_unknown_yet");
         return Err(cx.awaiting_reports());
@@ -153,26 +169,25 @@ fn known_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant,
     Ok(grant)
 }
 
-/// Chooses the servers for a new chunk, primary first. Only a compactor may use a volume's reserve.
+/// Chooses the servers for a new chunk, primary first.
 fn choose_replica_servers(
     cx: &Context,
     cluster: &mut Cluster,
-    options: StorageOptions,
-    class: StorageClass,
-    avoid: &[ServerId],
-    is_compactor: bool,
+    request: PlacementRequest<'_>,
 ) -> Result<Vec<Member>, MasterError> {
+    let PlacementRequest { options, class, avoid, is_compactor } = request;
     cluster.servers.record_quorum_demand(cx.now, options.quorum);
     let (reserve, shortage) = match is_compactor {
         true => (0, Shortage::CompactorBlocked),
         false => (cx.config.min_free_bytes, Shortage::WriterBlocked),
     };
-    let floor = reserve.saturating_add(options.chunk_bytes);
-    let mut candidates = cluster.candidates_with(floor, class, avoid, |_| true);
+    let min_free_bytes = reserve.saturating_add(options.chunk_bytes);
+    let mut candidates = cluster.candidates_with(min_free_bytes, class, avoid, |_| true);
     // Reservations spread chunks over servers, but must not cause a rejection: most chunks use less than was
     // reserved.
-    if candidates.len() < usize::from(options.replication) && cluster.servers.release_reserved(floor) {
-        candidates = cluster.candidates_with(floor, class, avoid, |_| true);
+    if candidates.len() < usize::from(options.replication) && cluster.servers.release_reserved(min_free_bytes)
+    {
+        candidates = cluster.candidates_with(min_free_bytes, class, avoid, |_| true);
     }
     // Do not create an under-replicated chunk just because some chunkservers are still contacting the
     // previous leader. If not even a quorum is available, wait until the absent servers count as dead.
@@ -180,8 +195,8 @@ fn choose_replica_servers(
         true => ms(cx.config.dead_after_ms),
         false => RECONNECT_TIMEOUT,
     };
-    let may_come = cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
-    if candidates.len() < usize::from(options.replication) && may_come && cx.is_new(timeout) {
+    let may_still_register = cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
+    if candidates.len() < usize::from(options.replication) && may_still_register && cx.is_new(timeout) {
         return Err(cx.awaiting_reports());
     }
     let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut cluster.rng);
@@ -198,7 +213,13 @@ fn choose_replica_servers(
         reached!("grants.fewer_than_wanted");
         cluster.record_space_demand(cx, options.chunk_bytes, options.replication, Shortage::FewerReplicas);
     }
-    let members: Vec<Member> = chosen.iter().filter_map(|c| cluster.member(c)).collect();
+    let members: Vec<Member> = chosen.iter().filter_map(|candidate| cluster.member(candidate)).collect();
+    invariant!(members.len() == chosen.len(), "a chosen server is not registered: {chosen:?}");
+    // Two replicas on one server would count twice towards the quorum of a write or a seal.
+    invariant!(
+        members.iter().map(|member| member.server).collect::<BTreeSet<_>>().len() == members.len(),
+        "a grant names a server twice: {members:?}"
+    );
     for candidate in &chosen {
         cluster.servers.reserve(candidate.server, candidate.volume, options.chunk_bytes);
     }

@@ -11,6 +11,7 @@ extern crate std;
 
 mod access;
 mod balance;
+mod caller;
 mod class_progress;
 mod class_scan;
 mod cluster;
@@ -290,7 +291,7 @@ impl Master {
 
     /// Returns the chunks whose seal is proposed but not yet applied.
     pub fn proposed_seals(&self) -> impl Iterator<Item = (ChunkId, ChunkVersion)> {
-        self.seals.decided()
+        self.seals.proposed()
     }
 
     /// Returns the sizes of the volatile tables, so that tests can check that they stay bounded.

@@ -9,57 +9,57 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use crate::caller::Parked;
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::context::outbox::{ComponentEvent, Outbox, Parked};
+use crate::context::outbox::{ComponentEvent, Outbox};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, ServerId};
+use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, Peer, ServerId};
 use cairn_core_types::message::{
-    ExtentPlan, FilePlan, FileStatus, Identity, MasterReply, MasterRequest, SealedChunk, ToServer, Usage,
+    ExtentPlan, FilePlan, FileStatus, MasterReply, MasterRequest, SealedChunk, ToServer, Usage,
 };
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixMs};
+use cairn_core_types::{invariant, invariant_violated, reached};
 
 /// How long to wait for a disconnected primary, which may be reconnecting or switching to the new leader.
 const DISCONNECTED_TIMEOUT: Span = Span::from_ms(1_000);
 
+/// The id of a query for which no request waits.
+const POLL_QUERY_ID: u64 = 0;
+
 /// The primary's latest report about a tail.
 #[derive(Clone, Copy, Debug, Hash)]
-struct Known {
+struct ReportedLength {
     committed: u64,
     modified: UnixMs,
 }
 
 /// A client request that is waiting for primaries to report lengths.
 #[derive(Clone, Debug, Hash)]
-struct LengthQuery {
-    from: Peer,
-    asked: (ClientId, RequestId),
-    identity: Identity,
-    body: MasterRequest,
-    since: Time,
-    awaits: BTreeSet<ChunkId>,
+pub(crate) struct LengthQuery {
+    pub(crate) request: Parked,
+    pub(crate) arrived_at: Time,
+    pub(crate) pending_tails: BTreeSet<ChunkId>,
 }
 
 /// The known tail lengths, the waiting requests, and the state of the background scan over tails.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct OpenTails {
-    known: BTreeMap<ChunkId, Known>,
-    questions: BTreeMap<u64, LengthQuery>,
-    last: u64,
-    /// The cursor of the scan over tails.
-    cursor: FileId,
-    /// When the next round of polling primaries starts. It polls the tails below `asks_below`, which were
+    reported: BTreeMap<ChunkId, ReportedLength>,
+    length_queries: BTreeMap<u64, LengthQuery>,
+    last_query_id: u64,
+    scan_cursor: FileId,
+    /// When the next round of polling primaries starts. It polls the tails below `poll_below`, which were
     /// opened before the previous round started.
-    next_round: Time,
-    asks_below: ChunkId,
-    next_below: ChunkId,
+    next_poll_round: Time,
+    poll_below: ChunkId,
+    next_poll_below: ChunkId,
     /// Tails below this chunk id are sealed in the next scan, because an appender may have lost its access.
-    seals_below: ChunkId,
+    seal_below: ChunkId,
     /// Tails below this chunk id are sealed in the next scan if the permissions on their path may have
     /// changed.
-    rechecks_below: ChunkId,
+    recheck_below: ChunkId,
     /// Tails below this chunk id are sealed if they are held up by a server that was found to be slow after
     /// they were opened.
     slow_below: ChunkId,
@@ -69,31 +69,45 @@ pub(crate) struct OpenTails {
     has_new_lengths: bool,
 }
 
-impl LengthQuery {
-    fn into_request(self) -> Parked {
-        (self.from, self.asked, self.identity, self.body)
-    }
+/// See [`cairn_core_types::message::FromServer::Measured`].
+pub(crate) struct LengthReport {
+    pub(crate) chunk: ChunkId,
+    pub(crate) version: ChunkVersion,
+    pub(crate) query_id: u64,
+    pub(crate) committed: Option<u64>,
+    pub(crate) idle_ms: u64,
 }
 
 impl OpenTails {
     /// Returns the sizes of its tables.
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("lengths of tails", self.known.len()), ("requests waiting for tail lengths", self.questions.len())]
+        [
+            ("lengths of tails", self.reported.len()),
+            ("requests waiting for tail lengths", self.length_queries.len()),
+        ]
+    }
+
+    #[cfg(test)]
+    pub(crate) fn reported_chunks(&self) -> impl Iterator<Item = ChunkId> {
+        self.reported.keys().copied()
     }
 
     /// Returns the time of the last write to a tail, if the primary has reported exactly this length.
     pub(crate) fn modified(&self, chunk: ChunkId, length: u64) -> Option<UnixMs> {
-        self.known.get(&chunk).filter(|known| known.committed == length).map(|known| known.modified)
+        self.reported
+            .get(&chunk)
+            .filter(|reported| reported.committed == length)
+            .map(|reported| reported.modified)
     }
 
     /// Returns the time of the last write to a tail that its primary has reported.
     pub(crate) fn last_write(&self, chunk: ChunkId) -> Option<UnixMs> {
-        self.known.get(&chunk).map(|known| known.modified)
+        self.reported.get(&chunk).map(|reported| reported.modified)
     }
 
     /// Returns the committed length of a tail that its primary last reported.
     pub(crate) fn committed(&self, chunk: ChunkId) -> u64 {
-        self.known.get(&chunk).map_or(0, |known| known.committed)
+        self.reported.get(&chunk).map_or(0, |reported| reported.committed)
     }
 
     /// Notes that a server has become slow, so that open chunks below `next` stop using it.
@@ -103,35 +117,36 @@ impl OpenTails {
     }
 
     /// Returns the peers that are waiting for a length.
-    pub(crate) fn askers(&self) -> impl Iterator<Item = Peer> {
-        self.questions.values().map(|question| question.from.clone())
+    pub(crate) fn waiting_peers(&self) -> impl Iterator<Item = Peer> {
+        self.length_queries.values().map(|query| query.request.caller.peer.clone())
     }
 
     /// Discards the requests of a disconnected peer.
     pub(crate) fn on_peer_lost(&mut self, peer: &Peer) {
-        self.questions.retain(|_, question| question.from != *peer);
+        self.length_queries.retain(|_, query| query.request.caller.peer != *peer);
     }
 
-    /// Requests the lengths of `open` tails from their primaries, and parks the read until they are known.
+    /// Requests the lengths from the primaries, and parks the read until they are known.
     pub(super) fn await_lengths(
         &mut self,
         cx: &Context,
         cluster: &Cluster,
-        (from, asked, identity, body): Parked,
-        open: BTreeSet<ChunkId>,
+        mut query: LengthQuery,
         out: &mut Outbox,
     ) {
+        invariant!(!query.pending_tails.is_empty(), "a read that waits for no tail would never be answered");
         // A retry keeps the arrival time of the original request.
-        let first = self.questions.iter().find(|(_, question)| question.asked == asked);
-        let (old, since) = first.map_or((0, cx.now), |(number, question)| (*number, question.since));
-        self.questions.remove(&old);
-        self.last += 1;
-        let number = self.last;
-        for chunk in &open {
-            query_length(cx, cluster, *chunk, number, out);
+        let key = query.request.caller.key;
+        if let Some((_, original)) =
+            self.length_queries.extract_if(.., |_, other| other.request.caller.key == key).next()
+        {
+            query.arrived_at = original.arrived_at;
         }
-        let question = LengthQuery { from, asked, identity, body, since, awaits: open };
-        self.questions.insert(number, question);
+        self.last_query_id += 1;
+        for chunk in &query.pending_tails {
+            query_length(cx, cluster, *chunk, self.last_query_id, out);
+        }
+        self.length_queries.insert(self.last_query_id, query);
     }
 
     /// Sends the pending length queries to a chunkserver that has just registered.
@@ -142,23 +157,22 @@ impl OpenTails {
         server: ServerId,
         out: &mut Outbox,
     ) {
-        for (number, question) in &self.questions {
-            let of_server = question.awaits.iter().filter(|chunk| primary_of(cx, **chunk) == Some(server));
-            of_server.for_each(|chunk| query_length(cx, cluster, *chunk, *number, out));
+        for (query_id, query) in &self.length_queries {
+            let of_server =
+                query.pending_tails.iter().filter(|chunk| primary_of(cx, **chunk) == Some(server));
+            of_server.for_each(|chunk| query_length(cx, cluster, *chunk, *query_id, out));
         }
     }
 
-    /// Handles [`cairn_core_types::message::FromServer::Measured`].
-    pub(super) fn on_measured(
+    /// Ignores a report that is late, or does not come from the primary.
+    pub(super) fn on_length_report(
         &mut self,
         cx: &Context,
         server: ServerId,
-        (chunk, version): (ChunkId, ChunkVersion),
-        question: u64,
-        committed: Option<u64>,
-        idle_ms: u64,
+        report: LengthReport,
         out: &mut Outbox,
     ) {
+        let LengthReport { chunk, version, query_id, committed, idle_ms } = report;
         let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.version == version) else { return };
         let Some(open) = entry.open() else { return };
         if open.members.first().is_none_or(|primary| primary.server != server) {
@@ -169,52 +183,59 @@ impl OpenTails {
             return out.want_seal(chunk);
         };
         let modified = UnixMs(cx.wall.at(cx.now).0.saturating_sub(idle_ms));
-        let known = self.known.entry(chunk).or_insert(Known { committed, modified });
-        known.committed = known.committed.max(committed);
-        known.modified = known.modified.max(modified);
+        let reported = self.reported.entry(chunk).or_insert(ReportedLength { committed, modified });
+        reported.committed = reported.committed.max(committed);
+        reported.modified = reported.modified.max(modified);
         self.has_new_lengths = true;
-        if let Some(asked) = self.questions.get_mut(&question) {
-            asked.awaits.remove(&chunk);
-            if asked.awaits.is_empty() {
-                self.finish_length_query(question, out);
+        if let Some(query) = self.length_queries.get_mut(&query_id) {
+            query.pending_tails.remove(&chunk);
+            if query.pending_tails.is_empty() {
+                self.finish_length_query(query_id, out);
             }
         }
     }
 
     /// Handles a tail that was sealed or removed. The catalog has its length from now on.
     pub(super) fn on_tail_sealed(&mut self, chunk: ChunkId, out: &mut Outbox) {
-        self.known.remove(&chunk);
+        self.reported.remove(&chunk);
         self.stop_waiting_for_tail(chunk, out);
     }
 
     /// Stops waiting for this tail, and responds to the requests that wait for nothing else.
     fn stop_waiting_for_tail(&mut self, chunk: ChunkId, out: &mut Outbox) {
         let mut ready = Vec::new();
-        for (number, question) in &mut self.questions {
-            if question.awaits.remove(&chunk) && question.awaits.is_empty() {
-                ready.push(*number);
+        for (query_id, query) in &mut self.length_queries {
+            if query.pending_tails.remove(&chunk) && query.pending_tails.is_empty() {
+                ready.push(*query_id);
             }
         }
-        for number in ready {
-            self.finish_length_query(number, out);
+        for query_id in ready {
+            self.finish_length_query(query_id, out);
         }
     }
 
     /// Fails the requests that need a tail's length when it cannot be determined. Listings still succeed,
     /// and [`partial_reply`] may replace the error.
     pub(super) fn fail_length_queries(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
-        let lists = |body: &MasterRequest| matches!(body, MasterRequest::List { .. });
-        let asks = |question: &LengthQuery| question.awaits.contains(&chunk) && !lists(&question.body);
-        let hopeless = self.questions.extract_if(.., |_, question| asks(question));
-        for (_, question) in hopeless.collect::<Vec<_>>() {
-            out.push(ComponentEvent::RespondToRead(question.into_request(), Some(error.clone())));
+        let needs_length = |query: &LengthQuery| {
+            query.pending_tails.contains(&chunk) && !matches!(query.request.body, MasterRequest::List { .. })
+        };
+        for (_, query) in self.length_queries.extract_if(.., |_, query| needs_length(query)) {
+            out.push(ComponentEvent::RespondToRead(query.request, Some(error.clone())));
         }
         self.stop_waiting_for_tail(chunk, out);
     }
 
-    fn finish_length_query(&mut self, number: u64, out: &mut Outbox) {
-        let Some(question) = self.questions.remove(&number) else { return };
-        out.push(ComponentEvent::RespondToRead(question.into_request(), None));
+    fn finish_length_query(&mut self, query_id: u64, out: &mut Outbox) {
+        let Some(query) = self.length_queries.remove(&query_id) else {
+            return invariant_violated!(out, "length query {query_id} has ended twice");
+        };
+        invariant!(
+            query.pending_tails.is_empty(),
+            "a read is answered before the lengths of {:?} are known",
+            query.pending_tails
+        );
+        out.push(ComponentEvent::RespondToRead(query.request, None));
     }
 
     /// Adds the known tail lengths to a response. A tail that was opened while others were being queried
@@ -233,91 +254,99 @@ impl OpenTails {
         if !status.growing {
             return;
         }
-        let known = cx.catalog.tail(status.id).and_then(|(chunk, ..)| self.known.get(&chunk));
+        let reported = cx.catalog.tail(status.id).and_then(|(chunk, ..)| self.reported.get(&chunk));
         status.crc = 0;
-        if let Some(known) = known.filter(|known| known.committed > 0) {
-            status.length += known.committed;
+        if let Some(reported) = reported.filter(|reported| reported.committed > 0) {
+            status.length += reported.committed;
             status.extents += 1;
-            status.modified = status.modified.max(known.modified);
+            status.modified = status.modified.max(reported.modified);
         }
     }
 
-    /// Adds the open tail to a file's read plan. `wanted` is the offset from which the client reads.
-    pub(super) fn fill_plan(&self, cx: &Context, cluster: &Cluster, plan: &mut FilePlan, wanted: u64) {
+    /// Adds the open tail to a file's read plan. `read_offset` is the offset from which the client reads.
+    pub(super) fn fill_plan(&self, cx: &Context, cluster: &Cluster, plan: &mut FilePlan, read_offset: u64) {
         let Some(mut tail) = empty_tail(cx, plan.file) else { return };
-        let (chunk, file_offset) = (tail.chunk.chunk, tail.file_offset);
-        let length = self.known.get(&chunk).map_or(0, |known| known.committed);
-        (tail.length, tail.chunk.length) = (length, length);
+        let chunk = tail.chunk.chunk;
+        let file_offset = tail.file_offset;
+        let length = self.committed(chunk);
+        tail.length = length;
+        tail.chunk.length = length;
         tail.replicas = cluster.open_chunk_places(cx, chunk);
         plan.length = file_offset + length;
-        let reaches = plan
+        let reaches_tail = plan
             .extents
             .last()
-            .map_or(wanted >= file_offset, |last| last.file_offset + last.length == file_offset);
-        if reaches && length > 0 {
+            .map_or(read_offset >= file_offset, |last| last.file_offset + last.length == file_offset);
+        if reaches_tail && length > 0 {
             plan.extents.push(tail.clone());
         }
         plan.tail = Some(tail);
     }
 
     /// The tails whose primaries have not reported a requested length in time.
-    pub(super) fn unanswered(&self, cx: &Context, cluster: &Cluster) -> BTreeSet<ChunkId> {
+    pub(super) fn tails_with_silent_primary(&self, cx: &Context, cluster: &Cluster) -> BTreeSet<ChunkId> {
         let timeout = ms(cx.config.heartbeat_ms);
         let is_silent = |since: Time, chunk: &ChunkId| {
             let peer = primary_of(cx, *chunk).and_then(|server| cluster.servers.peer(server));
             cx.now >= since + if peer.is_some() { timeout } else { timeout.min(DISCONNECTED_TIMEOUT) }
         };
-        let asked = self.questions.values().flat_map(|q| q.awaits.iter().map(|chunk| (q.since, *chunk)));
-        asked.filter(|(since, chunk)| is_silent(*since, chunk)).map(|(_, chunk)| chunk).collect()
+        let pending = self
+            .length_queries
+            .values()
+            .flat_map(|query| query.pending_tails.iter().map(|chunk| (query.arrived_at, *chunk)));
+        pending.filter(|(since, chunk)| is_silent(*since, chunk)).map(|(_, chunk)| chunk).collect()
     }
 
     /// Seals the tails that the permissions of a file or directory govern. Their appenders then request a new tail, and are checked again.
     pub(super) fn on_permissions_changed(&mut self, cx: &Context, id: FileId, out: &mut Outbox) {
-        match cx.catalog.tail(id).filter(|_| cx.is_ready()) {
-            Some((chunk, ..)) => out.want_seal(chunk),
-            None => self.recheck_tails(cx),
+        match cx.catalog.tail(id) {
+            Some((chunk, ..)) if cx.is_ready() => out.want_seal(chunk),
+            _ => self.recheck_tails(cx),
         }
     }
 
     /// Makes the background step seal each open tail whose permissions may have changed since it was opened.
     pub(super) fn recheck_tails(&mut self, cx: &Context) {
-        self.rechecks_below = cx.catalog.next_chunk();
+        self.recheck_below = cx.catalog.next_chunk();
     }
 
     /// Makes the background step seal all open tails, because a principal was removed.
     pub(super) fn seal_all_tails(&mut self, cx: &Context) {
-        self.seals_below = cx.catalog.next_chunk();
+        self.seal_below = cx.catalog.next_chunk();
     }
 
     /// Runs one bounded step of the scan that seals or polls open tails.
-    pub(super) fn step_growing(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
+    pub(super) fn scan_tails(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
         let budget = cx.config.step_budget as usize;
         // During the grace period an absent server may still arrive. A slow server is present, so that case
         // need not wait.
-        let have_come = cx.grace_is_over();
-        let tails: Vec<(FileId, ChunkId)> = cx.catalog.tails_after(self.cursor).take(budget).collect();
-        self.cursor = if tails.len() < budget { FileId(0) } else { tails[tails.len() - 1].0 };
+        let grace_is_over = cx.grace_is_over();
+        let tails: Vec<(FileId, ChunkId)> = cx.catalog.tails_after(self.scan_cursor).take(budget).collect();
+        self.scan_cursor = if tails.len() < budget { FileId(0) } else { tails[tails.len() - 1].0 };
         for (file, chunk) in tails {
-            let is_over = cx.catalog.is_discarded(file)
+            let must_seal = cx.catalog.is_discarded(file)
                 || has_lost_replica(cx, cluster, chunk)
                 || cluster.could_widen(cx, chunk)
                 || cluster.must_leave_memory(cx, file, chunk)
-                || chunk < self.seals_below
-                || chunk < self.rechecks_below && cx.catalog.may_be_restricted(file);
-            if have_come && is_over || chunk < self.slow_below && is_held_up(cx, cluster, chunk) {
+                || chunk < self.seal_below
+                || chunk < self.recheck_below && cx.catalog.may_be_restricted(file);
+            if grace_is_over && must_seal
+                || chunk < self.slow_below && is_slowed_by_a_server(cx, cluster, chunk)
+            {
                 out.want_seal(chunk);
-            } else if have_come && chunk < self.asks_below {
+            } else if grace_is_over && chunk < self.poll_below {
                 // The client that requested the tail may never have opened it. Only this query reveals that
                 // the primary does not know the chunk.
-                query_length(cx, cluster, chunk, 0, out);
+                query_length(cx, cluster, chunk, POLL_QUERY_ID, out);
             }
         }
         if core::mem::take(&mut self.rechecks_uploads) {
             // The uploads continue in new chunks, whose placement avoids the slow server.
-            let held_up = cx.catalog.open_upload_chunks().filter(|chunk| is_held_up(cx, cluster, *chunk));
+            let slowed =
+                cx.catalog.open_upload_chunks().filter(|chunk| is_slowed_by_a_server(cx, cluster, *chunk));
             // After a restore, the granted servers may have passed the chunk on, and would seal it as empty.
             let is_current = |chunk: &ChunkId| !cx.catalog.predates_accepted_backup(*chunk);
-            held_up.filter(is_current).for_each(|chunk| out.want_seal(chunk));
+            slowed.filter(is_current).for_each(|chunk| out.want_seal(chunk));
         }
         if core::mem::take(&mut self.has_new_lengths) {
             // The appenders then request a new tail, which a full quota denies.
@@ -326,12 +355,12 @@ impl OpenTails {
                 .into_iter()
                 .for_each(|chunk| out.want_seal(chunk));
         }
-        if self.cursor == FileId(0) {
-            self.asks_below = ChunkId(0);
-            if cx.now >= self.next_round {
-                self.next_round = cx.now + ms(cx.config.dead_after_ms);
-                self.asks_below = self.next_below;
-                self.next_below = cx.catalog.next_chunk();
+        if self.scan_cursor == FileId(0) {
+            self.poll_below = ChunkId(0);
+            if cx.now >= self.next_poll_round {
+                self.next_poll_round = cx.now + ms(cx.config.dead_after_ms);
+                self.poll_below = self.next_poll_below;
+                self.next_poll_below = cx.catalog.next_chunk();
             }
         }
     }
@@ -342,10 +371,12 @@ fn primary_of(cx: &Context, chunk: ChunkId) -> Option<ServerId> {
     open.members.first().map(|member| member.server)
 }
 
-fn query_length(cx: &Context, cluster: &Cluster, chunk: ChunkId, question: u64, out: &mut Outbox) {
-    let Some(entry) = cx.catalog.chunk(chunk) else { return };
+fn query_length(cx: &Context, cluster: &Cluster, chunk: ChunkId, query_id: u64, out: &mut Outbox) {
+    let Some(entry) = cx.catalog.chunk(chunk) else {
+        return invariant_violated!(out, "the tail {chunk} is not in the catalog");
+    };
     if let Some(peer) = primary_of(cx, chunk).and_then(|server| cluster.servers.peer(server)) {
-        out.send(peer, ToServer::Measure { chunk, version: entry.version, question });
+        out.send(peer, ToServer::Measure { chunk, version: entry.version, question: query_id });
     }
 }
 
@@ -411,13 +442,14 @@ pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<Mas
 /// Returns whether a slow server holds up this open chunk: it is the primary or precedes a fast server in
 /// the pipeline, or there are enough fast servers to replace it, so that the quorum need not always be the same
 /// replicas.
-fn is_held_up(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+fn is_slowed_by_a_server(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     let slow: Vec<bool> = open.members.iter().map(|member| cluster.servers.is_slow(member.server)).collect();
-    let quick = cluster.servers.iter().filter(|(_, server)| server.is_usable() && !server.is_slow()).count();
+    let fast_servers =
+        cluster.servers.iter().filter(|(_, server)| server.is_usable() && !server.is_slow()).count();
     slow.first() == Some(&true)
         || slow.windows(2).any(|pair| pair == [true, false])
-        || slow.contains(&true) && quick >= slow.len()
+        || slow.contains(&true) && fast_servers >= slow.len()
 }
 
 /// Returns whether a server of an open chunk is dead, has restarted, has lost the volume, or is draining.
@@ -437,8 +469,10 @@ mod tests {
 
     #[test]
     fn modification_time_applies_only_to_the_reported_length() {
-        let (mut growing, chunk, modified) = (OpenTails::default(), ChunkId(5), UnixMs(7));
-        growing.known.insert(chunk, Known { committed: 100, modified });
+        let mut growing = OpenTails::default();
+        let chunk = ChunkId(5);
+        let modified = UnixMs(7);
+        growing.reported.insert(chunk, ReportedLength { committed: 100, modified });
         assert_eq!([100, 150].map(|length| growing.modified(chunk, length)), [Some(modified), None]);
     }
 }

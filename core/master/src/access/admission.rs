@@ -10,11 +10,12 @@ use core::ops::ControlFlow;
 use sha2::{Digest, Sha256};
 
 use super::Access;
+use crate::caller::{Caller, RequestKey};
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Catalog, ROOT_USER, as_root};
 use cairn_core_types::access::{Proof, Role, Secret, Sum, impersonating_client_id};
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{Address, ClientId, Peer, RequestId, ServerId};
+use cairn_core_types::id::{Address, ClientId, Peer, ServerId};
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest};
 use cairn_core_types::requests::AllowedCallers;
 use cairn_core_types::time::{Time, UnixMs};
@@ -75,49 +76,68 @@ pub(crate) struct Refusal {
     pub(crate) line: Option<String>,
 }
 
+/// A chunkserver that wants to register.
+pub(crate) struct RegisteringServer<'a> {
+    pub(crate) peer: &'a Peer,
+    pub(crate) server: ServerId,
+    pub(crate) address: &'a Address,
+}
+
+/// See [`MasterRequest::Join`].
+pub(crate) struct JoinArgs<'a> {
+    pub(crate) secret: &'a Secret,
+    pub(crate) key_hash: [u8; 32],
+    pub(crate) public_key: &'a [u8],
+    pub(crate) server: Option<ServerId>,
+}
+
 impl Access {
-    /// Authorizes a request. Returns the client id for deduplication and the identity under which the request
-    /// runs.
+    /// Authorizes a request. Replaces the client id and the identity that the caller has asserted with those under
+    /// which the request is deduplicated and runs.
     pub(crate) fn admit(
         &mut self,
         catalog: &Catalog,
         at: UnixMs,
-        from: &Peer,
-        (client, request): (ClientId, RequestId),
-        asserted: Identity,
+        caller: &mut Caller,
         body: &MasterRequest,
-    ) -> Result<(ClientId, Identity), MasterError> {
+    ) -> Result<(), MasterError> {
         if !self.has_members() {
-            return Ok((client, asserted));
+            return Ok(());
         }
+        let RequestKey { client, request } = caller.key;
         if let MasterRequest::Join { secret, key, .. } = body {
             // The response grants membership to its receiver, so only the same joiner may get it on a retry.
-            return Ok((scoped_client_id(client, &[&secret.0, key]), Identity::default()));
+            caller.key.client = scoped_client_id(client, &[&secret.0, key]);
+            caller.identity = Identity::default();
+            return Ok(());
         }
-        let Some(proof) = self.caller(from) else {
-            self.on_unauthenticated_peer(Role::User, &asserted.user, at);
+        let Some(proof) = self.principal(&caller.peer) else {
+            self.on_unauthenticated_peer(Role::User, &caller.identity.user, at);
             return match body {
                 _ if self.is_closed() => denied("this cluster", NEEDS_CERTIFICATE),
                 _ if body.rules().caller == AllowedCallers::Members => refused(
                     "only a principal that has joined can manage principals: run `cairn join` first"
                         .to_string(),
                 ),
-                _ => Ok((client, asserted)),
+                _ => Ok(()),
             };
         };
-        let identity = self.identify(catalog, proof, asserted, body)?;
+        let identity = self.identify(catalog, proof, core::mem::take(&mut caller.identity), body)?;
         if self.is_closed() && body.rules().caller == AllowedCallers::Root && identity.user != ROOT_USER {
             return denied("every file's chunks", "root, since paths of all users are told");
         }
-        let own = scoped_client_id(client, &[proof.name.as_bytes()]);
-        if identity.user == proof.name {
-            return Ok((own, identity));
+        let own_id = scoped_client_id(client, &[proof.name.as_bytes()]);
+        caller.key.client = own_id;
+        if identity.user != proof.name {
+            self.record_impersonation(caller.peer.clone(), request, &identity.user);
+            // Earlier releases did not mark requests made on behalf of other users. Their outcomes are stored
+            // under the client's own id.
+            if catalog.outcome_of(own_id, request).is_none() {
+                caller.key.client = impersonating_client_id(own_id);
+            }
         }
-        self.record_impersonation(from.clone(), request, &identity.user);
-        // Earlier releases did not mark requests made on behalf of other users. Their outcomes are stored
-        // under the client's own id.
-        let is_own = catalog.outcome_of(own, request).is_some();
-        Ok((if is_own { own } else { impersonating_client_id(own) }, identity))
+        caller.identity = identity;
+        Ok(())
     }
 
     /// Returns the identity under which an authenticated principal's request runs.
@@ -162,22 +182,25 @@ impl Access {
     pub(crate) fn check_server_admission(
         &mut self,
         catalog: Option<&Catalog>,
-        (now, at): (Time, UnixMs),
-        (peer, server, address): (&Peer, ServerId, &Address),
+        now: Time,
+        at: UnixMs,
+        registering: RegisteringServer<'_>,
     ) -> Option<Refusal> {
+        let RegisteringServer { peer, server, address } = registering;
         self.authority.as_ref()?;
         let id = server.to_string();
-        let reason = match self.caller(peer) {
+        let reason = match self.principal(peer) {
             None => {
                 self.on_unauthenticated_peer(Role::Server, &address.0, at);
-                self.is_closed().then(|| {
-                    "the cluster is secure and requires a certificate: start this chunkserver with `--join` and \
-            an invitation, which root gets with `cairn invite servers`"
-                        .to_string()
-                })
+                if !self.is_closed() {
+                    return None;
+                }
+                "the cluster is secure and requires a certificate: start this chunkserver with `--join` and \
+                 an invitation, which root gets with `cairn invite servers`"
+                    .to_string()
             }
             Some(proof) if proof.role != Role::Server || proof.name != id => {
-                Some(format!("{proof} can't register as {id}"))
+                format!("{proof} can't register as {id}")
             }
             // Revocations are known only after the log has been read, so the check is repeated then. They are
             // not enforced until the cluster is secure, because a revoked server could simply connect without
@@ -185,19 +208,19 @@ impl Access {
             Some(proof)
                 if self.is_closed() && catalog.is_some_and(|catalog| catalog.proven(proof).is_none()) =>
             {
-                Some(format!(
+                format!(
                     "{id} was revoked: start it with `--join` and a new invitation, which root gets with `cairn invite servers`"
-                ))
+                )
             }
             Some(_) => {
                 self.on_joined(&address.0);
-                None
+                return None;
             }
-        }?;
+        };
         // A rejected chunkserver retries about once a second until an operator intervenes.
         let is_due = self.should_log_rejection(now, server);
         let what = format!(" Register {id} at {address}");
-        let line = if is_due { self.on_refusal(peer, &what, &reason) } else { None };
+        let line = if is_due { self.audit_rejection(peer, &what, &reason) } else { None };
         Some(Refusal { reason, line })
     }
 
@@ -205,7 +228,7 @@ impl Access {
     /// unauthenticated clients must not become the leader of a secure cluster.
     pub(crate) fn is_master(&self, from: &Peer) -> bool {
         let closed = self.authority.as_ref().filter(|authority| authority.closed);
-        closed.is_none_or(|authority| self.caller(from) == Some(&authority.master()))
+        closed.is_none_or(|authority| self.principal(from) == Some(&authority.master()))
     }
 
     /// Returns the change to log for [`MasterRequest::Join`], or the response if nothing needs to be logged.
@@ -213,15 +236,16 @@ impl Access {
         &self,
         catalog: &Catalog,
         at: UnixMs,
-        secret: &Secret,
-        (key, public_key): ([u8; 32], &[u8]),
-        server: Option<ServerId>,
+        args: JoinArgs<'_>,
     ) -> ControlFlow<Result<MasterReply, MasterError>, Change> {
-        let (hash, key) = (Sum(Sha256::digest(secret.0).into()), Sum(key));
-        let of_root = self.root_invitation.filter(|(known, _)| Catalog::is_same_hash(&Sum(*known), &hash));
-        let root_until = of_root.map(|(_, until)| until);
-        let is_keys = public_key.is_empty() || Sha256::digest(public_key)[..] == key.0;
-        if !is_keys {
+        let JoinArgs { secret, key_hash, public_key, server } = args;
+        let hash = Sum(Sha256::digest(secret.0).into());
+        let key = Sum(key_hash);
+        let root_invitation =
+            self.root_invitation.filter(|(known, _)| Catalog::is_same_hash(&Sum(*known), &hash));
+        let root_until = root_invitation.map(|(_, until)| until);
+        let matches_key_hash = public_key.is_empty() || Sha256::digest(public_key)[..] == key.0;
+        if !matches_key_hash {
             let text = "the public key does not match the key hash in the join request";
             return ControlFlow::Break(Err(MasterError::Protocol(text.into())));
         }
@@ -243,8 +267,11 @@ pub(crate) fn list_members(
     let user = &identity.user;
     if user != ROOT_USER {
         let own = catalog.member(user).filter(|member| member.role == Role::User);
-        let is_due = after.is_none_or(|after| after < user.as_str());
-        let members = own.filter(|_| is_due).map(|own| own.status(user)).into_iter().collect();
+        let is_on_page = after.is_none_or(|after| after < user.as_str());
+        let members = match own {
+            Some(own) if is_on_page => Vec::from([own.status(user)]),
+            _ => Vec::new(),
+        };
         return MasterReply::Members { members, more: false, invitations: Vec::new() };
     }
     let mut members = catalog.principals_after(after);

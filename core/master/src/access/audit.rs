@@ -27,12 +27,12 @@ const MAX_CHARS: usize = 1_000;
 /// Counts of rejections in the current period.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Audit {
-    strangers: u64,
+    unauthenticated: u64,
     members: u64,
-    left_out: u64,
+    suppressed: u64,
     /// Per principal, so that one principal's rejections cannot hide another's.
-    each: BTreeMap<String, u64>,
-    ends: Time,
+    by_principal: BTreeMap<String, u64>,
+    period_end: Time,
 }
 
 /// Truncates `text` and replaces control characters, so that paths and names cannot break the line.
@@ -42,59 +42,60 @@ fn line(text: &str) -> String {
 
 impl Audit {
     /// Counts a rejection and returns whether to log it. `name` is `None` for an unauthenticated peer.
-    fn has_room(&mut self, name: Option<String>) -> bool {
+    fn count_rejection(&mut self, name: Option<String>) -> bool {
         let Some(name) = name else {
-            self.strangers += 1;
-            return self.strangers <= MAX_LINES;
+            self.unauthenticated += 1;
+            return self.unauthenticated <= MAX_LINES;
         };
-        let of_one = self.each.entry(name).or_default();
-        *of_one += 1;
-        let has_room = *of_one <= MAX_LINES_PER_PRINCIPAL && self.members < MAX_LINES;
-        self.members += u64::from(has_room);
-        self.left_out += u64::from(!has_room);
-        has_room
+        let count = self.by_principal.entry(name).or_default();
+        *count += 1;
+        let count_rejection = *count <= MAX_LINES_PER_PRINCIPAL && self.members < MAX_LINES;
+        self.members += u64::from(count_rejection);
+        self.suppressed += u64::from(!count_rejection);
+        count_rejection
     }
 }
 
 /// Each method returns the audit line to write, if any.
 impl Access {
     /// Records a rejection, subject to the rate limit.
-    pub(crate) fn on_refusal(&mut self, from: &Peer, what: &str, why: &str) -> Option<String> {
-        let name = self.caller(from).map(|proof| proof.name.clone());
-        let is_told = self.audit.has_room(name);
-        is_told.then(|| line(&format!("{} was refused{what}: {why}", self.name_of(from))))
+    pub(crate) fn audit_rejection(&mut self, from: &Peer, what: &str, reason: &str) -> Option<String> {
+        let name = self.principal(from).map(|proof| proof.name.clone());
+        if !self.audit.count_rejection(name) {
+            return None;
+        }
+        Some(line(&format!("{} was refused{what}: {reason}", self.describe_peer(from))))
     }
 
     /// Records a rejection that a chunkserver reports, subject to the same limit.
-    pub(crate) fn on_refusal_by(&mut self, server: ServerId, text: &str) -> Option<String> {
-        let is_told = self.has_members() && self.audit.has_room(Some(server.to_string()));
-        is_told.then(|| line(text))
+    pub(crate) fn audit_rejection_by(&mut self, server: ServerId, text: &str) -> Option<String> {
+        let is_logged = self.has_members() && self.audit.count_rejection(Some(server.to_string()));
+        is_logged.then(|| line(text))
     }
 
-    /// Records a response if it denies access. `is_told` is set only the first time that the response is
-    /// sent.
-    pub(crate) fn on_response(
+    /// Records a response if it denies access.
+    pub(crate) fn audit_response(
         &mut self,
         to: &Peer,
         request: RequestId,
-        is_told: bool,
+        is_first_copy: bool,
         result: &Result<MasterReply, MasterError>,
     ) -> Option<String> {
-        let user = self.acted_for(to, request);
-        if !self.has_members() || !is_told {
+        let user = self.take_impersonated_user(to, request);
+        if !self.has_members() || !is_first_copy {
             return None;
         }
         let Err(error @ (MasterError::PermissionDenied { .. } | MasterError::NotAdmitted(_))) = result else {
             return None;
         };
-        let Some(user) = user else { return self.on_refusal(to, "", &error.to_string()) };
+        let Some(user) = user else { return self.audit_rejection(to, "", &error.to_string()) };
         let text = format!("user {user:?} through {ROOT_USER} at {to} was refused: {error}");
-        self.audit.has_room(Some(user)).then(|| line(&text))
+        self.audit.count_rejection(Some(user)).then(|| line(&text))
     }
 
     /// Records an applied change if it concerns principals. `from` returns the requester's connection, if it
     /// is still open.
-    pub(crate) fn on_change<'a>(
+    pub(crate) fn audit_change<'a>(
         &self,
         change: &Change,
         reply: &Result<MasterReply, MasterError>,
@@ -111,21 +112,21 @@ impl Access {
             (Change::Revoke { name, .. }, _) => format!("revoked {name:?}"),
             _ => return None,
         };
-        let caller =
-            from().map_or_else(|| "a client that has disconnected".to_string(), |from| self.name_of(from));
+        let caller = from()
+            .map_or_else(|| "a client that has disconnected".to_string(), |from| self.describe_peer(from));
         Some(line(&format!("{caller} {what}")))
     }
 
     /// Once per period, reports how many rejections were not logged.
     pub(crate) fn summarize_suppressed(&mut self, now: Time) -> Vec<String> {
-        if !self.has_members() || now < self.audit.ends {
+        if !self.has_members() || now < self.audit.period_end {
             return Vec::new();
         }
-        let Audit { strangers, left_out, .. } =
-            core::mem::replace(&mut self.audit, Audit { ends: now + PERIOD, ..Audit::default() });
-        let left_out =
-            [("unauthenticated peers", strangers.saturating_sub(MAX_LINES)), ("members", left_out)];
-        let left_out = left_out.into_iter().filter(|(_, count)| *count > 0);
-        left_out.map(|(whose, count)| format!("{count} more refusals of {whose} within a minute")).collect()
+        let Audit { unauthenticated, suppressed, .. } =
+            core::mem::replace(&mut self.audit, Audit { period_end: now + PERIOD, ..Audit::default() });
+        let suppressed =
+            [("unauthenticated peers", unauthenticated.saturating_sub(MAX_LINES)), ("members", suppressed)];
+        let suppressed = suppressed.into_iter().filter(|(_, count)| *count > 0);
+        suppressed.map(|(kind, count)| format!("{count} more refusals of {kind} within a minute")).collect()
     }
 }

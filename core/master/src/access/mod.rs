@@ -10,7 +10,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-pub(super) use self::admission::{Refusal, list_members};
+pub(super) use self::admission::{JoinArgs, Refusal, RegisteringServer, list_members};
 use self::audit::Audit;
 use self::tokens::Signer;
 use cairn_core_types::access::{self, Proof, Role};
@@ -24,9 +24,9 @@ const MAX_UNAUTHENTICATED_PEERS: usize = 100;
 /// How often the rejection of a chunkserver that keeps retrying is logged.
 const REJECTION_LOG_INTERVAL: Span = Span::from_ms(600_000);
 /// Minimum time between two verifications of a replica that clients report as corrupt.
-const REREAD_INTERVAL: Span = Span::from_ms(60_000);
-/// Maximum number of replicas verified for clients within [`REREAD_INTERVAL`].
-const MAX_REREAD: usize = 250;
+const VERIFICATION_INTERVAL: Span = Span::from_ms(60_000);
+/// Maximum number of replicas verified for clients within [`VERIFICATION_INTERVAL`].
+const MAX_VERIFICATIONS: usize = 250;
 
 /// The master's authentication and authorization state.
 #[derive(Clone, Debug, Default, Hash)]
@@ -36,7 +36,7 @@ pub(super) struct Access {
     /// The authenticated principal of each connection.
     proofs: BTreeMap<Peer, Proof>,
     /// The user on whose behalf root makes each pending request.
-    acting: BTreeMap<(Peer, RequestId), String>,
+    impersonations: BTreeMap<(Peer, RequestId), String>,
     /// SHA-256 of the secret of root's invitation, and its expiry.
     root_invitation: Option<([u8; 32], UnixMs)>,
     audit: Audit,
@@ -44,7 +44,7 @@ pub(super) struct Access {
     /// Chunkservers whose rejection was logged, and when it may be logged again.
     refused_servers: BTreeMap<ServerId, Time>,
     /// Replicas that were verified after a client's report, and when each may be verified again.
-    rereads: BTreeMap<(ChunkId, ServerId), Time>,
+    verifications: BTreeMap<(ChunkId, ServerId), Time>,
     signer: Signer,
 }
 
@@ -69,44 +69,47 @@ impl Access {
     }
 
     /// Returns the authenticated principal of a connection.
-    fn caller(&self, peer: &Peer) -> Option<&Proof> {
+    fn principal(&self, peer: &Peer) -> Option<&Proof> {
         self.proofs.get(peer)
     }
 
     /// Describes a connection's peer for the audit log.
-    fn name_of(&self, peer: &Peer) -> String {
-        match self.caller(peer) {
+    fn describe_peer(&self, peer: &Peer) -> String {
+        match self.principal(peer) {
             Some(proof) => alloc::format!("{proof} at {peer}"),
             None => alloc::format!("a peer without a certificate at {peer}"),
         }
     }
 
-    pub(super) fn proven(&mut self, peer: Peer, by: Proof) {
-        self.proofs.insert(peer, by);
+    pub(super) fn on_authenticated(&mut self, peer: Peer, proof: Proof) {
+        self.proofs.insert(peer, proof);
     }
 
-    pub(super) fn lost(&mut self, peer: &Peer) {
+    pub(super) fn on_peer_lost(&mut self, peer: &Peer) {
         self.proofs.remove(peer);
-        let all = (peer.clone(), RequestId(0))..=(peer.clone(), RequestId(u64::MAX));
-        let gone: Vec<_> = self.acting.range(all).map(|(asked, _)| asked.clone()).collect();
-        gone.iter().for_each(|asked| drop(self.acting.remove(asked)));
+        let requests_of_peer = (peer.clone(), RequestId(0))..=(peer.clone(), RequestId(u64::MAX));
+        self.impersonations.extract_if(requests_of_peer, |_, _| true).for_each(drop);
     }
 
     /// Records that root makes a request on behalf of `user`.
     fn record_impersonation(&mut self, peer: Peer, request: RequestId, user: &str) {
-        self.acting.insert((peer, request), user.to_string());
+        self.impersonations.insert((peer, request), user.to_string());
     }
 
     /// Forgets a completed request. Returns the user on whose behalf root made it, if any.
-    fn acted_for(&mut self, peer: &Peer, request: RequestId) -> Option<String> {
-        if self.acting.is_empty() { None } else { self.acting.remove(&(peer.clone(), request)) }
+    fn take_impersonated_user(&mut self, peer: &Peer, request: RequestId) -> Option<String> {
+        if self.impersonations.is_empty() {
+            None
+        } else {
+            self.impersonations.remove(&(peer.clone(), request))
+        }
     }
 
     /// Returns the table sizes, for the checker that verifies that memory use is bounded.
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 3] {
         [
             ("callers known by name", self.proofs.len()),
-            ("requests for others", self.acting.len()),
+            ("requests for others", self.impersonations.len()),
             ("servers with keys", self.signer.len()),
         ]
     }
@@ -135,7 +138,7 @@ impl Access {
 
     /// Returns whether to log a chunkserver's rejection, which is not done if it was logged recently.
     fn should_log_rejection(&mut self, now: Time, server: ServerId) -> bool {
-        self.refused_servers.retain(|_, again| now < *again);
+        self.refused_servers.retain(|_, next_allowed| now < *next_allowed);
         let is_new = !self.refused_servers.contains_key(&server)
             && self.refused_servers.len() < MAX_UNAUTHENTICATED_PEERS;
         if is_new {
@@ -154,19 +157,20 @@ impl Access {
 
     /// Returns whether a replica that a client reports as corrupt may be verified. The rate limit stops users
     /// from keeping disks busy.
-    pub(super) fn may_reread(&mut self, now: Time, chunk: ChunkId, server: ServerId) -> bool {
+    pub(super) fn may_verify(&mut self, now: Time, chunk: ChunkId, server: ServerId) -> bool {
         if self.authority.is_none() {
             return true;
         }
-        self.rereads.retain(|_, again| now < *again);
-        let may = self.rereads.len() < MAX_REREAD && !self.rereads.contains_key(&(chunk, server));
+        self.verifications.retain(|_, next_allowed| now < *next_allowed);
+        let may = self.verifications.len() < MAX_VERIFICATIONS
+            && !self.verifications.contains_key(&(chunk, server));
         if may {
-            self.rereads.insert((chunk, server), now + REREAD_INTERVAL);
+            self.verifications.insert((chunk, server), now + VERIFICATION_INTERVAL);
         }
         may
     }
 }
 
-fn latest_first(outsider: &UnauthenticatedPeer) -> core::cmp::Reverse<UnixMs> {
-    core::cmp::Reverse(outsider.at)
+fn latest_first(peer: &UnauthenticatedPeer) -> core::cmp::Reverse<UnixMs> {
+    core::cmp::Reverse(peer.at)
 }

@@ -27,22 +27,22 @@ pub(super) struct Signer {
     first: u64,
     /// The number of completed periods, and the end of the current one.
     period: u64,
-    ends: Time,
+    period_end: Time,
     /// When the previous key expires. A late rotation does not postpone that.
     previous_expires: Time,
     /// The length of a period.
-    lasts: Span,
+    period_length: Span,
     /// Chunkservers that can verify tokens.
-    given: BTreeMap<ServerId, Given>,
+    issued: BTreeMap<ServerId, ServerKeys>,
 }
 
 /// The keys that a chunkserver has received.
 #[derive(Clone, Debug, Hash)]
-struct Given {
+struct ServerKeys {
     /// The period of the newest key.
-    last: u64,
+    newest_period: u64,
     /// The period of the key that currently signs for this server, and the server's subkey of it.
-    signs: u64,
+    signing_period: u64,
     secret: Secret,
     resend: Resend,
 }
@@ -56,19 +56,26 @@ enum Resend {
     Done,
 }
 
+/// See [`cairn_core_types::message::FromServer::Heartbeat`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeartbeatNumbers {
+    pub(crate) sequence: u64,
+    pub(crate) acked: u64,
+}
+
 impl Signer {
     /// Returns the number of chunkservers that can verify tokens.
     pub(super) fn len(&self) -> usize {
-        self.given.len()
+        self.issued.len()
     }
 }
 
 impl Access {
-    /// Starts a new key sequence when this master becomes the leader with the logged `epoch`. `lasts` is the
+    /// Starts a new key sequence when this master becomes the leader with the logged `epoch`. `period_length` is the
     /// length of a period.
-    pub(crate) fn begin_keys(&mut self, now: Time, epoch: u32, lasts: Span) {
+    pub(crate) fn begin_keys(&mut self, now: Time, epoch: u32, period_length: Span) {
         let first = u64::from(epoch) << 32;
-        self.signer = Signer { first, ends: now + lasts, lasts, ..Signer::default() };
+        self.signer = Signer { first, period_end: now + period_length, period_length, ..Signer::default() };
     }
 
     /// Returns the message that gives a chunkserver the valid keys and the next one, if its connection is
@@ -76,14 +83,15 @@ impl Access {
     pub(crate) fn issue_keys(&mut self, now: Time, server: ServerId, peer: &Peer) -> Option<ToServer> {
         let name = server.to_string();
         let is_peer_authenticated =
-            self.caller(peer).is_some_and(|proof| proof.role == Role::Server && proof.name == name);
-        let Some(authority) = self.authority.as_ref().filter(|_| is_peer_authenticated) else {
-            self.signer.given.remove(&server);
+            self.principal(peer).is_some_and(|proof| proof.role == Role::Server && proof.name == name);
+        let (Some(authority), true) = (&self.authority, is_peer_authenticated) else {
+            self.signer.issued.remove(&server);
             return None;
         };
         let signer = &mut self.signer;
-        let (first, period, lasts) = (signer.first, signer.period, signer.lasts.as_ms());
-        let left = signer.ends.since(now).as_ms();
+        let Signer { first, period, .. } = *signer;
+        let period_length = signer.period_length.as_ms();
+        let left = signer.period_end.since(now).as_ms();
         let previous_left = signer.previous_expires.since(now).as_ms();
         // A key is valid until the end of the period after its own.
         let key = |n: u64| TokenKey {
@@ -91,14 +99,16 @@ impl Access {
             secret: derive_server_key(&authority.secret, first + n, server),
             left_ms: match n < period {
                 true => previous_left,
-                false => left.saturating_add((n + 1 - period).saturating_mul(lasts)),
+                false => left.saturating_add((n + 1 - period).saturating_mul(period_length)),
             },
         };
         let keys: Vec<TokenKey> =
             (period.saturating_sub(1)..=period + 1).map(key).filter(|key| key.left_ms > 0).collect();
         let secret = derive_server_key(&authority.secret, first + period, server);
         let resend = Resend::AwaitsHeartbeat;
-        signer.given.insert(server, Given { last: period + 1, signs: period, secret, resend });
+        signer
+            .issued
+            .insert(server, ServerKeys { newest_period: period + 1, signing_period: period, secret, resend });
         Some(ToServer::Keys { keys, closed: authority.closed })
     }
 
@@ -110,17 +120,17 @@ impl Access {
         now: Time,
         server: ServerId,
         peer: &Peer,
-        (sequence, acked): (u64, u64),
+        heartbeat: HeartbeatNumbers,
     ) -> Option<ToServer> {
-        let resend = &mut self.signer.given.get_mut(&server)?.resend;
+        let resend = &mut self.signer.issued.get_mut(&server)?.resend;
         match *resend {
             Resend::AwaitsHeartbeat => {
-                *resend = Resend::AwaitsConfirmation(sequence);
+                *resend = Resend::AwaitsConfirmation(heartbeat.sequence);
                 None
             }
-            Resend::AwaitsConfirmation(first) if acked >= first => {
+            Resend::AwaitsConfirmation(first) if heartbeat.acked >= first => {
                 let keys = self.issue_keys(now, server, peer)?;
-                self.signer.given.get_mut(&server)?.resend = Resend::Done;
+                self.signer.issued.get_mut(&server)?.resend = Resend::Done;
                 Some(keys)
             }
             Resend::AwaitsConfirmation(_) | Resend::Done => None,
@@ -128,13 +138,14 @@ impl Access {
     }
 
     /// Forgets the keys of chunkservers that are gone.
-    pub(crate) fn forget_keys(&mut self, is_here: impl Fn(ServerId) -> bool) {
-        self.signer.given.retain(|server, _| is_here(*server));
+    pub(crate) fn forget_keys(&mut self, is_known: impl Fn(ServerId) -> bool) {
+        self.signer.issued.retain(|server, _| is_known(*server));
     }
 
     /// Returns whether the key rotation is too late to wait for the next background step.
     pub(crate) fn is_rotation_overdue(&self, now: Time) -> bool {
-        self.authority.is_some() && now.since(self.signer.ends).as_ms() > self.signer.lasts.as_ms() / 4
+        self.authority.is_some()
+            && now.since(self.signer.period_end).as_ms() > self.signer.period_length.as_ms() / 4
     }
 
     /// Rotates the keys at the end of a period: the next key signs, and the one after it is distributed. No
@@ -146,18 +157,20 @@ impl Access {
         sessions: impl Iterator<Item = (ServerId, Peer)>,
     ) -> Vec<(Peer, ToServer)> {
         let signer = &mut self.signer;
-        let Some(authority) = self.authority.as_ref().filter(|_| now >= signer.ends) else {
+        let Some(authority) = &self.authority else { return Vec::new() };
+        if now < signer.period_end {
             return Vec::new();
-        };
+        }
         reached!("tokens.key_turned");
         let period = signer.period + 1;
-        signer.previous_expires = signer.ends + signer.lasts;
-        (signer.period, signer.ends) = (period, now + signer.lasts);
+        signer.previous_expires = signer.period_end + signer.period_length;
+        signer.period = period;
+        signer.period_end = now + signer.period_length;
         // An unreachable server already has this key, unless it has been away for more than a period.
-        signer.given.retain(|_, given| given.last >= period);
-        for (server, given) in &mut signer.given {
-            given.signs = period;
-            given.secret = derive_server_key(&authority.secret, signer.first + period, *server);
+        signer.issued.retain(|_, issued| issued.newest_period >= period);
+        for (server, issued) in &mut signer.issued {
+            issued.signing_period = period;
+            issued.secret = derive_server_key(&authority.secret, signer.first + period, *server);
         }
         let keys = sessions.map(|(server, peer)| (self.issue_keys(now, server, &peer), peer));
         keys.filter_map(|(keys, peer)| Some((peer, keys?))).collect()
@@ -167,9 +180,9 @@ impl Access {
     /// that is gone but still named in a grant.
     fn token(&self, server: ServerId, right: &Right) -> Option<Token> {
         let authority = self.authority.as_ref()?;
-        let given = self.signer.given.get(&server)?;
-        let number = self.signer.first + given.signs;
-        Some(Token::sign(&given.secret, number, server, authority.private, right))
+        let issued = self.signer.issued.get(&server)?;
+        let number = self.signer.first + issued.signing_period;
+        Some(Token::sign(&issued.secret, number, server, authority.private, right))
     }
 
     /// Returns a read token for a chunk on each of `servers`.
@@ -182,34 +195,38 @@ impl Access {
         servers.map(|server| self.token(server, &right)).collect()
     }
 
-    /// Adds read tokens to a plan. With `windows`, each token covers only the plan's byte range of its chunk.
-    pub(crate) fn sign_plan(&self, plan: &mut FilePlan, windows: bool) {
+    /// Adds read tokens to a plan. With `with_byte_ranges`, each token covers only the plan's byte range of its chunk.
+    pub(crate) fn sign_plan(&self, plan: &mut FilePlan, with_byte_ranges: bool) {
         let Some(authority) = &self.authority else { return };
         let key_of = |server| {
-            let given = self.signer.given.get(&server)?;
-            Some((self.signer.first + given.signs, given.secret.clone()))
+            let issued = self.signer.issued.get(&server)?;
+            Some((self.signer.first + issued.signing_period, issued.secret.clone()))
         };
         let keys =
             PlanKeys { key_of: &key_of, master_secret: &authority.secret, is_private: authority.private };
-        sign(plan, windows, &keys);
+        sign(plan, with_byte_ranges, &keys);
     }
 
     /// Returns the current signing key, to share with the other masters. Only a secure cluster shares it,
     /// because its peer messages are encrypted.
-    pub(crate) fn key(&self) -> Option<SigningKey> {
-        let (authority, number) = (
-            self.authority.as_ref().filter(|authority| authority.closed)?,
-            self.signer.first + self.signer.period,
-        );
+    pub(crate) fn signing_key(&self) -> Option<SigningKey> {
+        let authority = self.authority.as_ref().filter(|authority| authority.closed)?;
+        let number = self.signer.first + self.signer.period;
         Some((number, derive_signing_key(&authority.secret, number)))
     }
 
     /// Like [`Access::sign_plan`], for a follower that signs with a leader's key. Chunkservers accept that
     /// key for one or two periods.
-    pub(crate) fn sign_plan_with(&self, (number, key): &SigningKey, plan: &mut FilePlan, windows: bool) {
+    pub(crate) fn sign_plan_with(
+        &self,
+        signing_key: &SigningKey,
+        plan: &mut FilePlan,
+        with_byte_ranges: bool,
+    ) {
+        let (number, key) = signing_key;
         let is_private = self.authority.as_ref().is_some_and(|authority| authority.private);
         let key_of = |server| Some((*number, server_key_from(key, server)));
-        sign(plan, windows, &PlanKeys { key_of: &key_of, master_secret: key, is_private });
+        sign(plan, with_byte_ranges, &PlanKeys { key_of: &key_of, master_secret: key, is_private });
     }
 
     /// Adds write tokens to a grant. They also cover the replicas' addresses, because chunkservers connect to
@@ -237,16 +254,16 @@ impl PlanKeys<'_> {
         Some(Token::sign(&secret, number, server, self.is_private, right))
     }
 
-    /// Lets the reader have `bytes` of the wanted shard decoded, and lets the decoders, but not the reader, read the other shards. Without `windows`
+    /// Lets the reader have `bytes` of the wanted shard decoded, and lets the decoders, but not the reader, read the other shards. Without `with_byte_ranges`
     /// some chunkservers know only tokens for whole chunks. Returns whether the ticket is still small enough to be used.
     fn sign_decode(
         &self,
         DecodePlan { ticket, decoders }: &mut DecodePlan,
         bytes: Range<u32>,
-        windows: bool,
+        with_byte_ranges: bool,
     ) -> bool {
         for shard in &mut ticket.shards {
-            let right = match windows {
+            let right = match with_byte_ranges {
                 true => Right::read_within(shard.chunk, shard.version, bytes.clone()),
                 false => Right::read(shard.chunk, shard.version),
             };
@@ -267,7 +284,7 @@ impl PlanKeys<'_> {
     }
 }
 
-fn sign(plan: &mut FilePlan, windows: bool, keys: &PlanKeys<'_>) {
+fn sign(plan: &mut FilePlan, with_byte_ranges: bool, keys: &PlanKeys<'_>) {
     let token = |server, right: &Right| keys.token(server, right);
     // A file's open tail is not shared with other files, and a reader that follows it reads past its current
     // length.
@@ -275,7 +292,7 @@ fn sign(plan: &mut FilePlan, windows: bool, keys: &PlanKeys<'_>) {
     for extent in plan.extents.iter_mut().chain(&mut plan.tail) {
         let SealedChunk { chunk, version, length, .. } = extent.chunk;
         let mut right = Right::read(chunk, version);
-        if windows && tail != Some(extent.file_offset) {
+        if with_byte_ranges && tail != Some(extent.file_offset) {
             let first = extent.chunk_offset as u32;
             right = Right::read_within(chunk, version, first..(extent.chunk_offset + extent.length) as u32);
             // A reader that knows most of a chunk could derive a short neighbouring extent from the chunk's
@@ -288,7 +305,7 @@ fn sign(plan: &mut FilePlan, windows: bool, keys: &PlanKeys<'_>) {
             place.token = token(place.server, &right);
         }
         let bytes = extent.chunk_offset as u32..(extent.chunk_offset + extent.length) as u32;
-        extent.decode.take_if(|decode| !keys.sign_decode(decode, bytes, windows));
+        extent.decode.take_if(|decode| !keys.sign_decode(decode, bytes, with_byte_ranges));
         for member in extent.group.iter_mut().flat_map(|group| &mut group.members) {
             let right = Right::read(member.chunk.chunk, member.chunk.version);
             member.replicas.iter_mut().for_each(|place| place.token = token(place.server, &right));

@@ -2,7 +2,7 @@
 //! stripe at a time, as fast as the [new chunks](targets) are encoded. So compaction needs spare space for a few stripes, however much it moves.
 
 pub(super) mod plan;
-mod targets;
+pub(super) mod targets;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -80,17 +80,19 @@ impl Compaction {
 
     /// Whether a compactor other than `client` is in the middle of a step. A new plan would leave its stripe incomplete.
     pub(super) fn is_busy_for(&self, now: Time, client: ClientId) -> bool {
-        self.writer.is_some_and(|(writer, heard)| writer != client && now < heard + WRITER_TIMEOUT)
+        self.writer
+            .is_some_and(|(writer, last_request)| writer != client && now < last_request + WRITER_TIMEOUT)
     }
 
     /// Records that these extents were sent to a compactor.
     pub(super) fn on_listed(&mut self, now: Time, parts: &[LivePart]) {
-        if let Some((_, heard)) = &mut self.writer {
-            *heard = now;
+        if let Some((_, last_request)) = &mut self.writer {
+            *last_request = now;
         }
         for part in parts.iter().filter(|part| self.mixed.remove(&part.chunk)) {
             let (attempts, last) = self.attempts.entry(part.chunk).or_default();
-            (*attempts, *last) = (attempts.saturating_add(1), now);
+            *attempts = attempts.saturating_add(1);
+            *last = now;
         }
     }
 
@@ -103,15 +105,17 @@ impl Compaction {
     /// Returns the code that compacted data would get now. There is none while a chunkserver is unreachable,
     /// or after a stripe's worth of shards was left unencoded.
     fn compaction_code(&self, cx: &Context, cluster: &Cluster) -> Option<Code> {
-        let is_any_away = cluster.servers.iter().any(|(_, server)| server.live && !server.is_usable());
+        let is_any_unreachable = cluster.servers.iter().any(|(_, server)| server.live && !server.is_usable());
         let targets = &self.targets;
-        code(cx, cluster).ok().filter(|code| !is_any_away && !targets.has_failed_stripe(code.data.into()))
+        code(cx, cluster)
+            .ok()
+            .filter(|code| !is_any_unreachable && !targets.has_failed_stripe(code.data.into()))
     }
 
     /// Returns the number of mixed chunks that are waiting for a compactor.
     pub(super) fn mixed_chunks(&self, cx: &Context, scan: &ClassScan) -> u64 {
         let Compaction { writer, targets, .. } = self;
-        let is_writing = writer.is_some_and(|(_, heard)| cx.now < heard + WRITER_TIMEOUT);
+        let is_writing = writer.is_some_and(|(_, last_request)| cx.now < last_request + WRITER_TIMEOUT);
         if is_writing || targets.shards_in_progress().next().is_some() {
             return 0;
         }
@@ -129,17 +133,20 @@ impl Compaction {
         dead_percent: u8,
     ) -> BTreeMap<ChunkId, u8> {
         let mut dead = cx.catalog.mostly_dead(uses, dead_percent);
-        let of_stripe = match cluster.capacity(cx).is_nearly_full() {
+        let stripe_threshold = match cluster.capacity(cx).is_nearly_full() {
             true => dead_percent.min(FULL_STRIPE_DEAD_PERCENT),
             false => dead_percent,
         };
         let stripe_of = |chunk: &ChunkId| Some(cx.catalog.chunk(*chunk).filter(Chunk::is_encoded)?.group?.0);
-        for name in dead.keys().filter_map(stripe_of).collect::<BTreeSet<ChunkId>>() {
+        for stripe_id in dead.keys().filter_map(stripe_of).collect::<BTreeSet<ChunkId>>() {
             // Emptying all shards frees the parity, too, and saves encoding the remaining ones again.
-            let (shards, percent) = packed_shards(cx, name, uses);
-            dead.extend(shards.into_iter().filter(|_| percent >= of_stripe).map(|shard| (shard, percent)));
+            let (shards, percent) = packed_shards(cx, stripe_id, uses);
+            if percent >= stripe_threshold {
+                dead.extend(shards.into_iter().map(|shard| (shard, percent)));
+            }
         }
-        (self.sparse, self.mixed) = (dead.keys().copied().collect(), scan.mixed().collect());
+        self.sparse = dead.keys().copied().collect();
+        self.mixed = scan.mixed().collect();
         let mixed = self.mixed.iter().map(|chunk| (*chunk, 0));
         mixed.chain(dead).map(|(chunk, dead)| (chunk, 100 - dead)).collect()
     }
@@ -175,14 +182,18 @@ impl Compaction {
     }
 
     fn compaction_source(&self, cx: &Context, parts: &[LivePart]) -> Option<Source> {
-        let (id, at) = (parts.first()?.chunk, cx.wall.at(cx.now));
+        let id = parts.first()?.chunk;
+        let at = cx.wall.at(cx.now);
         let chunk = cx.catalog.chunk(id)?;
         let extent = |part: &LivePart| (*part, cx.catalog.requirement(part.place.file, id, at));
         Some(Source {
             length: chunk.sealed(id)?.length,
             keeping: chunk.keeping(),
             is_sparse: self.sparse.contains(&id),
-            stripe: chunk.group.filter(|_| chunk.is_encoded()).and_then(|(name, _)| source_stripe(cx, name)),
+            stripe: match chunk.group {
+                Some((stripe_id, _)) if chunk.is_encoded() => source_stripe(cx, stripe_id),
+                _ => None,
+            },
             extents: parts.iter().map(extent).collect(),
         })
     }
@@ -244,9 +255,10 @@ impl Compaction {
 
     /// Expires old state, and frees space early while compaction runs in a nearly full cluster.
     pub(super) fn maintain(&mut self, cx: &Context, cluster: &mut Cluster, out: &mut Outbox) {
-        let (is_nearly_full, heartbeat) = (cluster.capacity(cx).is_nearly_full(), cx.config.heartbeat_ms);
+        let is_nearly_full = cluster.capacity(cx).is_nearly_full();
+        let heartbeat = cx.config.heartbeat_ms;
         self.attempts.retain(|_, (_, last)| cx.now < *last + SEPARATION_RETRY_INTERVAL);
-        self.writer.take_if(|(_, heard)| cx.now >= *heard + WRITER_TIMEOUT + WRITER_TIMEOUT);
+        self.writer.take_if(|(_, last_request)| cx.now >= *last_request + WRITER_TIMEOUT + WRITER_TIMEOUT);
         let is_busy = self.targets.shards_in_progress().next().is_some();
         if is_busy {
             self.settled_at = cx.now + ms(heartbeat * SETTLING_HEARTBEATS);
@@ -262,22 +274,23 @@ impl Compaction {
 
 /// Returns the erasure-coded data shards of a stripe that files share, and the percentage of the stripe's
 /// data that is dead.
-fn packed_shards(cx: &Context, name: ChunkId, uses: &Uses) -> (Vec<ChunkId>, u8) {
-    let data = cx.catalog.group(name).map_or_else(Vec::new, |group| group.data);
+fn packed_shards(cx: &Context, stripe_id: ChunkId, uses: &Uses) -> (Vec<ChunkId>, u8) {
+    let data = cx.catalog.group(stripe_id).map_or_else(Vec::new, |group| group.data);
     let percent = |id: &ChunkId| match cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_live_data()) {
         true => cx.catalog.dead_percent(*id, uses),
         false => 100,
     };
     let dead = data.iter().map(percent).sum::<u64>() / data.len().max(1) as u64;
-    let is_packed = |id: &ChunkId| cx.catalog.chunk(*id).is_some_and(|it| it.is_encoded() && it.in_parts);
+    let is_packed =
+        |id: &ChunkId| cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_encoded() && chunk.in_parts);
     (data.into_iter().filter(is_packed).collect(), dead as u8)
 }
 
-fn source_stripe(cx: &Context, name: ChunkId) -> Option<Stripe> {
-    let mut stripe = Stripe { name, living_shards: 0, other_bytes: 0 };
-    for id in cx.catalog.group(name)?.members(name) {
+fn source_stripe(cx: &Context, stripe_id: ChunkId) -> Option<Stripe> {
+    let mut stripe = Stripe { stripe_id, live_shards: 0, other_bytes: 0 };
+    for id in cx.catalog.group(stripe_id)?.members(stripe_id) {
         match cx.catalog.chunk(id)? {
-            shard if shard.is_live_data() => stripe.living_shards += 1,
+            shard if shard.is_live_data() => stripe.live_shards += 1,
             shard => stripe.other_bytes += shard.sealed(id)?.length,
         }
     }

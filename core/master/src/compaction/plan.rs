@@ -10,6 +10,7 @@ use core::cmp::Reverse;
 use cairn_core_catalog::{Requirement, target_if_in_snapshot};
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::invariant;
 use cairn_core_types::message::{Keeping, LivePart, PackKey, StorageClass};
 
 /// If other classes take less than this fraction of a mixed chunk, only they move. Otherwise the chunk is emptied, since too much of it would be dead.
@@ -34,8 +35,8 @@ pub(super) struct Source {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stripe {
-    pub(super) name: ChunkId,
-    pub(super) living_shards: usize,
+    pub(super) stripe_id: ChunkId,
+    pub(super) live_shards: usize,
     /// The bytes that are freed with the last live shard: parity and dead shards.
     pub(super) other_bytes: u64,
 }
@@ -95,14 +96,20 @@ impl Run {
 
     /// Removes the first `bytes`, and returns them.
     fn cut(&mut self, bytes: u32) -> Run {
-        let (from, at) = (self.from, self.from + bytes);
+        invariant!(
+            self.can_be_cut() && (1..self.bytes()).contains(&u64::from(bytes)),
+            "{self:?} cannot be cut after {bytes} bytes"
+        );
+        let from = self.from;
+        let at = from + bytes;
         let heads = self.parts.iter().filter(|part| part.at < at);
         let parts = heads.map(|part| LivePart { length: part.length.min(at - part.at), ..*part }).collect();
         self.parts.retain(|part| part.at + part.length > at);
         for part in &mut self.parts {
             let skipped = at.saturating_sub(part.at);
             part.place.offset += u64::from(skipped);
-            (part.at, part.length) = (part.at + skipped, part.length - skipped);
+            part.at += skipped;
+            part.length -= skipped;
         }
         self.parts.sort_by_key(|part| (part.at, Reverse(part.length)));
         self.from = at;
@@ -123,7 +130,10 @@ impl Source {
             };
             let (extents, later) = rest.split_at(rest.iter().take_while(overlaps).count().max(1));
             rest = later;
-            let highest = extents.iter().filter_map(|(_, it)| *it).max_by_key(|it| (it.storage(), it.key));
+            let highest = extents
+                .iter()
+                .filter_map(|(_, requirement)| *requirement)
+                .max_by_key(|requirement| (requirement.storage(), requirement.key));
             let is_held = extents.iter().any(|(_, requirement)| requirement.is_none());
             let keeping = match highest {
                 Some(file) if is_held => target_if_in_snapshot(file.keeping, self.keeping),
@@ -140,7 +150,7 @@ impl Source {
     }
 
     /// The runs that leave the chunk.
-    fn leaving(&self) -> Vec<Run> {
+    fn runs_to_move(&self) -> Vec<Run> {
         let mut runs = self.runs();
         if self.is_sparse {
             return runs;
@@ -159,25 +169,50 @@ impl Source {
 }
 
 /// A source and the runs that leave it.
-type Moves<'a> = (&'a Source, Vec<Run>);
+struct Moves<'a> {
+    source: &'a Source,
+    runs: Vec<Run>,
+}
 
-fn cold_bytes((_, runs): &Moves<'_>) -> u64 {
-    runs.iter().filter(|run| run.is_cold()).map(Run::bytes).sum()
+impl Moves<'_> {
+    fn cold_bytes(&self) -> u64 {
+        self.runs.iter().filter(|run| run.is_cold()).map(Run::bytes).sum()
+    }
+}
+
+/// What compacting the selected shards of one stripe would free and write.
+#[derive(Default)]
+struct StripeBalance {
+    shards: usize,
+    freed_bytes: u64,
+    written_bytes: u64,
+}
+
+/// The new stripes that the cold data of a plan fills.
+struct StripeLayout {
+    cold_bytes: u64,
+    data_shards: u64,
+    stripes: u64,
+    first_stripe: u64,
 }
 
 /// Leaves out the stripes whose compaction would write more than it frees.
 fn retain_profitable(moves: &mut Vec<Moves<'_>>, code: Code) {
-    let mut balances: BTreeMap<ChunkId, (usize, u64, u64)> = BTreeMap::new();
-    for one in moves.iter() {
-        let Some(stripe) = one.0.stripe else { continue };
-        let (shards, freed, written) = balances.entry(stripe.name).or_default();
-        *shards += 1;
-        *freed += one.0.length + if *shards == stripe.living_shards { stripe.other_bytes } else { 0 };
-        *written += cold_bytes(one) * code.width() as u64 / u64::from(code.data);
+    let mut balances: BTreeMap<ChunkId, StripeBalance> = BTreeMap::new();
+    for shard in moves.iter() {
+        let Some(stripe) = shard.source.stripe else { continue };
+        let balance = balances.entry(stripe.stripe_id).or_default();
+        balance.shards += 1;
+        balance.freed_bytes += shard.source.length;
+        if balance.shards == stripe.live_shards {
+            balance.freed_bytes += stripe.other_bytes;
+        }
+        balance.written_bytes += shard.cold_bytes() * code.width() as u64 / u64::from(code.data);
     }
-    let is_loss =
-        |stripe: Stripe| balances.get(&stripe.name).is_some_and(|(_, freed, written)| written > freed);
-    moves.retain(|(source, _)| !source.stripe.is_some_and(is_loss));
+    let is_loss = |stripe: Stripe| {
+        balances.get(&stripe.stripe_id).is_some_and(|balance| balance.written_bytes > balance.freed_bytes)
+    };
+    moves.retain(|shard| !shard.source.stripe.is_some_and(is_loss));
 }
 
 /// The number of stripes of `code` that `bytes` of cold data are to fill; `None` if their shards would be too short to be encoded.
@@ -186,30 +221,36 @@ fn stripe_count(bytes: u64, code: Code, limits: &Limits) -> Option<u64> {
     // Each end of a shard may deviate by the tolerance.
     let shortest = limits.cold_least_bytes.div_ceil(TOLERANCE_ONE_IN - 2).max(1) * TOLERANCE_ONE_IN;
     let longest = limits.chunk_bytes / TOLERANCE_ONE_IN * (TOLERANCE_ONE_IN - 2);
-    (shortest <= longest && bytes >= shortest * width).then(|| {
-        let shard = (limits.free_bytes / FREE_ONE_IN / width).clamp(shortest, longest);
-        bytes.div_ceil(shard * width).min(bytes / (shortest * width))
-    })
+    if shortest > longest || bytes < shortest * width {
+        return None;
+    }
+    let shard = (limits.free_bytes / FREE_ONE_IN / width).clamp(shortest, longest);
+    Some(bytes.div_ceil(shard * width).min(bytes / (shortest * width)))
 }
 
 pub(super) fn plan(sources: &[Source], limits: &Limits) -> Plan {
-    let mut moves: Vec<Moves<'_>> = sources.iter().map(|source| (source, source.leaving())).collect();
-    if let Some(code) = limits.code.filter(|_| limits.is_nearly_full) {
+    let mut moves: Vec<Moves<'_>> =
+        sources.iter().map(|source| Moves { source, runs: source.runs_to_move() }).collect();
+    if limits.is_nearly_full
+        && let Some(code) = limits.code
+    {
         retain_profitable(&mut moves, code);
     }
-    let cold: u64 = moves.iter().map(cold_bytes).sum();
+    let cold: u64 = moves.iter().map(Moves::cold_bytes).sum();
     let layout = limits.code.and_then(|code| Some((code, stripe_count(cold, code, limits)?)));
     if layout.is_none() {
         // Data that moves now stays replicated. Erasure-coded data gives up its parity only where that takes
         // no more space.
-        moves.retain(|one @ (source, _)| {
-            source.stripe.is_none() || cold_bytes(one) * u64::from(source.keeping.replicas) <= source.length
+        moves.retain(|moved| {
+            let source = moved.source;
+            source.stripe.is_none()
+                || moved.cold_bytes() * u64::from(source.keeping.replicas) <= source.length
         });
     }
-    let (mut paced, unpaced): (Vec<_>, Vec<_>) =
-        moves.into_iter().partition(|one| layout.is_some() && cold_bytes(one) > 0);
+    let (paced, unpaced): (Vec<_>, Vec<_>) =
+        moves.into_iter().partition(|moved| layout.is_some() && moved.cold_bytes() > 0);
     let mut plan = Plan::default();
-    for run in unpaced.into_iter().flat_map(|(_, runs)| runs) {
+    for run in unpaced.into_iter().flat_map(|moved| moved.runs) {
         plan.add(&run, None);
     }
     plan.unpaced = plan.parts.len();
@@ -217,13 +258,28 @@ pub(super) fn plan(sources: &[Source], limits: &Limits) -> Plan {
         // A stripe frees its parity only with its last shard, so its shards are emptied one after the other.
         let mut first: BTreeMap<ChunkId, usize> = BTreeMap::new();
         let mut order: Vec<(usize, Vec<Run>)> = Vec::new();
-        for (index, (source, runs)) in paced.drain(..).enumerate() {
-            order.push((source.stripe.map_or(index, |it| *first.entry(it.name).or_insert(index)), runs));
+        for (index, Moves { source, runs }) in paced.into_iter().enumerate() {
+            order.push((
+                source.stripe.map_or(index, |stripe| *first.entry(stripe.stripe_id).or_insert(index)),
+                runs,
+            ));
         }
         order.sort_by_key(|(index, _)| *index);
         let runs: Vec<Run> = order.into_iter().flat_map(|(_, runs)| runs).collect();
-        plan.add_stripes(runs, cold, (code.data.into(), stripes), limits.first_stripe);
+        plan.add_stripes(
+            runs,
+            StripeLayout {
+                cold_bytes: cold,
+                data_shards: code.data.into(),
+                stripes,
+                first_stripe: limits.first_stripe,
+            },
+        );
     }
+    invariant!(
+        plan.steps.last().map_or(plan.unpaced, |step| step.end) == plan.parts.len(),
+        "the plan has extents that no step releases"
+    );
     plan
 }
 
@@ -237,13 +293,16 @@ impl Plan {
         }));
     }
 
-    /// Spreads `cold` bytes evenly over the `width` data shards of each of the `stripes`.
-    fn add_stripes(&mut self, runs: Vec<Run>, cold: u64, (width, stripes): (u64, u64), first_stripe: u64) {
+    /// Spreads the cold runs evenly over the data shards.
+    fn add_stripes(&mut self, runs: Vec<Run>, layout: StripeLayout) {
+        let StripeLayout { cold_bytes, data_shards, stripes, first_stripe } = layout;
         let cold_extents = runs.iter().filter(|run| run.is_cold()).flat_map(|run| &run.parts);
         let replication = cold_extents.map(|part| part.replication).max().unwrap_or(0);
-        let shards = width * stripes;
-        let tolerance = cold / shards / TOLERANCE_ONE_IN;
-        let (mut shard, mut placed, mut step_bytes) = (0, 0, 0);
+        let shards = data_shards * stripes;
+        let tolerance = cold_bytes / shards / TOLERANCE_ONE_IN;
+        let mut shard = 0;
+        let mut placed = 0;
+        let mut step_bytes = 0;
         for mut run in runs {
             if !run.is_cold() {
                 step_bytes += run.bytes();
@@ -252,24 +311,26 @@ impl Plan {
             }
             loop {
                 let pack = Some((
-                    PackKey::of_shard(first_stripe + shard / width, (shard % width) as u8),
+                    PackKey::of_shard(first_stripe + shard / data_shards, (shard % data_shards) as u8),
                     replication,
                 ));
-                let end = (u128::from(cold) * u128::from(shard + 1) / u128::from(shards)) as u64;
+                let end = (u128::from(cold_bytes) * u128::from(shard + 1) / u128::from(shards)) as u64;
                 let room = end.saturating_sub(placed);
                 let fits =
                     placed + run.bytes() <= end + tolerance || !run.can_be_cut() && run.bytes() <= 2 * room;
                 if fits || shard + 1 == shards {
-                    (placed, step_bytes) = (placed + run.bytes(), step_bytes + run.bytes());
+                    placed += run.bytes();
+                    step_bytes += run.bytes();
                     self.add(&run, pack);
                     break;
                 }
                 if room > tolerance && run.can_be_cut() {
-                    (placed, step_bytes) = (placed + room, step_bytes + room);
+                    placed += room;
+                    step_bytes += room;
                     self.add(&run.cut(room as u32), pack);
                 }
                 shard += 1;
-                if shard.is_multiple_of(width) {
+                if shard.is_multiple_of(data_shards) {
                     self.end_step(core::mem::take(&mut step_bytes));
                 }
             }

@@ -16,7 +16,8 @@ use crate::stripes::Stripes;
 use cairn_core_catalog::Chunk;
 use cairn_core_catalog::command::{Change, ChunkGoal, MAX_TARGET_CHANGES};
 use cairn_core_types::id::{ChunkId, FileId};
-use cairn_core_types::message::{Edit, Identity, Keeping, StorageClass};
+use cairn_core_types::invariant;
+use cairn_core_types::message::{Edit, Keeping, StorageClass};
 use cairn_core_types::time::{Span, Time};
 
 /// Compaction stops waiting for a chunk this long after its last write.
@@ -68,7 +69,10 @@ impl Targets {
 
     /// Returns the shards that are waiting to be encoded.
     pub(super) fn shards_in_progress(&self) -> impl Iterator<Item = ChunkId> {
-        self.0.iter().filter(|(_, it)| it.is_shard && it.is_in_progress()).map(|(chunk, _)| *chunk)
+        self.0
+            .iter()
+            .filter(|(_, target)| target.is_shard && target.is_in_progress())
+            .map(|(chunk, _)| *chunk)
     }
 
     /// Whether `width` shards of similar length were left unencoded. Fewer only wait for partners; a full set shows that encoding does not work.
@@ -81,20 +85,25 @@ impl Targets {
     }
 }
 
+/// What following the targets uses of the rest of the master.
+pub(crate) struct TargetEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) clients: &'a Clients,
+    pub(crate) stripes: &'a mut Stripes,
+    pub(crate) out: &'a mut Outbox,
+}
+
 impl Compaction {
     /// Notes where edits put cold data. This runs before they are applied, while the chunks that they empty still exist.
-    pub(crate) fn record_cold_edits(
-        &mut self,
-        cx: &Context,
-        scan: &mut ClassScan,
-        identity: &Identity,
-        pack: FileId,
-        edits: &[Edit],
-    ) {
+    pub(crate) fn record_cold_edits(&mut self, cx: &Context, scan: &mut ClassScan, change: &Change) {
+        let Change::Edit { identity, pack, edits, .. } = change else { return };
+        let pack = *pack;
         if !cx.catalog.has_classes() || !cx.is_ready() {
             return;
         }
-        let (at, is_root) = (cx.wall.at(cx.now), cx.catalog.require_root(identity).is_ok());
+        let at = cx.wall.at(cx.now);
+        let is_root = cx.catalog.require_root(identity).is_ok();
         for edit in edits {
             let moved = match edit {
                 Edit::Move { file, chunk, .. } if is_root => Some((*file, *chunk)),
@@ -114,9 +123,14 @@ impl Compaction {
                 match cx.catalog.requirement(file, source, at) {
                     Some(requirement) => Some(requirement.keeping.class == StorageClass::Cold),
                     // The trash and snapshots allow erasure coding, and keep it.
-                    None => {
-                        cx.catalog.chunk(source).filter(|it| it.class == StorageClass::Cold).map(|_| true)
+                    None if cx
+                        .catalog
+                        .chunk(source)
+                        .is_some_and(|source| source.class == StorageClass::Cold) =>
+                    {
+                        Some(true)
                     }
+                    None => None,
                 }
             });
             let goals = moved
@@ -141,24 +155,21 @@ impl Compaction {
     }
 
     /// Makes sealed targets cold, and forgets those that need nothing more.
-    pub(crate) fn advance_targets(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        clients: &Clients,
-        stripes: &mut Stripes,
-        is_trusted: bool,
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn advance_targets(&mut self, env: &mut TargetEnv<'_>, is_trusted: bool) {
+        let cx = env.cx;
         let may_propose = is_trusted && !cx.log.is_full();
-        let (mut targets, mut goals) = (core::mem::take(&mut self.targets), Vec::new());
+        let mut targets = core::mem::take(&mut self.targets);
+        let mut goals = Vec::new();
         // The search for stripes also rests while the other shards of a step are still being written.
         let is_step_complete = self.writer.is_none()
-            && !targets.0.values().any(|it| it.is_shard && matches!(it.stage, Stage::Cooling { .. }));
-        let is_search_over = is_step_complete && stripes.is_idle();
+            && !targets
+                .0
+                .values()
+                .any(|target| target.is_shard && matches!(target.stage, Stage::Cooling { .. }));
+        let is_search_over = is_step_complete && env.stripes.is_idle();
         targets.0.retain(|id, target| {
             let Some(chunk) = cx.catalog.chunk(*id).filter(Chunk::is_live_data) else { return false };
-            let Some(stage) = next_stage(cx, cluster, clients, *id, &chunk, target, is_search_over) else {
+            let Some(stage) = next_stage(env, *id, &chunk, target, is_search_over) else {
                 return false;
             };
             target.stage = stage;
@@ -168,32 +179,41 @@ impl Compaction {
                 && cx.now >= *next
                 && goals.len() < MAX_TARGET_CHANGES
             {
-                (*proposals, *next) = (*proposals + 1, cx.now + PROPOSAL_INTERVAL);
+                // Making any other chunk cold would take away replicas or a medium that a file requires.
+                invariant!(
+                    chunk.class == StorageClass::Standard && chunk.goal <= target.goal,
+                    "{id} must not become cold: {chunk:?}"
+                );
+                *proposals += 1;
+                *next = cx.now + PROPOSAL_INTERVAL;
                 let keeping = Keeping { class: StorageClass::Cold, replicas: chunk.goal };
                 goals.push(ChunkGoal { chunk: *id, refs: chunk.refs, keeping });
             }
             true
         });
-        stripes.reserve(targets.shards_in_progress().collect());
+        env.stripes.reserve(targets.shards_in_progress().collect());
         self.targets = targets;
         if !goals.is_empty() {
-            out.propose(Change::SetGoals { files: Vec::new(), chunks: goals });
+            env.out.propose(Change::SetGoals { files: Vec::new(), chunks: goals });
         }
     }
 }
 
 /// Returns the target's next stage, or `None` if it can be forgotten.
 fn next_stage(
-    cx: &Context,
-    cluster: &Cluster,
-    clients: &Clients,
+    env: &TargetEnv<'_>,
     id: ChunkId,
     chunk: &Chunk,
     target: &Target,
     is_search_over: bool,
 ) -> Option<Stage> {
-    let (is_cold, is_late) = (chunk.class == StorageClass::Cold, cx.now >= target.written + ENCODING_TIMEOUT);
-    let failed = chunk.sealed(id).filter(|_| target.is_shard).map(|sealed| Stage::Failed(sealed.length));
+    let TargetEnv { cx, cluster, clients, .. } = env;
+    let is_cold = chunk.class == StorageClass::Cold;
+    let is_late = cx.now >= target.written + ENCODING_TIMEOUT;
+    let failed = match chunk.sealed(id) {
+        Some(sealed) if target.is_shard => Some(Stage::Failed(sealed.length)),
+        _ => None,
+    };
     match target.stage {
         // Later edits of the pack may name its first bytes again, so the decision has to last as long as the pack.
         stage @ (Stage::Undecided | Stage::Replicated) => {
@@ -214,6 +234,7 @@ fn next_stage(
         Stage::Encoding if !is_cold => None,
         Stage::Encoding if is_late || is_search_over => failed,
         Stage::Encoding => Some(Stage::Encoding),
-        Stage::Failed(_) => failed.filter(|_| !chunk.is_encoded() && cx.now < target.written + FAILURE_TTL),
+        Stage::Failed(_) if chunk.is_encoded() || cx.now >= target.written + FAILURE_TTL => None,
+        Stage::Failed(_) => failed,
     }
 }

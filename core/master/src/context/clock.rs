@@ -6,10 +6,10 @@ use cairn_core_catalog::command::Change;
 use cairn_core_types::time::{Time, UnixMs, WallClock};
 
 /// A clock change up to this size is treated as drift and is not logged.
-const DRIFT_MS: u64 = 2_000;
+const MAX_DRIFT_MS: u64 = 2_000;
 /// At most this much downtime counts towards trash expiry, because nothing can be restored while no master
 /// runs.
-const DOWNTIME_MS: u64 = 60 * 60 * 1000;
+const MAX_DOWNTIME_MS: u64 = 60 * 60 * 1000;
 /// While the trash is not empty, the time is logged at least this often.
 const TIME_LOG_INTERVAL_MS: u64 = 30 * 60 * 1000;
 
@@ -18,7 +18,7 @@ const TIME_LOG_INTERVAL_MS: u64 = 30 * 60 * 1000;
 pub(crate) struct Wall {
     clock: WallClock,
     /// Proposed `StepClock` records. Until they are applied, the age of trash entries is unknown.
-    steps: u32,
+    pending_steps: u32,
     /// Whether the clock has made a step that this master could not log.
     has_unlogged_step: bool,
 }
@@ -33,16 +33,16 @@ impl Wall {
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        self.steps == 0
+        self.pending_steps == 0
     }
 
     pub(crate) fn on_clock_stepped(&mut self) {
-        self.steps = self.steps.saturating_sub(1);
+        self.pending_steps = self.pending_steps.saturating_sub(1);
     }
 
     /// Stops waiting for proposed steps. A new leader may drop them, and this master would then never expire trash again.
     pub(crate) fn on_leadership_lost(&mut self) {
-        self.has_unlogged_step |= core::mem::take(&mut self.steps) > 0;
+        self.has_unlogged_step |= core::mem::take(&mut self.pending_steps) > 0;
     }
 
     /// Handles a change of the wall clock.
@@ -51,26 +51,28 @@ impl Wall {
     /// for a record that it cannot propose.
     pub(crate) fn set(&mut self, now: Time, clock: WallClock, catalog: Option<&Catalog>) -> Option<Change> {
         let before = core::mem::replace(&mut self.clock, clock);
-        self.has_unlogged_step |= catalog.is_none() && before.at(now).0.abs_diff(clock.at(now).0) > DRIFT_MS;
+        self.has_unlogged_step |=
+            catalog.is_none() && before.at(now).0.abs_diff(clock.at(now).0) > MAX_DRIFT_MS;
         self.step_clock(catalog?, before.at(now), clock.at(now))
     }
 
     /// Logs a clock step before a leader's first record, if the clock went back or downtime exceeded its
     /// limit since the last record.
     pub(crate) fn compare_clock(&mut self, now: Time, catalog: &Catalog) -> Option<Change> {
-        let (latest, here) = (catalog.latest(), self.at(now));
+        let latest = catalog.latest();
+        let actual = self.at(now);
         // Otherwise part of that step would pass for downtime, and expire trash entries early.
-        let downtime = if core::mem::take(&mut self.has_unlogged_step) { 0 } else { DOWNTIME_MS };
-        let expected = UnixMs(here.0.clamp(latest.0, latest.0.saturating_add(downtime)));
-        self.step_clock(catalog, expected, here)
+        let downtime = if core::mem::take(&mut self.has_unlogged_step) { 0 } else { MAX_DOWNTIME_MS };
+        let expected = UnixMs(actual.0.clamp(latest.0, latest.0.saturating_add(downtime)));
+        self.step_clock(catalog, expected, actual)
     }
 
-    fn step_clock(&mut self, catalog: &Catalog, expected: UnixMs, here: UnixMs) -> Option<Change> {
-        let by_ms = expected.0.abs_diff(here.0);
-        if by_ms > DRIFT_MS && catalog.latest() != UnixMs(0) {
+    fn step_clock(&mut self, catalog: &Catalog, expected: UnixMs, actual: UnixMs) -> Option<Change> {
+        let by_ms = expected.0.abs_diff(actual.0);
+        if by_ms > MAX_DRIFT_MS && catalog.latest() != UnixMs(0) {
             cairn_core_types::reached!("clock.stepped");
-            self.steps += 1;
-            return Some(Change::StepClock { forward: here > expected, by_ms });
+            self.pending_steps += 1;
+            return Some(Change::StepClock { forward: actual > expected, by_ms });
         }
         None
     }

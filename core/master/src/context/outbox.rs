@@ -7,11 +7,12 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::caller::{Caller, Parked};
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, ClientId, FileId, Peer, RequestId};
+use cairn_core_types::id::{ChunkId, FileId, Peer, RequestId};
 use cairn_core_types::machine::Level;
-use cairn_core_types::message::{Identity, MasterReply, MasterRequest, Message};
+use cairn_core_types::message::{MasterReply, Message};
 
 /// A component's request to the master, or an event for another component.
 #[derive(Debug)]
@@ -22,9 +23,9 @@ pub(crate) enum ComponentEvent {
     /// Propose a change for which no client waits.
     Propose(Change),
     /// Propose a grant, and answer the request once it is applied. Grants are idempotent, so the outcome is not recorded for retries.
-    ProposeGrant(Peer, (ClientId, RequestId), Change),
+    ProposeGrant(Caller, Change),
     /// Check a client's change, then propose or reject it.
-    Submit(Peer, (ClientId, RequestId), Change),
+    Submit(Caller, Change),
     Reply(Peer, RequestId, Result<MasterReply, MasterError>),
     /// Reject a request, and its retries too.
     Reject(Parked, MasterError),
@@ -63,8 +64,12 @@ impl Outbox {
         self.push(ComponentEvent::Propose(change));
     }
 
-    pub(crate) fn submit(&mut self, from: Peer, asked: (ClientId, RequestId), change: Change) {
-        self.push(ComponentEvent::Submit(from, asked, change));
+    pub(crate) fn submit(&mut self, caller: Caller, change: Change) {
+        self.push(ComponentEvent::Submit(caller, change));
+    }
+
+    pub(crate) fn respond(&mut self, caller: &Caller, result: Result<MasterReply, MasterError>) {
+        self.reply(caller.peer.clone(), caller.key.request, result);
     }
 
     pub(crate) fn reply(&mut self, to: Peer, request: RequestId, result: Result<MasterReply, MasterError>) {
@@ -75,7 +80,7 @@ impl Outbox {
         self.push(ComponentEvent::Seal(chunk));
     }
 
-    pub(crate) fn after_seal(&mut self, request: Parked, chunk: ChunkId) {
+    pub(crate) fn resume_after_seal(&mut self, request: Parked, chunk: ChunkId) {
         self.push(ComponentEvent::ResumeAfterSeal(request, chunk));
     }
 
@@ -83,6 +88,3 @@ impl Outbox {
         self.0
     }
 }
-
-/// A request that has to wait for a seal.
-pub(crate) type Parked = (Peer, (ClientId, RequestId), Identity, MasterRequest);

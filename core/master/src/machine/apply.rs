@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::events::audit;
+use crate::caller::RequestKey;
 use crate::context::{NO_SPACE, Phase};
 use crate::delegations::Delegations;
 use crate::history::hold::announce_hold;
@@ -19,22 +20,21 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ServerId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::DropReason;
-use cairn_core_types::time::Time;
 
 /// A `Recount` record covers this many nodes for each unit of the step budget.
 const RECOUNT_NODES_PER_UNIT: u32 = 5;
 
 impl Master {
-    pub(super) fn take_log_outcome(&mut self, now: Time, outcome: Outcome, fx: &mut Fx) {
+    pub(super) fn apply_log_outcome(&mut self, outcome: Outcome, fx: &mut Fx) {
         if let Some((op, request)) = outcome.disk {
             fx.disk(op, request);
         }
         if outcome.blocked {
-            let waits = match self.cx.phase {
+            let consequence = match self.cx.phase {
                 Phase::Starting => "startup waits until space is available",
                 _ => "changes wait until space is available, reads continue",
             };
-            fx.note(Level::Alarm, format!("{NO_SPACE}: {waits}"));
+            fx.note(Level::Alarm, format!("{NO_SPACE}: {consequence}"));
         }
         if let Some(reason) = outcome.failed {
             return self.halt(reason, true, fx);
@@ -47,13 +47,13 @@ impl Master {
                     Level::Warn,
                     format!("{action}. It replaces a log that could not be opened ({reason})"),
                 );
-                return self.drive(now, fx, |group, _, out| group.restart_recovery(true, out));
+                return self.drive_raft(fx, |group, _, out| group.restart_recovery(true, out));
             }
-            return self.drive(now, fx, |group, _, out| group.on_log_unreadable(reason, out));
+            return self.drive_raft(fx, |group, _, out| group.on_log_unreadable(reason, out));
         }
         if outcome.blank {
-            let me = self.cluster.rng.u64().max(1);
-            return self.drive(now, fx, |group, _, out| group.await_invitation(me, out));
+            let master_id = self.cluster.rng.u64().max(1);
+            return self.drive_raft(fx, |group, _, out| group.await_invitation(master_id, out));
         }
         for trouble in outcome.found.troubles {
             fx.note(Level::Alarm, trouble);
@@ -75,10 +75,10 @@ impl Master {
             }
         }
         if outcome.opened {
-            self.drive(now, fx, RaftNode::join);
+            self.drive_raft(fx, RaftNode::join);
         }
         if outcome.written {
-            self.advance_raft_group(now, fx);
+            self.advance_raft_group(fx);
         }
         if outcome.closed {
             self.halt("stopped; the operation log is complete on disk".to_string(), false, fx);
@@ -97,25 +97,24 @@ impl Master {
     }
 
     /// Applies a committed command, updates the volatile state, and responds to the client.
-    pub(super) fn apply(&mut self, now: Time, proposal: Proposal, fx: &mut Fx) {
-        let Proposal { command, asked, one_by_one } = proposal;
-        if let Change::Edit { identity, pack, edits, .. } = &command.change {
-            self.compaction.record_cold_edits(&self.cx, &mut self.scan, identity, *pack, edits);
-        }
+    pub(super) fn apply(&mut self, proposal: Proposal, fx: &mut Fx) {
+        let Proposal { command, asked: waiter, one_by_one } = proposal;
+        let waiter = waiter.map(RequestKey::from);
+        self.compaction.record_cold_edits(&self.cx, &mut self.scan, &command.change);
         let mut applied = self.cx.catalog.apply(&command);
         if applied.reply.is_ok() {
             self.space.packs.on_applied(&self.cx, &command);
         }
-        if let Some(all) = one_by_one {
-            applied.reply = deletes::all_deleted(&self.cx, asked, &all);
+        if let Some(bulk_deletion) = one_by_one {
+            applied.reply = deletes::outcome_of_last_record(&self.cx, waiter, &bulk_deletion);
         }
-        let asker = || asked.and_then(|asked| self.clients.first_waiter(asked));
-        audit(self.cx.access.on_change(&command.change, &applied.reply, asker), fx);
+        let requester = || waiter.and_then(|key| self.clients.first_waiter(key));
+        audit(self.cx.access.audit_change(&command.change, &applied.reply, requester), fx);
         for event in applied.events {
-            self.on_event(now, event, fx);
+            self.on_event(event, fx);
         }
         match command.change {
-            Change::Start {} => self.on_started(now, fx),
+            Change::Start {} => self.on_started(fx),
             Change::SkipChunkIds { .. } => {
                 // The other history may have added chunkservers that an earlier confirmation did not cover.
                 self.cluster.is_restore_finished = false;
@@ -131,7 +130,7 @@ impl Master {
                     self.cx.catalog.applied()
                 );
                 fx.note(Level::Info, text);
-                self.on_shutdown(now, fx);
+                self.on_shutdown(fx);
             }
             Change::DropReplicas { drops } => self.deletion.on_ordered(drops),
             Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
@@ -140,7 +139,7 @@ impl Master {
                 }
             }
             Change::ReclaimTrash { .. } => self.run(fx, |m, out| m.deletion.on_trash_reclaimed(&m.cx, out)),
-            Change::Recount { .. } => self.step_recount(now),
+            Change::Recount { .. } => self.step_recount(),
             Change::SetGoals { .. } => self.scan.on_ordered(),
             Change::BeginGroup { data, .. } => self.run(fx, |m, out| {
                 m.stripes.on_stripe_begun(
@@ -158,21 +157,20 @@ impl Master {
             Change::RevokeDelegations { holder } => self.delegations.end_recall(holder),
             _ => {}
         }
-        if let Some(asked) = asked {
-            self.answer(asked, applied.reply, fx);
+        if let Some(key) = waiter {
+            self.respond_to_waiters(key, applied.reply, fx);
         }
     }
 
-    fn on_event(&mut self, now: Time, event: Event, fx: &mut Fx) {
+    fn on_event(&mut self, event: Event, fx: &mut Fx) {
+        let now = self.cx.now;
         match event {
             Event::ChunkGranted(_) => {}
             Event::ChunkSealed(sealed) => {
                 self.repair.delay(sealed.chunk, now + ms(self.cx.config.repair_delay_ms));
-                self.run(fx, |m, out| m.seals.on_chunk_sealed(&m.cx, &mut m.cluster, sealed, out));
+                self.with_seals(fx, |seals, env| seals.on_chunk_sealed(env, sealed));
                 self.run(fx, |m, out| m.tails.on_tail_sealed(sealed.chunk, out));
-                self.run(fx, |m, out| {
-                    m.snapshots.on_tail_closed(&m.cx, &m.group, &m.cluster, &m.seals, sealed.chunk, out)
-                });
+                self.with_snapshots(fx, |snapshots, env| snapshots.on_tail_sealed(env, sealed.chunk));
             }
             Event::ChunksRemoved { chunks, at_once } => {
                 self.on_chunks_removed(&chunks, at_once, fx);
@@ -189,16 +187,7 @@ impl Master {
                 self.space.packs.on_gone(pack);
                 self.delegations.end_recall(pack);
             }
-            Event::RecallNeeded(holders) => drop(self.run(fx, |m, out| {
-                m.delegations.recall_delegations(
-                    &m.cx,
-                    &m.cluster,
-                    &m.clients,
-                    holders,
-                    "another client",
-                    out,
-                )
-            })),
+            Event::RecallNeeded(holders) => _ = self.recall(holders, "another client", fx),
             Event::ClassSet(id) => {
                 self.scan.begin_at(id);
                 self.compaction.on_class_set();
@@ -222,28 +211,29 @@ impl Master {
                 }
             }
             Event::Drain(server, draining) => self.on_drain(server, draining, fx),
-            Event::Revoked(name) => self.on_revoked(now, &name, fx),
+            Event::Revoked(name) => self.on_revoked(&name, fx),
         }
     }
 
     /// Handles a revoked principal. If it is a chunkserver, its session ends and it cannot register again.
-    fn on_revoked(&mut self, now: Time, name: &str, fx: &mut Fx) {
+    fn on_revoked(&mut self, name: &str, fx: &mut Fx) {
         // Tokens stay valid for a day or two, and must not allow further writes.
         self.tails.seal_all_tails(&self.cx);
         let revoked = self.cluster.servers.iter().find(|(id, _)| id.to_string() == name);
         if let Some(peer) = revoked.and_then(|(_, server)| server.peer.clone()) {
-            self.on_peer_lost(now, &peer, fx);
-            self.hang_up(peer, fx);
+            self.on_peer_lost(&peer, fx);
+            self.close_connection(peer, fx);
         }
     }
 
-    fn on_started(&mut self, now: Time, fx: &mut Fx) {
+    fn on_started(&mut self, fx: &mut Fx) {
+        let now = self.cx.now;
         if self.cx.phase == Phase::Starting {
             self.cx.phase = Phase::Ready { since: now };
         }
         self.next_tick = now;
         self.cx.access.begin_keys(now, self.cx.catalog.epoch(), ms(self.cx.config.token_key_ms));
-        self.with_raft_group(now, RaftNode::raise_feature_level);
+        self.with_raft_group(RaftNode::raise_feature_level);
         self.cluster.servers.begin(self.cx.catalog.epoch());
         self.witnesses.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
         self.clients.begin(now, &self.cx.catalog);
@@ -257,12 +247,12 @@ impl Master {
         );
         self.run(fx, |m, out| announce_hold(&m.cx, out));
         for registration in core::mem::take(&mut self.early) {
-            self.on_register(now, registration, fx);
+            self.on_register(registration, fx);
         }
     }
 
     /// Proposes the next batch of the count of file lengths after an upgrade, unless one is in flight. Requests are served between the batches.
-    pub(super) fn step_recount(&mut self, now: Time) {
+    pub(super) fn step_recount(&mut self) {
         let is_due = self.cx.catalog.supports_quotas_and_acls() && self.cx.catalog.recount_cursor().is_some();
         if is_due
             && self.is_ready()
@@ -270,18 +260,17 @@ impl Master {
             && !self.cx.log.is_full()
             && !self.group.proposes(|change| matches!(change, Change::Recount { .. }))
         {
-            self.propose(
-                now,
-                Change::Recount { nodes: self.cx.config.step_budget.saturating_mul(RECOUNT_NODES_PER_UNIT) },
-            );
+            self.propose_change(Change::Recount {
+                nodes: self.cx.config.step_budget.saturating_mul(RECOUNT_NODES_PER_UNIT),
+            });
         }
     }
 
     fn on_drain(&mut self, server: ServerId, draining: bool, fx: &mut Fx) {
         self.cluster.locations.set_draining(server, draining);
         self.stripes.compare_layout(&self.cx, &self.cluster);
-        let what = if draining { "is being drained for removal" } else { "is no longer being drained" };
-        fx.note(Level::Info, format!("{server} {what}"));
+        let state = if draining { "is being drained for removal" } else { "is no longer being drained" };
+        fx.note(Level::Info, format!("{server} {state}"));
     }
 
     pub(super) fn send_drops(&mut self, fx: &mut Fx) {

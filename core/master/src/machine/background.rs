@@ -111,8 +111,8 @@ impl<'a> Background<'a> {
 
     pub fn replicas(self, chunk: ChunkId) -> Vec<ReportedReplica> {
         let (cluster, expected) = (&self.0.cluster, self.0.cx.expected(chunk));
-        let rated = cluster.locations.replicas(chunk, expected).into_iter();
-        rated
+        let replicas = cluster.locations.replicas(chunk, expected).into_iter();
+        replicas
             .map(|(quality, replica)| ReportedReplica {
                 server: replica.server,
                 volume: replica.report.volume,

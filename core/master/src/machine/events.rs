@@ -1,97 +1,101 @@
 //! Runs a step of a component and carries out the events that it emits, in order. Proposals and replies leave the master here.
 
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 
+use crate::caller::{Caller, Parked, RequestKey};
 use crate::context::outbox::{ComponentEvent, Outbox};
+use crate::delegations::{DelegationEnv, Delegations};
+use crate::grants::GrantEnv;
 use crate::requests::changes::to_change;
+use crate::seal::{SealEnv, Seals};
+use crate::snapshots::{SnapshotEnv, SnapshotJobs};
 use crate::{Fx, Master};
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_catalog::dedup;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ClientId, Peer, RequestId};
+use cairn_core_types::id::{FileId, Peer, RequestId};
 use cairn_core_types::machine::{Effect, Level};
 use cairn_core_types::message::{MasterReply, Message};
-use cairn_core_types::reached;
-use cairn_core_types::time::Time;
+use cairn_core_types::{invariant_violated, reached};
 
 /// A longer error quotes an oversized request, which every leader rejects.
 const MAX_LOGGED_REJECTION_BYTES: usize = 64 << 10;
 
 impl Master {
-    /// Proposes a command to the log.
-    pub(crate) fn propose(&mut self, now: Time, change: Change) {
-        self.propose_for(now, change, None, None);
+    #[cfg(test)]
+    pub(crate) fn propose(&mut self, now: cairn_core_types::time::Time, change: Change) {
+        self.cx.now = now;
+        self.propose_change(change);
     }
 
-    /// Proposes a command on behalf of the request `asked`. With `origin`, its outcome is remembered for
+    /// Proposes a change for which no client waits.
+    pub(crate) fn propose_change(&mut self, change: Change) {
+        self.propose_for(change, None, None);
+    }
+
+    /// Proposes a change whose outcome answers the request `waiter`. With `origin`, the outcome is remembered for
     /// retries.
     pub(super) fn propose_for(
         &mut self,
-        now: Time,
         change: Change,
-        asked: Option<(ClientId, RequestId)>,
-        origin: Option<(ClientId, RequestId)>,
+        waiter: Option<RequestKey>,
+        origin: Option<RequestKey>,
     ) {
-        let mut command = Command { origin, at: self.cx.wall.at(now), time: None, change };
-        command.time = asked.and_then(|asked| self.clients.take_time(asked));
+        let time = waiter.and_then(|key| self.clients.take_time(key));
+        let mut command =
+            Command { origin: origin.map(Into::into), at: self.cx.wall.at(self.cx.now), time, change };
         self.cx.catalog.drop_unusable_times(&mut command);
-        self.group.propose_command(command, asked);
+        self.group.propose_command(command, waiter.map(Into::into));
     }
 
     /// Proposes a client's change, unless an earlier attempt of the request, which waited for a seal, already
-    /// has. Either way, `from` gets the outcome.
-    pub(super) fn propose_once(
-        &mut self,
-        now: Time,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        change: Change,
-    ) {
-        if self.clients.add_waiter(asked, from) == 1 {
-            self.propose_for(now, change, Some(asked), Some(asked));
+    /// has. Either way, the caller gets the outcome.
+    pub(super) fn propose_once(&mut self, caller: Caller, change: Change) {
+        let key = caller.key;
+        if self.clients.add_waiter(key, caller.peer) == 1 {
+            self.propose_for(change, Some(key), Some(key));
         }
     }
 
     /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
     pub(super) fn fail_unaccepted_changes(&mut self, fx: &mut Fx) {
-        for asked in core::mem::take(&mut self.group.rejected_requests) {
+        for key in core::mem::take(&mut self.group.rejected_requests) {
             let error = MasterError::Unavailable("the masters are electing a leader".to_string());
-            self.answer(asked, Err(error), fx);
+            self.respond_to_waiters(key.into(), Err(error), fx);
         }
     }
 
     /// Closes a connection. No `PeerLost` input follows.
-    pub(super) fn hang_up(&mut self, peer: Peer, fx: &mut Fx) {
-        self.cx.access.lost(&peer);
+    pub(super) fn close_connection(&mut self, peer: Peer, fx: &mut Fx) {
+        self.cx.access.on_peer_lost(&peer);
         fx.push(Effect::Close { peer });
     }
 
     /// Responds to all peers that are waiting for a request, once it is applied or has failed.
-    pub(super) fn answer(
+    pub(super) fn respond_to_waiters(
         &mut self,
-        asked: (ClientId, RequestId),
+        key: RequestKey,
         result: Result<MasterReply, MasterError>,
         fx: &mut Fx,
     ) {
-        let peers = self.clients.take_waiters(asked);
+        let peers = self.clients.take_waiters(key);
         for (n, peer) in peers.iter().enumerate() {
-            audit(self.cx.access.on_response(peer, asked.1, n == 0, &result), fx);
+            audit(self.cx.access.audit_response(peer, key.request, n == 0, &result), fx);
         }
         for peer in peers {
-            let result = self.with_addresses(result.clone());
-            fx.send(peer, Message::MasterReply { request: asked.1, result });
+            let result = self.complete_reply(result.clone());
+            fx.send(peer, Message::MasterReply { request: key.request, result });
         }
     }
 
     /// Responds to a request from this master's current state, and audits the response.
-    pub(super) fn reply(
-        &mut self,
-        to: Peer,
-        request: RequestId,
-        result: Result<MasterReply, MasterError>,
-        fx: &mut Fx,
-    ) {
-        audit(self.cx.access.on_response(&to, request, true, &result), fx);
+    pub(super) fn respond(&mut self, caller: &Caller, result: Result<MasterReply, MasterError>, fx: &mut Fx) {
+        self.reply(caller.peer.clone(), caller.key.request, result, fx);
+    }
+
+    fn reply(&mut self, to: Peer, request: RequestId, result: Result<MasterReply, MasterError>, fx: &mut Fx) {
+        audit(self.cx.access.audit_response(&to, request, true, &result), fx);
         self.send_reply(to, request, result, fx);
     }
 
@@ -102,14 +106,14 @@ impl Master {
         result: Result<MasterReply, MasterError>,
         fx: &mut Fx,
     ) {
-        let result = self.with_addresses(result);
+        let result = self.complete_reply(result);
         if let Some((to, message)) = self.group.hold(to, Message::MasterReply { request, result }) {
             fx.send(to, message);
         }
     }
 
     /// Completes a response with replica addresses, tokens, pack keys and write access, which the log does not record.
-    fn with_addresses(
+    fn complete_reply(
         &self,
         mut result: Result<MasterReply, MasterError>,
     ) -> Result<MasterReply, MasterError> {
@@ -129,72 +133,123 @@ impl Master {
         let mut out = Outbox::default();
         let result = step(self, &mut out);
         for event in out.into_events() {
-            self.dispatch(self.cx.now, event, fx);
+            self.dispatch(event, fx);
         }
         result
     }
 
-    fn dispatch(&mut self, now: Time, event: ComponentEvent, fx: &mut Fx) {
+    pub(super) fn with_seals<R>(
+        &mut self,
+        fx: &mut Fx,
+        step: impl FnOnce(&mut Seals, &mut SealEnv<'_>) -> R,
+    ) -> R {
+        self.run(fx, |m, out| {
+            step(&mut m.seals, &mut SealEnv { cx: &m.cx, cluster: &mut m.cluster, tails: &m.tails, out })
+        })
+    }
+
+    pub(super) fn with_grants(&mut self, fx: &mut Fx, step: impl FnOnce(&mut GrantEnv<'_>)) {
+        self.run(fx, |m, out| {
+            step(&mut GrantEnv {
+                cx: &m.cx,
+                cluster: &mut m.cluster,
+                seals: &m.seals,
+                snapshots: &m.snapshots,
+                out,
+            })
+        })
+    }
+
+    pub(super) fn with_snapshots(
+        &mut self,
+        fx: &mut Fx,
+        step: impl FnOnce(&mut SnapshotJobs, &mut SnapshotEnv<'_>),
+    ) {
+        self.run(fx, |m, out| {
+            step(
+                &mut m.snapshots,
+                &mut SnapshotEnv { cx: &m.cx, raft: &m.group, cluster: &m.cluster, seals: &m.seals, out },
+            )
+        })
+    }
+
+    pub(super) fn with_delegations<R>(
+        &mut self,
+        fx: &mut Fx,
+        step: impl FnOnce(&mut Delegations, &mut DelegationEnv<'_>) -> R,
+    ) -> R {
+        self.run(fx, |m, out| {
+            step(
+                &mut m.delegations,
+                &mut DelegationEnv { cx: &m.cx, cluster: &m.cluster, clients: &mut m.clients, out },
+            )
+        })
+    }
+
+    /// Recalls the delegations of these holders. If there are any, returns the error for the waiting client.
+    pub(super) fn recall(
+        &mut self,
+        holders: BTreeSet<FileId>,
+        waiter: &str,
+        fx: &mut Fx,
+    ) -> Result<(), MasterError> {
+        self.with_delegations(fx, |delegations, env| delegations.recall(env, holders, waiter))
+    }
+
+    fn dispatch(&mut self, event: ComponentEvent, fx: &mut Fx) {
         // While this attempt was parked, another one on a different connection may have been decided.
         if let ComponentEvent::Reject(parked, _)
         | ComponentEvent::Resume(parked, _)
         | ComponentEvent::CompleteUpload(parked) = &event
-            && let (from, asked, identity, body) = parked
-            && body.rules().is_deduplicated()
-            && !self.run(fx, |m, out| m.clients.is_first_attempt(&m.cx, from, *asked, identity, body, out))
+            && parked.body.rules().is_deduplicated()
+            && !self.run(fx, |m, out| m.clients.is_first_attempt(&m.cx, &parked.caller, &parked.body, out))
         {
             return;
         }
         match event {
             ComponentEvent::Send(to, message) => fx.send(to, message),
             ComponentEvent::Log(level, text) => fx.note(level, text),
-            ComponentEvent::Propose(change) => self.propose(now, change),
-            ComponentEvent::ProposeGrant(from, asked, change) => {
-                self.clients.add_waiter(asked, from);
-                self.propose_for(now, change, Some(asked), None);
+            ComponentEvent::Propose(change) => self.propose_change(change),
+            ComponentEvent::ProposeGrant(caller, change) => {
+                self.clients.add_waiter(caller.key, caller.peer);
+                self.propose_for(change, Some(caller.key), None);
             }
-            ComponentEvent::Submit(from, asked, change) => self.on_change(now, from, asked, change, fx),
+            ComponentEvent::Submit(caller, change) => self.submit_change(caller, change, fx),
             ComponentEvent::Reply(to, request, result) => self.reply(to, request, result, fx),
-            ComponentEvent::Reject((to, asked, ..), error) => self.refuse(to, asked, error, fx),
-            ComponentEvent::Resume((from, asked, identity, body), before) => {
-                self.execute_request(now, from, asked, &identity, body, before, fx);
+            ComponentEvent::Reject(parked, error) => self.reject(parked.caller, error, fx),
+            ComponentEvent::Resume(Parked { caller, body }, first_ignored_tail) => {
+                self.execute_request(caller, body, first_ignored_tail, fx)
             }
-            ComponentEvent::CompleteUpload((from, asked, identity, body)) => {
-                if let Ok(change) = to_change(&self.cx.catalog, &self.cx.config, &identity, body) {
-                    self.on_change(now, from, asked, change, fx);
+            ComponentEvent::CompleteUpload(Parked { caller, body }) => {
+                match to_change(&self.cx.catalog, &self.cx.config, &caller.identity, body) {
+                    Ok(change) => self.submit_change(caller, change, fx),
+                    Err(body) => invariant_violated!(fx, "{body} does not complete an upload"),
                 }
             }
             ComponentEvent::RespondToRead(read, length_error) => {
-                self.respond_to_parked_read(now, read, length_error, fx)
+                self.respond_to_parked_read(read, length_error, fx)
             }
             ComponentEvent::Seal(chunk) => self.want_seal(chunk, fx),
-            ComponentEvent::ResumeAfterSeal(request, chunk) => self
-                .run(fx, |m, out| m.seals.after_seal(&m.cx, &mut m.cluster, &m.tails, request, chunk, out)),
-            ComponentEvent::Recall(holders, by) => drop(self.run(fx, |m, out| {
-                m.delegations.recall_delegations(&m.cx, &m.cluster, &m.clients, holders, by, out)
-            })),
+            ComponentEvent::ResumeAfterSeal(request, tail) => {
+                self.with_seals(fx, |seals, env| seals.seal_tail_then_resume(env, tail, request))
+            }
+            ComponentEvent::Recall(holders, waiter) => _ = self.recall(holders, waiter, fx),
         }
     }
 
     /// Rejects a change and remembers that, so that a late duplicate is rejected too.
-    pub(super) fn refuse(
-        &mut self,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        error: MasterError,
-        fx: &mut Fx,
-    ) {
+    pub(super) fn reject(&mut self, caller: Caller, error: MasterError, fx: &mut Fx) {
         // After any other error the client retries, or reports an unknown outcome.
         let is_final = !matches!(error, MasterError::Unavailable(_) | MasterError::Busy(_));
         if is_final && self.cx.catalog.logs_rejections() {
-            let response = dedup::write(asked.1, Err(error.clone())).into_vec();
+            let response = dedup::write(caller.key.request, Err(error.clone())).into_vec();
             if response.len() <= MAX_LOGGED_REJECTION_BYTES {
                 reached!("requests.rejection_logged");
-                return self.propose_once(self.cx.now, from, asked, Change::Reject { response });
+                return self.propose_once(caller, Change::Reject { response });
             }
         }
-        self.clients.remember(asked, Err(error.clone()));
-        self.reply(from, asked.1, Err(error), fx);
+        self.clients.remember(caller.key, Err(error.clone()));
+        self.respond(&caller, Err(error), fx);
     }
 }
 

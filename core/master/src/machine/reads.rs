@@ -5,22 +5,22 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use crate::access::list_members;
+use crate::caller::{Caller, Parked};
 use crate::class_progress::ProgressCheck;
-use crate::context::outbox::Parked;
 use crate::context::{MAX_EXTENTS, MAX_PAGE};
 use crate::reads::stale::{self, MAX_PLACES};
-use crate::reads::{self};
-use crate::tails::{partial_reply, restrict_to_sealed, tails_in};
+use crate::reads::{self, LocateEnv};
+use crate::snapshots::diffs::DiffArgs;
+use crate::tails::{LengthQuery, partial_reply, restrict_to_sealed, tails_in};
 use crate::{Fx, Master};
 use cairn_core_catalog::ROOT_USER;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ClientId, FileId, Peer, RequestId};
+use cairn_core_types::id::FileId;
 use cairn_core_types::message::{
-    ClassStatus, FileStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, SmallFiles,
-    StorageClass, UNBOUNDED_STALENESS,
+    ClassStatus, FilePlan, FileStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest,
+    SmallFiles, StorageClass, UNBOUNDED_STALENESS,
 };
-use cairn_core_types::time::Time;
 
 /// States whether the caller may write, because in a secure cluster only the master knows the caller's groups.
 fn status_reply(identity: &Identity, mut status: FileStatus) -> MasterReply {
@@ -29,12 +29,8 @@ fn status_reply(identity: &Identity, mut status: FileStatus) -> MasterReply {
 }
 
 impl Master {
-    fn on_read(
-        &mut self,
-        now: Time,
-        identity: &Identity,
-        body: MasterRequest,
-    ) -> Result<MasterReply, MasterError> {
+    fn read_catalog(&mut self, identity: &Identity, body: MasterRequest) -> Result<MasterReply, MasterError> {
+        let now = self.cx.now;
         match body {
             MasterRequest::List { path, after, limit } => {
                 let limit = limit.clamp(1, MAX_PAGE);
@@ -75,52 +71,33 @@ impl Master {
             }
             MasterRequest::Locate { path, offset, length } => {
                 let plan = self.cx.catalog.plan(identity, &path, offset, length, MAX_EXTENTS)?;
-                reads::located(
-                    &self.cx,
-                    &mut self.cluster,
-                    &mut self.stripes,
-                    &self.tails,
-                    identity,
-                    plan,
-                    offset,
-                )
-                .map(MasterReply::Located)
+                self.add_locations(identity, plan, offset).map(MasterReply::Located)
             }
             MasterRequest::LocateFile { file, offset, length } => {
                 let plan = self.cx.catalog.plan_by_content_id(identity, file, offset, length, MAX_EXTENTS)?;
-                reads::located(
-                    &self.cx,
-                    &mut self.cluster,
-                    &mut self.stripes,
-                    &self.tails,
-                    identity,
-                    plan,
-                    offset,
-                )
-                .map(MasterReply::Located)
+                self.add_locations(identity, plan, offset).map(MasterReply::Located)
             }
             MasterRequest::LocateChunks { mut chunks } => {
                 self.cx.catalog.require_root(identity)?;
-                let (cluster, stripes) = (&mut self.cluster, &mut self.stripes);
-                chunks.retain(|chunk| !cluster.is_lost_scratch(&self.cx, *chunk));
+
+                chunks.retain(|chunk| !self.cluster.is_lost_scratch(&self.cx, *chunk));
                 let plan = self.cx.catalog.plan_of_chunks(&chunks);
-                reads::located(&self.cx, cluster, stripes, &self.tails, identity, plan, 0)
-                    .map(MasterReply::Located)
+                self.add_locations(identity, plan, 0).map(MasterReply::Located)
             }
             MasterRequest::LocateSmallFiles { path, after } => {
-                let found = reads::small_files::find(&self.cx.catalog, identity, (&path, after.as_deref()))?;
-                let (cluster, stripes) = (&mut self.cluster, &mut self.stripes);
-                let plan = reads::located(&self.cx, cluster, stripes, &self.tails, identity, found.plan, 0)?;
+                let found = reads::small_files::find(&self.cx.catalog, identity, &path, after.as_deref())?;
+
+                let plan = self.add_locations(identity, found.plan, 0)?;
                 Ok(MasterReply::SmallFiles(SmallFiles { files: found.files, plan }))
             }
             MasterRequest::CheckCreate { path, replace, mode } => {
                 self.cx.catalog.check_create(identity, &path, replace, mode)?;
                 // Packs are on disks and have the default number of replicas, so files of other classes must
                 // be stored apart.
-                let apart = self.cx.catalog.class_for_new_file(&path).filter(|keeping| {
+                let unpackable_class = self.cx.catalog.class_for_new_file(&path).filter(|keeping| {
                     keeping.class == StorageClass::Scratch || keeping.replicas > self.cx.config.replication
                 });
-                let Some(keeping) = apart else { return Ok(MasterReply::Done) };
+                let Some(keeping) = unpackable_class else { return Ok(MasterReply::Done) };
                 let keeping = Keeping { class: keeping.class.before_encoding(), ..keeping };
                 Ok(MasterReply::Classes {
                     classes: Vec::from([ClassStatus { from: path, keeping, cold_after_ms: None }]),
@@ -140,7 +117,7 @@ impl Master {
                 Ok(MasterReply::Snapshots { snapshots, schedules })
             }
             MasterRequest::DiffSnapshots { path, from, to, after } => {
-                self.diffs.diff_page(&self.cx, identity, path, (&from, to.as_deref()), after)
+                self.diffs.diff_page(&self.cx, identity, DiffArgs { path, from, to, after })
             }
             MasterRequest::CheckClass { path, after } => {
                 let mut check = ProgressCheck {
@@ -184,13 +161,16 @@ impl Master {
                 let mut status = self.report().cluster_status();
                 status.usage = Some(self.cx.catalog.usage_summary(identity).into());
                 status.stuck_tails = self.seals.stuck_tails(&self.cx, &self.cluster, identity);
-                if let Some(access) = status.access.as_mut().filter(|_| identity.user != ROOT_USER) {
+                if identity.user != ROOT_USER
+                    && let Some(access) = &mut status.access
+                {
                     access.strangers.clear();
                 }
                 Ok(MasterReply::Cluster(status))
             }
             MasterRequest::ListMembers { after, limit } => {
-                let (at, limit) = (self.cx.wall.at(now), limit.clamp(1, MAX_PAGE) as usize);
+                let at = self.cx.wall.at(now);
+                let limit = limit.clamp(1, MAX_PAGE) as usize;
                 Ok(list_members(&self.cx.catalog, at, identity, after.as_deref(), limit))
             }
             MasterRequest::FeatureLevel => {
@@ -203,36 +183,51 @@ impl Master {
         }
     }
 
+    fn add_locations(
+        &mut self,
+        identity: &Identity,
+        plan: FilePlan,
+        offset: u64,
+    ) -> Result<FilePlan, MasterError> {
+        let env = LocateEnv {
+            cx: &self.cx,
+            cluster: &mut self.cluster,
+            stripes: &mut self.stripes,
+            tails: &self.tails,
+        };
+        reads::add_locations(env, identity, plan, offset)
+    }
+
     /// Serves a stale read, or fails if this master's metadata is older than `stale_ms`.
     pub(super) fn read_stale(
         &mut self,
-        now: Time,
         stale_ms: u64,
         identity: &Identity,
         body: MasterRequest,
     ) -> Result<MasterReply, MasterError> {
+        let now = self.cx.now;
         let age_ms = self.group.age(now).map(|age| age.as_ms());
         // If this master has not heard from a leader since it started, report the age of its last record.
         let wall_clock_age = self.cx.wall.at(now).0.saturating_sub(self.cx.catalog.latest().0);
-        let behind = MasterError::Behind(age_ms.unwrap_or(wall_clock_age));
+        let too_stale = MasterError::Behind(age_ms.unwrap_or(wall_clock_age));
         if age_ms.unwrap_or(UNBOUNDED_STALENESS) > stale_ms {
-            return Err(behind);
+            return Err(too_stale);
         }
         // For an erasure-coded extent, every chunkserver is named once for each shard.
         let shards = if self.cx.catalog.has_cold() { Code::MOST.width() } else { 1 };
         let extents = (MAX_PLACES / shards / self.cx.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
         let reply = match &body {
-            MasterRequest::Locate { path, offset, length } => stale::anywhere(
+            MasterRequest::Locate { path, offset, length } => stale::list_all_servers(
                 &self.cx,
                 &self.group,
                 self.cx.catalog.plan(identity, path, *offset, *length, extents)?,
             )?,
-            MasterRequest::LocateFile { file, offset, length } => stale::anywhere(
+            MasterRequest::LocateFile { file, offset, length } => stale::list_all_servers(
                 &self.cx,
                 &self.group,
                 self.cx.catalog.plan_by_content_id(identity, *file, *offset, *length, extents)?,
             )?,
-            _ => self.on_read(now, identity, body.clone())?,
+            _ => self.read_catalog(identity, body.clone())?,
         };
         if tails_in(&self.cx, &body, &reply).is_empty() {
             return stale::with_lengths(&self.cx, &self.tails, reply);
@@ -240,11 +235,11 @@ impl Master {
         let view = self.witnesses.view(&self.cx);
         match reply {
             _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
-            _ if stale_ms != UNBOUNDED_STALENESS => Err(behind),
+            _ if stale_ms != UNBOUNDED_STALENESS => Err(too_stale),
             MasterReply::Located(_) => restrict_to_sealed(&self.cx, reply).ok_or_else(|| {
-                let why = "only the leader knows the length of a file that is being appended to, and there \
+                let reason = "only the leader knows the length of a file that is being appended to, and there \
             is no leader";
-                MasterError::Outdated(why.into())
+                MasterError::Outdated(reason.into())
             }),
             _ => stale::with_lengths(&self.cx, &self.tails, reply),
         }
@@ -252,43 +247,37 @@ impl Master {
 
     /// Responds to a read, after querying the primaries of all open tails whose lengths the response
     /// contains.
-    pub(super) fn answer_read(
-        &mut self,
-        now: Time,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        identity: &Identity,
-        body: MasterRequest,
-        fx: &mut Fx,
-    ) {
-        let grows = self.cx.catalog.tails_after(FileId(0)).next().is_some();
-        let kept = if grows { Some(body.clone()) } else { None };
-        let mut result = self.on_read(now, identity, body);
-        let Some(body) = kept else { return self.reply(from, asked.1, result, fx) };
+    pub(super) fn serve_read(&mut self, caller: Caller, body: MasterRequest, fx: &mut Fx) {
+        let has_open_tails = self.cx.catalog.tails_after(FileId(0)).next().is_some();
+        if !has_open_tails {
+            let result = self.read_catalog(&caller.identity, body);
+            return self.respond(&caller, result, fx);
+        }
+        let mut result = self.read_catalog(&caller.identity, body.clone());
         let tails =
             result.as_ref().map_or_else(|_| BTreeSet::new(), |reply| tails_in(&self.cx, &body, reply));
         if tails.is_empty() {
             self.tails.fill_lengths(&self.cx, &mut result);
-            return self.reply(from, asked.1, result, fx);
+            return self.respond(&caller, result, fx);
         }
-        self.run(fx, |m, out| {
-            m.tails.await_lengths(&m.cx, &m.cluster, (from, asked, identity.clone(), body), tails, out)
-        });
+        let query =
+            LengthQuery { request: Parked { caller, body }, arrived_at: self.cx.now, pending_tails: tails };
+        self.run(fx, |m, out| m.tails.await_lengths(&m.cx, &m.cluster, query, out));
     }
 
     /// Answers a read that has waited for lengths. With `length_error`, only a partial reply is possible.
     pub(super) fn respond_to_parked_read(
         &mut self,
-        now: Time,
-        (from, asked, identity, body): Parked,
+        read: Parked,
         length_error: Option<MasterError>,
         fx: &mut Fx,
     ) {
-        let mut result = self.on_read(now, &identity, body);
+        let Parked { caller, body } = read;
+        let mut result = self.read_catalog(&caller.identity, body);
         match length_error {
             Some(error) => result = result.and_then(|reply| partial_reply(&self.cx, reply).ok_or(error)),
             None => self.tails.fill_lengths(&self.cx, &mut result),
         }
-        self.reply(from, asked.1, result, fx);
+        self.respond(&caller, result, fx);
     }
 }

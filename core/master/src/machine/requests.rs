@@ -5,32 +5,44 @@ use alloc::format;
 use alloc::string::ToString;
 
 use super::events::audit;
+use crate::access::JoinArgs;
+use crate::caller::{Caller, Parked};
+use crate::delegations::ChangesArgs;
 use crate::gc::ScanQuery;
+use crate::grants::{OpenChunkArgs, OpenTailArgs};
 use crate::reads::stale;
 use crate::requests::changes::to_change;
-use crate::requests::{deletes, pending, sources};
+use crate::requests::deletes::DeleteEnv;
+use crate::requests::{check_log_capacity, deletes, pending, sources};
 use crate::seal::backup::finish_restore;
+use crate::seal::recovery::RecoverLogArgs;
+use crate::seal::{SealChunkArgs, SealTailArgs};
 use crate::{Fx, Master, grants, space};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{Address, ChunkId, ClientId, Peer, RequestId, TrashId};
-use cairn_core_types::message::{CompactionReport, CompactionTask, Identity, MasterReply, MasterRequest};
+use cairn_core_types::id::{Address, ChunkId, ClientId, TrashId};
+use cairn_core_types::message::{CompactionReport, CompactionTask, MasterReply, MasterRequest};
 use cairn_core_types::reached;
 use cairn_core_types::requests::Source;
-use cairn_core_types::time::{Time, UnixNs};
+use cairn_core_types::time::UnixNs;
+
+/// The timing fields of [`cairn_core_types::message::Message::MasterRequest`].
+pub(super) struct RequestTiming {
+    pub(super) max_staleness_ms: u64,
+    pub(super) client_time: Option<UnixNs>,
+    pub(super) age_ms: u64,
+}
 
 impl Master {
     pub(super) fn on_request(
         &mut self,
-        now: Time,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        identity: Identity,
-        (stale_ms, time, age_ms): (u64, Option<UnixNs>, u64),
+        mut caller: Caller,
+        timing: RequestTiming,
         mut body: MasterRequest,
         fx: &mut Fx,
     ) {
+        let now = self.cx.now;
         // A compactor polls all the time, also in an idle cluster.
         if !matches!(body, MasterRequest::NextCompaction { .. }) {
             self.clients.count_request();
@@ -38,7 +50,13 @@ impl Master {
         if !self.cx.catalog.supports_quotas_and_acls() {
             body.apply_umasks();
         }
-        let is_stale = stale::serves_as_stale_read(&self.cx, &self.group, &self.witnesses, stale_ms, &body);
+        let is_stale = stale::serves_as_stale_read(
+            &self.cx,
+            &self.group,
+            &self.witnesses,
+            timing.max_staleness_ms,
+            &body,
+        );
         if !is_stale {
             // Daemons send these to the leader all the time, also from its own machine, so they do not show
             // that users can reach it.
@@ -51,52 +69,49 @@ impl Master {
                     | MasterRequest::NextCompaction { .. }
             );
             if !(is_daemon_request && self.is_ready()) {
-                self.group.callers.on_client(now, asked.0);
-                self.delegations.note_contact(&self.cx);
+                self.group.callers.on_client(now, caller.key.client);
+                self.delegations.record_contact(&self.cx);
             }
             if let Err(error) = self.witnesses.readiness(&self.cx, &self.group)
                 && !(self.is_ready() && self.witnesses.is_served_early(&self.cx, &body))
             {
                 let error = self.witnesses.election_error(&self.cx, &self.group).unwrap_or(error);
-                return self.reply(from, asked.1, Err(error), fx);
+                return self.respond(&caller, Err(error), fx);
             }
         }
         let at = self.cx.wall.at(now);
-        let (client, identity) =
-            match self.cx.access.admit(&self.cx.catalog, at, &from, asked, identity, &body) {
-                Ok(admitted) => admitted,
-                Err(error) => {
-                    audit(self.cx.access.on_refusal(&from, &format!(" {body}"), &error.to_string()), fx);
-                    return self.send_reply(from, asked.1, Err(error), fx);
-                }
-            };
+        if let Err(error) = self.cx.access.admit(&self.cx.catalog, at, &mut caller, &body) {
+            audit(self.cx.access.audit_rejection(&caller.peer, &format!(" {body}"), &error.to_string()), fx);
+            return self.send_reply(caller.peer, caller.key.request, Err(error), fx);
+        }
         if is_stale {
-            let answer = self.read_stale(now, stale_ms, &identity, body);
-            return self.reply(from, asked.1, answer, fx);
+            let respond_to_waiters = self.read_stale(timing.max_staleness_ms, &caller.identity, body);
+            return self.respond(&caller, respond_to_waiters, fx);
         }
-        let asked = (client, asked.1);
-        self.clients.touch_upload(&self.cx, &identity, &body);
-        if body.rules().changes
-            && !self.run(fx, |m, out| {
-                m.clients.admit_change(&m.cx, &m.group, &from, asked, &identity, &body, out)
-            })
+        self.clients.renew_upload_or_pack(&self.cx, &caller.identity, &body);
+        if body.rules().changes {
+            if !self.run(fx, |m, out| m.clients.is_first_attempt(&m.cx, &caller, &body, out)) {
+                return;
+            }
+            if let Err(error) = check_log_capacity(&self.cx, &self.group) {
+                return self.respond(&caller, Err(error), fx);
+            }
+        }
+        if self.cx.catalog.outcomes().may_have_forgotten(at, timing.age_ms) && body.rules().is_deduplicated()
         {
-            return;
+            return self.respond(&caller, Err(MasterError::outcome_unknown()), fx);
         }
-        if self.cx.catalog.outcomes().may_have_forgotten(at, age_ms) && body.rules().is_deduplicated() {
-            return self.reply(from, asked.1, Err(MasterError::outcome_unknown()), fx);
-        }
-        if let Err(error) = self.space.admit_edits(&self.cx, &identity, &body) {
-            return self.reply(from, asked.1, Err(error), fx);
+        if let Err(error) = self.space.admit_edits(&self.cx, &caller.identity, &body) {
+            return self.respond(&caller, Err(error), fx);
         }
         if let MasterRequest::BeginPack { options } = &mut body
             && options.chunk_bytes == 0
-            && self.cluster.is_compactor(&self.cx, client)
+            && self.cluster.is_compactor(&self.cx, caller.key.client)
         {
             options.chunk_bytes = space::compactor_chunk_bytes(&self.cx);
         }
-        self.clients.note_time(asked, time);
-        self.execute_request(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);
+        self.clients.remember_time(caller.key, timing.client_time);
+        self.execute_request(caller, body, ChunkId(u64::MAX), fx);
     }
 
     /// Returns the next task for the compactor that runs beside `master`.
@@ -115,352 +130,235 @@ impl Master {
         self.with_storage(|space, storage| space.next_compaction(storage, report, has_mixed_chunks))
     }
 
-    /// Executes a request. Tails from chunk `before` on were opened after it arrived, and it does not wait
-    /// for them.
+    /// Executes a request, unless it must wait for a recall or a seal. It does not wait for tails that were opened
+    /// after it arrived.
     pub(super) fn execute_request(
         &mut self,
-        now: Time,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        identity: &Identity,
+        caller: Caller,
         body: MasterRequest,
-        before: ChunkId,
+        first_ignored_tail: ChunkId,
         fx: &mut Fx,
     ) {
-        let holders = self.cx.catalog.conflicting_holders_for_read(asked.0, &body);
-        if let Err(error) = self.run(fx, |m, out| {
-            m.delegations.recall_delegations(&m.cx, &m.cluster, &m.clients, holders, &identity.user, out)
-        }) {
-            return self.reply(from, asked.1, Err(error), fx);
+        let holders = self.cx.catalog.conflicting_holders_for_read(caller.key.client, &body);
+        if let Err(error) = self.recall(holders, &caller.identity.user, fx) {
+            return self.respond(&caller, Err(error), fx);
         }
-        if let Some(chunk) = sources::growing_source(&self.cx, identity, &body, before) {
+        if let Some(tail) = sources::open_source_tail(&self.cx, &caller.identity, &body, first_ignored_tail) {
             // Appended data cannot be shared until it is sealed.
             reached!("requests.copy_after_seal");
-            return self.run(fx, |m, out| {
-                m.seals.after_seal(
-                    &m.cx,
-                    &mut m.cluster,
-                    &m.tails,
-                    (from, asked, identity.clone(), body),
-                    chunk,
-                    out,
-                )
-            });
+            let request = Parked { caller, body };
+            return self.with_seals(fx, |seals, env| seals.seal_tail_then_resume(env, tail, request));
         }
         if let Source::Files(paths) = body.rules().source
             && pending::moves_open_tail(&self.cx.catalog, &self.group, paths)
         {
-            return self.reply(from, asked.1, Err(MasterError::Busy(pending::LOG_IS_MOVING.into())), fx);
+            return self.respond(&caller, Err(MasterError::Busy(pending::LOG_IS_MOVING.into())), fx);
         }
-        if let Some((chunk, version, grant)) = sources::last_open(&self.cx, identity, &body) {
-            let length = sources::rest_of_upload(&self.cx, &body, chunk);
-            self.seals.begin(now, chunk, version, grant, length);
-            return self.run(fx, |m, out| {
-                m.seals.wait_with(
-                    &m.cx,
-                    &mut m.cluster,
-                    &m.tails,
-                    (from, asked, identity.clone(), body),
-                    chunk,
-                    out,
-                )
+        if let Some(chunk) = sources::open_chunk_of_upload(&self.cx, &caller.identity, &body) {
+            let length = sources::last_chunk_length(&self.cx, &body, chunk);
+            let request = Parked { caller, body };
+            return self.with_seals(fx, |seals, env| {
+                seals.seal_upload_chunk_then_resume(env, chunk, length, request)
             });
         }
-        if let Err(error) = sources::check_in_memory(&self.cx, &self.cluster, &body) {
+        if let Err(error) = sources::check_scratch_data(&self.cx, &self.cluster, &body) {
             return match body.rules().changes {
-                true => self.refuse(from, asked, error, fx),
-                false => self.reply(from, asked.1, Err(error), fx),
+                true => self.reject(caller, error, fx),
+                false => self.respond(&caller, Err(error), fx),
             };
         }
         if let Err(error) = self.report().check_replicas(&body) {
-            return self.refuse(from, asked, error, fx);
+            return self.reject(caller, error, fx);
         }
-        let snapshot = matches!(
-            body,
-            MasterRequest::CreateSnapshot { .. }
-                | MasterRequest::BorrowSnapshot { .. }
-                | MasterRequest::RestoreSnapshot { .. }
-        );
-        let (snapshot, is_trial) = (snapshot.then(|| body.clone()), !body.rules().changes);
+        self.route_request(caller, body, fx);
+    }
+
+    /// Passes a request to the component that handles it.
+    fn route_request(&mut self, caller: Caller, body: MasterRequest, fx: &mut Fx) {
+        let identity = &caller.identity;
         match body {
-            MasterRequest::ListParts { after, limit, dead_percent } => {
-                self.run(fx, |m, out| {
-                    m.gc.on_list_parts(
-                        &m.cx,
-                        &mut m.cluster,
-                        &mut m.compaction,
-                        (from, asked),
-                        identity,
-                        (after, limit, dead_percent),
-                        out,
-                    )
-                });
-            }
+            MasterRequest::ListParts { after, limit, dead_percent } => self.run(fx, |m, out| {
+                m.gc.on_list_parts(
+                    &m.cx,
+                    &mut m.cluster,
+                    &mut m.compaction,
+                    (caller.peer.clone(), caller.key.into()),
+                    identity,
+                    (after, limit, dead_percent),
+                    out,
+                )
+            }),
             MasterRequest::NextCompaction { master, report } => {
-                let task = self
-                    .cx
-                    .catalog
-                    .require_root(identity)
-                    .map(|()| self.next_compaction(asked.0, &master, report));
-                self.reply(from, asked.1, task.map(MasterReply::Compaction), fx);
+                let permission = self.cx.catalog.require_root(identity);
+                let task = permission.map(|()| self.next_compaction(caller.key.client, &master, report));
+                self.respond(&caller, task.map(MasterReply::Compaction), fx);
             }
             MasterRequest::FreeRetained => {
                 let freed = self.cx.catalog.require_root(identity).and_then(|()| {
                     self.run(fx, |m, out| {
-                        m.with_storage(|space, storage| space.free_retained(storage, asked.0, out))
+                        m.with_storage(|space, storage| space.free_retained(storage, caller.key.client, out))
                     })
                 });
-                self.reply(from, asked.1, freed.map(|()| MasterReply::Done), fx);
+                self.respond(&caller, freed.map(|()| MasterReply::Done), fx);
             }
-            MasterRequest::FindUsers { chunk } => {
-                self.run(fx, |m, out| m.gc.on_scan_query(&m.cx, from, asked, ScanQuery::Users(chunk), out))
-            }
+            MasterRequest::FindUsers { chunk } => self.queue_scan_query(caller, ScanQuery::Users(chunk), fx),
             MasterRequest::WeighSnapshots { path, names } => {
                 match self.cx.catalog.snapshot_numbers(identity, &path, &names) {
-                    Ok(numbers) => self.run(fx, |m, out| {
-                        m.gc.on_scan_query(&m.cx, from, asked, ScanQuery::Snapshots(numbers), out)
-                    }),
-                    Err(error) => self.reply(from, asked.1, Err(error), fx),
+                    Ok(numbers) => self.queue_scan_query(caller, ScanQuery::Snapshots(numbers), fx),
+                    Err(error) => self.respond(&caller, Err(error), fx),
                 }
             }
             MasterRequest::OpenTail { file, term, avoid } => {
-                let file = self.cx.catalog.file_of(file);
-                self.run(fx, |m, out| {
-                    grants::on_open_tail(
-                        &m.cx,
-                        &mut m.cluster,
-                        &m.seals,
-                        &m.snapshots,
-                        from,
-                        asked,
-                        identity,
-                        file,
-                        term,
-                        avoid,
-                        out,
-                    )
-                });
+                let args = OpenTailArgs { file: self.cx.catalog.file_of(file), term, avoid };
+                self.with_grants(fx, |env| grants::on_open_tail(env, caller, args));
             }
             MasterRequest::SealTail { file, chunk, version, writer } => {
-                let file = self.cx.catalog.file_of(file);
-                self.run(fx, |m, out| {
-                    m.seals.on_seal_tail(
-                        &m.cx,
-                        &mut m.cluster,
-                        &m.tails,
-                        from,
-                        asked,
-                        identity,
-                        file,
-                        (chunk, version),
-                        writer,
-                        out,
-                    )
-                });
+                let args = SealTailArgs { file: self.cx.catalog.file_of(file), chunk, version, writer };
+                self.with_seals(fx, |seals, env| seals.on_seal_tail(env, caller, args));
             }
             MasterRequest::OpenChunk { upload, ordinal, avoid } => {
-                self.run(fx, |m, out| {
-                    grants::on_open_chunk(
-                        &m.cx,
-                        &mut m.cluster,
-                        from,
-                        asked,
-                        identity,
-                        upload,
-                        ordinal,
-                        &avoid,
-                        out,
-                    )
-                });
+                let args = OpenChunkArgs { upload, ordinal, avoid };
+                self.with_grants(fx, |env| grants::on_open_chunk(env, caller, args));
             }
             MasterRequest::SealChunk { upload, chunk, version, length } => {
-                self.run(fx, |m, out| {
-                    m.seals.on_seal_chunk(
-                        &m.cx,
-                        &mut m.cluster,
-                        &m.tails,
-                        from,
-                        asked,
-                        identity,
-                        upload,
-                        (chunk, version),
-                        length,
-                        out,
-                    )
-                });
+                let args = SealChunkArgs { upload, chunk, version, length };
+                self.with_seals(fx, |seals, env| seals.on_seal_chunk(env, caller, args));
             }
             MasterRequest::ReportBadReplica { chunk, version, server } => {
-                if self.cx.access.may_reread(now, chunk, server) {
+                if self.cx.access.may_verify(self.cx.now, chunk, server) {
                     self.run(fx, |m, out| m.cluster.verify_replica(chunk, version, server, out));
                 }
-                self.reply(from, asked.1, Ok(MasterReply::Done), fx);
+                self.respond(&caller, Ok(MasterReply::Done), fx);
             }
             MasterRequest::RecoverLog { path, chunk, accept } => {
-                let result = self.run(fx, |m, out| {
-                    m.seals.recover_log(
-                        &m.cx,
-                        &mut m.cluster,
-                        &m.tails,
-                        identity,
-                        (&path, chunk, accept),
-                        out,
-                    )
-                });
-                self.reply(from, asked.1, result.map(MasterReply::LogRecovery), fx);
+                let args = RecoverLogArgs { path: &path, chunk, accepted_length: accept };
+                let result = self.with_seals(fx, |seals, env| seals.recover_log(env, identity, args));
+                self.respond(&caller, result.map(MasterReply::LogRecovery), fx);
             }
             MasterRequest::FinishRestore => {
                 let result = self.run(fx, |m, out| finish_restore(&m.cx, &mut m.cluster, identity, out));
-                self.reply(from, asked.1, result, fx);
+                self.respond(&caller, result, fx);
             }
             MasterRequest::Join { .. } | MasterRequest::Invite { .. } | MasterRequest::Revoke { .. }
                 if !self.cx.access.has_members() =>
             {
                 let text = "this cluster has no members and no authentication: run `cairn-master secure` first \
-            to create its certificate authority";
-                self.reply(from, asked.1, Err(MasterError::NotAdmitted(text.into())), fx);
+                            to create its certificate authority";
+                self.respond(&caller, Err(MasterError::NotAdmitted(text.into())), fx);
             }
             MasterRequest::Join { secret, key, server, public_key } => {
-                let at = self.cx.wall.at(now);
-                let joined = self.cx.access.join(&self.cx.catalog, at, &secret, (key, &public_key), server);
-                let answer = joined.map_continue(|change| self.propose_for(now, change, Some(asked), None));
-                self.reply_or_wait(from, asked, answer.break_value(), fx);
+                let args = JoinArgs { secret: &secret, key_hash: key, public_key: &public_key, server };
+                let joined = self.cx.access.join(&self.cx.catalog, self.cx.wall.at(self.cx.now), args);
+                let result = joined.map_continue(|change| self.propose_for(change, Some(caller.key), None));
+                self.respond_or_wait(caller, result.break_value(), fx);
             }
             MasterRequest::AddMaster { address, votes } => {
-                let added = (address, votes);
-                let answer =
-                    self.with_raft_group(now, |group, view| group.add_master(view, asked, identity, added));
-                self.reply_or_wait(from, asked, answer, fx);
+                let result = self.with_raft_group(|group, view| {
+                    group.add_master(view, caller.key.into(), identity, (address, votes))
+                });
+                self.respond_or_wait(caller, result, fx);
             }
             MasterRequest::RemoveMaster { address } => {
-                let answer = self
-                    .with_raft_group(now, |group, view| group.remove_master(view, asked, identity, &address));
-                self.reply_or_wait(from, asked, answer, fx);
+                let result = self.with_raft_group(|group, view| {
+                    group.remove_master(view, caller.key.into(), identity, &address)
+                });
+                self.respond_or_wait(caller, result, fx);
             }
             MasterRequest::Changes { holder, pack, first, steps, options } => {
-                self.run(fx, |m, out| {
-                    m.delegations.on_steps(
-                        &m.cx,
-                        &m.cluster,
-                        (from, asked),
-                        identity,
-                        (holder, pack, first),
-                        (steps, options),
-                        out,
-                    )
-                });
+                let args = ChangesArgs { holder, pack, first, steps, options };
+                self.with_delegations(fx, |delegations, env| delegations.on_changes(env, caller, args));
             }
             MasterRequest::Renew { holder } => {
-                let renewed = self.delegations.renew(
-                    &self.cx,
-                    &self.cluster,
-                    &mut self.clients,
-                    (identity, asked.0),
-                    holder,
-                );
-                self.reply(from, asked.1, renewed, fx);
+                let result =
+                    self.with_delegations(fx, |delegations, env| delegations.renew(env, &caller, holder));
+                self.respond(&caller, result, fx);
             }
-            MasterRequest::DeleteFiles { files } => {
-                self.run(fx, |m, out| {
-                    deletes::on_delete_files(
-                        &m.cx,
-                        &mut m.group,
-                        &mut m.clients,
-                        from,
-                        asked,
-                        identity,
-                        files,
-                        out,
-                    )
-                });
+            MasterRequest::DeleteFiles { files } => self.run(fx, |m, out| {
+                let mut env = DeleteEnv { cx: &m.cx, raft: &mut m.group, clients: &mut m.clients, out };
+                deletes::on_delete_files(&mut env, caller, files);
+            }),
+            body => self.execute_on_catalog(caller, body, fx),
+        }
+    }
+
+    fn queue_scan_query(&mut self, caller: Caller, query: ScanQuery, fx: &mut Fx) {
+        self.run(fx, |m, out| m.gc.on_scan_query(&m.cx, caller.peer, caller.key.into(), query, out));
+    }
+
+    /// Executes a request that is either a read or a single change.
+    fn execute_on_catalog(&mut self, caller: Caller, body: MasterRequest, fx: &mut Fx) {
+        let is_dry_run = !body.rules().changes;
+        // These may have to wait for seals, and are then executed again.
+        let snapshot_request = match body {
+            MasterRequest::CreateSnapshot { .. }
+            | MasterRequest::BorrowSnapshot { .. }
+            | MasterRequest::RestoreSnapshot { .. } => Some(body.clone()),
+            _ => None,
+        };
+        match to_change(&self.cx.catalog, &self.cx.config, &caller.identity, body) {
+            Ok(change) if Change::level_of(change.op()) > Some(self.cx.catalog.rules().level) => {
+                let error = self.group.level_too_low(&self.cx.catalog);
+                self.respond(&caller, Err(error), fx);
             }
-            body => match to_change(&self.cx.catalog, &self.cx.config, identity, body) {
-                Ok(change) if Change::level_of(change.op()) > Some(self.cx.catalog.rules().level) => {
-                    let error = self.group.level_too_low(&self.cx.catalog);
-                    self.reply(from, asked.1, Err(error), fx);
+            Ok(Change::SetQuota { .. }) if self.cx.catalog.recount_cursor().is_some() => {
+                let reason = "quotas are unavailable until the master has counted the existing files";
+                self.respond(&caller, Err(MasterError::Busy(reason.into())), fx);
+            }
+            Ok(change @ Change::DeleteWithSnapshots { .. }) if is_dry_run => {
+                let checked =
+                    self.cx.catalog.check(&change).map(|()| MasterReply::Trashed(TrashId::default()));
+                self.respond(&caller, checked, fx);
+            }
+            Ok(change) => match snapshot_request {
+                Some(body) => {
+                    let request = Parked { caller, body };
+                    self.with_snapshots(fx, |snapshots, env| snapshots.on_snapshot(env, request, change));
                 }
-                Ok(Change::SetQuota { .. }) if self.cx.catalog.recount_cursor().is_some() => {
-                    let why = "quotas are unavailable until the master has counted the existing files";
-                    self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
-                }
-                Ok(change @ Change::DeleteWithSnapshots { .. }) if is_trial => {
-                    let checked =
-                        self.cx.catalog.check(&change).map(|()| MasterReply::Trashed(TrashId::default()));
-                    self.reply(from, asked.1, checked, fx);
-                }
-                Ok(change) => match snapshot {
-                    Some(body) => self.run(fx, |m, out| {
-                        m.snapshots.on_snapshot(
-                            &m.cx,
-                            &m.group,
-                            &m.cluster,
-                            &m.seals,
-                            (from, asked, identity.clone(), body),
-                            change,
-                            out,
-                        )
-                    }),
-                    None => self.on_change(now, from, asked, change, fx),
-                },
-                Err(read) => self.answer_read(now, from, asked, identity, read, fx),
+                None => self.submit_change(caller, change, fx),
             },
+            Err(read) => self.serve_read(caller, read, fx),
         }
     }
 
-    /// Sends `answer`, or if there is none, registers the caller as waiting for the proposed change.
-    fn reply_or_wait(
+    /// Sends `result`, or if there is none, registers the caller as waiting for the proposed change.
+    fn respond_or_wait(
         &mut self,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        answer: Option<Result<MasterReply, MasterError>>,
+        caller: Caller,
+        result: Option<Result<MasterReply, MasterError>>,
         fx: &mut Fx,
     ) {
-        match answer {
-            Some(answer) => self.reply(from, asked.1, answer, fx),
-            None => {
-                self.clients.add_waiter(asked, from);
-            }
+        match result {
+            Some(result) => self.respond(&caller, result, fx),
+            None => _ = self.clients.add_waiter(caller.key, caller.peer),
         }
     }
 
-    pub(super) fn on_change(
-        &mut self,
-        now: Time,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        change: Change,
-        fx: &mut Fx,
-    ) {
-        let holders = self.cx.catalog.conflicting_holders(Some(asked.0), &change);
+    /// Checks a client's change, then proposes or rejects it.
+    pub(super) fn submit_change(&mut self, caller: Caller, change: Change, fx: &mut Fx) {
+        let holders = self.cx.catalog.conflicting_holders(Some(caller.key.client), &change);
         if !holders.is_empty() {
             // While changes are in flight, the caller may be about to gain the permission.
-            if let Some(error) = self.cx.catalog.denied_anyway(&change).filter(|_| self.group.backlog() == 0)
+            if let Some(error) = self.cx.catalog.denied_anyway(&change)
+                && self.group.backlog() == 0
             {
-                return self.refuse(from, asked, error, fx);
+                return self.reject(caller, error, fx);
             }
-            if let Err(error) = self.run(fx, |m, out| {
-                m.delegations.recall_delegations(
-                    &m.cx,
-                    &m.cluster,
-                    &m.clients,
-                    holders,
-                    Catalog::user_of(&change),
-                    out,
-                )
-            }) {
-                return self.reply(from, asked.1, Err(error), fx);
+            if let Err(error) = self.recall(holders, Catalog::user_of(&change), fx) {
+                return self.respond(&caller, Err(error), fx);
             }
         }
         // While changes are in flight, a rejection could be based on state that is about to change. The check
         // is then left to apply time.
-        let settled = self.group.backlog() == 0;
-        let checked = if settled { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
+        let is_log_idle = self.group.backlog() == 0;
+        let checked =
+            if is_log_idle { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
         let checked = (self.cx.catalog.check_new_names(&change).and(checked))
             .and_then(|()| self.cluster.check_drain_target(&self.cx, &change))
             .and_then(|()| self.cx.catalog.check_mount_change(&change))
             .and_then(|()| self.cx.catalog.check_reach(&change));
         if let Err(error) = checked {
-            return self.refuse(from, asked, error, fx);
+            return self.reject(caller, error, fx);
         }
-        self.propose_once(now, from, asked, change);
+        self.propose_once(caller, change);
     }
 }

@@ -25,7 +25,7 @@ use cairn_core_catalog::command::{Change, Command};
 use cairn_core_types::consensus::{Entry, Standing};
 use cairn_core_types::id::Peer;
 use cairn_core_types::reached;
-use cairn_core_types::time::{Time, UnixMs};
+use cairn_core_types::time::UnixMs;
 
 impl Master {
     /// Returns the Raft term and leader as far as this master knows.
@@ -34,46 +34,43 @@ impl Master {
     }
 
     /// Runs a step of the Raft group that produces no actions.
-    pub(super) fn with_raft_group<R>(
-        &mut self,
-        now: Time,
-        step: impl FnOnce(&mut RaftNode, View<'_>) -> R,
-    ) -> R {
-        let (at, may_serve) = (self.cx.wall.at(now), self.witnesses.may_serve(&self.cx));
+    pub(super) fn with_raft_group<R>(&mut self, step: impl FnOnce(&mut RaftNode, View<'_>) -> R) -> R {
+        let now = self.cx.now;
+        let at = self.cx.wall.at(now);
+        let may_serve = self.witnesses.may_serve(&self.cx);
         let Context { config, catalog, log, .. } = &self.cx;
         step(&mut self.group, View { now, at, may_serve, config, catalog, log })
     }
 
     /// Runs a step of the Raft group and executes its actions.
-    pub(super) fn drive<R>(
+    pub(super) fn drive_raft<R>(
         &mut self,
-        now: Time,
         fx: &mut Fx,
         step: impl FnOnce(&mut RaftNode, View<'_>, &mut Actions) -> R,
     ) -> R {
         let mut actions = Actions::default();
-        let result = self.with_raft_group(now, |group, view| step(group, view, &mut actions));
+        let result = self.with_raft_group(|group, view| step(group, view, &mut actions));
         for action in actions.0 {
-            self.act(now, action, fx);
+            self.execute_action(action, fx);
         }
         result
     }
 
-    fn act(&mut self, now: Time, action: Action, fx: &mut Fx) {
+    fn execute_action(&mut self, action: Action, fx: &mut Fx) {
         match action {
             Action::Send(to, message) => fx.send(to, message),
             Action::Disk(op, request) => fx.disk(op, request),
             Action::Note(level, text) => fx.note(level, text),
-            Action::HangUp(peer) => self.hang_up(peer, fx),
-            Action::Answer(asked, result) => self.answer(asked, result, fx),
+            Action::HangUp(peer) => self.close_connection(peer, fx),
+            Action::Answer(key, result) => self.respond_to_waiters(key.into(), result, fx),
             Action::Log(entry) => self.cx.log.append(entry),
             Action::Halt(reason, failed) => self.halt(reason, failed, fx),
-            Action::StartSingleMaster => self.start_single_master(now, fx),
+            Action::StartSingleMaster => self.start_single_master(fx),
             Action::AwaitCopy(reason) => {
-                let me = self.cluster.rng.u64().max(1);
-                self.drive(now, fx, |group, _, out| group.await_copy(me, &reason, out));
+                let master_id = self.cluster.rng.u64().max(1);
+                self.drive_raft(fx, |group, _, out| group.await_copy(master_id, &reason, out));
             }
-            Action::StepDown(askers) => self.discard_leader_state(askers, fx),
+            Action::StepDown(raft_waiters) => self.discard_leader_state(raft_waiters, fx),
             Action::ReadAgain(replaces) => {
                 self.checkpoints = Checkpoints::default();
                 self.cx.catalog = Catalog::default();
@@ -97,74 +94,76 @@ impl Master {
         Ok(())
     }
 
-    fn start_single_master(&mut self, now: Time, fx: &mut Fx) {
+    fn start_single_master(&mut self, fx: &mut Fx) {
         if let Err(reason) = self.apply_restored() {
             return self.halt(reason, true, fx);
         }
         self.group.start_single_master(self.cx.log.last());
-        self.become_serving_leader(now);
+        self.become_serving_leader();
     }
 
     /// Runs a Raft tick if one is due, and advances the pending work of the Raft group.
-    pub(super) fn count_raft_ticks(&mut self, now: Time, fx: &mut Fx) {
+    pub(super) fn tick_raft(&mut self, fx: &mut Fx) {
+        let now = self.cx.now;
         if self.group.next_raft_tick().is_none_or(|at| now < at) {
             return;
         }
-        self.drive(now, fx, RaftNode::tick);
+        self.drive_raft(fx, RaftNode::tick);
         self.cluster.servers.report_reachable_servers(&self.cx, &mut self.group);
         if self.group.runs_raft() && !self.is_ready() {
-            self.start_checkpoint(now, fx);
+            self.start_checkpoint(fx);
         }
-        self.drive(now, fx, RaftNode::advance_startup_quorum);
-        self.drive(now, fx, RaftNode::accept_backup_if_alone);
-        self.drive(now, fx, RaftNode::resolve_split_brain);
+        self.drive_raft(fx, RaftNode::advance_startup_quorum);
+        self.drive_raft(fx, RaftNode::accept_backup_if_alone);
+        self.drive_raft(fx, RaftNode::resolve_split_brain);
         let is_ready = self.is_ready();
-        self.drive(now, fx, |group, view, out| group.advance_membership(view, is_ready, out));
-        let is_quiet = self.checkpoints.is_idle();
-        self.drive(now, fx, |group, view, out| group.advance_transfers(view, is_quiet, out));
+        self.drive_raft(fx, |group, view, out| group.advance_membership(view, is_ready, out));
+        let is_checkpoint_idle = self.checkpoints.is_idle();
+        self.drive_raft(fx, |group, view, out| group.advance_transfers(view, is_checkpoint_idle, out));
         if self.group.is_over(now) {
             self.close_log();
         }
     }
 
     /// Executes the Raft group's actions, applies committed records, and starts writing new ones.
-    pub(super) fn advance_raft_group(&mut self, now: Time, fx: &mut Fx) {
+    pub(super) fn advance_raft_group(&mut self, fx: &mut Fx) {
         // Loop, so that a new request to the other masters is sent at once.
-        while self.cx.phase != Phase::Halted && self.advance_once(now, fx) {}
+        while self.cx.phase != Phase::Halted && self.advance_once(fx) {}
     }
 
     /// Returns whether there is more to do.
-    fn advance_once(&mut self, now: Time, fx: &mut Fx) -> bool {
+    fn advance_once(&mut self, fx: &mut Fx) -> bool {
         loop {
-            let mut any = false;
+            let mut has_progress = false;
             while let Some(work) = self.group.consensus.work() {
-                self.drive(now, fx, |group, view, out| group.take_work(view, work, out));
-                any = true;
+                self.drive_raft(fx, |group, view, out| group.take_work(view, work, out));
+                has_progress = true;
             }
-            any |= self.finish_work(now, fx);
-            if !any || self.cx.phase == Phase::Halted {
+            has_progress |= self.finish_work(fx);
+            if !has_progress || self.cx.phase == Phase::Halted {
                 break;
             }
         }
-        if !self.drive(now, fx, RaftNode::check_leadership) {
+        if !self.drive_raft(fx, RaftNode::check_leadership) {
             return false;
         }
         self.fail_unaccepted_changes(fx);
-        self.drive(now, fx, RaftNode::release_held)
+        self.drive_raft(fx, RaftNode::release_held)
     }
 
     /// Reports durable records to the Raft group and applies those that are committed. Returns whether there
     /// was any progress.
-    fn finish_work(&mut self, now: Time, fx: &mut Fx) -> bool {
-        let any = self.drive(now, fx, RaftNode::finish_work);
+    fn finish_work(&mut self, fx: &mut Fx) -> bool {
+        let now = self.cx.now;
+        let has_progress = self.drive_raft(fx, RaftNode::finish_work);
         let was_member = self.group.is_raft_member(&self.cx.catalog);
         let decided = self.group.take_committed();
         let count = decided.len();
         for record in decided {
             match record {
-                Ok(proposal) => self.apply(now, proposal, fx),
+                Ok(proposal) => self.apply(proposal, fx),
                 Err(entry) => {
-                    if let Err(reason) = self.follow(now, &entry) {
+                    if let Err(reason) = self.apply_foreign_entry(&entry) {
                         self.halt(reason, true, fx);
                         return true;
                     }
@@ -174,19 +173,19 @@ impl Master {
                 // This record makes the master part of a Raft group, which must commit the later records
                 // anew. No client has seen their outcome.
                 reached!("group.founded");
-                self.drive(now, fx, RaftNode::start_raft);
+                self.drive_raft(fx, RaftNode::start_raft);
                 return true;
             }
         }
         self.send_drops(fx);
         if was_member && !self.group.is_raft_member(&self.cx.catalog) && self.group.runs_raft() {
-            self.drive(now, fx, |group, _, out| group.on_removed(now, out));
+            self.drive_raft(fx, |group, _, out| group.on_removed(now, out));
         }
-        any || count > 0
+        has_progress || count > 0
     }
 
     /// Applies a committed record that was proposed by another leader, or by this master in an earlier term.
-    fn follow(&mut self, now: Time, entry: &Entry) -> Result<(), String> {
+    fn apply_foreign_entry(&mut self, entry: &Entry) -> Result<(), String> {
         if entry.op != 0 {
             self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
             return Ok(());
@@ -197,20 +196,20 @@ impl Master {
         if standing.leads && standing.term == entry.term {
             // All records of earlier leaders have been applied.
             reached!("group.leads");
-            self.become_serving_leader(now);
+            self.become_serving_leader();
         }
         Ok(())
     }
 
-    /// Discards all leader-only state. Disconnects every waiting peer, including `askers`, so that it retries
+    /// Discards all leader-only state. Disconnects every waiting peer, including `raft_waiters`, so that it retries
     /// at the new leader.
-    fn discard_leader_state(&mut self, askers: Vec<Peer>, fx: &mut Fx) {
+    fn discard_leader_state(&mut self, raft_waiters: Vec<Peer>, fx: &mut Fx) {
         let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
         let waiting = self.clients.waiting_peers();
         let sealing = self.seals.waiting_peers();
-        let asking = self.tails.askers().chain(askers);
-        let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(asking).collect();
-        peers.into_iter().for_each(|peer| self.hang_up(peer, fx));
+        let reading = self.tails.waiting_peers().chain(raft_waiters);
+        let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(reading).collect();
+        peers.into_iter().for_each(|peer| self.close_connection(peer, fx));
         self.cx.phase = Phase::Starting;
         self.cx.wall.on_leadership_lost();
         self.cluster.reset();
@@ -231,19 +230,19 @@ impl Master {
     }
 
     /// Takes over as the leader.
-    fn become_serving_leader(&mut self, now: Time) {
+    fn become_serving_leader(&mut self) {
         self.group.leader_term = Some(self.group.consensus.standing().term);
-        self.with_raft_group(now, RaftNode::begin_run);
-        if let Some(step) = self.cx.wall.compare_clock(now, &self.cx.catalog) {
-            self.propose(now, step);
+        self.with_raft_group(RaftNode::begin_run);
+        if let Some(step) = self.cx.wall.compare_clock(self.cx.now, &self.cx.catalog) {
+            self.propose_change(step);
         }
         if self.group.adopts {
             // Determining which ids the longer log may have issued needs rules that the backup may not have
             // yet.
-            self.with_raft_group(now, RaftNode::propose_feature_level);
+            self.with_raft_group(RaftNode::propose_feature_level);
             let drawn = self.cluster.rng.u64();
-            return self.propose(now, Change::Accept { drawn });
+            return self.propose_change(Change::Accept { drawn });
         }
-        self.propose(now, Change::Start {});
+        self.propose_change(Change::Start {});
     }
 }

@@ -4,12 +4,15 @@ use alloc::format;
 use alloc::string::String;
 
 use super::events::audit;
-use crate::access::Refusal;
+use crate::access::tokens::HeartbeatNumbers;
+use crate::access::{Refusal, RegisteringServer};
 use crate::cluster::features;
 use crate::context::Phase;
 use crate::locations::is_base;
-use crate::seal::backup::is_accepted;
+use crate::seal::backup::predates_restore;
+use crate::seal::votes::VoteReport;
 use crate::servers::{Admission, Registration};
+use crate::tails::LengthReport;
 use crate::{Fx, Master, drain};
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Chunk, Owner, Place};
@@ -18,16 +21,16 @@ use cairn_core_types::id::{ChunkVersion, ClusterId, Peer, ServerId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{
     CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, DropReason, FromServer, PROBES, RECONSTRUCTS, ReplicaReport,
-    ReplicaState, ToServer, VolumeStatus,
+    ReplicaState, ToServer,
 };
 use cairn_core_types::reached;
-use cairn_core_types::time::Time;
 
 /// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
 const MAX_PATHS: usize = 1_000;
 
 impl Master {
-    pub(super) fn on_server_message(&mut self, now: Time, from: Peer, message: FromServer, fx: &mut Fx) {
+    pub(super) fn on_server_message(&mut self, from: Peer, message: FromServer, fx: &mut Fx) {
+        let now = self.cx.now;
         if let FromServer::Register {
             server,
             cluster,
@@ -43,12 +46,10 @@ impl Master {
         } = message
         {
             if knows & PROBES != 0 {
-                return self.on_probe(now, from, server, cluster, fx);
+                return self.on_probe(from, server, cluster, fx);
             }
-            let confirms = knows & CONFIRMS_RUNS != 0;
-            let peer = from;
-            let asked = Registration {
-                peer,
+            let registration = Registration {
+                peer: from,
                 server,
                 cluster,
                 boot,
@@ -58,13 +59,13 @@ impl Master {
                 volumes,
                 obeyed,
                 lineage,
-                confirms,
+                confirms: knows & CONFIRMS_RUNS != 0,
                 checks_byte_ranges: knows & CHECKS_BYTE_RANGES != 0,
                 derives: knows & RECONSTRUCTS != 0,
                 decodes: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
-            return self.on_register(now, asked, fx);
+            return self.on_register(registration, fx);
         }
         let Some(server) = self.cluster.servers.by_peer(&from) else { return };
         if self.cluster.servers.hear(now, server) {
@@ -74,7 +75,14 @@ impl Master {
             FromServer::Register { .. } => {}
             FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace } => {
                 self.cluster.servers.count(server, traffic, pace);
-                self.on_heartbeat(now, server, from, (sequence, acked), volumes, load, fx);
+                self.cluster.locations.set_volumes(server, &volumes);
+                let next_chunk = self.cx.catalog.next_chunk();
+                let duplicate =
+                    self.cluster.servers.heartbeat(now, server, volumes, load, (sequence, acked), next_chunk);
+                if let Some(peer) = duplicate {
+                    refuse_duplicate(server, peer, fx);
+                }
+                self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, fx);
                 if !self.witnesses.votes_against(server) {
                     let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
                     self.group.on_leader_recorded(now, &self.cx.catalog, (server, confirms), acked, written);
@@ -82,8 +90,9 @@ impl Master {
             }
             FromServer::BlockReport { report, replicas, last } => {
                 let expected = |chunk| self.cx.expected(chunk);
-                let concerns = self.cluster.locations.report_part(server, report, &replicas, last, expected);
-                for replica in &concerns {
+                let noteworthy =
+                    self.cluster.locations.report_part(server, report, &replicas, last, expected);
+                for replica in &noteworthy {
                     self.handle_reported_replica(server, replica, fx);
                 }
                 if last {
@@ -92,22 +101,12 @@ impl Master {
             }
             FromServer::ReplicaChanged(replica) => self.on_replica_changed(server, &replica, fx),
             FromServer::Vote { chunk, version, incarnation, vote, marks } => {
-                self.run(fx, |m, out| {
-                    m.seals.on_vote(
-                        &m.cx,
-                        &mut m.cluster,
-                        &m.tails,
-                        (server, incarnation),
-                        (chunk, version),
-                        (vote, marks),
-                        out,
-                    )
-                });
+                let report = VoteReport { chunk, version, incarnation, vote, writer_sequences: marks };
+                self.with_seals(fx, |seals, env| seals.on_vote(env, server, report));
             }
             FromServer::Measured { chunk, version, question, committed, idle_ms } => {
-                self.run(fx, |m, out| {
-                    m.tails.on_measured(&m.cx, server, (chunk, version), question, committed, idle_ms, out)
-                });
+                let report = LengthReport { chunk, version, query_id: question, committed, idle_ms };
+                self.run(fx, |m, out| m.tails.on_length_report(&m.cx, server, report, out));
             }
             FromServer::Retire { chunk, version } => {
                 let is_tail =
@@ -155,7 +154,7 @@ impl Master {
             FromServer::TurnedAway { peer, chunk, reason, others } => {
                 let text =
                     format!("{server} denied {peer:?} access to {chunk}: {reason:?}; {others} others since");
-                audit(self.cx.access.on_refusal_by(server, &text), fx);
+                audit(self.cx.access.audit_rejection_by(server, &text), fx);
             }
             FromServer::DropDone { chunk, version, dropped } => {
                 self.cluster.locations.drop_answered(server, chunk);
@@ -174,42 +173,44 @@ impl Master {
         }
     }
 
-    pub(super) fn on_register(&mut self, now: Time, asked: Registration, fx: &mut Fx) {
+    pub(super) fn on_register(&mut self, registration: Registration, fx: &mut Fx) {
+        let now = self.cx.now;
         if self.cx.phase == Phase::Closing {
             // After `--accept-backup`, this process has no epoch that would make a session id unique.
-            return self.hang_up(asked.peer, fx);
+            return self.close_connection(registration.peer, fx);
         }
-        self.group.callers.on_server(now, asked.server);
+        self.group.callers.on_server(now, registration.server);
         if self.cx.phase == Phase::Starting
             && self.group.leader_term.is_none()
             && (self.cx.catalog.has_masters() || self.group.membership.awaits().is_some())
         {
             // This master is not the leader, so the chunkserver tries the next one.
-            if asked.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
-                let is_returning = self.witnesses.comes_from_mistaken_history(&self.cx, &self.group, &asked);
-                let obeyed = if is_returning { self.cx.catalog.position() } else { asked.obeyed };
-                return self.group.on_leader_search(asked.peer, asked.server, obeyed);
+            if registration.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
+                let is_returning =
+                    self.witnesses.comes_from_mistaken_history(&self.cx, &self.group, &registration);
+                let obeyed = if is_returning { self.cx.catalog.position() } else { registration.obeyed };
+                return self.group.on_leader_search(registration.peer, registration.server, obeyed);
             }
-            return self.hang_up(asked.peer, fx);
+            return self.close_connection(registration.peer, fx);
         }
-        if let Some(reason) = self.check_server_admission(now, &asked, fx) {
-            return fx.send(asked.peer, ToServer::Declined { reason });
+        if let Some(reason) = self.check_server_admission(&registration, fx) {
+            return fx.send(registration.peer, ToServer::Declined { reason });
         }
         if self.cx.phase == Phase::Starting {
-            self.early.retain(|other| other.peer != asked.peer);
-            self.early.push(asked);
+            self.early.retain(|other| other.peer != registration.peer);
+            self.early.push(registration);
             return;
         }
-        if let Some(reason) = features::lacks_token_ranges(&self.cx, &self.group, &asked) {
-            return fx.send(asked.peer, ToServer::Declined { reason });
+        if let Some(reason) = features::lacks_token_ranges(&self.cx, &self.group, &registration) {
+            return fx.send(registration.peer, ToServer::Declined { reason });
         }
-        if asked.cluster == Some(self.cx.log.cluster())
+        if registration.cluster == Some(self.cx.log.cluster())
             && let Some(reason) =
-                self.run(fx, |m, out| m.witnesses.check_history(&m.cx, &m.group, &asked, out))
+                self.run(fx, |m, out| m.witnesses.check_history(&m.cx, &m.group, &registration, out))
         {
-            return fx.send(asked.peer, ToServer::Declined { reason });
+            return fx.send(registration.peer, ToServer::Declined { reason });
         }
-        if let Some(cluster) = asked.cluster.filter(|cluster| {
+        if let Some(cluster) = registration.cluster.filter(|cluster| {
             *cluster != self.cx.log.cluster() && self.witnesses.awaits_first_server(&self.cx)
         }) {
             // This master's disk may not be mounted. Decline only temporarily, so that the other cluster's
@@ -219,14 +220,14 @@ impl Master {
                 "it has no chunkserver yet, and this one belongs to {cluster}: is the master's disk \
             not mounted?"
             );
-            return fx.send(asked.peer, ToServer::Declined { reason });
+            return fx.send(registration.peer, ToServer::Declined { reason });
         }
-        let admission = self.cluster.servers.register(now, self.cx.log.cluster(), asked.clone());
-        self.take_admission(now, &asked, admission, fx);
+        let admission = self.cluster.servers.register(now, self.cx.log.cluster(), registration.clone());
+        self.apply_admission(&registration, admission, fx);
     }
 
-    fn take_admission(&mut self, now: Time, asked: &Registration, admission: Admission, fx: &mut Fx) {
-        let server = asked.server;
+    fn apply_admission(&mut self, registration: &Registration, admission: Admission, fx: &mut Fx) {
+        let server = registration.server;
         match admission {
             Admission::Parked => {
                 fx.note(
@@ -236,24 +237,24 @@ impl Master {
             }
             Admission::Refused(reason) => {
                 reached!("servers.refused");
-                fx.note(Level::Warn, format!("{server} at {} refused: {reason}", asked.address));
-                fx.send(asked.peer.clone(), ToServer::Refused { reason });
+                fx.note(Level::Warn, format!("{server} at {} refused: {reason}", registration.address));
+                fx.send(registration.peer.clone(), ToServer::Refused { reason });
             }
             Admission::Admitted { session, replaced } => {
                 self.witnesses.on_admitted();
                 if let Some(peer) = replaced {
-                    self.hang_up(peer, fx);
+                    self.close_connection(peer, fx);
                 }
-                let has = |volume| asked.volumes.iter().any(|v| v.volume == volume);
-                self.cluster.locations.new_session(server, has);
+                let has_volume = |volume| registration.volumes.iter().any(|v| v.volume == volume);
+                self.cluster.locations.new_session(server, has_volume);
                 self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
-                self.cluster.locations.set_volumes(server, &asked.volumes);
+                self.cluster.locations.set_volumes(server, &registration.volumes);
                 self.forget_gone_servers(fx);
                 self.cluster.compare_media(&self.cx);
                 self.stripes.compare_layout(&self.cx, &self.cluster);
-                fx.note(Level::Info, format!("{server} at {} registered as {session}", asked.address));
+                fx.note(Level::Info, format!("{server} at {} registered as {session}", registration.address));
                 fx.send(
-                    asked.peer.clone(),
+                    registration.peer.clone(),
                     ToServer::Registered {
                         cluster: self.cx.log.cluster(),
                         session,
@@ -261,64 +262,52 @@ impl Master {
                         block_report_ms: self.cx.config.block_report_ms,
                     },
                 );
-                if let Some(keys) = self.cx.access.issue_keys(now, server, &asked.peer) {
-                    fx.send(asked.peer.clone(), keys);
+                if let Some(keys) = self.cx.access.issue_keys(self.cx.now, server, &registration.peer) {
+                    fx.send(registration.peer.clone(), keys);
                 }
                 self.repair.copies_lost_with(&self.cx, server);
                 self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
-                self.run(fx, |m, out| m.seals.fence_again(&m.cx, &mut m.cluster, &m.tails, server, out));
+                self.with_seals(fx, |seals, env| seals.on_server_returned(env, server));
                 self.run(fx, |m, out| m.tails.query_lengths_on(&m.cx, &m.cluster, server, out));
-                let place = Place { address: asked.address.clone(), rack: asked.rack.clone() };
+                let place = Place { address: registration.address.clone(), rack: registration.rack.clone() };
                 if self.cx.catalog.place(server) != Some(&place) {
                     let Place { address, rack } = place;
-                    self.propose(now, Change::SetServer { server, address, rack });
+                    self.propose_change(Change::SetServer { server, address, rack });
                 }
             }
         }
     }
 
     /// Admits restarted servers whose old process has not been heard from again.
-    pub(super) fn admit_contenders(&mut self, now: Time, fx: &mut Fx) {
+    pub(super) fn admit_contenders(&mut self, fx: &mut Fx) {
+        let now = self.cx.now;
         if !self.cluster.servers.has_contenders() {
             return;
         }
-        for asked in self.cluster.servers.take_admissible_contenders(now, ms(self.cx.config.heartbeat_ms * 2))
+        for registration in
+            self.cluster.servers.take_admissible_contenders(now, ms(self.cx.config.heartbeat_ms * 2))
         {
             if let Some(reason) = self
-                .check_server_admission(now, &asked, fx)
-                .or_else(|| features::lacks_token_ranges(&self.cx, &self.group, &asked))
+                .check_server_admission(&registration, fx)
+                .or_else(|| features::lacks_token_ranges(&self.cx, &self.group, &registration))
             {
-                fx.send(asked.peer, ToServer::Declined { reason });
+                fx.send(registration.peer, ToServer::Declined { reason });
                 continue;
             }
-            let admission = self.cluster.servers.readmit(now, asked.clone());
-            self.take_admission(now, &asked, admission, fx);
+            let admission = self.cluster.servers.readmit(now, registration.clone());
+            self.apply_admission(&registration, admission, fx);
         }
     }
 
-    fn on_heartbeat(
+    fn acknowledge_heartbeat(
         &mut self,
-        now: Time,
         server: ServerId,
         from: Peer,
-        (sequence, acked): (u64, u64),
-        volumes: alloc::vec::Vec<VolumeStatus>,
-        load: u32,
+        heartbeat: HeartbeatNumbers,
         fx: &mut Fx,
     ) {
-        self.cluster.locations.set_volumes(server, &volumes);
-        let next_chunk = self.cx.catalog.next_chunk();
-        let duplicate =
-            self.cluster.servers.heartbeat(now, server, volumes, load, (sequence, acked), next_chunk);
-        if let Some(peer) = duplicate {
-            reached!("servers.duplicate");
-            let reason = format!(
-                "{server} is already running elsewhere: each chunkserver needs data directories of its own; stop the \
-                 other process or remove the copied directory"
-            );
-            fx.note(Level::Alarm, reason.clone());
-            fx.send(peer, ToServer::Refused { reason });
-        }
+        let now = self.cx.now;
+        let sequence = heartbeat.sequence;
         // Send this log's position only once it is verified, so that a server with data unknown to this log
         // does not adopt it as authoritative.
         let is_trusted = self.cluster.locations.has_reported_all(server)
@@ -329,12 +318,13 @@ impl Master {
         if position.is_some() {
             self.group.on_position_sent(now, server, sequence);
         }
-        let (lease_ms, masters) = (self.cx.config.lease_ms, self.cx.master_addresses());
+        let lease_ms = self.cx.config.lease_ms;
+        let masters = self.cx.master_addresses();
         let lineage = position.map(|_| self.cx.catalog.lineage());
         let probe = self.group.wants_probes(self.witnesses.view(&self.cx));
         let ack = ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe };
         fx.send(from.clone(), ack);
-        if let Some(keys) = self.cx.access.resend_keys(now, server, &from, (sequence, acked)) {
+        if let Some(keys) = self.cx.access.resend_keys(now, server, &from, heartbeat) {
             fx.send(from, keys);
         }
     }
@@ -346,7 +336,7 @@ impl Master {
         if let Some(peer) = self.cluster.servers.peer(server) {
             fx.send(peer, ToServer::RequestReport);
         }
-        self.run(fx, |m, out| m.seals.fence_again(&m.cx, &mut m.cluster, &m.tails, server, out));
+        self.with_seals(fx, |seals, env| seals.on_server_returned(env, server));
     }
 
     fn on_replica_changed(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
@@ -359,12 +349,12 @@ impl Master {
         if replica.state == ReplicaState::Damaged {
             // If the chunk was sealed without this replica, it may simply have fallen behind, and its disk is
             // fine.
-            let left_behind = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
-            let (level, what) = match left_behind {
+            let missed_the_seal = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
+            let (level, description) = match missed_the_seal {
                 true => (Level::Info, "obsolete (see its own log)"),
                 false => (Level::Warn, "damaged"),
             };
-            fx.note(level, format!("{server} reports its replica of {} {what}", replica.chunk));
+            fx.note(level, format!("{server} reports its replica of {} {description}", replica.chunk));
         }
         self.cluster.locations.set(server, *replica, expected);
         self.handle_reported_replica(server, replica, fx);
@@ -411,12 +401,10 @@ impl Master {
             }
             Some(_) => {}
             None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {
-                if is_accepted(&self.cx, chunk) {
+                if predates_restore(&self.cx, chunk) {
                     // Another log may still turn out to be the authoritative one.
                     if self.witnesses.outdated().is_none() {
-                        self.run(fx, |m, out| {
-                            m.seals.adopt_seal(&m.cx, &mut m.cluster, &m.tails, chunk, out)
-                        });
+                        self.with_seals(fx, |seals, env| seals.adopt_seal(env, chunk));
                     }
                     return;
                 }
@@ -432,17 +420,17 @@ impl Master {
                 }) {
                     return;
                 }
-                let what = format!("{chunk} {:?} at {}", replica.state, replica.version);
-                self.run(fx, |m, out| m.witnesses.on_unknown_replica(server, &what, out));
+                let description = format!("{chunk} {:?} at {}", replica.state, replica.version);
+                self.run(fx, |m, out| m.witnesses.on_unknown_replica(server, &description, out));
             }
             None => {}
         }
     }
 
-    pub(super) fn on_peer_lost(&mut self, now: Time, peer: &Peer, fx: &mut Fx) {
-        self.cx.access.lost(peer);
+    pub(super) fn on_peer_lost(&mut self, peer: &Peer, fx: &mut Fx) {
+        self.cx.access.on_peer_lost(peer);
         self.group.on_searcher_lost(peer);
-        self.early.retain(|asked| asked.peer != *peer);
+        self.early.retain(|registration| registration.peer != *peer);
         self.seals.on_peer_lost(peer);
         self.tails.on_peer_lost(peer);
         let Some(server) = self.cluster.servers.lose(peer) else { return };
@@ -450,12 +438,13 @@ impl Master {
         self.repair.copies_lost_with(&self.cx, server);
         self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
         if self.is_ready() {
-            self.admit_contenders(now, fx);
-            self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
+            self.admit_contenders(fx);
+            self.with_seals(fx, |seals, env| seals.on_server_lost(env, server));
         }
     }
 
-    pub(super) fn declare_silent_servers_dead(&mut self, now: Time, fx: &mut Fx) {
+    pub(super) fn declare_silent_servers_dead(&mut self, fx: &mut Fx) {
+        let now = self.cx.now;
         let mut dead = self.cluster.servers.declare_dead(now, ms(self.cx.config.dead_after_ms));
         // Process draining servers last, so that replicas on the other dead servers no longer count when
         // their drain is evaluated.
@@ -480,14 +469,14 @@ impl Master {
             self.reindex_replicas();
             self.repair.copies_lost_with(&self.cx, server);
             self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
-            self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
+            self.with_seals(fx, |seals, env| seals.on_server_lost(env, server));
         }
         if !dead.is_empty() {
             self.forget_gone_servers(fx);
         }
     }
 
-    pub(super) fn forget_absent(&mut self, fx: &mut Fx) {
+    pub(super) fn forget_absent_drained_server(&mut self, fx: &mut Fx) {
         if let Some(server) =
             drain::remove_absent_drained_server(&self.cx, &self.group, &self.cluster, &self.stripes)
         {
@@ -500,7 +489,7 @@ impl Master {
     /// Forgets all state about servers that were drained, or replaced by another server at the same address.
     fn forget_gone_servers(&mut self, fx: &mut Fx) {
         for peer in self.cluster.servers.forget_gone() {
-            self.hang_up(peer, fx);
+            self.close_connection(peer, fx);
         }
         let servers = &self.cluster.servers;
         self.cx.access.forget_keys(|server| servers.by_id(server).is_some());
@@ -509,23 +498,39 @@ impl Master {
     }
 
     /// Returns the reason to reject a chunkserver's registration, if there is one.
-    fn check_server_admission(&mut self, now: Time, asked: &Registration, fx: &mut Fx) -> Option<String> {
-        let catalog = (self.cx.phase != Phase::Starting).then_some(&self.cx.catalog);
-        let caller = (&asked.peer, asked.server, &asked.address);
+    fn check_server_admission(&mut self, registration: &Registration, fx: &mut Fx) -> Option<String> {
+        let now = self.cx.now;
+        let catalog = if self.cx.phase == Phase::Starting { None } else { Some(&self.cx.catalog) };
+        let registering = RegisteringServer {
+            peer: &registration.peer,
+            server: registration.server,
+            address: &registration.address,
+        };
         let Refusal { reason, line } =
-            self.cx.access.check_server_admission(catalog, (now, self.cx.wall.at(now)), caller)?;
+            self.cx.access.check_server_admission(catalog, now, self.cx.wall.at(now), registering)?;
         audit(line, fx);
         Some(reason)
     }
 
     /// Handles a probe, by which a chunkserver that has a session with the leader shows that it also reaches
     /// this master.
-    fn on_probe(&mut self, now: Time, from: Peer, server: ServerId, cluster: Option<ClusterId>, fx: &mut Fx) {
+    fn on_probe(&mut self, from: Peer, server: ServerId, cluster: Option<ClusterId>, fx: &mut Fx) {
         // The leader is probed by servers that know it under another address, and counts them as connected already.
         if self.group.leader_term.is_none() && cluster == Some(self.cx.catalog.cluster()) {
-            self.group.callers.on_server(now, server);
+            self.group.callers.on_server(self.cx.now, server);
         }
-        self.on_peer_lost(now, &from, fx);
-        self.hang_up(from, fx);
+        self.on_peer_lost(&from, fx);
+        self.close_connection(from, fx);
     }
+}
+
+/// Refuses a second process that claims the id of a running chunkserver.
+fn refuse_duplicate(server: ServerId, peer: Peer, fx: &mut Fx) {
+    reached!("servers.duplicate");
+    let reason = format!(
+        "{server} is already running elsewhere: each chunkserver needs data directories of its own; stop the \
+                 other process or remove the copied directory"
+    );
+    fx.note(Level::Alarm, reason.clone());
+    fx.send(peer, ToServer::Refused { reason });
 }

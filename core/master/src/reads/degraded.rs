@@ -20,9 +20,13 @@ pub(super) fn decode_plan(cx: &Context, cluster: &mut Cluster, chunk: ChunkId) -
         // A chunkserver that has lost its connection to the master may still serve reads.
         places.sort_by_key(|place| cluster.servers.peer(place.server).is_none());
         for place in places {
-            let known = holders.iter().position(|holder| holder.server == place.server);
-            shard.sources.push(ShardSource { server: known.unwrap_or(holders.len()) as u16, token: None });
-            holders.extend(known.is_none().then_some(place));
+            let holder_index = holders.iter().position(|holder| holder.server == place.server);
+            shard
+                .sources
+                .push(ShardSource { server: holder_index.unwrap_or(holders.len()) as u16, token: None });
+            if holder_index.is_none() {
+                holders.push(place);
+            }
         }
     }
     ticket.servers = holders.iter().map(|place| (place.server, place.address.clone())).collect();
@@ -67,13 +71,13 @@ pub(super) fn unlocated_decode_plan(
 }
 
 fn ticket_without_sources(cx: &Context, chunk: ChunkId, is_located: bool) -> Option<Ticket> {
-    let (name, _) = cx.catalog.chunk(chunk)?.group?;
-    let stripe = cx.catalog.group(name)?;
+    let (stripe_id, _) = cx.catalog.chunk(chunk)?.group?;
+    let stripe = cx.catalog.group(stripe_id)?;
     let shard = |id| {
         let SealedChunk { chunk, version, length, .. } = cx.catalog.chunk(id)?.sealed(id)?;
         Some(TicketShard { chunk, version, length, sources: Vec::new() })
     };
-    let shards: Vec<TicketShard> = stripe.members(name).map(shard).collect::<Option<_>>()?;
+    let shards: Vec<TicketShard> = stripe.members(stripe_id).map(shard).collect::<Option<_>>()?;
     let wanted = shards.iter().position(|shard| shard.chunk == chunk)? as u8;
     Some(Ticket { code: stripe.code(), wanted, shards, servers: Vec::new(), is_located })
 }

@@ -13,16 +13,22 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::message::{ExtentPlan, FilePlan, Identity};
 use cairn_core_types::reached;
 
+/// What locating a file's data uses of the rest of the master.
+pub(super) struct LocateEnv<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) stripes: &'a mut Stripes,
+    pub(super) tails: &'a OpenTails,
+}
+
 /// Completes a file's read plan, for a read from `offset`, with the servers that can serve each extent.
-pub(super) fn located(
-    cx: &Context,
-    cluster: &mut Cluster,
-    stripes: &mut Stripes,
-    tails: &OpenTails,
+pub(super) fn add_locations(
+    env: LocateEnv<'_>,
     identity: &Identity,
     mut plan: FilePlan,
     offset: u64,
 ) -> Result<FilePlan, MasterError> {
+    let LocateEnv { cx, cluster, stripes, tails } = env;
     for extent in &mut plan.extents {
         // The servers of an open chunk may not have reported it yet.
         extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
@@ -34,16 +40,17 @@ pub(super) fn located(
         }
         if cx.catalog.has_cold() {
             // The other shards contain other users' files.
-            let reads_all = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
-            extent.group = shards::stripe_plan(cx, cluster, extent.chunk.chunk, reads_all);
-            if !reads_all {
+            let may_read_all_shards = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
+            extent.group = shards::stripe_plan(cx, cluster, extent.chunk.chunk, may_read_all_shards);
+            if !may_read_all_shards {
                 extent.decode = degraded::decode_plan(cx, cluster, extent.chunk.chunk);
             }
         }
     }
-    let is_away =
-        |first: &&ExtentPlan| first.replicas.iter().all(|at| cluster.servers.peer(at.server).is_none());
-    if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_away) {
+    let is_unreachable = |first: &&ExtentPlan| {
+        first.replicas.iter().all(|replica| cluster.servers.peer(replica.server).is_none())
+    };
+    if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_unreachable) {
         // Clients of earlier releases may be unable to do a degraded read.
         stripes.request_reconstruction(first.chunk.chunk);
     }
@@ -53,7 +60,8 @@ pub(super) fn located(
     {
         return Err(lost("the file"));
     }
-    let is_decodable = |first: &ExtentPlan| first.group.as_ref().is_some_and(|it| it.there >= it.code.data);
+    let is_decodable =
+        |first: &ExtentPlan| first.group.as_ref().is_some_and(|stripe| stripe.there >= stripe.code.data);
     if first.is_some_and(|first| !is_decodable(first)) && cluster.awaits_reports(cx) {
         reached!("requests.awaits_reports");
         return Err(cx.awaiting_reports());

@@ -10,10 +10,12 @@ use cairn_core_types::message::{FileKind, Identity, SmallFiles};
 pub(crate) fn find(
     catalog: &Catalog,
     identity: &Identity,
-    (path, after): (&str, Option<&str>),
+    path: &str,
+    after: Option<&str>,
 ) -> Result<SmallFiles, MasterError> {
     let (entries, _) = catalog.list(identity, path, after, SmallFiles::MAX_ENTRIES)?;
-    let (mut located, mut bytes) = (Vec::new(), 0);
+    let mut located = Vec::new();
+    let mut bytes = 0;
     for entry in entries {
         let is_regular = !entry.directory && entry.kind == FileKind::Regular;
         if !is_regular || entry.growing || !(1..=SmallFiles::MAX_FILE_BYTES).contains(&entry.length) {

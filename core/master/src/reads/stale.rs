@@ -36,9 +36,9 @@ pub(crate) fn serves_as_stale_read(
         return false;
     }
     // A client that accepts any age has failed to find the leader, and is redirected if there is one.
-    let is_young =
+    let is_fresh_enough =
         stale_ms != UNBOUNDED_STALENESS && raft.age(cx.now).is_some_and(|age| age.as_ms() <= stale_ms);
-    !raft.is_served(view) || is_young && stale == Stale::Yes
+    !raft.is_served(view) || is_fresh_enough && stale == Stale::Yes
 }
 
 pub(crate) fn with_lengths(
@@ -53,14 +53,18 @@ pub(crate) fn with_lengths(
 
 /// Completes a read plan by listing every chunkserver, so that the reader tries them until one has the right
 /// version of the chunk.
-pub(crate) fn anywhere(
+pub(crate) fn list_all_servers(
     cx: &Context,
     raft: &RaftNode,
     mut plan: FilePlan,
 ) -> Result<MasterReply, MasterError> {
-    let servers = cx.catalog.places().take(MAX_SERVERS).map(|(server, place)| {
-        let (address, rack) = (place.address.clone(), place.rack.clone());
-        ReplicaPlace { server, address, rack, token: None, slow: false, medium: None }
+    let servers = cx.catalog.places().take(MAX_SERVERS).map(|(server, place)| ReplicaPlace {
+        server,
+        address: place.address.clone(),
+        rack: place.rack.clone(),
+        token: None,
+        slow: false,
+        medium: None,
     });
     let servers: Vec<ReplicaPlace> = servers.collect();
     for extent in &mut plan.extents {
@@ -68,9 +72,9 @@ pub(crate) fn anywhere(
         extent.decode = degraded::unlocated_decode_plan(cx, extent.chunk.chunk, &servers);
     }
     if cx.access.is_closed() {
-        let why = "reading needs the leader's token keys, and this master has not heard from a leader \
+        let reason = "reading needs the leader's token keys, and this master has not heard from a leader \
             since it started";
-        let key = raft.leaders_key.as_ref().ok_or_else(|| MasterError::Outdated(why.into()))?;
+        let key = raft.leaders_key.as_ref().ok_or_else(|| MasterError::Outdated(reason.into()))?;
         cx.access.sign_plan_with(key, &mut plan, cx.catalog.has_range_tokens());
     }
     Ok(MasterReply::Located(plan))

@@ -11,13 +11,14 @@ use cairn_core_types::message::{Identity, Keeping, MasterRequest, StorageClass, 
 pub(crate) const SCRATCH_REPLICAS: u8 = 2;
 
 /// Returns the storage options of a new pack.
-fn pack_options(catalog: &Catalog, config: &MasterConfig, asked: StorageOptions) -> StorageOptions {
-    let mut options = resolve_options(asked, config);
+fn pack_options(catalog: &Catalog, config: &MasterConfig, requested: StorageOptions) -> StorageOptions {
+    let mut options = resolve_options(requested, config);
     if catalog.has_classes() {
         // Packed data may belong to a class that requires more replicas than its writer requested.
         let replication = config.replication;
         if options.replication < replication {
-            (options.replication, options.quorum) = (replication, replication / 2 + 1);
+            options.replication = replication;
+            options.quorum = replication / 2 + 1;
         }
         // The file may also have fewer replicas by now than its writer knows.
         options.quorum = options.quorum.min(options.replication);
@@ -128,10 +129,13 @@ pub(crate) fn to_change(
         MasterRequest::SetXattr { file, name, value, exists } => {
             Change::SetXattr { identity, file, name, value, exists }
         }
-        MasterRequest::SetClass { path, class: Some(StorageClass::Cold), replicas } => {
-            let (replicas, after_ms) = (or_default(replicas), config.cold_after_ms);
-            Change::SetCold { identity, path, replicas, after_ms, at_once: true }
-        }
+        MasterRequest::SetClass { path, class: Some(StorageClass::Cold), replicas } => Change::SetCold {
+            identity,
+            path,
+            replicas: or_default(replicas),
+            after_ms: config.cold_after_ms,
+            at_once: true,
+        },
         MasterRequest::SetColdAfter { path, replicas, after_ms } => {
             Change::SetCold { identity, path, replicas: or_default(replicas), after_ms, at_once: false }
         }
@@ -165,7 +169,7 @@ pub(crate) fn to_change(
         }
         MasterRequest::Link { file, to } => Change::Link { identity, file, to },
         MasterRequest::SetLock { holder, file, lock } => Change::SetLock { identity, holder, file, lock },
-        // `on_read` handles these.
+        // `read_catalog` handles these.
         read @ (MasterRequest::List { .. }
         | MasterRequest::Stat { .. }
         | MasterRequest::StatFile { .. }
@@ -195,7 +199,7 @@ pub(crate) fn to_change(
         | MasterRequest::FeatureLevel
         | MasterRequest::ClusterStatus
         | MasterRequest::Masters) => return Err(read),
-        // `execute_request` handles these, because they need more than the catalog.
+        // `route_request` handles these, because they need more than the catalog.
         other @ (MasterRequest::OpenChunk { .. }
         | MasterRequest::SealChunk { .. }
         | MasterRequest::OpenTail { .. }
@@ -216,6 +220,11 @@ pub(crate) fn to_change(
 }
 
 /// Returns the storage options of a new file at `path`.
-fn options_at(catalog: &Catalog, config: &MasterConfig, path: &str, asked: StorageOptions) -> StorageOptions {
-    catalog.options_at(path, resolve_options(asked, config))
+fn options_at(
+    catalog: &Catalog,
+    config: &MasterConfig,
+    path: &str,
+    requested: StorageOptions,
+) -> StorageOptions {
+    catalog.options_at(path, resolve_options(requested, config))
 }

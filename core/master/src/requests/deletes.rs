@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Clients;
+use crate::caller::{Caller, RequestKey};
 use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::raft::RaftNode;
@@ -15,57 +16,61 @@ use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::dedup::Outcome;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ClientId, Peer, RequestId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Deletion, FileToDelete, Identity, MasterReply};
 
+/// What a bulk deletion uses of the rest of the master.
+pub(crate) struct DeleteEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) raft: &'a mut RaftNode,
+    pub(crate) clients: &'a mut Clients,
+    pub(crate) out: &'a mut Outbox,
+}
+
 /// See [`cairn_core_types::message::MasterRequest::DeleteFiles`].
-pub(crate) fn on_delete_files(
-    cx: &Context,
-    raft: &mut RaftNode,
-    clients: &mut Clients,
-    from: Peer,
-    asked: (ClientId, RequestId),
-    identity: &Identity,
-    files: Vec<FileToDelete>,
-    out: &mut Outbox,
-) {
+pub(crate) fn on_delete_files(env: &mut DeleteEnv<'_>, caller: Caller, files: Vec<FileToDelete>) {
+    let DeleteEnv { cx, raft, clients, out } = env;
+    let identity = &caller.identity;
     let undelete_ms = cx.config.undelete_ms;
     let change = Change::DeleteFiles { identity: identity.clone(), files, undelete_ms };
-    let is_settled = raft.backlog() == 0;
+    let is_log_idle = raft.backlog() == 0;
     let (true, Change::DeleteFiles { files, .. }) = (Catalog::check_bounds(&change).is_ok(), &change) else {
-        return out.submit(from, asked, change);
+        return out.submit(caller, change);
     };
-    let is_raised = cx.catalog.rules().level >= levels::GROUPS;
-    if !is_raised && !is_settled && is_about_to_change(cx, raft, files) {
-        let why = "some of the files to delete are being changed";
-        return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
+    let has_bulk_record = cx.catalog.rules().level >= levels::GROUPS;
+    if !has_bulk_record && !is_log_idle && is_about_to_change(cx, raft, files) {
+        let reason = "some of the files to delete are being changed";
+        return out.respond(&caller, Err(MasterError::Busy(reason.into())));
     }
-    if (is_settled || !is_raised)
+    if (is_log_idle || !has_bulk_record)
         && !cx.catalog.logs_rejections()
-        && cx.catalog.conflicting_holders(Some(asked.0), &change).is_empty()
-        && let Some(stay) = all_stay(cx, identity, files)
+        && cx.catalog.conflicting_holders(Some(caller.key.client), &change).is_empty()
+        && let Some(reply) = reply_if_none_is_deletable(cx, identity, files)
     {
-        clients.remember(asked, Ok(stay.clone()));
-        return out.reply(from, asked.1, Ok(stay));
+        clients.remember(caller.key, Ok(reply.clone()));
+        return out.respond(&caller, Ok(reply));
     }
-    if is_raised {
-        return out.submit(from, asked, change);
+    if has_bulk_record {
+        return out.submit(caller, change);
     }
-    clients.add_waiter(asked, from);
-    delete_one_by_one(cx, raft, asked, Box::new((identity.clone(), files.clone())));
+    delete_one_by_one(env, caller, files.clone());
 }
 
 /// Returns the response if none of these files would be deleted.
-fn all_stay(cx: &Context, identity: &Identity, files: &[FileToDelete]) -> Option<MasterReply> {
-    let stay: Option<Vec<Deletion>> = cx.catalog.precheck_deletes(identity, files).into_iter().collect();
-    stay.map(|files| MasterReply::Deleted { files })
+fn reply_if_none_is_deletable(
+    cx: &Context,
+    identity: &Identity,
+    files: &[FileToDelete],
+) -> Option<MasterReply> {
+    let reply: Option<Vec<Deletion>> = cx.catalog.precheck_deletes(identity, files).into_iter().collect();
+    reply.map(|files| MasterReply::Deleted { files })
 }
 
 /// Returns whether a proposed change may replace one of these files or change the permission to delete it.
 fn is_about_to_change(cx: &Context, raft: &RaftNode, files: &[FileToDelete]) -> bool {
     let paths: BTreeSet<&str> = files.iter().map(|file| &*file.path).collect();
-    let concerns = |path: &str| {
+    let affects_a_file = |path: &str| {
         let below = alloc::format!("{}/", path.trim_end_matches('/'));
         let next = paths.range(&*below..).next();
         paths.contains(path) || next.is_some_and(|next| next.starts_with(&*below))
@@ -75,11 +80,13 @@ fn is_about_to_change(cx: &Context, raft: &RaftNode, files: &[FileToDelete]) -> 
         | Change::Chmod { path, .. }
         | Change::Chown { path, .. }
         | Change::Delete { path, .. }
-        | Change::CreateFile { path, .. } => concerns(path),
-        Change::Rename { from, to, .. } | Change::Publish { from, to, .. } => concerns(from) || concerns(to),
-        Change::Concat { to, .. } => concerns(to),
+        | Change::CreateFile { path, .. } => affects_a_file(path),
+        Change::Rename { from, to, .. } | Change::Publish { from, to, .. } => {
+            affects_a_file(from) || affects_a_file(to)
+        }
+        Change::Concat { to, .. } => affects_a_file(to),
         Change::CompleteUpload { upload, .. } => {
-            cx.catalog.upload(*upload).is_some_and(|upload| concerns(&upload.path))
+            cx.catalog.upload(*upload).is_some_and(|upload| affects_a_file(&upload.path))
         }
         // The destination of a restore is not known until it is applied.
         Change::Restore { .. } => true,
@@ -89,31 +96,46 @@ fn is_about_to_change(cx: &Context, raft: &RaftNode, files: &[FileToDelete]) -> 
 
 /// Proposes one `Delete` record per file, which every release can read. They are proposed together, so no
 /// other record comes between them and their preconditions cannot change.
-fn delete_one_by_one(cx: &Context, raft: &mut RaftNode, asked: (ClientId, RequestId), all: OneByOne) {
-    let judged = cx.catalog.precheck_deletes(&all.0, &all.1);
-    let go = all.1.iter().zip(judged).filter(|(_, stays)| stays.is_none());
-    let paths: Vec<String> = go.map(|(file, _)| file.path.clone()).collect();
-    let last = paths.len().saturating_sub(1);
-    for (n, path) in paths.into_iter().enumerate() {
-        let (identity, undelete_ms) = (all.0.clone(), cx.config.undelete_ms);
-        let change = Change::Delete { identity, path, recursive: false, undelete_ms };
+fn delete_one_by_one(env: &mut DeleteEnv<'_>, caller: Caller, files: Vec<FileToDelete>) {
+    let DeleteEnv { cx, raft, clients, out } = env;
+    let Caller { peer, key, identity } = caller;
+    let early_outcomes = cx.catalog.precheck_deletes(&identity, &files);
+    let deletable = files.iter().zip(early_outcomes).filter(|(_, outcome)| outcome.is_none());
+    let paths: Vec<String> = deletable.map(|(file, _)| file.path.clone()).collect();
+    let Some(last) = paths.len().checked_sub(1) else {
+        return invariant_violated!(out, "a bulk deletion without effect has not been answered");
+    };
+    clients.add_waiter(key, peer);
+    for (index, path) in paths.into_iter().enumerate() {
+        let change = Change::Delete {
+            identity: identity.clone(),
+            path,
+            recursive: false,
+            undelete_ms: cx.config.undelete_ms,
+        };
         // A retry finds the outcome of the first record, from which the other outcomes can be derived.
-        raft.propose_for(cx.wall.at(cx.now), change, (n == last).then_some(asked), (n == 0).then_some(asked));
+        let origin = (index == 0).then_some(key.into());
+        let waiter = (index == last).then_some(key.into());
+        raft.propose_for(cx.wall.at(cx.now), change, waiter, origin);
     }
-    if let Some((.., proposal)) = raft.proposals.back_mut().filter(|(.., last)| last.asked == Some(asked)) {
-        proposal.one_by_one = Some(all);
+    if let Some((.., proposal)) = raft.proposals.back_mut()
+        && proposal.asked == Some(key.into())
+    {
+        proposal.one_by_one = Some(Box::new((identity, files)));
     }
 }
 
 /// Returns the response to a bulk deletion whose last record was applied.
-pub(crate) fn all_deleted(cx: &Context, asked: Option<(ClientId, RequestId)>, all: &OneByOne) -> Outcome {
-    let first = asked.and_then(|(client, request)| cx.catalog.outcome_of(client, request));
-    let lost = || MasterError::Unavailable("the request is too old: its outcome is no longer known".into());
-    of_all_deleted(cx, &all.0, &all.1, first.unwrap_or_else(|| Err(lost())))
+pub(crate) fn outcome_of_last_record(cx: &Context, key: Option<RequestKey>, all: &OneByOne) -> Outcome {
+    let first = key.and_then(|key| cx.catalog.outcome_of(key.client, key.request));
+    let outcome_lost =
+        || MasterError::Unavailable("the request is too old: its outcome is no longer known".into());
+    let (identity, files) = &**all;
+    outcome_from_first_record(cx, identity, files, first.unwrap_or_else(|| Err(outcome_lost())))
 }
 
 /// Returns the response to a bulk deletion, given the outcome of its first or only record.
-pub(super) fn of_all_deleted(
+pub(super) fn outcome_from_first_record(
     cx: &Context,
     identity: &Identity,
     files: &[FileToDelete],

@@ -12,6 +12,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
+use crate::caller::{Caller, RequestKey};
 use crate::context::outbox::Outbox;
 use crate::context::{Context, NO_SPACE};
 use crate::raft::RaftNode;
@@ -20,7 +21,7 @@ use cairn_core_catalog::dedup::{Dedup, Outcome};
 use cairn_core_catalog::{Catalog, as_root};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ClientId, FileId, Peer, RequestId, UploadId};
+use cairn_core_types::id::{FileId, Peer, UploadId};
 use cairn_core_types::message::{Identity, MasterRequest, PACK_TIMEOUT};
 use cairn_core_types::reached;
 use cairn_core_types::requests::Rules;
@@ -30,7 +31,7 @@ use cairn_core_types::time::{Time, UnixNs};
 const MAX_BACKLOG: usize = 10_000;
 
 /// Most changes are proposed at once, so few times are needed for long. A change that waits for longer gets the time of the master.
-const MAX_TIMES: usize = 256;
+const MAX_CLIENT_TIMES: usize = 256;
 
 /// Volatile state about clients: waiting requests and liveness.
 #[derive(Clone, Debug)]
@@ -40,46 +41,46 @@ pub(super) struct Clients {
     /// When a client last referred to each pack.
     packs: BTreeMap<FileId, Time>,
     /// The peers that are waiting for the outcome of each proposed change.
-    waiters: BTreeMap<(ClientId, RequestId), Vec<Peer>>,
+    waiters: BTreeMap<RequestKey, Vec<Peer>>,
     /// Rejections that were not logged, remembered for retries.
-    refused: Dedup,
+    rejections: Dedup,
     /// The clients' times of the latest changes that are not proposed yet, oldest first.
-    times: VecDeque<((ClientId, RequestId), UnixNs)>,
+    client_times: VecDeque<(RequestKey, UnixNs)>,
     /// The number of requests received.
     requests: u64,
 }
 
 impl Hash for Clients {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Clients { uploads, packs, waiters, refused, times, requests: _ } = self;
-        (uploads, packs, waiters, refused, times).hash(state);
+        let Clients { uploads, packs, waiters, rejections, client_times, requests: _ } = self;
+        (uploads, packs, waiters, rejections, client_times).hash(state);
     }
 }
 
 impl Clients {
-    pub(super) fn new(remembered: u32) -> Clients {
+    pub(super) fn new(max_clients: u32) -> Clients {
         Clients {
             uploads: BTreeMap::new(),
             packs: BTreeMap::new(),
             waiters: BTreeMap::new(),
-            refused: Dedup::new(remembered),
-            times: VecDeque::new(),
+            rejections: Dedup::new(max_clients),
+            client_times: VecDeque::new(),
             requests: 0,
         }
     }
 
     /// Remembers the time that a client sent with a change.
-    pub(crate) fn note_time(&mut self, asked: (ClientId, RequestId), time: Option<UnixNs>) {
-        self.times.extend(time.map(|time| (asked, time)));
-        if self.times.len() > MAX_TIMES {
-            self.times.pop_front();
+    pub(crate) fn remember_time(&mut self, key: RequestKey, time: Option<UnixNs>) {
+        self.client_times.extend(time.map(|time| (key, time)));
+        if self.client_times.len() > MAX_CLIENT_TIMES {
+            self.client_times.pop_front();
         }
     }
 
     /// Returns and forgets the time that a client sent with a change.
-    pub(crate) fn take_time(&mut self, asked: (ClientId, RequestId)) -> Option<UnixNs> {
-        let index = self.times.iter().rposition(|(its, _)| *its == asked)?;
-        self.times.remove(index).map(|(_, time)| time)
+    pub(crate) fn take_time(&mut self, key: RequestKey) -> Option<UnixNs> {
+        let index = self.client_times.iter().rposition(|(other, _)| *other == key)?;
+        self.client_times.remove(index).map(|(_, time)| time)
     }
 
     /// Starts the expiry timers of all uploads and packs when this master begins to lead.
@@ -89,9 +90,9 @@ impl Clients {
     }
 
     /// Forgets everything except the request counter and the rejections when this master stops leading.
-    pub(crate) fn reset(&mut self, remembered: u32) {
-        let refused = core::mem::take(&mut self.refused);
-        *self = Clients { requests: self.requests, refused, ..Clients::new(remembered) };
+    pub(crate) fn reset(&mut self, max_clients: u32) {
+        let rejections = core::mem::take(&mut self.rejections);
+        *self = Clients { requests: self.requests, rejections, ..Clients::new(max_clients) };
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
@@ -99,7 +100,7 @@ impl Clients {
     }
 
     pub(crate) fn rejection_table_sizes(&self) -> [(&'static str, usize); 2] {
-        self.refused.table_sizes()
+        self.rejections.table_sizes()
     }
 
     pub(crate) fn count_request(&mut self) {
@@ -111,23 +112,23 @@ impl Clients {
     }
 
     /// Records an outcome that does not go through the log, so that a retry gets the same one.
-    pub(crate) fn remember(&mut self, asked: (ClientId, RequestId), outcome: Outcome) {
-        self.refused.remember(asked.0, asked.1, outcome, self.requests);
+    pub(crate) fn remember(&mut self, key: RequestKey, outcome: Outcome) {
+        self.rejections.remember(key.client, key.request, outcome, self.requests);
     }
 
     /// Returns how many connections now wait for the request.
-    pub(crate) fn add_waiter(&mut self, asked: (ClientId, RequestId), from: Peer) -> usize {
-        let waiting = self.waiters.entry(asked).or_default();
+    pub(crate) fn add_waiter(&mut self, key: RequestKey, from: Peer) -> usize {
+        let waiting = self.waiters.entry(key).or_default();
         waiting.push(from);
         waiting.len()
     }
 
-    pub(crate) fn first_waiter(&self, asked: (ClientId, RequestId)) -> Option<&Peer> {
-        self.waiters.get(&asked)?.first()
+    pub(crate) fn first_waiter(&self, key: RequestKey) -> Option<&Peer> {
+        self.waiters.get(&key)?.first()
     }
 
-    pub(crate) fn take_waiters(&mut self, asked: (ClientId, RequestId)) -> Vec<Peer> {
-        self.waiters.remove(&asked).unwrap_or_default()
+    pub(crate) fn take_waiters(&mut self, key: RequestKey) -> Vec<Peer> {
+        self.waiters.remove(&key).unwrap_or_default()
     }
 
     pub(crate) fn waiting_peers(&self) -> impl Iterator<Item = Peer> {
@@ -166,60 +167,34 @@ impl Clients {
         &self.packs
     }
 
-    /// Returns whether a change may proceed. It may not if it was already executed, is in flight, or finds
-    /// the log or its queue full.
-    pub(super) fn admit_change(
-        &mut self,
-        cx: &Context,
-        raft: &RaftNode,
-        from: &Peer,
-        asked: (ClientId, RequestId),
-        identity: &Identity,
-        body: &MasterRequest,
-        out: &mut Outbox,
-    ) -> bool {
-        if !self.is_first_attempt(cx, from, asked, identity, body, out) {
-            return false;
-        }
-        let why = if cx.log.is_full() {
-            NO_SPACE.into()
-        } else if raft.backlog() >= MAX_BACKLOG {
-            format!("{MAX_BACKLOG} changes are waiting for the log")
-        } else {
-            return true;
-        };
-        out.reply(from.clone(), asked.1, Err(MasterError::Busy(why)));
-        false
-    }
-
     /// Returns whether no other attempt of a change has an outcome or is in flight. Otherwise this attempt
     /// gets the same outcome.
     pub(super) fn is_first_attempt(
         &mut self,
         cx: &Context,
-        from: &Peer,
-        asked: (ClientId, RequestId),
-        identity: &Identity,
+        caller: &Caller,
         body: &MasterRequest,
         out: &mut Outbox,
     ) -> bool {
         // Repeatable requests are answered from the chunk table (chunk protocol, rules 8 and 17), so no retry
         // is too old.
         if !body.rules().repeatable
-            && let Some(outcome) = self.outcome_of(cx, asked)
+            && let Some(outcome) = self.outcome_of(cx, caller.key)
         {
             reached!("requests.recalled");
             let outcome = match body {
-                MasterRequest::DeleteFiles { files } => deletes::of_all_deleted(cx, identity, files, outcome),
+                MasterRequest::DeleteFiles { files } => {
+                    deletes::outcome_from_first_record(cx, &caller.identity, files, outcome)
+                }
                 _ => outcome,
             };
-            out.reply(from.clone(), asked.1, outcome);
+            out.respond(caller, outcome);
             return false;
         }
-        if let Some(peers) = self.waiters.get_mut(&asked) {
+        if let Some(peers) = self.waiters.get_mut(&caller.key) {
             reached!("requests.retried_under_way");
-            if !peers.contains(from) {
-                peers.push(from.clone());
+            if !peers.contains(&caller.peer) {
+                peers.push(caller.peer.clone());
             }
             return false;
         }
@@ -227,21 +202,21 @@ impl Clients {
     }
 
     /// Returns the outcome of a request that was executed or rejected earlier.
-    fn outcome_of(&self, cx: &Context, asked: (ClientId, RequestId)) -> Option<Outcome> {
-        let logged = cx.catalog.outcome_of(asked.0, asked.1);
-        let refused = self.refused.outcome_of(asked.0, asked.1);
-        if refused.is_some() {
+    fn outcome_of(&self, cx: &Context, key: RequestKey) -> Option<Outcome> {
+        let logged = cx.catalog.outcome_of(key.client, key.request);
+        let rejections = self.rejections.outcome_of(key.client, key.request);
+        if rejections.is_some() {
             reached!("requests.refusal_recalled");
         }
-        match (&logged, &refused) {
+        match (&logged, &rejections) {
             // Each table may have evicted an entry that the other still has.
-            (Some(Err(MasterError::Unavailable(_))), Some(_)) | (None, _) => refused,
+            (Some(Err(MasterError::Unavailable(_))), Some(_)) | (None, _) => rejections,
             _ => logged,
         }
     }
 
     /// Renews the upload or pack that a request refers to.
-    pub(super) fn touch_upload(&mut self, cx: &Context, identity: &Identity, body: &MasterRequest) {
+    pub(super) fn renew_upload_or_pack(&mut self, cx: &Context, identity: &Identity, body: &MasterRequest) {
         let Rules { pack, upload, .. } = body.rules();
         // `KeepUpload` names an upload or a pack, and the two kinds of ids can coincide. Sessions are renewed
         // by other requests, so an unrelated upload must not keep a dead client's locks alive.
@@ -250,14 +225,14 @@ impl Clients {
                 && !(upload.is_some() && cx.catalog.is_session(*pack))
                 && (!cx.access.has_members() || cx.catalog.may_use_pack(identity, *pack))
         };
-        if let Some(seen) = pack.filter(renews).and_then(|pack| self.packs.get_mut(&pack)) {
-            *seen = cx.now;
+        if let Some(last_used) = pack.filter(renews).and_then(|pack| self.packs.get_mut(&pack)) {
+            *last_used = cx.now;
         }
         let Some(upload) = upload else { return };
         let is_owned_by_another =
             cx.access.has_members() && cx.catalog.writable_upload(identity, upload).is_err();
-        if let Some(seen) = self.uploads.get_mut(&upload).filter(|_| !is_owned_by_another) {
-            *seen = cx.now;
+        if !is_owned_by_another && let Some(last_used) = self.uploads.get_mut(&upload) {
+            *last_used = cx.now;
         }
     }
 
@@ -266,7 +241,10 @@ impl Clients {
     /// Locks and delegations expire as usual, because other clients wait for them.
     pub(super) fn postpone_expiry(&mut self, cx: &Context) {
         let packs = self.packs.iter_mut().filter(|(pack, _)| !cx.catalog.may_block_others(**pack));
-        self.uploads.values_mut().chain(packs.map(|(_, seen)| seen)).for_each(|seen| *seen = cx.now);
+        self.uploads
+            .values_mut()
+            .chain(packs.map(|(_, last_used)| last_used))
+            .for_each(|last_used| *last_used = cx.now);
     }
 
     /// Expires the uploads and packs of clients that have gone silent.
@@ -275,7 +253,7 @@ impl Clients {
         let silent: Vec<UploadId> = self
             .uploads
             .iter()
-            .filter(|(_, seen)| cx.now >= **seen + expiry)
+            .filter(|(_, last_used)| cx.now >= **last_used + expiry)
             .map(|(upload, _)| *upload)
             .take(cx.config.step_budget as usize)
             .collect();
@@ -285,16 +263,25 @@ impl Clients {
             out.propose(Change::ExpireUpload { upload });
         }
         // Clients end their idle packs long before this timeout.
-        let silence = expiry.min(PACK_TIMEOUT);
-        let packs = self
-            .packs
-            .iter()
-            .filter(|(pack, seen)| cx.now >= **seen + silence && !cx.catalog.is_holder(**pack));
+        let pack_timeout = expiry.min(PACK_TIMEOUT);
+        let packs = self.packs.iter().filter(|(pack, last_used)| {
+            cx.now >= **last_used + pack_timeout && !cx.catalog.is_holder(**pack)
+        });
         for pack in packs.map(|(pack, _)| *pack).collect::<Vec<_>>() {
             reached!("requests.pack_expired");
             self.packs.insert(pack, cx.now);
-            let identity = as_root();
-            out.propose(Change::EndPack { identity, pack });
+            out.propose(Change::EndPack { identity: as_root(), pack });
         }
     }
+}
+
+/// Fails while the log or its queue is full.
+pub(super) fn check_log_capacity(cx: &Context, raft: &RaftNode) -> Result<(), MasterError> {
+    if cx.log.is_full() {
+        return Err(MasterError::Busy(NO_SPACE.into()));
+    }
+    if raft.backlog() >= MAX_BACKLOG {
+        return Err(MasterError::Busy(format!("{MAX_BACKLOG} changes are waiting for the log")));
+    }
+    Ok(())
 }

@@ -26,12 +26,13 @@ pub(crate) fn moves_open_tail(catalog: &Catalog, raft: &RaftNode, paths: &[Strin
 fn moves_near(catalog: &Catalog, raft: &RaftNode, paths: &[String]) -> bool {
     let nearest = |path: &str| catalog.file_at(path).or_else(|| catalog.directory_for(path));
     // Usually no move is pending, and no path has to be resolved.
-    let places = LazyCell::new(|| paths.iter().map(|path| nearest(path)).collect::<Vec<_>>());
+    let watched_nodes = LazyCell::new(|| paths.iter().map(|path| nearest(path)).collect::<Vec<_>>());
     let is_near = |moved: &String| {
-        let (exact, node) = (catalog.file_at(moved), nearest(moved));
-        places.iter().any(|place| match (node, *place) {
-            (Some(node), Some(it)) => {
-                catalog.is_below(node, it) || exact.is_some() && catalog.is_below(it, node)
+        let exists = catalog.file_at(moved).is_some();
+        let node = nearest(moved);
+        watched_nodes.iter().any(|watched| match (node, *watched) {
+            (Some(node), Some(watched)) => {
+                catalog.is_below(node, watched) || exists && catalog.is_below(watched, node)
             }
             _ => true,
         })
@@ -55,7 +56,7 @@ fn moves_any_open_tail(catalog: &Catalog, raft: &RaftNode) -> bool {
     raft.proposes(|change| match change {
         Change::Link { file, .. } => has_tail(*file),
         Change::Restore { .. } => catalog.tails_after(FileId(0)).any(|(file, tail)| {
-            catalog.is_discarded(file) && catalog.chunk(tail).is_some_and(|it| !it.in_parts)
+            catalog.is_discarded(file) && catalog.chunk(tail).is_some_and(|chunk| !chunk.in_parts)
         }),
         _ => moved_by(catalog, change).any(has_tail),
     })

@@ -6,29 +6,25 @@ use alloc::vec::Vec;
 use crate::cluster::Cluster;
 use crate::cluster::replicas::lost;
 use crate::context::Context;
-use cairn_core_catalog::OpenChunk;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::{Edit, Identity, MasterRequest};
 use cairn_core_types::requests::Source;
 
 /// Returns the chunk that must be sealed before an upload can complete.
-pub(crate) fn last_open(
+pub(crate) fn open_chunk_of_upload(
     cx: &Context,
     identity: &Identity,
     body: &MasterRequest,
-) -> Option<(ChunkId, ChunkVersion, OpenChunk)> {
+) -> Option<ChunkId> {
     let MasterRequest::CompleteUpload { upload, .. } = body else { return None };
     let chunks = &cx.catalog.writable_upload(identity, *upload).ok()?.chunks;
-    chunks.iter().find_map(|chunk| {
-        let entry = cx.catalog.chunk(*chunk)?;
-        Some((*chunk, entry.version, entry.open()?.clone()))
-    })
+    chunks.iter().copied().find(|chunk| cx.catalog.chunk(*chunk).is_some_and(|entry| entry.open().is_some()))
 }
 
 /// Returns the length of an upload's last chunk according to the writer's total, if all other chunks are
 /// sealed.
-pub(crate) fn rest_of_upload(cx: &Context, body: &MasterRequest, last: ChunkId) -> Option<u64> {
+pub(crate) fn last_chunk_length(cx: &Context, body: &MasterRequest, last: ChunkId) -> Option<u64> {
     let MasterRequest::CompleteUpload { upload, length } = body else { return None };
     let others = cx.catalog.upload(*upload)?.chunks.iter().filter(|chunk| **chunk != last);
     let lengths: Option<Vec<u64>> = others.map(|chunk| Some(cx.catalog.sealed(*chunk)?.length)).collect();
@@ -36,13 +32,14 @@ pub(crate) fn rest_of_upload(cx: &Context, body: &MasterRequest, last: ChunkId) 
 }
 
 /// Returns an open tail that must be sealed before the request can copy or edit its file.
-pub(crate) fn growing_source(
+pub(crate) fn open_source_tail(
     cx: &Context,
     identity: &Identity,
     body: &MasterRequest,
-    before: ChunkId,
+    first_ignored_tail: ChunkId,
 ) -> Option<ChunkId> {
-    let tail = |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < before);
+    let tail =
+        |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < first_ignored_tail);
     match body.rules().source {
         // The length of a file is unknown while a client is appending to it.
         Source::Edits(edits) => {
@@ -62,7 +59,7 @@ pub(crate) fn growing_source(
 }
 
 /// Rejects a request that needs `scratch` data that is lost.
-pub(crate) fn check_in_memory(
+pub(crate) fn check_scratch_data(
     cx: &Context,
     cluster: &Cluster,
     body: &MasterRequest,

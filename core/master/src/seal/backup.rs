@@ -7,12 +7,12 @@
 
 use alloc::format;
 
-use super::ballot::Decision;
-use super::{ABSENT, SealTask, Seals};
+use super::ballot::{ABSENT, Decision};
+use super::task::SealTask;
+use super::{SealEnv, Seals};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::tails::OpenTails;
 use cairn_core_catalog::{Chunk, Owner};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
@@ -23,33 +23,26 @@ use cairn_core_types::reached;
 
 impl Seals {
     /// Starts logging the seal of such a chunk, after a replica was reported as sealed or newer.
-    pub(crate) fn adopt_seal(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        tails: &OpenTails,
-        chunk: ChunkId,
-        out: &mut Outbox,
-    ) {
-        let Some(entry) = cx.catalog.chunk(chunk) else { return };
-        let Some(grant) = entry.open().cloned() else { return };
-        self.seal_task(cx.now, chunk, entry.version, grant).is_wanted = true;
-        self.advance_seal(cx, cluster, tails, chunk, out);
+    pub(crate) fn adopt_seal(&mut self, env: &mut SealEnv<'_>, chunk: ChunkId) {
+        if let Some(task) = self.open_task(env.cx, chunk) {
+            task.runs_without_waiters = true;
+            self.advance(env, chunk);
+        }
     }
 
     /// Returns whether such a chunk cannot be sealed with the chunkservers that are present.
     pub(crate) fn awaits_replica_of_backup(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
-        is_accepted(cx, chunk) && self.is_stuck(cx, cluster, chunk).is_some()
+        predates_restore(cx, chunk) && self.is_stuck(cx, cluster, chunk).is_some()
     }
 
     /// Returns whether the tail of any append log or pack cannot be sealed until an operator finishes the restore.
     pub(crate) fn awaits_finish_restore(&self, cx: &Context, cluster: &Cluster) -> bool {
-        let waits = |(&chunk, task): (&ChunkId, &SealTask)| {
+        let is_blocked = |(&chunk, task): (&ChunkId, &SealTask)| {
             task.votes.contains(&Some(ABSENT))
                 && cx.catalog.chunk(chunk).is_some_and(|entry| may_have_data(cx, chunk, &entry))
                 && self.awaits_replica_of_backup(cx, cluster, chunk)
         };
-        !cluster.is_restore_finished && self.tasks.iter().any(waits)
+        !cluster.is_restore_finished && self.tasks.iter().any(is_blocked)
     }
 }
 
@@ -75,13 +68,13 @@ pub(crate) fn finish_restore(
 
 /// Returns whether an open chunk may have been changed under the longer log that this accepted backup
 /// replaced.
-pub(crate) fn is_accepted(cx: &Context, chunk: ChunkId) -> bool {
+pub(crate) fn predates_restore(cx: &Context, chunk: ChunkId) -> bool {
     cx.catalog.predates_accepted_backup(chunk)
 }
 
 /// Returns the longest replica of an open chunk that was sealed under the longer log.
 pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Option<ReplicaReport> {
-    if !is_accepted(cx, chunk) {
+    if !predates_restore(cx, chunk) {
         return None;
     }
     let entry = cx.catalog.chunk(chunk)?;
@@ -98,7 +91,10 @@ pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkI
 /// Returns whether a granted server that has no data may have had some, which the longer log moved to another
 /// server. Its vote then says nothing about the chunk's length.
 pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
-    let Some(entry) = cx.catalog.chunk(chunk).filter(|_| is_accepted(cx, chunk)) else { return false };
+    if !predates_restore(cx, chunk) {
+        return false;
+    }
+    let Some(entry) = cx.catalog.chunk(chunk) else { return false };
     // Extents prove that the chunk had data, even if it is now on a server that this log does not know.
     let has_extents = entry.in_parts && entry.refs > 0;
     let is_unconfirmed = may_have_data(cx, chunk, &entry) && !cluster.is_restore_finished;
@@ -128,17 +124,17 @@ fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
 
 /// Returns whether a server may yet report a sealed replica of such a chunk.
 pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
-    if !cx.is_ready() || !is_accepted(cx, chunk) {
+    if !cx.is_ready() || !predates_restore(cx, chunk) {
         return false;
     }
-    let is_away = cx.is_new(ms(cx.config.dead_after_ms)) && cluster.absent(cx).next().is_some();
-    is_away
+    let may_still_register = cx.is_new(ms(cx.config.dead_after_ms)) && cluster.absent(cx).next().is_some();
+    may_still_register
         || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_reported_all(id))
 }
 
 /// Returns the decision to keep waiting until all servers have reported.
-pub(super) fn wait_for_all(task: &SealTask) -> Decision {
+pub(super) fn wait_for_reports(task: &SealTask) -> Decision {
     reached!("seal.awaits_backup");
     let answered = task.votes.iter().flatten().count() as u8;
-    Decision::Wait { needed: answered.max(task.members as u8), answered }
+    Decision::Wait { needed: answered.max(task.granted_count as u8), answered }
 }

@@ -25,6 +25,9 @@ pub(super) enum Ballot {
     },
 }
 
+/// The vote of a server that has no data of the chunk.
+pub(super) const ABSENT: Ballot = Ballot::Prefix { length: 0, crc: 0 };
+
 /// The next action of a seal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Decision {
@@ -51,50 +54,55 @@ pub(super) enum Timeouts {
     Over,
 }
 
-/// Decides the next action. The first `members` ballots belong to the granted replicas, and only those count
+/// Decides the next action. The first `granted_count` ballots belong to the granted replicas, and only those count
 /// towards the required votes. The others belong to stand-ins, which only add durable copies.
 ///
-/// With `sufficient`, one prefix of at least that length replaces the required votes (rules 21 and 22).
+/// With `sufficient_length`, one prefix of at least that length replaces the required votes (rules 21 and 22).
 pub(super) fn decide(
     ballots: &[Ballot],
-    members: usize,
+    granted_count: usize,
     quorum: u8,
-    sufficient: Option<u64>,
+    sufficient_length: Option<u64>,
     stage: Timeouts,
 ) -> Decision {
-    let votes: Vec<(usize, u64, u32)> = ballots
-        .iter()
-        .enumerate()
-        .filter_map(|(i, ballot)| match ballot {
-            Ballot::Prefix { length, crc } => Some((i, *length, *crc)),
-            _ => None,
-        })
-        .collect();
-    let answered = votes.iter().filter(|vote| vote.0 < members).count();
-    let needed = members.saturating_sub(usize::from(quorum)) + 1;
+    struct Vote {
+        slot: usize,
+        length: u64,
+        crc: u32,
+    }
+    let mut votes = Vec::new();
+    for (slot, ballot) in ballots.iter().enumerate() {
+        if let Ballot::Prefix { length, crc } = *ballot {
+            votes.push(Vote { slot, length, crc });
+        }
+    }
+    let answered = votes.iter().filter(|vote| vote.slot < granted_count).count();
+    let needed = granted_count.saturating_sub(usize::from(quorum)) + 1;
     let wait = Decision::Wait { needed: needed as u8, answered: answered as u8 };
-    let is_covered = sufficient.is_some_and(|end| end == 0 || votes.iter().any(|vote| vote.1 >= end));
+    let is_covered =
+        sufficient_length.is_some_and(|end| end == 0 || votes.iter().any(|vote| vote.length >= end));
     // A granted replica whose disk hangs must not delay a seal that does not need its vote.
-    let waiting = ballots[if is_covered { members } else { 0 }..].contains(&Ballot::Waiting);
+    let waiting = ballots[if is_covered { granted_count } else { 0 }..].contains(&Ballot::Waiting);
     if (answered < needed && !is_covered) || (waiting && stage == Timeouts::Waiting) {
         return wait;
     }
     if votes.is_empty() && is_covered {
         return Decision::Seal { length: 0, crc: 0, holders: Vec::new() };
     }
-    let Some(length) = votes.iter().map(|(_, length, _)| *length).max() else { return wait };
-    let holders: Vec<usize> = votes.iter().filter(|v| v.1 == length).map(|v| v.0).collect();
-    let crcs: Vec<u32> = votes.iter().filter(|v| v.1 == length).map(|v| v.2).collect();
-    let Some(&crc) = crcs.first() else { return wait };
-    if crcs.iter().any(|other| *other != crc) {
+    let Some(length) = votes.iter().map(|vote| vote.length).max() else { return wait };
+    let (longest, shorter): (Vec<Vote>, Vec<Vote>) =
+        votes.into_iter().partition(|vote| vote.length == length);
+    let holders: Vec<usize> = longest.iter().map(|vote| vote.slot).collect();
+    let crc = longest[0].crc;
+    if longest.iter().any(|vote| vote.crc != crc) {
         return Decision::Conflict { length };
     }
     // An empty chunk has no data to lose.
-    let safe = if length == 0 { 1 } else { usize::from(quorum.min(2)) };
-    if holders.len() >= safe {
+    let required_holders = if length == 0 { 1 } else { usize::from(quorum.min(2)) };
+    if holders.len() >= required_holders {
         return Decision::Seal { length, crc, holders };
     }
-    let short: Vec<usize> = votes.iter().filter(|v| v.1 != length).map(|v| v.0).collect();
+    let short: Vec<usize> = shorter.iter().map(|vote| vote.slot).collect();
     match short.is_empty() {
         true if stage == Timeouts::Over && !waiting => Decision::StandIn { length },
         true => wait,
@@ -162,7 +170,7 @@ mod tests {
 
     #[test]
     fn sole_holder_gets_a_stand_in_when_other_replicas_are_lost() {
-        let decide = |text, members, stage| decide(&parse(text), members, 2, None, stage);
+        let decide = |text, granted_count, stage| decide(&parse(text), granted_count, 2, None, stage);
         for text in ["9 x", "9 -"] {
             assert!(matches!(decide(text, 2, Timeouts::GraceOver), Decision::Wait { .. }), "{text}");
             assert_eq!(decide(text, 2, Timeouts::Over), Decision::StandIn { length: 9 }, "{text}");

@@ -3,11 +3,12 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::{Seals, Waiter, Wants};
-use crate::cluster::Cluster;
-use crate::context::Context;
+use super::ballot::Ballot;
+use super::task::{Continuation, RESEND_INTERVAL, SealTask, Waiter};
+use super::votes::Prefix;
+use super::{SealEnv, Seals};
+use crate::caller::Parked;
 use crate::context::outbox::{ComponentEvent, Outbox};
-use crate::tails::OpenTails;
 use cairn_core_catalog::Owner;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
@@ -15,67 +16,76 @@ use cairn_core_types::id::ChunkId;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::MAX_WRITER_SEQUENCES;
 use cairn_core_types::message::{
-    MasterReply, MasterRequest, ReplicaReport, ReplicaState, SealedChunk, ToServer,
+    MasterReply, MasterRequest, ReplicaReport, ReplicaState, SealedChunk, ToServer, WriterMark,
 };
-use cairn_core_types::reached;
 use cairn_core_types::time::Time;
+use cairn_core_types::{invariant_violated, reached};
 
-impl Seals {
-    pub(super) fn propose_seal(
-        &mut self,
-        cx: &Context,
-        tails: &OpenTails,
-        chunk: ChunkId,
-        length: u64,
-        crc: u32,
-        holders: Vec<usize>,
-        out: &mut Outbox,
-    ) {
-        let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        let version = task.version;
-        task.proposed = Some(holders);
-        task.wake = Time(u64::MAX);
-        let of_more = task.marks.range(length..).next();
-        let of_votes = task.marks.range(..=length).next_back().or(of_more);
-        let mut marks = of_votes.map(|(_, marks)| marks.clone()).unwrap_or_default();
-        marks.retain(|mark| mark.end <= length);
-        marks.truncate(MAX_WRITER_SEQUENCES);
-        let is_tail = cx.catalog.chunk(chunk).is_some_and(|entry| matches!(entry.owner, Owner::File(_)));
+impl SealTask {
+    pub(super) fn propose_seal(&mut self, env: &mut SealEnv<'_>, prefix: Prefix, holders: Vec<usize>) {
+        let SealTask { chunk, version, .. } = *self;
+        let Prefix { length, crc } = prefix;
+        let has_voted_for_it = |slot: &usize| self.votes[*slot] == Some(Ballot::Prefix { length, crc });
+        if length > self.grant.capacity || !holders.iter().all(has_voted_for_it) {
+            self.wake_at = env.cx.now + RESEND_INTERVAL;
+            return invariant_violated!(
+                env.out,
+                "{:?} do not support sealing {chunk} at {length} bytes",
+                self.votes
+            );
+        }
+        self.proposed_holders = Some(holders);
+        self.wake_at = Time(u64::MAX);
+        let is_tail = env.cx.catalog.chunk(chunk).is_some_and(|entry| matches!(entry.owner, Owner::File(_)));
         let change = if is_tail {
-            let modified = tails.modified(chunk, length).unwrap_or(cx.wall.at(cx.now));
-            Change::SealTail { chunk, version, length, crc, marks, modified }
+            let modified = env.tails.modified(chunk, length).unwrap_or(env.cx.wall.at(env.cx.now));
+            Change::SealTail {
+                chunk,
+                version,
+                length,
+                crc,
+                marks: self.writer_sequences_at(length),
+                modified,
+            }
         } else {
             Change::SealChunk { chunk, version, length, crc }
         };
-        out.propose(change);
+        env.out.propose(change);
+        self.complete_waiting_uploads(env);
+    }
+
+    fn writer_sequences_at(&self, length: u64) -> Vec<WriterMark> {
+        let at_or_below = self.sequences_by_length.range(..=length).next_back();
+        let nearest = at_or_below.or(self.sequences_by_length.range(length..).next());
+        let mut sequences = nearest.map(|(_, sequences)| sequences.clone()).unwrap_or_default();
+        sequences.retain(|sequence| sequence.end <= length);
+        sequences.truncate(MAX_WRITER_SEQUENCES);
+        sequences
     }
 
     /// Proposes `CompleteUpload` right behind the seal of an upload's last chunk, so that both share a log
     /// batch.
-    pub(super) fn complete_with_seal(&mut self, cx: &Context, chunk: ChunkId, out: &mut Outbox) {
-        let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        let catalog = &cx.catalog;
-        let is_sealed = |other: &ChunkId| *other == chunk || catalog.sealed(*other).is_some();
-        let completes = |waiter: &Waiter| match &waiter.wants {
-            Wants::Next { body: MasterRequest::CompleteUpload { upload, .. }, .. } => {
+    fn complete_waiting_uploads(&mut self, env: &mut SealEnv<'_>) {
+        let catalog = &env.cx.catalog;
+        let is_sealed = |chunk: &ChunkId| *chunk == self.chunk || catalog.sealed(*chunk).is_some();
+        let can_complete = |waiter: &mut Waiter| match &waiter.continuation {
+            Continuation::Resume { body: MasterRequest::CompleteUpload { upload, .. }, .. } => {
                 catalog.upload(*upload).is_some_and(|upload| upload.chunks.iter().all(is_sealed))
             }
             _ => false,
         };
-        let (complete, rest): (Vec<Waiter>, Vec<Waiter>) =
-            core::mem::take(&mut task.waiters).into_iter().partition(completes);
-        task.waiters = rest;
-        for Waiter { peer, asked, wants, .. } in complete {
-            if let Wants::Next { identity, body, .. } = wants {
-                out.push(ComponentEvent::CompleteUpload((peer, asked, identity, body)));
+        for Waiter { caller, continuation, .. } in self.waiters.extract_if(.., can_complete) {
+            if let Continuation::Resume { body, .. } = continuation {
+                env.out.push(ComponentEvent::CompleteUpload(Parked { caller, body }));
             }
         }
     }
 
-    pub(super) fn note_conflict(&mut self, chunk: ChunkId, length: u64, out: &mut Outbox) {
-        let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        if !core::mem::replace(&mut task.conflict, true) {
+    pub(super) fn report_conflict(&mut self, length: u64, out: &mut Outbox) {
+        if !self.is_conflict_reported {
+            self.is_conflict_reported = true;
             reached!("seal.conflict");
+            let chunk = self.chunk;
             out.note(
                 Level::Alarm,
                 format!("replicas of {chunk} differ within their first {length} bytes: it cannot be sealed"),
@@ -83,48 +93,30 @@ impl Seals {
         }
     }
 
-    pub(super) fn fail_expired_waiters(
-        &mut self,
-        cx: &Context,
-        chunk: ChunkId,
-        needed: u8,
-        answered: u8,
-        out: &mut Outbox,
-    ) {
-        let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        let (late, rest): (Vec<Waiter>, Vec<Waiter>) =
-            core::mem::take(&mut task.waiters).into_iter().partition(|w| cx.now >= w.deadline);
-        task.waiters = rest;
-        if task.waiters.is_empty() && !task.is_wanted {
-            self.tasks.remove(&chunk);
-        }
-        for waiter in late {
+    pub(super) fn fail_expired_waiters(&mut self, env: &mut SealEnv<'_>, needed: u8, answered: u8) {
+        for waiter in self.waiters.extract_if(.., |waiter| env.cx.now >= waiter.deadline) {
             reached!("seal.quorum_lost");
-            let error = MasterError::QuorumLost { chunk, needed, answered };
-            fail_waiter(waiter, error, out);
+            fail_waiter(waiter, MasterError::QuorumLost { chunk: self.chunk, needed, answered }, env.out);
         }
     }
+}
 
+impl Seals {
     /// Handles an applied seal: notifies the chunkservers and the waiting clients. The holders count as
     /// readable until they report.
-    pub(crate) fn on_chunk_sealed(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        sealed: SealedChunk,
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn on_chunk_sealed(&mut self, env: &mut SealEnv<'_>, sealed: SealedChunk) {
+        let SealEnv { cx, cluster, out, .. } = env;
         let chunk = sealed.chunk;
         let expected = cx.expected(chunk);
         cluster.locations.refresh(chunk, expected);
         let Some(task) = self.tasks.remove(&chunk) else { return };
-        let holders = task.proposed.unwrap_or_default();
-        for (i, member) in task.grant.members.iter().enumerate() {
+        let holders = task.proposed_holders.unwrap_or_default();
+        for (slot, member) in task.grant.members.iter().enumerate() {
             cluster.servers.spend(member.server, member.volume, chunk, sealed.length);
-            let holds = holders.contains(&i);
+            let is_holder = holders.contains(&slot);
             // A draining server may have a replica too, and must not count as drained before it has reported
             // it.
-            if !holds && cluster.stays(member.server) {
+            if !is_holder && cluster.stays(member.server) {
                 continue;
             }
             let report = ReplicaReport {
@@ -133,7 +125,7 @@ impl Seals {
                 version: task.version,
                 length: sealed.length,
                 crc: 0,
-                state: if holds { ReplicaState::Fenced } else { ReplicaState::Open },
+                state: if is_holder { ReplicaState::Fenced } else { ReplicaState::Open },
             };
             if cluster.servers.by_id(member.server).is_some_and(|server| server.live) {
                 cluster.locations.set(member.server, report, expected);
@@ -142,19 +134,17 @@ impl Seals {
         for member in &task.grant.members {
             cluster.servers.send(member.server, ToServer::Seal { base: task.version, sealed }, out);
         }
-        for Waiter { peer, asked, wants, .. } in task.waiters {
-            let reply = match wants {
-                Wants::Length => Ok(MasterReply::Sealed(sealed)),
-                Wants::End(identity, writer) => {
-                    let end = cx.catalog.tail_end(&identity, (chunk, task.version), writer);
-                    end.ok_or(MasterError::ChunkNotOpen(chunk))
+        for Waiter { caller, continuation, .. } in task.waiters {
+            match continuation {
+                Continuation::ReplyWithLength => out.respond(&caller, Ok(MasterReply::Sealed(sealed))),
+                Continuation::ReplyWithTailEnd(writer) => {
+                    let end = cx.catalog.tail_end(&caller.identity, (chunk, task.version), writer);
+                    out.respond(&caller, end.ok_or(MasterError::ChunkNotOpen(chunk)));
                 }
-                Wants::Next { identity, body, before } => {
-                    out.push(ComponentEvent::Resume((peer, asked, identity, body), before));
-                    continue;
+                Continuation::Resume { body, first_ignored_tail } => {
+                    out.push(ComponentEvent::Resume(Parked { caller, body }, first_ignored_tail))
                 }
-            };
-            out.reply(peer, asked.1, reply);
+            }
         }
     }
 
@@ -170,10 +160,10 @@ impl Seals {
 /// Remembers the rejection of a parked request, so that a delayed duplicate is not executed after the client
 /// has given up.
 pub(super) fn fail_waiter(waiter: Waiter, error: MasterError, out: &mut Outbox) {
-    match waiter.wants {
-        Wants::Next { identity, body, .. } if body.rules().is_deduplicated() => {
-            out.push(ComponentEvent::Reject((waiter.peer, waiter.asked, identity, body), error))
+    match waiter.continuation {
+        Continuation::Resume { body, .. } if body.rules().is_deduplicated() => {
+            out.push(ComponentEvent::Reject(Parked { caller: waiter.caller, body }, error))
         }
-        _ => out.reply(waiter.peer, waiter.asked.1, Err(error)),
+        _ => out.respond(&waiter.caller, Err(error)),
     }
 }

@@ -6,12 +6,10 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::backup::may_have_moved;
-use super::ballot::Ballot;
-use super::{ABSENT, Seals};
+use super::ballot::{ABSENT, Ballot};
+use super::{SealEnv, Seals};
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::context::outbox::Outbox;
-use crate::tails::OpenTails;
 use cairn_core_catalog::Owner;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
@@ -26,11 +24,20 @@ const MAX_LISTED: usize = 100;
 /// A request after this much silence starts a new examination, which verifies damaged replicas again.
 const EXAMINATION_TTL: Span = Span::from_ms(5_000);
 
+/// See [`cairn_core_types::message::MasterRequest::RecoverLog`].
+pub(crate) struct RecoverLogArgs<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) chunk: Option<ChunkId>,
+    pub(crate) accepted_length: Option<u64>,
+}
+
 impl Seals {
     /// Lists the tails that stay open until chunkservers return or an operator recovers them.
     pub(crate) fn stuck_tails(&self, cx: &Context, cluster: &Cluster, identity: &Identity) -> Vec<StuckTail> {
         let describe = |chunk| {
-            self.is_stuck(cx, cluster, chunk).filter(|_| !self.awaits_restored_data(cx, cluster, chunk))?;
+            if self.is_stuck(cx, cluster, chunk).is_none() || self.awaits_restored_data(cx, cluster, chunk) {
+                return None;
+            }
             let entry = cx.catalog.chunk(chunk)?;
             let Owner::File(file) = entry.owner else { return None };
             let name = (!entry.in_parts && !cx.catalog.is_discarded(file))
@@ -43,47 +50,53 @@ impl Seals {
     /// Whether the chunk's data may be on a server that a restored backup does not associate with it.
     fn awaits_restored_data(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
         !cluster.is_restore_finished
-            && self.tasks.get(&chunk).is_some_and(|task| task.votes[..task.members].contains(&Some(ABSENT)))
+            && self
+                .tasks
+                .get(&chunk)
+                .is_some_and(|task| task.votes[..task.granted_count].contains(&Some(ABSENT)))
             && may_have_moved(cx, cluster, chunk)
     }
 
-    /// Handles [`cairn_core_types::message::MasterRequest::RecoverLog`].
     pub(crate) fn recover_log(
         &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        tails: &OpenTails,
+        env: &mut SealEnv<'_>,
         identity: &Identity,
-        (path, chunk, accept): (&str, Option<ChunkId>, Option<u64>),
-        out: &mut Outbox,
+        args: RecoverLogArgs<'_>,
     ) -> Result<LogRecovery, MasterError> {
+        let cx = env.cx;
         let denied =
             |_| MasterError::PermissionDenied { path: "recovering a log".into(), needs: "root".into() };
         cx.catalog.require_root(identity).map_err(denied)?;
-        let Some(chunk) = find_tail(cx, identity, path, chunk)? else { return Ok(LogRecovery::default()) };
-        self.want_seal(cx, cluster, tails, chunk, out);
-        if self.awaits_restored_data(cx, cluster, chunk) {
-            let why = format!("{chunk} waits after a restore; run `cairn admin finish-restore` first");
-            return Err(MasterError::InvalidArgument(why));
+        let Some(chunk) = find_tail(cx, identity, args.path, args.chunk)? else {
+            return Ok(LogRecovery::default());
+        };
+        self.start_seal(env, chunk);
+        if self.awaits_restored_data(cx, env.cluster, chunk) {
+            let reason = format!("{chunk} waits after a restore; run `cairn admin finish-restore` first");
+            return Err(MasterError::InvalidArgument(reason));
         }
-        if let Some(task) = self.tasks.get_mut(&chunk)
-            && task.examined.replace(cx.now).is_none_or(|last| cx.now >= last + EXAMINATION_TTL)
-        {
-            task.next_restore.clear();
+        // There is no task if the chunk is sealed already.
+        if let Some(task) = self.tasks.get_mut(&chunk) {
+            let previous = task.examined_by_operator_at.replace(cx.now);
+            if previous.is_none_or(|previous| cx.now >= previous + EXAMINATION_TTL) {
+                task.next_restore.clear();
+            }
+            self.advance(env, chunk);
         }
-        self.advance_seal(cx, cluster, tails, chunk, out);
-        let recovery = self.examine(cx, cluster, chunk);
-        if let Some(length) = accept.filter(|_| accept == recovery.longest)
+        let recovery = self.examine(cx, env.cluster, chunk);
+        if let Some(length) = args.accepted_length
+            && recovery.longest == Some(length)
             && let Some(task) = self.tasks.get_mut(&chunk)
         {
             reached!("seal.recovered");
-            task.accepted = Some(length);
-            let (user, path) = (&identity.user, cx.catalog.chunk_path(chunk).unwrap_or_default());
+            task.operator_accepted_length = Some(length);
+            let user = &identity.user;
+            let path = cx.catalog.chunk_path(chunk).unwrap_or_default();
             let text = format!(
                 "{user:?} accepted {length} bytes as the length of {chunk} ({path:?}); any later records are lost"
             );
-            out.note(Level::Warn, text);
-            self.advance_seal(cx, cluster, tails, chunk, out);
+            env.out.note(Level::Warn, text);
+            self.advance(env, chunk);
         }
         Ok(recovery)
     }

@@ -3,47 +3,56 @@
 use alloc::vec::Vec;
 
 use super::backup::may_have_moved;
-use super::ballot::{Ballot, Decision, Timeouts, decide};
-use super::{ABSENT, RESEND_INTERVAL, SealTask, Seals, loss_timeout};
+use super::ballot::{ABSENT, Ballot, Decision, Timeouts, decide};
+use super::task::{RESEND_INTERVAL, SealTask, loss_timeout};
+use super::{SealEnv, Seals};
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::context::outbox::Outbox;
-use crate::tails::OpenTails;
+use crate::servers::Server;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Incarnation, ServerId};
 use cairn_core_types::message::{Member, StorageClass, ToServer, Vote, WriterMark};
 use cairn_core_types::reached;
 use cairn_core_types::time::Time;
 
+/// See [`cairn_core_types::message::FromServer::Vote`].
+pub(crate) struct VoteReport {
+    pub(crate) chunk: ChunkId,
+    pub(crate) version: ChunkVersion,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) vote: Vote,
+    pub(crate) writer_sequences: Vec<WriterMark>,
+}
+
+/// The first `length` bytes of a chunk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Prefix {
+    pub(super) length: u64,
+    pub(super) crc: u32,
+}
+
 impl Seals {
-    pub(crate) fn on_vote(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        tails: &OpenTails,
-        (server, incarnation): (ServerId, Incarnation),
-        (chunk, version): (ChunkId, ChunkVersion),
-        (vote, marks): (Vote, Vec<WriterMark>),
-        out: &mut Outbox,
-    ) {
+    /// Ignores a vote that is late, or comes from a server that has no part in the seal.
+    pub(crate) fn on_vote(&mut self, env: &mut SealEnv<'_>, server: ServerId, report: VoteReport) {
+        let VoteReport { chunk, version, incarnation, vote, writer_sequences } = report;
         let Some(task) = self.tasks.get_mut(&chunk).filter(|task| task.version == version) else {
             return;
         };
-        let Some(i) = task.slot_of(server) else { return };
+        let Some(slot) = task.slot_of(server) else { return };
         task.restoring.remove(&server);
-        let granted = task.grant.members[i].incarnation();
-        let stands = granted.stands(task.grant.durability, incarnation);
-        if stands && vote == Vote::OtherIncarnation && task.votes[i] == Some(ABSENT) {
+        let granted = task.grant.members[slot].incarnation();
+        let is_granted_incarnation = granted.stands(task.grant.durability, incarnation);
+        if is_granted_incarnation && vote == Vote::OtherIncarnation && task.votes[slot] == Some(ABSENT) {
             // The server voted that it has no data, registered again, and lost that vote with its journal.
             reached!("seal.vote_forgotten");
-            task.votes[i] = None;
-            task.reset_sent_orders(server);
-            return self.advance_seal(cx, cluster, tails, chunk, out);
+            task.votes[slot] = None;
+            task.forget_sent_orders(server);
+            return self.advance(env, chunk);
         }
-        if stands && vote == Vote::OtherIncarnation && i >= task.members {
+        if is_granted_incarnation && vote == Vote::OtherIncarnation && slot >= task.granted_count {
             // The volume has failed, or a previous leader chose this server as a stand-in on a different one.
-            if let Some(next) = cluster.next_volume(&task.grant.members[i], class_of(cx, chunk)) {
+            if let Some(next) = env.cluster.next_volume(&task.grant.members[slot], class_of(env.cx, chunk)) {
                 reached!("seal.stand_in_elsewhere");
-                task.grant.members[i].volume = next;
+                task.grant.members[slot].volume = next;
             }
             return;
         }
@@ -52,8 +61,8 @@ impl Seals {
                 reached!("seal.vote_too_long");
                 Ballot::Void
             }
-            Vote::Prefix { length, crc } if stands => Ballot::Prefix { length, crc },
-            Vote::Absent if stands => ABSENT,
+            Vote::Prefix { length, crc } if is_granted_incarnation => Ballot::Prefix { length, crc },
+            Vote::Absent if is_granted_incarnation => ABSENT,
             Vote::Prefix { .. } | Vote::Absent | Vote::OtherIncarnation => {
                 reached!("seal.other_incarnation");
                 Ballot::Void
@@ -68,110 +77,144 @@ impl Seals {
             }
         };
         // A later vote never shortens a prefix that was already acknowledged.
-        let shrinks = match (task.votes[i], ballot) {
-            (Some(Ballot::Prefix { length: had, .. }), Ballot::Prefix { length, .. }) => length < had,
+        let shrinks = match (task.votes[slot], ballot) {
+            (Some(Ballot::Prefix { length: previous, .. }), Ballot::Prefix { length, .. }) => {
+                length < previous
+            }
             _ => false,
         };
         if let Ballot::Prefix { length, .. } = ballot {
             // A replica that is extended to this length gets its writer sequence numbers from here.
-            task.marks.entry(length).or_insert(marks);
+            task.sequences_by_length.entry(length).or_insert(writer_sequences);
         }
-        if task.votes[i] == Some(ballot) && task.asked.contains_key(&(task.votes.len() + i)) {
-            task.failed_completions.insert(i);
+        if task.votes[slot] == Some(ballot) && task.completion_sent_at.contains_key(&slot) {
+            task.failed_completions.insert(slot);
         }
         if shrinks {
             reached!("seal.vote_shrinks");
         } else {
-            task.votes[i] = Some(ballot);
+            task.votes[slot] = Some(ballot);
         }
-        self.advance_seal(cx, cluster, tails, chunk, out);
+        self.advance(env, chunk);
     }
 
     /// Voids a server's vote because its replica turned out to be corrupt, so that other replicas cannot copy
     /// from it.
     pub(crate) fn void_vote(&mut self, server: ServerId, chunk: ChunkId) {
-        let Some(task) = self.tasks.get_mut(&chunk).filter(|task| task.proposed.is_none()) else {
+        let Some(task) = self.tasks.get_mut(&chunk).filter(|task| !task.is_proposed()) else {
             return;
         };
         for (vote, member) in task.votes.iter_mut().zip(&task.grant.members) {
             if member.server == server && matches!(vote, Some(Ballot::Prefix { .. })) {
                 reached!("seal.voter_damaged");
                 *vote = Some(Ballot::Void);
-                task.wake = Time::ZERO;
+                task.wake_at = Time::ZERO;
+            }
+        }
+    }
+}
+
+impl SealTask {
+    /// Returns the current ballot of each slot.
+    pub(super) fn ballots(&self, cx: &Context, cluster: &Cluster) -> Vec<Ballot> {
+        let may_have_moved = may_have_moved(cx, cluster, self.chunk);
+        let ballot = |(slot, member): (usize, &Member)| {
+            if let Some(ballot) = self.votes[slot] {
+                // A stand-in always starts without data, and must be able to copy it.
+                let is_void = may_have_moved && ballot == ABSENT && slot < self.granted_count;
+                return if is_void { Ballot::Void } else { ballot };
+            }
+            match cluster.servers.by_id(member.server) {
+                Some(server) if !server.is_usable() => Ballot::Away,
+                Some(server) if server.stands(member, self.grant.durability) => Ballot::Waiting,
+                Some(_) => Ballot::Void,
+                None => Ballot::Away,
+            }
+        };
+        self.grant.members.iter().enumerate().map(ballot).collect()
+    }
+
+    /// Discards the votes of a returned server that do not count, because the cause may have been temporary, such as
+    /// a failed volume or an unmounted disk.
+    pub(super) fn discard_void_votes(&mut self, id: ServerId, server: &Server) {
+        for (vote, member) in self.votes.iter_mut().zip(&self.grant.members) {
+            let is_granted_incarnation = server.stands(member, self.grant.durability);
+            if member.server == id && !(is_granted_incarnation && matches!(vote, Some(Ballot::Prefix { .. })))
+            {
+                reached!("seal.asked_anew");
+                *vote = None;
             }
         }
     }
 
-    pub(super) fn request_votes(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        chunk: ChunkId,
-        ballots: &[Ballot],
-        out: &mut Outbox,
-    ) {
-        let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        for (i, member) in task.grant.members.iter().enumerate() {
-            let due = task.asked.get(&i).is_none_or(|at| cx.now >= *at + RESEND_INTERVAL);
-            if ballots[i] != Ballot::Waiting || !due {
+    /// Makes all orders to this server due for resending.
+    pub(super) fn forget_sent_orders(&mut self, server: ServerId) {
+        for sent_at in [&mut self.fence_sent_at, &mut self.completion_sent_at] {
+            sent_at.retain(|slot, _| self.grant.members[*slot].server != server);
+        }
+    }
+
+    pub(super) fn forget_all_sent_orders(&mut self) {
+        self.fence_sent_at.clear();
+        self.completion_sent_at.clear();
+    }
+
+    pub(super) fn request_votes(&mut self, env: &mut SealEnv<'_>, ballots: &[Ballot]) {
+        let now = env.cx.now;
+        for (slot, member) in self.grant.members.iter().enumerate() {
+            let is_due = self.fence_sent_at.get(&slot).is_none_or(|at| now >= *at + RESEND_INTERVAL);
+            if ballots[slot] != Ballot::Waiting || !is_due {
                 continue;
             }
-            let Some(peer) = cluster.servers.peer(member.server) else { continue };
-            task.asked.insert(i, cx.now);
+            let Some(peer) = env.cluster.servers.peer(member.server) else { continue };
+            self.fence_sent_at.insert(slot, now);
             let fence = ToServer::Fence {
-                chunk,
-                version: task.version,
+                chunk: self.chunk,
+                version: self.version,
                 incarnation: member.incarnation(),
-                durability: task.grant.durability,
-                awaits: task.awaits.unwrap_or(0),
+                durability: self.grant.durability,
+                awaits: self.writer_length.unwrap_or(0),
             };
-            out.send(peer, fence);
+            env.out.send(peer, fence);
         }
     }
 
+    /// Orders the `short` slots to copy the rest of `prefix` from the `holders`.
     pub(super) fn request_completion(
         &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        chunk: ChunkId,
-        (length, crc): (u64, u32),
+        env: &mut SealEnv<'_>,
+        prefix: Prefix,
         holders: &[usize],
         short: &[usize],
-        out: &mut Outbox,
     ) {
-        let Some(task) = self.tasks.get(&chunk) else { return };
-        let holder = |&i: &usize| {
-            let id = task.grant.members[i].server;
+        let SealEnv { cx, cluster, out, .. } = env;
+        let members = &self.grant.members;
+        let usable_holder = |slot: &usize| {
+            let id = members[*slot].server;
             let server = cluster.servers.by_id(id).filter(|server| server.is_usable())?;
             Some((id, server.address.clone()))
         };
-        let (servers, sources): (Vec<_>, Vec<_>) = holders.iter().filter_map(holder).unzip();
-        let tokens = cx.access.read_tokens((chunk, task.version), servers.into_iter());
-        let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        let members = &task.grant.members;
-        for &i in short {
-            // Completion orders have their own keys, so that one can follow the vote immediately.
-            let key = members.len() + i;
-            let due = task.asked.get(&key).is_none_or(|at| cx.now >= *at + RESEND_INTERVAL);
-            let Some(peer) = cluster
-                .servers
-                .peer(members[i].server)
-                .filter(|_| due && (length == 0 || !sources.is_empty()))
-            else {
-                continue;
-            };
-            task.asked.insert(key, cx.now);
-            let complete = ToServer::Complete {
-                chunk,
-                version: task.version,
-                incarnation: members[i].incarnation(),
-                length,
-                crc,
-                sources: sources.clone(),
-                tokens: tokens.clone(),
-                marks: task.marks.get(&length).cloned().unwrap_or_default(),
-            };
-            out.send(peer, complete);
+        let (servers, sources): (Vec<_>, Vec<_>) = holders.iter().filter_map(usable_holder).unzip();
+        if prefix.length > 0 && sources.is_empty() {
+            return;
+        }
+        let tokens = cx.access.read_tokens((self.chunk, self.version), servers.into_iter());
+        for &slot in short {
+            let is_due = self.completion_sent_at.get(&slot).is_none_or(|at| cx.now >= *at + RESEND_INTERVAL);
+            if is_due && let Some(peer) = cluster.servers.peer(members[slot].server) {
+                self.completion_sent_at.insert(slot, cx.now);
+                let complete = ToServer::Complete {
+                    chunk: self.chunk,
+                    version: self.version,
+                    incarnation: members[slot].incarnation(),
+                    length: prefix.length,
+                    crc: prefix.crc,
+                    sources: sources.clone(),
+                    tokens: tokens.clone(),
+                    marks: self.sequences_by_length.get(&prefix.length).cloned().unwrap_or_default(),
+                };
+                out.send(peer, complete);
+            }
         }
     }
 }
@@ -184,8 +227,8 @@ pub(super) fn is_completion_failing(
     ballots: &[Ballot],
     short: &[usize],
 ) -> bool {
-    let has_failed = |i: &usize| {
-        task.failed_completions.contains(i) || cluster.servers.is_dead(task.grant.members[*i].server)
+    let has_failed = |slot: &usize| {
+        task.failed_completions.contains(slot) || cluster.servers.is_dead(task.grant.members[*slot].server)
     };
     !ballots.contains(&Ballot::Waiting) && short.iter().all(has_failed)
 }
@@ -199,7 +242,8 @@ fn tries_shorter_prefix(cx: &Context, task: &SealTask, stage: Timeouts) -> bool 
 
 /// Returns the replicas that voted for a prefix of this length.
 pub(super) fn holders_of(ballots: &[Ballot], length: u64) -> impl Iterator<Item = usize> {
-    let holds = move |i: &usize| matches!(ballots[*i], Ballot::Prefix { length: its, .. } if its == length);
+    let holds =
+        move |slot: &usize| matches!(ballots[*slot], Ballot::Prefix { length: voted, .. } if voted == length);
     (0..ballots.len()).filter(holds)
 }
 
@@ -215,7 +259,7 @@ pub(super) fn crc_of(ballots: &[Ballot], length: u64) -> u32 {
 /// committed data, or they are too few to decide.
 fn without_prefix(ballots: &[Ballot], length: u64) -> Vec<Ballot> {
     let ignore = |ballot: &Ballot| match ballot {
-        Ballot::Prefix { length: its, .. } if *its >= length => Ballot::Away,
+        Ballot::Prefix { length: voted, .. } if *voted >= length => Ballot::Away,
         other => *other,
     };
     ballots.iter().map(ignore).collect()
@@ -223,25 +267,6 @@ fn without_prefix(ballots: &[Ballot], length: u64) -> Vec<Ballot> {
 
 pub(super) fn class_of(cx: &Context, chunk: ChunkId) -> StorageClass {
     cx.catalog.chunk(chunk).map_or(StorageClass::Standard, |entry| entry.class)
-}
-
-/// Returns the current ballot of each replica.
-pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &SealTask) -> Vec<Ballot> {
-    let may_have_moved = may_have_moved(cx, cluster, chunk);
-    let ballot = |(i, member): (usize, &Member)| {
-        if let Some(ballot) = task.votes[i] {
-            // A stand-in always starts without data, and must be able to copy it.
-            let is_void = may_have_moved && ballot == ABSENT && i < task.members;
-            return if is_void { Ballot::Void } else { ballot };
-        }
-        match cluster.servers.by_id(member.server) {
-            Some(server) if !server.is_usable() => Ballot::Away,
-            Some(server) if server.stands(member, task.grant.durability) => Ballot::Waiting,
-            Some(_) => Ballot::Void,
-            None => Ballot::Away,
-        }
-    };
-    task.grant.members.iter().enumerate().map(ballot).collect()
 }
 
 /// Decides how to seal. If no replica can copy the longest prefix, for example because of a bad sector, it
@@ -255,7 +280,7 @@ pub(super) fn decision(
 ) -> Decision {
     let first = decide_among_live(cluster, task, ballots, stage);
     if let Decision::StandIn { length } = first
-        && task.accepted.is_some()
+        && task.operator_accepted_length.is_some()
     {
         // An operator does not wait for a second holder. Repair adds one as soon as it can.
         return Decision::Seal {
@@ -284,10 +309,10 @@ pub(super) fn decide_among_live(
     ballots: &[Ballot],
     stage: Timeouts,
 ) -> Decision {
-    let is_dead = |i: &usize| cluster.servers.is_dead(task.grant.members[*i].server);
+    let is_dead = |slot: &usize| cluster.servers.is_dead(task.grant.members[*slot].server);
     let mut ballots = ballots.to_vec();
     loop {
-        let decision = decide(&ballots, task.members, task.grant.quorum, task.sufficient, stage);
+        let decision = decide(&ballots, task.granted_count, task.grant.quorum, task.sufficient_length, stage);
         let (Decision::Complete { length, .. } | Decision::StandIn { length }) = decision else {
             return decision;
         };

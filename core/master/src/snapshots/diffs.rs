@@ -9,15 +9,16 @@ use alloc::vec::Vec;
 use crate::context::{Context, MAX_PAGE};
 use cairn_core_catalog::Diff;
 use cairn_core_types::error::MasterError;
+use cairn_core_types::invariant;
 use cairn_core_types::message::{DiffPlace, Difference, Identity, MasterReply};
 use cairn_core_types::time::{Span, Time};
 
 /// The number of entries that one step compares, as a multiple of `step_budget`.
-const ENTRIES: usize = 16;
+const ENTRIES_PER_BUDGET_UNIT: usize = 16;
 const MIN_ENTRIES: usize = 1_000;
-/// The maximum number of cached diffs. `MAX_LINES` limits their total number of differences.
+/// The maximum number of cached diffs. `MAX_DIFFERENCES` limits their total number of differences.
 const MAX_DIFFS: usize = 32;
-const MAX_LINES: usize = 4_000_000;
+const MAX_DIFFERENCES: usize = 4_000_000;
 /// The maximum bytes of paths in one page.
 const PAGE_BYTES: usize = 512 * 1024;
 /// How long an unfinished diff is cached after its last request. A person may still be reading the first
@@ -30,111 +31,124 @@ const IDLE_TTL: Span = Span::from_ms(20_000);
 struct CachedDiff {
     /// The caller, whose permissions determine the result.
     identity: Identity,
-    asked: Time,
+    last_requested: Time,
     /// The running comparison. `None` once it has finished.
     diff: Option<Diff>,
-    lines: Vec<Difference>,
+    differences_found: Vec<Difference>,
     /// Whether the last page was sent. It may have been lost, so the diff stays cached.
     is_fully_sent: bool,
+}
+
+/// See [`cairn_core_types::message::MasterRequest::DiffSnapshots`].
+pub(crate) struct DiffArgs {
+    pub(crate) path: String,
+    pub(crate) from: String,
+    pub(crate) to: Option<String>,
+    pub(crate) after: Option<DiffPlace>,
 }
 
 /// The cache of diffs that clients are reading.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Diffs {
-    all: BTreeMap<u64, CachedDiff>,
-    last: u32,
+    by_id: BTreeMap<u64, CachedDiff>,
+    last_id: u32,
 }
 
 impl Diffs {
-    pub(crate) fn forget(&mut self, now: Time) {
-        self.all.retain(|_, reading| {
-            now < reading.asked + if reading.is_fully_sent { IDLE_TTL } else { DIFF_TTL }
+    pub(crate) fn expire(&mut self, now: Time) {
+        self.by_id.retain(|_, cached| {
+            now < cached.last_requested + if cached.is_fully_sent { IDLE_TTL } else { DIFF_TTL }
         });
     }
 
-    fn lines(&self) -> usize {
-        self.all
+    fn total_differences(&self) -> usize {
+        self.by_id
             .values()
-            .map(|reading| reading.diff.as_ref().map_or(reading.lines.len(), Diff::entry_count))
+            .map(|cached| cached.diff.as_ref().map_or(cached.differences_found.len(), Diff::entry_count))
             .sum()
     }
 
     /// Evicts finished and idle diffs if the cache is over its limits. Returns whether it is within them
     /// afterwards.
     fn make_room(&mut self, now: Time, max: usize) -> bool {
-        let fits = |diffs: &Diffs| diffs.all.len() <= max && diffs.lines() <= MAX_LINES;
+        let fits = |diffs: &Diffs| diffs.by_id.len() <= max && diffs.total_differences() <= MAX_DIFFERENCES;
         if !fits(self) {
-            self.all.retain(|_, reading| !reading.is_fully_sent && now < reading.asked + IDLE_TTL);
+            self.by_id.retain(|_, cached| !cached.is_fully_sent && now < cached.last_requested + IDLE_TTL);
         }
         fits(self)
     }
 
-    /// Handles [`cairn_core_types::message::MasterRequest::DiffSnapshots`].
     pub(crate) fn diff_page(
         &mut self,
         cx: &Context,
         identity: &Identity,
-        path: String,
-        (from, to): (&str, Option<&str>),
-        after: Option<DiffPlace>,
+        args: DiffArgs,
     ) -> Result<MasterReply, MasterError> {
-        let DiffPlace { diff: number, line } = match after {
+        let DiffArgs { path, from, to, after } = args;
+        let DiffPlace { diff: id, line } = match after {
             Some(place) => place,
             None => {
-                let diff = Some(cx.catalog.diff(identity, &path, from, to)?);
+                let diff = Some(cx.catalog.diff(identity, &path, &from, to.as_deref())?);
                 if !self.make_room(cx.now, MAX_DIFFS - 1) {
                     return Err(MasterError::Busy("too many snapshot comparisons are in progress".into()));
                 }
                 // The epoch makes the number unique across leaders.
-                self.last = self.last.wrapping_add(1);
-                let number = u64::from(cx.catalog.epoch()) << 32 | u64::from(self.last);
-                let reading = CachedDiff {
+                self.last_id = self.last_id.wrapping_add(1);
+                let id = u64::from(cx.catalog.epoch()) << 32 | u64::from(self.last_id);
+                let cached = CachedDiff {
                     identity: identity.clone(),
-                    asked: cx.now,
+                    last_requested: cx.now,
                     diff,
-                    lines: Vec::new(),
+                    differences_found: Vec::new(),
                     is_fully_sent: false,
                 };
-                self.all.insert(number, reading);
-                DiffPlace { diff: number, line: 0 }
+                self.by_id.insert(id, cached);
+                DiffPlace { diff: id, line: 0 }
             }
         };
-        let is_own = self.all.get(&number).is_some_and(|reading| reading.identity == *identity);
-        let Some(mut reading) = is_own.then(|| self.all.remove(&number)).flatten() else {
+        let Some((_, mut cached)) =
+            self.by_id.extract_if(id..=id, |_, cached| cached.identity == *identity).next()
+        else {
             return Err(MasterError::Changed(format!(
                 "the comparison of {path}, which has expired on the master"
             )));
         };
-        let budget = (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(MIN_ENTRIES);
-        if let Some(mut diff) = reading.diff.take() {
+        let budget =
+            (cx.config.step_budget as usize).saturating_mul(ENTRIES_PER_BUDGET_UNIT).max(MIN_ENTRIES);
+        if let Some(mut diff) = cached.diff.take() {
             match diff.step(budget)? {
-                true => reading.lines = diff.finish(),
-                false => reading.diff = Some(diff),
+                true => cached.differences_found = diff.finish(),
+                false => cached.diff = Some(diff),
             }
         }
-        let (first, mut bytes) = (usize::try_from(line).unwrap_or(usize::MAX), 0);
-        let fits = |told: &&Difference| {
-            bytes += told.path.len() + told.from.as_ref().map_or(0, String::len);
+        let first = usize::try_from(line).unwrap_or(usize::MAX);
+        let mut bytes = 0;
+        let fits = |difference: &&Difference| {
+            bytes += difference.path.len() + difference.from.as_ref().map_or(0, String::len);
             bytes <= PAGE_BYTES
         };
-        let rest = reading.lines.get(first..).unwrap_or_default();
+        let rest = cached.differences_found.get(first..).unwrap_or_default();
         let differences: Vec<Difference> =
             rest.iter().take(MAX_PAGE as usize).take_while(fits).cloned().collect();
-        (reading.asked, reading.is_fully_sent) =
-            (cx.now, reading.diff.is_none() && differences.len() == rest.len());
-        let next = (!reading.is_fully_sent)
-            .then(|| DiffPlace { diff: number, line: line + differences.len() as u64 });
+        cached.last_requested = cx.now;
+        cached.is_fully_sent = cached.diff.is_none() && differences.len() == rest.len();
+        let next = if cached.is_fully_sent {
+            None
+        } else {
+            Some(DiffPlace { diff: id, line: line + differences.len() as u64 })
+        };
         // A single page need not be cached: a client that misses it starts over.
         if after.is_some() || next.is_some() {
-            self.all.insert(number, reading);
+            self.by_id.insert(id, cached);
         }
         if next.is_some() && !self.make_room(cx.now, MAX_DIFFS) {
-            self.all.remove(&number);
+            self.by_id.remove(&id);
             return Err(MasterError::InvalidArgument(format!(
-                "the master holds at most {MAX_LINES} differences; compare snapshots of {path} that \
+                "the master holds at most {MAX_DIFFERENCES} differences; compare snapshots of {path} that \
             are closer in time"
             )));
         }
+        invariant!(self.by_id.len() <= MAX_DIFFS, "{} diffs are cached", self.by_id.len());
         Ok(MasterReply::Differences { differences, next })
     }
 }

@@ -8,9 +8,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use crate::caller::Parked;
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::context::outbox::{ComponentEvent, Outbox, Parked};
+use crate::context::outbox::{ComponentEvent, Outbox};
 use crate::raft::RaftNode;
 use crate::requests::pending;
 use crate::seal::Seals;
@@ -18,8 +19,8 @@ use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::machine::Level;
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixMs};
+use cairn_core_types::{invariant, reached};
 
 /// The interval between checks of the schedules.
 const SCHEDULE_INTERVAL: Span = Span::from_ms(10_000);
@@ -33,6 +34,15 @@ const MAX_HOLD: Span = Span::from_ms(4_000);
 const HOLD_COOLDOWN: Span = Span::from_ms(4_000);
 /// A scheduled snapshot that waits longer than this for a tail is reported to operators.
 const OVERDUE_AFTER: Span = Span::from_ms(2_000);
+
+/// What snapshots use of the rest of the master.
+pub(crate) struct SnapshotEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) raft: &'a RaftNode,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) seals: &'a Seals,
+    pub(crate) out: &'a mut Outbox,
+}
 
 /// Blocks new tails below a directory that is about to be snapshotted.
 #[derive(Clone, Debug, Hash)]
@@ -48,7 +58,7 @@ enum Wait {
     /// The seal of this tail.
     Seal(ChunkId),
     /// The end of the appenders' turn. This tail was not sealed in time, or was opened since.
-    Turn(ChunkId),
+    Cooldown(ChunkId),
 }
 
 /// The leader's volatile state for snapshots.
@@ -57,9 +67,9 @@ pub(super) struct SnapshotJobs {
     holds: BTreeMap<FileId, Hold>,
     next_due: Time,
     /// Since when a scheduled snapshot has been overdue.
-    late: Option<Time>,
+    delayed_since: Option<Time>,
     /// The reason why it is overdue, and the wall-clock time since when.
-    trouble: Option<(String, UnixMs)>,
+    overdue: Option<(String, UnixMs)>,
 }
 
 impl SnapshotJobs {
@@ -68,31 +78,24 @@ impl SnapshotJobs {
     }
 
     /// Why a scheduled snapshot is overdue, and since when.
-    pub(crate) fn trouble(&self) -> Option<(String, UnixMs)> {
-        self.trouble.clone()
+    pub(crate) fn overdue(&self) -> Option<(String, UnixMs)> {
+        self.overdue.clone()
     }
 
     /// Handles a request whose `change` creates a snapshot.
-    pub(super) fn on_snapshot(
-        &mut self,
-        cx: &Context,
-        raft: &RaftNode,
-        cluster: &Cluster,
-        seals: &Seals,
-        held: Parked,
-        change: Change,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn on_snapshot(&mut self, env: &mut SnapshotEnv<'_>, request: Parked, change: Change) {
+        let SnapshotEnv { cx, raft, .. } = *env;
         let directory = directory_of(cx, &change);
-        // A request that would be rejected must not cause seals.
-        let closes =
-            |id: &FileId| cx.catalog.tails_below(*id).is_empty() || cx.catalog.check(&change).is_ok();
-        let why = match directory
-            .filter(closes)
-            .and_then(|directory| self.close_tails(cx, cluster, seals, directory, out))
-        {
-            Some(Wait::Seal(chunk)) => return out.after_seal(held, chunk),
-            Some(Wait::Turn(_)) => {
+        let wait = match directory {
+            // A request that would be rejected must not cause seals.
+            Some(id) if cx.catalog.tails_below(id).is_empty() || cx.catalog.check(&change).is_ok() => {
+                self.seal_tails_below(env, id)
+            }
+            _ => None,
+        };
+        let reason = match wait {
+            Some(Wait::Seal(chunk)) => return env.out.resume_after_seal(request, chunk),
+            Some(Wait::Cooldown(_)) => {
                 "sealing the logs below the directory took too long, so their writers resume first"
             }
             // Data appended to that tail before the restore is applied would be in neither state.
@@ -102,28 +105,27 @@ impl SnapshotJobs {
                 "a log below the directory is just being opened"
             }
             None if awaits_proposal(cx, raft, &change) => pending::LOG_IS_MOVING,
-            None => return out.submit(held.0, held.1, change),
+            None => return env.out.submit(request.caller, change),
         };
-        out.reply(held.0, held.1.1, Err(MasterError::Busy(why.into())));
+        env.out.respond(&request.caller, Err(MasterError::Busy(reason.into())));
     }
 
     /// Seals the tails below a directory, and blocks new ones until the snapshot is logged. The snapshot is
     /// then consistent across files: if it contains an append to one file, it also contains all earlier
     /// appends to the others.
-    fn close_tails(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        seals: &Seals,
-        directory: FileId,
-        out: &mut Outbox,
-    ) -> Option<Wait> {
+    fn seal_tails_below(&mut self, env: &mut SnapshotEnv<'_>, directory: FileId) -> Option<Wait> {
+        let SnapshotEnv { cx, cluster, seals, out, .. } = env;
         let mut open = cx.catalog.tails_below(directory);
         if open.is_empty() {
             self.holds.remove(&directory);
             return None;
         }
         reached!("snapshots.tails_sealed");
+        // The snapshot would wait forever for the seal of a chunk that is not open.
+        invariant!(
+            open.iter().all(|tail| cx.catalog.open_chunk(*tail).is_some()),
+            "one of the tails {open:?} is not open"
+        );
         let until = self.holds.get(&directory).map(|hold| hold.until);
         if until.is_none_or(|until| cx.now >= until) {
             // Seal slow tails first and without a hold, so that they do not block other appenders.
@@ -135,7 +137,7 @@ impl SnapshotJobs {
             if !slow.is_empty() {
                 open = slow;
             } else if until.is_some_and(|until| cx.now < until + HOLD_COOLDOWN) {
-                return Some(Wait::Turn(open[0]));
+                return Some(Wait::Cooldown(open[0]));
             } else {
                 let hold = Hold { open: open.iter().copied().collect(), began: cx.now, until: cx.now + HOLD };
                 self.holds.insert(directory, hold);
@@ -147,15 +149,8 @@ impl SnapshotJobs {
 
     /// Handles a sealed tail: extends its hold, and runs the schedules if it was the last tail that they
     /// waited for.
-    pub(super) fn on_tail_closed(
-        &mut self,
-        cx: &Context,
-        raft: &RaftNode,
-        cluster: &Cluster,
-        seals: &Seals,
-        chunk: ChunkId,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn on_tail_sealed(&mut self, env: &mut SnapshotEnv<'_>, chunk: ChunkId) {
+        let cx = env.cx;
         let mut was_last = false;
         for hold in self.holds.values_mut().filter(|hold| cx.now < hold.until) {
             if hold.open.remove(&chunk) {
@@ -163,79 +158,83 @@ impl SnapshotJobs {
                 was_last |= hold.open.is_empty();
             }
         }
-        if was_last && self.late.is_some() && cx.is_ready() && !cx.log.is_full() {
-            self.run_schedules(cx, raft, cluster, seals, out);
+        if was_last && self.delayed_since.is_some() && cx.is_ready() && !cx.log.is_full() {
+            self.run_schedules(env);
         }
     }
 
     /// Returns whether a directory that contains `file` is about to be snapshotted.
-    pub(super) fn is_closing(&self, cx: &Context, file: FileId) -> bool {
+    pub(super) fn blocks_new_tails(&self, cx: &Context, file: FileId) -> bool {
         let mut holds = self.holds.iter().filter(|(_, hold)| cx.now < hold.until);
         holds.any(|(directory, _)| cx.catalog.is_below(file, *directory))
     }
 
-    pub(super) fn step_schedules(
-        &mut self,
-        cx: &Context,
-        raft: &RaftNode,
-        cluster: &Cluster,
-        seals: &Seals,
-        out: &mut Outbox,
-    ) {
-        if (cx.catalog.has_snapshots() || self.late.is_some()) && cx.now >= self.next_due {
-            self.run_schedules(cx, raft, cluster, seals, out);
+    pub(super) fn step_schedules(&mut self, env: &mut SnapshotEnv<'_>) {
+        let cx = env.cx;
+        if (cx.catalog.has_snapshots() || self.delayed_since.is_some()) && cx.now >= self.next_due {
+            self.run_schedules(env);
         }
     }
 
-    fn run_schedules(
-        &mut self,
-        cx: &Context,
-        raft: &RaftNode,
-        cluster: &Cluster,
-        seals: &Seals,
-        out: &mut Outbox,
-    ) {
+    fn run_schedules(&mut self, env: &mut SnapshotEnv<'_>) {
+        let SnapshotEnv { cx, raft, .. } = *env;
         if !cx.wall.is_settled() {
             return;
         }
         self.next_due = cx.now + SCHEDULE_INTERVAL;
-        let (mut refused, mut awaited, mut room) = (None, None, MAX_DUE);
+        let mut rejection = None;
+        let mut awaited_tail = None;
+        let mut budget = MAX_DUE;
         for change in cx.catalog.due_snapshots(cx.wall.at(cx.now)) {
             if let Err(error) = cx.catalog.check(&change) {
-                refused.get_or_insert_with(|| error.to_string());
+                rejection.get_or_insert_with(|| error.to_string());
             } else if let holders = cx.catalog.conflicting_holders(None, &change)
                 && !holders.is_empty()
             {
-                out.push(ComponentEvent::Recall(holders, "a snapshot schedule"));
+                env.out.push(ComponentEvent::Recall(holders, "a snapshot schedule"));
                 self.next_due = cx.now;
-            } else if let Some(Wait::Seal(chunk) | Wait::Turn(chunk)) = directory_of(cx, &change)
-                .and_then(|directory| self.close_tails(cx, cluster, seals, directory, out))
+            } else if let Some(Wait::Seal(chunk) | Wait::Cooldown(chunk)) =
+                directory_of(cx, &change).and_then(|directory| self.seal_tails_below(env, directory))
             {
                 self.next_due = cx.now;
-                awaited.get_or_insert(chunk);
+                awaited_tail.get_or_insert(chunk);
             } else if awaits_proposal(cx, raft, &change) {
                 self.next_due = cx.now;
-            } else if room > 0 {
-                room -= 1;
-                out.propose(change);
+            } else if budget > 0 {
+                budget -= 1;
+                env.out.propose(change);
             }
         }
-        let since = self.late.unwrap_or(cx.now);
-        self.late = (refused.is_some() || awaited.is_some()).then_some(since);
-        let awaited = awaited.filter(|_| cx.now >= since + OVERDUE_AFTER).map(|chunk| {
-            let log = cx.catalog.chunk_path(chunk).unwrap_or_default();
-            format!(
-                "the end of {log} ({chunk}) is not sealed, since its chunkservers are unreachable or \
-            slow; appends to other files continue"
-            )
-        });
-        let (trouble, known) = (refused.or(awaited), self.trouble.take());
-        if let Some(why) = trouble.as_ref().filter(|why| known.as_ref().is_none_or(|(told, _)| told != *why))
-        {
-            out.note(Level::Warn, format!("cannot create a scheduled snapshot: {why}"));
+        self.record_delay(env, rejection, awaited_tail);
+    }
+
+    /// Keeps the reason why a scheduled snapshot is overdue for `status`, and logs it when it changes.
+    fn record_delay(
+        &mut self,
+        env: &mut SnapshotEnv<'_>,
+        rejection: Option<String>,
+        awaited_tail: Option<ChunkId>,
+    ) {
+        let cx = env.cx;
+        let since = self.delayed_since.unwrap_or(cx.now);
+        let previous = self.overdue.take();
+        self.delayed_since = (rejection.is_some() || awaited_tail.is_some()).then_some(since);
+        let reason = match (rejection, awaited_tail) {
+            (Some(rejection), _) => rejection,
+            (None, Some(chunk)) if cx.now >= since + OVERDUE_AFTER => {
+                let log = cx.catalog.chunk_path(chunk).unwrap_or_default();
+                format!(
+                    "the end of {log} ({chunk}) is not sealed, since its chunkservers are unreachable or \
+                     slow; appends to other files continue"
+                )
+            }
+            (None, _) => return,
+        };
+        if previous.as_ref().is_none_or(|(logged_reason, _)| *logged_reason != reason) {
+            env.out.note(Level::Warn, format!("cannot create a scheduled snapshot: {reason}"));
         }
-        let since = known.map_or(cx.wall.at(since), |(_, since)| since);
-        self.trouble = trouble.map(|why| (why, since));
+        let since = previous.map_or(cx.wall.at(since), |(_, since)| since);
+        self.overdue = Some((reason, since));
     }
 }
 

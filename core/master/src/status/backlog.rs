@@ -15,7 +15,7 @@ const MINUTE_MS: u64 = 60_000;
 struct Meter(Option<[(Time, u64); 2]>);
 
 impl Meter {
-    fn read(&mut self, now: Time, left: u64, done: u64) {
+    fn sample(&mut self, now: Time, left: u64, done: u64) {
         self.0 = match self.0 {
             Some([_, newer]) if left > 0 && now >= newer.0 + WINDOW => Some([newer, (now, done)]),
             Some(both) if left > 0 => Some(both),
@@ -40,7 +40,7 @@ impl Meters {
     /// Samples the progress of all background work.
     pub(crate) fn measure(&mut self, now: Time, background_work: [(Chore, u64, u64); 4]) {
         for (meter, (_, left, done)) in self.0.iter_mut().zip(background_work) {
-            meter.read(now, left, done);
+            meter.sample(now, left, done);
         }
     }
 }
@@ -77,10 +77,10 @@ mod tests {
     fn rate_covers_recent_work_and_ignores_idle_time() {
         let at = |seconds: u64| Time::ZERO + Span::from_ms(seconds * 1_000);
         let mut meter = Meter::default();
-        (0..=100).for_each(|second| meter.read(at(second), 0, 7));
-        (101..=110).for_each(|second| meter.read(at(second), 5, 7 + (second - 100) * 2));
+        (0..=100).for_each(|second| meter.sample(at(second), 0, 7));
+        (101..=110).for_each(|second| meter.sample(at(second), 5, 7 + (second - 100) * 2));
         assert_eq!(meter.per_minute(at(110), 27), 120, "idle time does not count");
-        (111..=200).for_each(|second| meter.read(at(second), 5, 27));
+        (111..=200).for_each(|second| meter.sample(at(second), 5, 27));
         assert_eq!(meter.per_minute(at(200), 27), 0, "stalled work has a rate of zero");
         let backlog = |per_minute| Backlog { chore: Chore::Drops, left: 5, per_minute }.seconds();
         assert_eq!((backlog(120), backlog(0)), (Some(3), None));

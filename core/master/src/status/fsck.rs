@@ -36,11 +36,11 @@ impl Report<'_> {
         let left = limit.saturating_sub(findings.len()).max(1);
         let (files, next) =
             self.cx.catalog.files_with_missing_data(FileId(first.unwrap_or(0)), left, |chunk, entry| {
-                self.is_there(chunk, entry)
+                self.is_available(chunk, entry)
             });
         findings.extend(files.into_iter().filter_map(|(file, chunk)| {
-            let (path, Keeping { replicas: goal, class }) =
-                (self.cx.catalog.path_of(file), self.cx.catalog.chunk(chunk)?.keeping());
+            let path = self.cx.catalog.path_of(file);
+            let Keeping { replicas: goal, class } = self.cx.catalog.chunk(chunk)?.keeping();
             Some(Finding {
                 chunk,
                 path,
@@ -85,7 +85,7 @@ impl Report<'_> {
     }
 
     /// Returns whether a chunk's data is available from the live servers.
-    fn is_there(&self, chunk: ChunkId, entry: &Chunk) -> bool {
+    fn is_available(&self, chunk: ChunkId, entry: &Chunk) -> bool {
         match entry.open() {
             Some(open) => {
                 !self.is_lost(open) && !self.seals.awaits_replica_of_backup(self.cx, self.cluster, chunk)
@@ -102,7 +102,8 @@ impl Report<'_> {
     fn finding(&self, chunk: ChunkId) -> Option<Finding> {
         let entry = self.cx.catalog.chunk(chunk)?;
         let expected = self.cx.expected(chunk);
-        let (mut good, goal) = (self.cluster.locations.good_on_writable(chunk, expected), entry.replicas());
+        let mut good = self.cluster.locations.good_on_writable(chunk, expected);
+        let goal = entry.replicas();
         let mut lacks_racks = 0;
         let (in_group, crowds_rack) = match entry.group {
             Some((group, _)) if self.cluster.locations.is_readable(chunk, expected) => {
@@ -117,17 +118,20 @@ impl Report<'_> {
             Some(open) => match entry.owner {
                 Owner::Upload(upload) => {
                     let silent = ms(self.cx.config.upload_expiry_ms / 2);
-                    let seen = self.clients.uploads().get(&upload);
-                    seen.is_none_or(|seen| self.cx.now >= *seen + silent).then_some(Problem::Unsettled)?
+                    let last_used = self.clients.uploads().get(&upload);
+                    last_used
+                        .is_none_or(|last_used| self.cx.now >= *last_used + silent)
+                        .then_some(Problem::Unsettled)?
                 }
-                Owner::File(_) if !self.is_there(chunk, &entry) => {
+                Owner::File(_) if !self.is_available(chunk, &entry) => {
                     good = 0;
                     Problem::Missing
                 }
                 // Lost replicas are replaced after the next seal.
                 Owner::File(_) => {
-                    let live =
-                        |m: &&Member| self.cluster.servers.by_id(m.server).is_some_and(|server| server.live);
+                    let live = |member: &&Member| {
+                        self.cluster.servers.by_id(member.server).is_some_and(|server| server.live)
+                    };
                     good = match self.seals.is_stuck(self.cx, self.cluster, chunk) {
                         // A live server does not count if its replica is damaged.
                         Some((_, votes)) => votes,
@@ -136,7 +140,7 @@ impl Report<'_> {
                     (good < goal).then_some(Problem::UnderReplicated)?
                 }
             },
-            None if !self.is_there(chunk, &entry) => Problem::Missing,
+            None if !self.is_available(chunk, &entry) => Problem::Missing,
             None if good < goal || in_group.is_some() => Problem::UnderReplicated,
             None if self.cluster.locations.index().is_over_replicated(chunk) => Problem::OverReplicated,
             None => {
@@ -144,8 +148,9 @@ impl Report<'_> {
                 (lacks_racks > 0).then_some(Problem::UnderReplicated)?
             }
         };
+        let path = self.cx.catalog.chunk_path(chunk);
         // Earlier releases do not know the class `cold`.
-        let (path, class) = (self.cx.catalog.chunk_path(chunk), Some(entry.class.before_encoding()));
+        let class = Some(entry.class.before_encoding());
         let corrupt = self.cluster.corrupt_replicas(self.cx, chunk) > 0;
         let tolerance =
             entry.group.and_then(|(stripe, _)| self.stripes.stripe_tolerance(self.cx, self.cluster, stripe));

@@ -14,21 +14,22 @@ impl Report<'_> {
         use MetricKind::{Counter, Gauge};
         let status = self.cluster_status();
         let log = self.cx.log.stats();
-        let live = status.servers.iter().filter(|s| s.live).count() as u64;
-        let servers = || status.servers.iter().filter(|s| s.live);
-        let slow = servers().filter(|s| s.slow).count() as u64;
-        let total = servers().fold(0_u64, |sum, s| sum.saturating_add(s.total_bytes));
-        let free = servers().fold(0_u64, |sum, s| sum.saturating_add(s.free_bytes));
+        let live = status.servers.iter().filter(|server| server.live).count() as u64;
+        let servers = || status.servers.iter().filter(|server| server.live);
+        let slow = servers().filter(|server| server.slow).count() as u64;
+        let total = servers().fold(0_u64, |sum, server| sum.saturating_add(server.total_bytes));
+        let free = servers().fold(0_u64, |sum, server| sum.saturating_add(server.free_bytes));
         let [ram, ssd, hdd] = [Medium::Ram, Medium::Ssd, Medium::Hdd].map(|medium| {
-            let volumes =
-                servers().flat_map(|s| &s.volumes).filter(|v| v.medium.unwrap_or(Medium::Hdd) == medium);
-            volumes.fold((0_u64, 0_u64), |(total, free), v| {
-                (total.saturating_add(v.total_bytes), free.saturating_add(v.free_bytes))
+            let volumes = servers()
+                .flat_map(|server| &server.volumes)
+                .filter(|volume| volume.medium.unwrap_or(Medium::Hdd) == medium);
+            volumes.fold((0_u64, 0_u64), |(total, free), volume| {
+                (total.saturating_add(volume.total_bytes), free.saturating_add(volume.free_bytes))
             })
         });
         let cold = status.cold.clone().unwrap_or_default();
         let space = status.reclamation.clone().unwrap_or_default();
-        let figures = [
+        let general = [
             (Gauge, "cairn_master_uptime_ms", "Milliseconds since the master started.", status.uptime_ms),
             (Counter, "cairn_master_requests_total", "Requests from clients.", self.clients.requests()),
             (Counter, "cairn_master_log_groups_total", "Batches of records written to the log.", log.groups),
@@ -185,7 +186,7 @@ impl Report<'_> {
         let masters = &status.masters;
         let silent = masters.iter().filter(|master| !master.live).count() as u64;
         let leads = self.group.leader_term.is_some();
-        let of_group = [
+        let raft = [
             (Gauge, "cairn_master_leads", "Whether this master is the leader.", u64::from(leads)),
             (Gauge, "cairn_master_term", "The current Raft term.", self.group.consensus.standing().term),
             (Gauge, "cairn_master_masters", "Masters in the cluster.", masters.len() as u64),
@@ -193,11 +194,11 @@ impl Report<'_> {
         ];
         let mut metrics = Metrics::new();
         // Only the leader knows the state of chunkservers, replicas and the other masters.
-        let (figures, of_group) = match self.group.follows(self.cx.now) {
-            true => (&figures[..FOLLOWER_METRICS], &of_group[..3]),
-            false => (&figures[..], &of_group[..]),
+        let (general, raft) = match self.group.follows(self.cx.now) {
+            true => (&general[..FOLLOWER_METRICS], &raft[..3]),
+            false => (&general[..], &raft[..]),
         };
-        for (kind, name, help, value) in figures.iter().chain(of_group) {
+        for (kind, name, help, value) in general.iter().chain(raft) {
             put(&mut metrics, *kind, name, help, *value);
         }
         if !self.group.follows(self.cx.now) {

@@ -59,7 +59,7 @@ pub(crate) struct Report<'a> {
 }
 
 impl Report<'_> {
-    fn wanted(&self) -> Option<u8> {
+    fn servers_needed(&self) -> Option<u8> {
         if self.repair.in_flight() > 0 || !self.cx.grace_is_over() {
             return None;
         }
@@ -70,12 +70,12 @@ impl Report<'_> {
             (self.cluster.locations.good_on_writable(chunk, expected) < goal.replicas)
                 .then_some(goal.replicas)
         });
-        let below = below.chain(self.narrow_tails().map(|(_, goal)| goal));
+        let below = below.chain(self.under_replicated_tails().map(|(_, goal)| goal));
         below.max().max(self.stripes.servers_needed_by_stripes(self.cx))
     }
 
     /// Returns the open tails that have fewer members than their replication target, with that target.
-    fn narrow_tails(&self) -> impl Iterator<Item = (ChunkId, u8)> {
+    fn under_replicated_tails(&self) -> impl Iterator<Item = (ChunkId, u8)> {
         self.cx.catalog.tails_after(FileId(0)).filter_map(|(_, tail)| {
             let entry = self.cx.catalog.chunk(tail).filter(|entry| entry.lacks_members())?;
             Some((tail, entry.replicas()))
@@ -83,7 +83,8 @@ impl Report<'_> {
     }
 
     pub(super) fn cluster_status(&self) -> ClusterStatus {
-        let (counts, space) = (self.cx.catalog.counts(), self.gc.space(self.cx));
+        let counts = self.cx.catalog.counts();
+        let space = self.gc.space(self.cx);
         let (under_replicated, missing, over_replicated, lost_scratch) =
             self.stripes.class_counts(self.cx, self.cluster);
         let (moves, bytes_to_move) = self.balancer.to_move(self.cluster, self.repair);
@@ -95,11 +96,11 @@ impl Report<'_> {
         let tails = self.cx.catalog.tails_after(FileId(0));
         let missing = missing + tails.filter(|(_, tail)| is_lost(*tail)).count() as u64;
         let is_stuck = |tail: &ChunkId| self.seals.is_stuck(self.cx, self.cluster, *tail).is_some();
-        let narrow = self.narrow_tails().map(|(tail, _)| tail).filter(|tail| !is_stuck(tail));
+        let narrow = self.under_replicated_tails().map(|(tail, _)| tail).filter(|tail| !is_stuck(tail));
         let degraded = self.seals.chunks().filter(is_stuck).chain(narrow).filter(|tail| !is_lost(*tail));
         let under_replicated =
             under_replicated + degraded.count() as u64 + self.cluster.locations.index().needing_read_only();
-        let (snapshot_trouble, snapshot_trouble_since) = self.snapshots.trouble().unzip();
+        let (snapshot_trouble, snapshot_trouble_since) = self.snapshots.overdue().unzip();
         ClusterStatus {
             cluster: self.cx.log.cluster(),
             servers: self.server_statuses(),
@@ -127,7 +128,7 @@ impl Report<'_> {
             dead_bytes: space.dead,
             trash_until: self.cx.catalog.last_trash_expiry(self.cx.config.undelete_ms),
             outdated: self.witnesses.why_outdated(self.cx, self.group).map(Into::into),
-            wanted: self.wanted(),
+            wanted: self.servers_needed(),
             masters: self.group.masters_status(self.witnesses.view(self.cx)),
             access: self.cx.access.status(),
             quorum: resolve_options(StorageOptions::default(), &self.cx.config).quorum,
@@ -162,7 +163,7 @@ impl Report<'_> {
     /// Returns the status of every registered server, and of the cluster's servers that have not registered
     /// yet.
     fn server_statuses(&self) -> Vec<ServerStatus> {
-        let met = self.cluster.servers.iter().map(|(id, server)| self.server_status(id, server));
+        let registered = self.cluster.servers.iter().map(|(id, server)| self.server_status(id, server));
         let silence = self.cx.uptime().as_ms();
         let absent = self.cluster.absent(self.cx).map(|(id, place)| ServerStatus {
             server: id,
@@ -183,7 +184,7 @@ impl Report<'_> {
             slow: false,
             reported: false,
         });
-        met.chain(absent).collect()
+        registered.chain(absent).collect()
     }
 
     fn server_status(&self, id: ServerId, server: &Server) -> ServerStatus {
@@ -196,7 +197,11 @@ impl Report<'_> {
             replicas: self.cluster.locations.held_by(id),
             total_bytes: server.total_bytes(),
             free_bytes: server.free_bytes(),
-            volumes: server.volumes.iter().map(|volume| self.as_granted(server, volume)).collect(),
+            volumes: server
+                .volumes
+                .iter()
+                .map(|volume| self.volume_as_users_see_it(server, volume))
+                .collect(),
             connected: server.peer.is_some(),
             draining: !self.cluster.stays(id),
             needed_for: drain::needed_for(self.cx, self.cluster, self.stripes, id),
@@ -210,7 +215,7 @@ impl Report<'_> {
 
     /// Returns a volume's status as users experience it: full if it gets no new chunks, even if it still
     /// accepts other writes.
-    fn as_granted(&self, server: &Server, volume: &VolumeStatus) -> VolumeStatus {
+    fn volume_as_users_see_it(&self, server: &Server, volume: &VolumeStatus) -> VolumeStatus {
         let floor = self.cx.config.min_free_bytes.saturating_add(self.cx.config.chunk_bytes);
         let is_full = volume.writable
             && volume.condition == Some(VolumeCondition::Good)

@@ -25,7 +25,8 @@ const SERIES: [Series; 4] = [
 
 /// Adds the metrics of quotas and ACLs. Metrics name no files, so a directory is labelled with its id.
 pub(super) fn put_quota_metrics(metrics: &mut Metrics, catalog: &Catalog) {
-    let (kind, quotas) = (MetricKind::Gauge, catalog.all_quotas());
+    let kind = MetricKind::Gauge;
+    let quotas = catalog.all_quotas();
     put(metrics, kind, "cairn_master_quotas", "Directories with a quota.", quotas.len() as u64);
     put(metrics, kind, "cairn_master_acls", "Distinct ACLs that were ever set.", catalog.acl_count());
     let is_counting = u64::from(catalog.recount_cursor().is_some());
@@ -38,8 +39,8 @@ pub(super) fn put_quota_metrics(metrics: &mut Metrics, catalog: &Catalog) {
     );
     for (name, help, value) in SERIES {
         metrics.extend(quotas.iter().filter_map(|quota| {
-            let (value, label) =
-                (value(quota)? as f64, Some(("directory".into(), quota.directory.0.to_string())));
+            let value = value(quota)? as f64;
+            let label = Some(("directory".into(), quota.directory.0.to_string()));
             Some(Metric { name: name.into(), label, kind, help: help.into(), value })
         }));
     }

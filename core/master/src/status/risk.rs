@@ -43,7 +43,8 @@ impl Report<'_> {
 /// The tolerance gauges are absent while there is no value, because 0 means that one failure loses data.
 pub(super) fn put_risk_metrics(metrics: &mut Metrics, status: &ClusterStatus) {
     let cold = status.cold.as_deref();
-    let (tolerance, risk) = (cold.and_then(|cold| cold.tolerance), cold.and_then(|cold| cold.risk.as_ref()));
+    let tolerance = cold.and_then(|cold| cold.tolerance);
+    let risk = cold.and_then(|cold| cold.risk.as_ref());
     let gauges = [
         (
             "cairn_master_corrupt_chunks",

@@ -31,16 +31,19 @@ fn set_attributes(
     owner: Option<&str>,
     group: Option<&str>,
 ) -> MasterRequest {
-    let (owner, group) = (owner.map(String::from), group.map(String::from));
+    let owner = owner.map(String::from);
+    let group = group.map(String::from);
     MasterRequest::SetAttributes { file, mode, owner, group, modified: None }
 }
 
 #[test]
 fn chmod_chown_and_chgrp_of_a_file_or_its_directory_seal_its_tail_by_path_and_by_id() {
-    for (path, way) in ["/d/log", "/d"].into_iter().flat_map(|path| (0..6).map(move |way| (path, way))) {
+    for (path, variant) in
+        ["/d/log", "/d"].into_iter().flat_map(|path| (0..6).map(move |variant| (path, variant)))
+    {
         let (mut rig, file, chunk) = with_logs();
         let id = if path == "/d" { rig.stat(path).node } else { file };
-        let request = match way {
+        let request = match variant {
             0 => MasterRequest::Chmod { path: path.into(), mode: 0o700 },
             1 => MasterRequest::Chown { path: path.into(), owner: Some("ann".into()), group: None },
             2 => MasterRequest::Chown { path: path.into(), owner: None, group: Some("staff".into()) },

@@ -9,7 +9,7 @@ const SERVERS: [u64; 5] = [1, 2, 3, 4, 5];
 const FILE_BYTES: u32 = 100_000;
 
 /// A master with five nearly full chunkservers, which carry out its orders.
-struct Fixture {
+struct CompactionFixture {
     rig: Rig,
     heartbeats: u64,
     /// The grant of each pack's chunk, and the bytes in it.
@@ -18,8 +18,8 @@ struct Fixture {
     refuses_encoding: bool,
 }
 
-impl Fixture {
-    fn new(step_budget: u32) -> Fixture {
+impl CompactionFixture {
+    fn new(step_budget: u32) -> CompactionFixture {
         let config = MasterConfig {
             cold_least_bytes: 4_096,
             chunk_bytes: 1 << 20,
@@ -32,12 +32,12 @@ impl Fixture {
             rig.register(server, server);
             rig.report(server, 1, &[]);
         }
-        Fixture { rig, heartbeats: 0, written: BTreeMap::new(), refuses_encoding: false }
+        CompactionFixture { rig, heartbeats: 0, written: BTreeMap::new(), refuses_encoding: false }
     }
 
     /// Four packs of ten cold files in two stripes. Three files of each pack are deleted.
-    fn with_sparse_stripes() -> Fixture {
-        let mut fixture = Fixture::new(MasterConfig::default().step_budget);
+    fn with_sparse_stripes() -> CompactionFixture {
+        let mut fixture = CompactionFixture::new(MasterConfig::default().step_budget);
         (0..4).for_each(|pack| fixture.store_files(pack, 10, FILE_BYTES));
         fixture.rig.set_class("/", Some(StorageClass::Cold), 0);
         (0..30).for_each(|_| fixture.pass_second());
@@ -67,8 +67,8 @@ impl Fixture {
     }
 
     /// A pack with 300 live files and 100 dead ones, on a master that takes several seconds to search it.
-    fn with_slow_search() -> Fixture {
-        let mut fixture = Fixture::new(12);
+    fn with_slow_search() -> CompactionFixture {
+        let mut fixture = CompactionFixture::new(12);
         fixture.store_files(0, 400, 100);
         (0..10).for_each(|_| fixture.pass_second());
         fixture.purge((0..100).map(|n| format!("/0-{n}")));
@@ -87,7 +87,8 @@ impl Fixture {
 
     /// Starts a search, and returns its first result and the number of empty pages, which must stay below `limit`.
     fn first_page_with_extents(&mut self, limit: u32) -> ((usize, Option<PartPlace>), u32) {
-        let (mut page, mut empty_pages) = (self.list(None), 0);
+        let mut page = self.list(None);
+        let mut empty_pages = 0;
         while let (0, Some(next)) = page {
             empty_pages += 1;
             assert!(empty_pages < limit, "the search takes too long");
@@ -121,11 +122,11 @@ impl Fixture {
         }
         self.rig.pass(1_000, &[]);
         for server in SERVERS {
-            self.rig.orders(server).into_iter().for_each(|order| self.obey(server, order));
+            self.rig.orders(server).into_iter().for_each(|order| self.execute_order(server, order));
         }
     }
 
-    fn obey(&mut self, server: u64, order: ToServer) {
+    fn execute_order(&mut self, server: u64, order: ToServer) {
         match order {
             ToServer::Fence { chunk, .. } => {
                 let (grant, length) = &self.written[&chunk];
@@ -183,7 +184,7 @@ impl Fixture {
 
 #[test]
 fn a_nearly_full_cluster_gets_the_next_stripe_only_when_the_last_one_is_encoded() {
-    let mut fixture = Fixture::with_sparse_stripes();
+    let mut fixture = CompactionFixture::with_sparse_stripes();
     fixture.refuses_encoding = true;
     let (moved, next) = fixture.compact(None, 15);
     assert_eq!((moved, next.is_some(), fixture.encoded_files()), (1_400_000, true, 14));
@@ -198,7 +199,7 @@ fn a_nearly_full_cluster_gets_the_next_stripe_only_when_the_last_one_is_encoded(
 
 #[test]
 fn encoded_data_is_not_compacted_while_a_chunkserver_is_away() {
-    let mut fixture = Fixture::with_sparse_stripes();
+    let mut fixture = CompactionFixture::with_sparse_stripes();
     fixture.rig.lose(5);
     let request = fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 20 });
     fixture.rig.pass(1_000, &[]);
@@ -207,7 +208,7 @@ fn encoded_data_is_not_compacted_while_a_chunkserver_is_away() {
 
 #[test]
 fn leftover_chunk_does_not_displace_a_compacted_shard_from_its_stripe() {
-    let mut fixture = Fixture::with_sparse_stripes();
+    let mut fixture = CompactionFixture::with_sparse_stripes();
     // Too short for the old shards of ten files, but long enough for the new ones of seven.
     fixture.store_files(4, 6, FILE_BYTES);
     fixture.rig.set_class("/", Some(StorageClass::Cold), 0);
@@ -220,7 +221,7 @@ fn leftover_chunk_does_not_displace_a_compacted_shard_from_its_stripe() {
 
 #[test]
 fn compactor_gets_empty_pages_until_a_slow_search_has_finished() {
-    let mut fixture = Fixture::with_slow_search();
+    let mut fixture = CompactionFixture::with_slow_search();
     let (page, empty_pages) = fixture.first_page_with_extents(20);
     assert!(empty_pages > 0);
     assert_eq!(page, (300, None));
@@ -228,7 +229,7 @@ fn compactor_gets_empty_pages_until_a_slow_search_has_finished() {
 
 #[test]
 fn abandoned_searches_do_not_delay_a_compactor() {
-    let mut fixture = Fixture::with_slow_search();
+    let mut fixture = CompactionFixture::with_slow_search();
     for dead_percent in 1..20 {
         fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent });
     }
@@ -238,7 +239,7 @@ fn abandoned_searches_do_not_delay_a_compactor() {
 
 #[test]
 fn compactor_whose_search_was_skipped_does_not_get_its_previous_list() {
-    let mut fixture = Fixture::with_slow_search();
+    let mut fixture = CompactionFixture::with_slow_search();
     let (_, searching) = fixture.list(None);
     (0..30).for_each(|_| fixture.pass_second());
     assert_eq!(fixture.list(searching), (300, None));
@@ -259,7 +260,7 @@ fn compactor_whose_search_was_skipped_does_not_get_its_previous_list() {
 
 #[test]
 fn search_that_finishes_between_two_requests_is_not_repeated() {
-    let mut fixture = Fixture::with_slow_search();
+    let mut fixture = CompactionFixture::with_slow_search();
     let (extents, next) = fixture.list(None);
     assert_eq!(extents, 0);
     (0..30).for_each(|_| fixture.pass_second());

@@ -8,6 +8,22 @@ use crate::locations::Locations;
 const MAX_CHECKED_CHUNKS: usize = 12;
 const MAX_CHECKED_UPTIME: Span = Span::from_ms(300_000);
 
+/// Checks that the leader has forgotten the chunks, uploads and packs that the catalog has sealed or removed.
+pub(super) fn assert_nothing_leaks(master: &Master) {
+    let Master { cx, clients, seals, tails, .. } = master;
+    if !cx.is_ready() || cx.catalog.has_masters() {
+        return;
+    }
+    for chunk in seals.chunks().chain(tails.reported_chunks()) {
+        assert!(cx.catalog.open_chunk(chunk).is_some(), "{chunk} is still tracked as open");
+    }
+    assert!(
+        clients.uploads().keys().all(|upload| cx.catalog.upload(*upload).is_some()),
+        "an upload has leaked"
+    );
+    assert!(clients.packs().keys().copied().eq(cx.catalog.packs()), "a pack has leaked or has no timer");
+}
+
 /// Checks that no client waits for an idle log, and that reindexing a chunk would change nothing.
 pub(super) fn assert_nothing_is_stale(master: &Master) {
     let Master { cx, cluster, clients, group, .. } = master;

@@ -28,7 +28,7 @@ struct Host {
     delegated: Delegated,
     identity: Arc<Identity>,
     unsent: VecDeque<Out>,
-    answers: BTreeMap<CallId, ClientResult>,
+    results: BTreeMap<CallId, ClientResult>,
     calls: u64,
     appended: u64,
     /// Appends get no response.
@@ -40,9 +40,9 @@ impl Host {
     /// Returns a mount that holds a delegation on `/above/top`, and that directory.
     fn new(user: &str) -> (Host, FileId) {
         let (mut host, above) = Host::without_delegations(user);
-        let call = host.call(make(above, "top/", 0o2755));
+        let call = host.call(make_node(above, "top/", 0o2755));
         host.send();
-        let top = told(host.answers.remove(&call)).node;
+        let top = expect_status(host.results.remove(&call)).node;
         (host, top)
     }
 
@@ -52,25 +52,23 @@ impl Host {
         rig.call(MasterRequest::Mkdir { path: "/above".into(), parents: false, mode: 0o777 }).unwrap();
         let above = rig.stat("/above").node;
         let identity = Arc::new(Identity { user: user.into(), groups: Vec::from(["staff".into()]) });
-        let (unsent, answers, calls, appended) = Default::default();
+
         let delegated = Delegated::new("laptop".into(), Span::from_ms(60_000), StorageOptions::default());
-        (
-            Host {
-                rig,
-                delegated,
-                identity,
-                unsent,
-                answers,
-                calls,
-                appended,
-                is_full: false,
-                loses_renewals: false,
-            },
-            above,
-        )
+        let host = Host {
+            rig,
+            delegated,
+            identity,
+            unsent: VecDeque::new(),
+            results: BTreeMap::new(),
+            calls: 0,
+            appended: 0,
+            is_full: false,
+            loses_renewals: false,
+        };
+        (host, above)
     }
 
-    fn call(&mut self, request: impl Into<Asked>) -> CallId {
+    fn call(&mut self, request: impl Into<HostRequest>) -> CallId {
         self.calls += 1;
         self.delegated.on_call(self.rig.now, CallId(self.calls), self.identity.clone(), request.into().0);
         self.collect();
@@ -78,21 +76,21 @@ impl Host {
     }
 
     /// Makes a call, and returns its result if the mount completes it without sending anything.
-    fn at_once(&mut self, request: impl Into<Asked>) -> Option<ClientResult> {
+    fn call_from_memory(&mut self, request: impl Into<HostRequest>) -> Option<ClientResult> {
         let call = self.call(request);
-        self.answers.remove(&call)
+        self.results.remove(&call)
     }
 
     fn collect(&mut self) {
         while let Some(out) = self.delegated.next_action() {
             match out {
-                Out::Reply(call, result) => drop(self.answers.insert(call, result)),
+                Out::Reply(call, result) => drop(self.results.insert(call, result)),
                 out => self.unsent.push_back(out),
             }
         }
     }
 
-    fn master(&mut self, body: MasterRequest) -> Answer {
+    fn call_master(&mut self, body: MasterRequest) -> Answer {
         self.calls += 1;
         self.rig.send(HOST, (ClientId(HOST), RequestId(self.calls)), (*self.identity).clone(), body);
         self.rig.last_answer(HOST)
@@ -115,7 +113,7 @@ impl Host {
                     continue;
                 }
                 Out::Call(call, _, ClientRequest::Master(body)) => {
-                    (call, self.master(body).map(ClientResponse::Master).map_err(ClientError::Master))
+                    (call, self.call_master(body).map(ClientResponse::Master).map_err(ClientError::Master))
                 }
                 Out::Call(_, _, ClientRequest::Append { .. }) if self.is_full => continue,
                 Out::Call(call, _, ClientRequest::Append { record, .. }) => {
@@ -124,7 +122,7 @@ impl Host {
                 }
                 Out::Call(call, ..) => (call, Ok(ClientResponse::Done)),
                 Out::Open(call, _, Pack { file, .. }) => {
-                    assert!(self.master(tail_of(file)).is_ok() || self.is_full);
+                    assert!(self.call_master(tail_of(file)).is_ok() || self.is_full);
                     (call, Ok(ClientResponse::Appending { handle: HandleId(1), file, length: 0, term: 0 }))
                 }
                 Out::Reply(..) => continue,
@@ -144,50 +142,57 @@ impl Host {
     }
 
     fn poll(&mut self) -> QueueReport {
-        match self.at_once(DelegationCall::Poll { copy: false }) {
+        match self.call_from_memory(DelegationCall::Poll { copy: false }) {
             Some(Ok(ClientResponse::Queue(report))) => report,
             other => panic!("a report, not {other:?}"),
         }
     }
 
     /// The result of a call after everything was sent.
-    fn complete(&mut self, request: impl Into<Asked>) -> Option<ClientResult> {
+    fn complete(&mut self, request: impl Into<HostRequest>) -> Option<ClientResult> {
         let call = self.call(request);
         self.send();
-        self.answers.remove(&call)
+        self.results.remove(&call)
     }
 
     /// Returns whether another client's request is rejected because of a delegation.
-    fn waits(&mut self, request: MasterRequest) -> bool {
+    fn other_client_waits(&mut self, request: MasterRequest) -> bool {
         self.rig.call(request) == Err(recall_pending())
     }
 }
 
-struct Asked(ClientRequest);
+struct HostRequest(ClientRequest);
 
-impl From<MasterRequest> for Asked {
-    fn from(request: MasterRequest) -> Asked {
-        Asked(ClientRequest::Master(request))
+impl From<MasterRequest> for HostRequest {
+    fn from(request: MasterRequest) -> HostRequest {
+        HostRequest(ClientRequest::Master(request))
     }
 }
 
-impl From<DelegationCall> for Asked {
-    fn from(asked: DelegationCall) -> Asked {
-        Asked(ClientRequest::Delegations(asked))
+impl From<DelegationCall> for HostRequest {
+    fn from(call: DelegationCall) -> HostRequest {
+        HostRequest(ClientRequest::Delegations(call))
     }
 }
 
-fn at(directory: FileId, name: &str) -> String {
+fn child_path(directory: FileId, name: &str) -> String {
     format!("{}/{name}", numbered(directory))
 }
 
-fn make(directory: FileId, name: &str, mode: u16) -> MasterRequest {
-    let (kind, target, options) = (FileKind::Regular, String::new(), StorageOptions::default());
-    MasterRequest::MakeNode { path: at(directory, name), mode, kind, target, options }
+fn make_node(directory: FileId, name: &str, mode: u16) -> MasterRequest {
+    let kind = FileKind::Regular;
+    let target = String::new();
+    let options = StorageOptions::default();
+    MasterRequest::MakeNode { path: child_path(directory, name), mode, kind, target, options }
 }
 
-fn edit<const N: usize>(file: FileId, edits: [FileEdit; N]) -> Asked {
-    Asked(ClientRequest::Edit { file, storage: (3, 0), pack_key: Default::default(), edits: edits.into() })
+fn edit<const N: usize>(file: FileId, edits: [FileEdit; N]) -> HostRequest {
+    HostRequest(ClientRequest::Edit {
+        file,
+        storage: (3, 0),
+        pack_key: Default::default(),
+        edits: edits.into(),
+    })
 }
 
 fn write(offset: u64, length: usize) -> FileEdit {
@@ -199,8 +204,8 @@ fn chmod(file: FileId, mode: u16) -> MasterRequest {
 }
 
 fn one_step(holder: FileId, first: u64, number: FileId, change: DelegatedChange) -> MasterRequest {
-    let (steps, options) =
-        (Vec::from([Step { number, at: UnixMs(0), change, precise: None }]), StorageOptions::default());
+    let steps = Vec::from([Step { number, at: UnixMs(0), change, precise: None }]);
+    let options = StorageOptions::default();
     MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }
 }
 
@@ -210,23 +215,24 @@ fn borrow(change: DelegatedChange) -> MasterRequest {
 }
 
 fn unlink(directory: FileId, name: &str, is_directory: bool) -> MasterRequest {
-    MasterRequest::Unlink { path: at(directory, name), directory: is_directory, keep_ms: Some(0) }
+    MasterRequest::Unlink { path: child_path(directory, name), directory: is_directory, keep_ms: Some(0) }
 }
 
 fn list(directory: FileId) -> MasterRequest {
     MasterRequest::List { path: numbered(directory), after: None, limit: 100 }
 }
 
-fn moved(from: String, to: String, replace: bool) -> MasterRequest {
+fn move_node(from: String, to: String, replace: bool) -> MasterRequest {
     MasterRequest::Move { from, to, replace, keep_ms: None }
 }
 
 fn link(path: String, target: &str) -> MasterRequest {
-    let (kind, options) = (FileKind::Link, StorageOptions::default());
+    let kind = FileKind::Link;
+    let options = StorageOptions::default();
     MasterRequest::MakeNode { path, mode: 0o777, kind, target: target.into(), options }
 }
 
-fn told(answer: Option<ClientResult>) -> FileStatus {
+fn expect_status(answer: Option<ClientResult>) -> FileStatus {
     match answer {
         Some(Ok(ClientResponse::Master(MasterReply::Status(status)))) => status,
         other => panic!("a file, not {other:?}"),
@@ -241,13 +247,13 @@ fn is_lost(answer: Option<ClientResult>) -> bool {
 fn replayed_changes_match_the_results_returned_by_the_mount() {
     for user in ["root", "ann"] {
         let (mut host, top) = Host::new(user);
-        let below = told(host.at_once(make(top, "below/", 0o700))).node;
-        let [one, other, gone] =
-            ["one", "other", "gone"].map(|name| told(host.at_once(make(below, name, 0o600))).node);
+        let below = expect_status(host.call_from_memory(make_node(top, "below/", 0o700))).node;
+        let [one, other, gone] = ["one", "other", "gone"]
+            .map(|name| expect_status(host.call_from_memory(make_node(below, name, 0o600))).node);
         let stamp = |ms| FileEdit::Stamp { modified: UnixMs(host.rig.master.catalog().latest().0 + ms) };
         let owner = (user == "root").then(|| String::from("bob"));
-        let calls: [Asked; 9] = [
-            link(at(top, "link"), "one").into(),
+        let calls: [HostRequest; 9] = [
+            link(child_path(top, "link"), "one").into(),
             edit(one, [write(0, 100), stamp(1)]),
             edit(one, [write(50, 100), write(0, 10), stamp(500)]),
             edit(other, [FileEdit::Append { data: Bytes::from_static(b"log") }, FileEdit::Cut { length: 2 }]),
@@ -260,30 +266,34 @@ fn replayed_changes_match_the_results_returned_by_the_mount() {
                 modified: Some(UnixMs(5)),
             }
             .into(),
-            moved(at(below, "other"), at(top, "moved"), false).into(),
-            MasterRequest::Unlink { path: at(below, "gone"), directory: false, keep_ms: Some(0) }.into(),
+            move_node(child_path(below, "other"), child_path(top, "moved"), false).into(),
+            MasterRequest::Unlink { path: child_path(below, "gone"), directory: false, keep_ms: Some(0) }
+                .into(),
             chmod(below, 0o2755).into(),
         ];
         for call in calls {
             host.rig.pass(10, SERVERS);
-            assert!(matches!(host.at_once(call), Some(Ok(_))));
+            assert!(matches!(host.call_from_memory(call), Some(Ok(_))));
         }
-        let plain = |reply| match reply {
+        let without_storage_details = |reply| match reply {
             MasterReply::Entries { entries, .. } => entries
                 .into_iter()
                 .map(|entry| FileStatus { crc: 0, unsummed: false, extents: 0, ..entry })
                 .collect::<Vec<_>>(),
             other => panic!("entries, not {other:?}"),
         };
-        let believed = [top, below].map(|directory| match host.at_once(list(directory)) {
-            Some(Ok(ClientResponse::Master(reply))) => plain(reply),
+        let cached = [top, below].map(|directory| match host.call_from_memory(list(directory)) {
+            Some(Ok(ClientResponse::Master(reply))) => without_storage_details(reply),
             other => panic!("entries, not {other:?}"),
         });
         let before = host.rig.master.applied_index();
         let end = host.call(DelegationCall::End);
         host.send();
-        assert_eq!(host.answers.remove(&end), Some(Ok(ClientResponse::Done)));
-        assert_eq!(believed, [top, below].map(|directory| plain(host.rig.call(list(directory)).unwrap())));
+        assert_eq!(host.results.remove(&end), Some(Ok(ClientResponse::Done)));
+        assert_eq!(
+            cached,
+            [top, below].map(|directory| without_storage_details(host.rig.call(list(directory)).unwrap()))
+        );
         assert!(host.rig.master.applied_index() - before < 10 && host.holder().is_none());
     }
 }
@@ -291,7 +301,7 @@ fn replayed_changes_match_the_results_returned_by_the_mount() {
 #[test]
 fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
     let (mut host, top) = Host::new("ann");
-    let file = told(host.at_once(make(top, "file", 0o644))).node;
+    let file = expect_status(host.call_from_memory(make_node(top, "file", 0o644))).node;
     host.send();
     host.rig.mkdir("/elsewhere").unwrap();
     let path = String::from;
@@ -309,7 +319,7 @@ fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
         MasterRequest::ListTrash { after: None, limit: 10 },
         MasterRequest::StatFile { file },
         MasterRequest::LocateFile { file, offset: 0, length: 1 },
-        make(top, "unsent", 0o644),
+        make_node(top, "unsent", 0o644),
         MasterRequest::DeleteFiles { files },
         MasterRequest::Link { file, to: path("/elsewhere/link") },
         tail_of(file),
@@ -320,14 +330,14 @@ fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
         MasterRequest::CreateSnapshot { path: path("/"), name: path("s") },
         MasterRequest::SetClass { path: path("/above"), class: Some(StorageClass::Hot), replicas: 0 },
     ] {
-        assert!(host.waits(request.clone()), "{request}");
+        assert!(host.other_client_waits(request.clone()), "{request}");
     }
     let cluster = host.rig.status();
     let [Recall { host: name, user, waiter, .. }] = &cluster.recalls[..] else {
         panic!("{:?}", cluster.recalls)
     };
     assert_eq!([name, user, waiter], ["laptop", "ann", "root"]);
-    told(host.at_once(make(top, "unsent", 0o644)));
+    expect_status(host.call_from_memory(make_node(top, "unsent", 0o644)));
     host.rig.pass(100, SERVERS);
     host.send();
     assert!(host.rig.exists("/above/top/unsent"));
@@ -337,7 +347,8 @@ fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
 fn request_in_flight_during_a_delegation_grant_is_rejected_and_can_be_retried() {
     let mut rig = Rig::with_servers(3);
     rig.disk_held = true;
-    let change = DelegatedChange::Borrow { path: at(FileId(1), "top/"), mode: 0o755, host: "h".into() };
+    let change =
+        DelegatedChange::Borrow { path: child_path(FileId(1), "top/"), mode: 0o755, host: "h".into() };
     let borrow = rig.ask(borrow(change));
     let late = rig.ask(mkdir("/top/mine"));
     rig.release_disk();
@@ -353,16 +364,16 @@ fn request_in_flight_during_a_delegation_grant_is_rejected_and_can_be_retried() 
 #[test]
 fn silent_holder_loses_nothing_if_no_client_waits() {
     let (mut host, top) = Host::new("ann");
-    let file = told(host.at_once(make(top, "file", 0o644))).node;
+    let file = expect_status(host.call_from_memory(make_node(top, "file", 0o644))).node;
     host.rig.pass(100_000, SERVERS);
     let catalog = host.rig.master.catalog();
     let read = Catalog::from_image(catalog.image(), catalog.image_version()).unwrap();
     assert!(read.digest() == catalog.digest() && read.is_holder(host.holder().unwrap()));
-    let late = host.call(make(top, "late", 0o644));
-    assert!(!host.answers.contains_key(&late), "the mount cannot know that it still holds the delegation");
+    let late = host.call(make_node(top, "late", 0o644));
+    assert!(!host.results.contains_key(&late), "the mount cannot know that it still holds the delegation");
     let synced = host.call(DelegationCall::Settle(Some(file)));
     host.send();
-    assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
+    assert_eq!(host.results.remove(&synced), Some(Ok(ClientResponse::Done)));
     assert!(host.rig.exists("/above/top/file") && host.rig.exists("/above/top/late"));
 }
 
@@ -371,21 +382,21 @@ fn live_holder_that_ignores_a_recall_is_revoked() {
     let (mut host, _) = Host::new("ann");
     let holder = host.holder().unwrap();
     for _ in 0..25 {
-        assert!(host.waits(stat("/above/top")));
+        assert!(host.other_client_waits(stat("/above/top")));
         assert!(matches!(
-            host.master(MasterRequest::Renew { holder }),
+            host.call_master(MasterRequest::Renew { holder }),
             Ok(MasterReply::Renewed { back: true, .. })
         ));
         host.rig.pass(1_000, SERVERS);
     }
-    assert!(host.waits(stat("/above/top")) && host.rig.exists("/above/top"));
+    assert!(host.other_client_waits(stat("/above/top")) && host.rig.exists("/above/top"));
 }
 
 #[test]
 fn restricting_permissions_and_fsync_wait_for_the_master() {
     let (mut host, top) = Host::new("root");
-    let file = told(host.at_once(make(top, "file", 0o640))).node;
-    told(host.at_once(chmod(file, 0o644)));
+    let file = expect_status(host.call_from_memory(make_node(top, "file", 0o640))).node;
+    expect_status(host.call_from_memory(chmod(file, 0o644)));
     let group = MasterRequest::SetAttributes {
         file,
         mode: None,
@@ -393,12 +404,13 @@ fn restricting_permissions_and_fsync_wait_for_the_master() {
         group: Some("g".into()),
         modified: None,
     };
-    let calls = [chmod(file, 0o640).into(), group.into(), Asked::from(DelegationCall::Settle(Some(file)))];
+    let calls =
+        [chmod(file, 0o640).into(), group.into(), HostRequest::from(DelegationCall::Settle(Some(file)))];
     let calls = calls.map(|call| host.call(call));
-    assert!(host.answers.is_empty());
+    assert!(host.results.is_empty());
     host.send();
     assert!(
-        calls.iter().all(|call| matches!(host.answers.get(call), Some(Ok(_)))) && host.holder().is_some()
+        calls.iter().all(|call| matches!(host.results.get(call), Some(Ok(_)))) && host.holder().is_some()
     );
 }
 
@@ -407,9 +419,10 @@ fn steps_apply_once_in_order_and_only_with_the_holders_ids_and_directories() {
     let (mut host, top) = Host::new("ann");
     let holder = host.holder().unwrap();
     let mut steps = |first, number, directory, name| {
-        let (path, kind) = (at(directory, name), FileKind::Regular);
+        let path = child_path(directory, name);
+        let kind = FileKind::Regular;
         let change = DelegatedChange::Make { path, mode: 0o644, kind, target: String::new() };
-        match host.master(one_step(holder, first, number, change)) {
+        match host.call_master(one_step(holder, first, number, change)) {
             Ok(MasterReply::Changed(changed)) => Some((changed.done, changed.refusal.is_some())),
             _ => None,
         }
@@ -433,19 +446,19 @@ fn symlinks_may_point_into_snapshots_and_reads_through_one_wait_for_a_recall() {
     let (mut host, top) = Host::new("ann");
     host.rig.mkdir("/kept").unwrap();
     host.rig.call(MasterRequest::CreateSnapshot { path: "/kept".into(), name: "s".into() }).unwrap();
-    told(host.at_once(link(at(top, "old"), "/kept/.snapshot/s")));
+    expect_status(host.call_from_memory(link(child_path(top, "old"), "/kept/.snapshot/s")));
     let synced = host.call(DelegationCall::Settle(None));
     host.send();
-    assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
+    assert_eq!(host.results.remove(&synced), Some(Ok(ClientResponse::Done)));
     host.rig.call(link("/latest".into(), "above/top/unsent")).unwrap();
     host.rig.call(link("/current".into(), "latest")).unwrap();
-    assert!(host.waits(MasterRequest::Locate { path: "/current".into(), offset: 0, length: 1 }));
+    assert!(host.other_client_waits(MasterRequest::Locate { path: "/current".into(), offset: 0, length: 1 }));
 }
 
 #[test]
 fn denied_request_does_not_recall_a_delegation() {
     let (mut host, _) = Host::new("ann");
-    let refused = host.master(MasterRequest::Chmod { path: "/above".into(), mode: 0 });
+    let refused = host.call_master(MasterRequest::Chmod { path: "/above".into(), mode: 0 });
     assert!(matches!(refused, Err(MasterError::PermissionDenied { .. })), "{refused:?}");
     assert!(host.rig.master.delegations.recalls(&host.rig.master.cx).is_empty());
 }
@@ -456,8 +469,11 @@ fn live_holder_is_not_revoked_while_no_chunkserver_is_available() {
     let holder = host.holder().unwrap();
     for _ in 0..200 {
         host.rig.pass(1_000, &[]);
-        host.master(MasterRequest::Renew { holder }).unwrap();
-        assert!(host.rig.master.cluster.servers.usable().count() > 0 || host.waits(stat("/above/top")));
+        host.call_master(MasterRequest::Renew { holder }).unwrap();
+        assert!(
+            host.rig.master.cluster.servers.usable().count() > 0
+                || host.other_client_waits(stat("/above/top"))
+        );
     }
-    assert!(host.waits(stat("/above/top")) && host.holder().is_some());
+    assert!(host.other_client_waits(stat("/above/top")) && host.holder().is_some());
 }

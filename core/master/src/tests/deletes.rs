@@ -8,7 +8,7 @@ fn delete(files: &[(&str, Option<FileId>)]) -> MasterRequest {
     MasterRequest::DeleteFiles { files: files.iter().map(file).collect() }
 }
 
-fn answers(answer: Option<Answer>) -> Vec<Deletion> {
+fn deletions(answer: Option<Answer>) -> Vec<Deletion> {
     match answer {
         Some(Ok(MasterReply::Deleted { files })) => files,
         other => panic!("{other:?}"),
@@ -23,22 +23,22 @@ fn trashed(entry: u64) -> Deletion {
 
 /// Deletes several files, of which one is missing and one has another id, and retries the request, also after
 /// a restart.
-fn deletes_once(is_raised: bool) {
-    let mut rig = at_level(if is_raised { levels::LATEST } else { levels::CLIENTS });
+fn deletes_once(has_bulk_record: bool) {
+    let mut rig = at_level(if has_bulk_record { levels::LATEST } else { levels::CLIENTS });
     let [a, b, c] = ["/a", "/b", "/c"].map(|path| rig.create(path, StorageOptions::default()));
     let before = rig.master.applied_index();
     let request =
         || delete(&[("/none", None), ("/a", Some(a)), ("/b", Some(a)), ("/c", None), ("/c", Some(c))]);
     let number = rig.ask(request());
     let expected = [GONE, trashed(1), Deletion::Changed, trashed(2), GONE];
-    assert_eq!(answers(rig.answer(number)), expected);
-    assert_eq!(rig.master.applied_index() - before, if is_raised { 1 } else { 3 });
+    assert_eq!(deletions(rig.answer(number)), expected);
+    assert_eq!(rig.master.applied_index() - before, if has_bulk_record { 1 } else { 3 });
     // The file is created again. A retry of the completed request must not delete it.
     rig.create("/c", StorageOptions::default());
     for _ in 0..2 {
         let before = rig.master.applied_index();
         rig.request_as(number, request());
-        let again = answers(rig.answer(number));
+        let again = deletions(rig.answer(number));
         assert_eq!(again[..4], expected[..4]);
         assert!(rig.exists("/c") && rig.exists("/b") && !rig.exists("/a"));
         assert_eq!(rig.master.applied_index(), before);
@@ -67,12 +67,12 @@ fn batch_delete_without_effect_is_not_logged() {
     let before = rig.master.applied_index();
     let request = || delete(&[("/a", Some(FileId(a.0 + 1))), ("/none", None)]);
     let number = rig.ask(request());
-    assert_eq!(answers(rig.answer(number)), [Deletion::Changed, GONE]);
+    assert_eq!(deletions(rig.answer(number)), [Deletion::Changed, GONE]);
     assert_eq!(rig.master.applied_index(), before);
     // A late duplicate must not be executed, although its path exists by now.
     rig.call(MasterRequest::Rename { from: "/a".into(), to: "/none".into(), replace: false }).unwrap();
     rig.request_as(number, request());
-    assert_eq!(answers(rig.answer(number)), [Deletion::Changed, GONE]);
+    assert_eq!(deletions(rig.answer(number)), [Deletion::Changed, GONE]);
     assert!(rig.exists("/none"));
     let many = delete(&[("/none", None); 1_001]);
     assert!(matches!(rig.call(many), Err(MasterError::InvalidArgument(_))));
@@ -97,7 +97,7 @@ fn batch_delete_at_an_earlier_feature_level_is_busy_during_a_conflicting_rename(
     let number = rig.ask(delete(&[("/b", None)]));
     assert_eq!(rig.answer(number), None);
     rig.release_disk();
-    assert_eq!(answers(rig.answer(number)), [trashed(1)]);
+    assert_eq!(deletions(rig.answer(number)), [trashed(1)]);
 }
 
 fn at_level(max_level: u32) -> Rig {

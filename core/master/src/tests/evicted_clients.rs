@@ -11,7 +11,9 @@ fn remembering_one_client(max_level: u32) -> Rig {
 
 /// Sends a change that succeeds however often it is executed.
 fn attempt(rig: &mut Rig, client: u64, request: u64, age_ms: u64) -> Result<(), MasterError> {
-    let (client, request, identity) = (ClientId(client), RequestId(request), root());
+    let client = ClientId(client);
+    let request = RequestId(request);
+    let identity = root();
     let body = MasterRequest::Chmod { path: "/".into(), mode: 0o700 };
     let message = Message::MasterRequest { client, request, identity, stale_ms: 0, time: None, age_ms, body };
     rig.message(conn(CLIENT), message);

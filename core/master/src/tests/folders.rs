@@ -8,6 +8,7 @@ use std::path::Path;
 
 /// The modules of the master, lowest layer first. A module may import only from lower layers, so there is no cycle.
 const LAYERS: &[&[&str]] = &[
+    &["caller"],
     &["access", "locations", "log"],
     &["context", "raft"],
     &["servers"],
@@ -73,7 +74,8 @@ fn word(text: &str) -> &str {
 
 /// The first segment of each path in a `use` list. `list` starts behind the opening brace.
 fn first_segments(list: &str) -> Vec<&str> {
-    let (mut depth, mut starts) = (0, Vec::from([0]));
+    let mut depth = 0;
+    let mut starts = Vec::from([0]);
     for (at, c) in list.char_indices() {
         match c {
             '{' => depth += 1,
@@ -88,7 +90,8 @@ fn first_segments(list: &str) -> Vec<&str> {
 
 fn sources() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut pending, mut found) = (Vec::from([root.clone()]), Vec::new());
+    let mut pending = Vec::from([root.clone()]);
+    let mut found = Vec::new();
     while let Some(path) = pending.pop() {
         if path.file_stem().unwrap().to_string_lossy().ends_with("tests") {
             continue;

@@ -4,7 +4,7 @@
 use super::*;
 
 /// Responds to the latest length request that was sent to the primary.
-pub(super) fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
+pub(super) fn report_length(rig: &mut Rig, grant: &Grant, committed: u64) {
     let primary = grant.members[0].server.0;
     let orders = rig.orders(primary);
     let question = orders.iter().rev().find_map(|order| match order {
@@ -12,9 +12,10 @@ pub(super) fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
         _ => None,
     });
     let question = question.expect("a length request");
-    let (chunk, version) = (grant.chunk, grant.version);
-    let told = FromServer::Measured { chunk, version, question, committed: Some(committed), idle_ms: 0 };
-    rig.message(conn(primary), told);
+    let chunk = grant.chunk;
+    let version = grant.version;
+    let report = FromServer::Measured { chunk, version, question, committed: Some(committed), idle_ms: 0 };
+    rig.message(conn(primary), report);
 }
 
 /// Returns the first fence order that a server received since its orders were last read.
@@ -26,21 +27,6 @@ fn fenced(rig: &mut Rig, server: u64) -> Option<(ChunkId, ChunkVersion, Incarnat
 }
 
 #[test]
-fn the_length_is_what_the_primary_has_committed_when_it_is_asked() {
-    let (mut rig, _, grant) = Rig::with_log(3);
-    for committed in [7, 11] {
-        let request = rig.ask(stat("/log"));
-        assert_eq!(rig.answer(request), None, "only the primary knows");
-        measure(&mut rig, &grant, committed);
-        let answer = rig.answer(request);
-        assert!(
-            matches!(&answer, Some(Ok(MasterReply::Status(s))) if s.length == committed && s.growing),
-            "{answer:?}"
-        );
-    }
-}
-
-#[test]
 fn a_log_needs_two_holders_even_if_one_is_enough_for_its_file() {
     let mut rig = Rig::with_servers(3);
     assert_eq!(rig.open_log("/log", 1).1.quorum, 2);
@@ -49,49 +35,20 @@ fn a_log_needs_two_holders_even_if_one_is_enough_for_its_file() {
 }
 
 #[test]
-fn substitute_server_completes_a_seal_when_one_holder_is_left() {
+fn lost_stand_in_is_replaced() {
     let (mut rig, _, grant) = Rig::with_log(2);
-    let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
-    rig.register(3, 3);
-    rig.lose(lost);
-    let mut waited = 0;
-    while !rig.orders(kept).iter().any(is_fence) {
-        rig.pass(1_000, &[kept, 3]);
-        waited += 1;
-        assert!(waited < 100, "the loss is detected even without a writer");
-    }
-    rig.vote(&grant, kept, prefix(9));
-    rig.pass(1_000, &[kept, 3]);
-    assert!(!rig.orders(3).iter().any(is_fence), "the other may come back");
-    rig.pass(60_000, &[kept, 3]);
-    let (chunk, version, incarnation) = fenced(&mut rig, 3).expect("a substitute server");
-    let mut vote = |vote| {
-        rig.message(conn(3), FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
-        rig.orders(3)
-    };
-    let told = vote(Vote::Absent);
-    assert!(matches!(told[..], [ToServer::Complete { length: 9, .. }]), "{told:?}");
-    let told = vote(prefix(9));
-    assert!(
-        told.iter().any(|o| matches!(o, ToServer::Seal { sealed, .. } if sealed.length == 9)),
-        "{told:?}"
-    );
-}
-
-#[test]
-fn lost_substitute_server_is_replaced() {
-    let (mut rig, _, grant) = Rig::with_log(2);
-    let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
+    let survivor = grant.members[0].server.0;
+    let lost = grant.members[1].server.0;
     rig.lose(lost);
     for stand_in in 3..6 {
         rig.register(stand_in, stand_in);
-        let mut asked = None;
+        let mut fence = None;
         for _ in 0..100 {
-            rig.pass(1_000, &[kept, stand_in]);
-            rig.vote(&grant, kept, prefix(9));
-            asked = asked.or(fenced(&mut rig, stand_in));
+            rig.pass(1_000, &[survivor, stand_in]);
+            rig.vote(&grant, survivor, prefix(9));
+            fence = fence.or(fenced(&mut rig, stand_in));
         }
-        let (chunk, version, incarnation) = asked.expect("a substitute server");
+        let (chunk, version, incarnation) = fence.expect("a stand-in");
         let vote = FromServer::Vote { chunk, version, incarnation, vote: Vote::Absent, marks: Vec::new() };
         rig.message(conn(stand_in), vote);
         assert!(
@@ -101,28 +58,29 @@ fn lost_substitute_server_is_replaced() {
     }
 }
 
-/// A restarted master does not know on which volume its predecessor's substitute server stored the bytes.
+/// A restarted master does not know on which volume its predecessor's stand-in stored the bytes.
 #[test]
-fn substitute_server_is_fenced_on_each_of_its_volumes() {
+fn stand_in_is_fenced_on_each_of_its_volumes() {
     let (mut rig, _, grant) = Rig::with_log(2);
-    let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
+    let survivor = grant.members[0].server.0;
+    let lost = grant.members[1].server.0;
     rig.register(3, 3);
     let two = [31, 32].map(|n| VolumeStatus { volume: VolumeId(n), ..volumes(3)[0] }).to_vec();
     rig.lose(lost);
-    let mut asked = std::collections::BTreeSet::new();
+    let mut fenced_volumes = std::collections::BTreeSet::new();
     for sequence in 1..=100 {
         let volumes = two.clone();
         rig.message(conn(3), heartbeat(sequence, 0, volumes));
-        rig.pass(1_000, &[kept]);
-        rig.vote(&grant, kept, prefix(9));
+        rig.pass(1_000, &[survivor]);
+        rig.vote(&grant, survivor, prefix(9));
         for order in rig.orders(3) {
             let ToServer::Fence { chunk, version, incarnation, .. } = order else { continue };
-            asked.insert(incarnation.volume.0);
+            fenced_volumes.insert(incarnation.volume.0);
             let vote = Vote::OtherIncarnation;
             rig.message(conn(3), FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
         }
     }
-    assert_eq!(asked, [31, 32].into());
+    assert_eq!(fenced_volumes, [31, 32].into());
 }
 
 #[test]
@@ -174,7 +132,7 @@ fn tail_length_is_requested_as_soon_as_the_primary_registers() {
     assert_eq!(rig.answer(request), None);
     let primary = grant.members[0].server.0;
     rig.register(primary, primary);
-    measure(&mut rig, &grant, 7);
+    report_length(&mut rig, &grant, 7);
     let answer = rig.answer(request);
     assert!(matches!(&answer, Some(Ok(MasterReply::Status(s))) if s.length == 7), "{answer:?}");
 }

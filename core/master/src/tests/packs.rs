@@ -32,7 +32,8 @@ pub(super) fn make(rig: &mut Rig, pack: FileId, paths: &[&str]) {
 
 /// Runs fsck page by page and returns all findings.
 pub(super) fn fsck(rig: &mut Rig, limit: u32) -> Vec<(ChunkId, String, Problem)> {
-    let (mut all, mut after) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut after = None;
     for _ in 0..100 {
         let (findings, next) = rig.fsck(after, limit);
         assert!(next.is_none() || next > after, "the cursor must advance");
@@ -100,7 +101,7 @@ fn small_files_are_located_together_but_only_those_that_the_caller_may_read() {
     assert_eq!((all.files.len(), all.plan.extents[0].replicas.len()), (5, 3));
     assert_eq!(ranges(all), [(0, 50)]);
     let ann = Identity { user: "ann".into(), groups: Vec::new() };
-    let find = |after| crate::reads::small_files::find(rig.master.catalog(), &ann, ("/", after)).unwrap();
+    let find = |after| crate::reads::small_files::find(rig.master.catalog(), &ann, "/", after).unwrap();
     assert_eq!(ranges(find(None)), [(0, 20), (30, 20)]);
     assert_eq!(ranges(find(Some("b"))), [(0, 20)]);
 }

@@ -1,13 +1,13 @@
 //! Tests of the leader's part in usage and quotas: the count after an upgrade, open tails, and reports.
 
-use super::growing::measure;
+use super::growing::report_length;
 use super::*;
 use cairn_core_types::error::Reason;
 use cairn_core_types::levels;
 
 const SERVERS: &[u64] = &[1, 2, 3];
 
-fn limit(path: &str, bytes: u64) -> MasterRequest {
+fn set_byte_limit(path: &str, bytes: u64) -> MasterRequest {
     let limits = QuotaLimits { bytes: Some(bytes), ..QuotaLimits::default() };
     MasterRequest::SetQuota { path: path.into(), limits, merge: false }
 }
@@ -21,7 +21,7 @@ fn an_upgraded_master_counts_in_batches_and_then_accepts_quotas() {
         old.call(MasterRequest::Mkdir { path: format!("/{number}"), parents: false, mode }).unwrap();
     }
     assert_eq!(old.stat("/0").mode, 0o750);
-    assert!(matches!(old.call(limit("/0", 1)), Err(MasterError::Busy(_))));
+    assert!(matches!(old.call(set_byte_limit("/0", 1)), Err(MasterError::Busy(_))));
     assert_eq!(
         old.call(MasterRequest::Usage { path: "/".into() }).unwrap_err().reason(),
         Some(Reason::UsageUnknown)
@@ -30,7 +30,7 @@ fn an_upgraded_master_counts_in_batches_and_then_accepts_quotas() {
     let mut rig = Rig::started(old.disk.clone(), MasterConfig { step_budget: 1, ..fast_start_config() });
     rig.pass(2_000, &[]);
     assert_eq!(rig.master.catalog().recount_cursor(), None);
-    assert_eq!(rig.call(limit("/0", 1)), Ok(MasterReply::Done));
+    assert_eq!(rig.call(set_byte_limit("/0", 1)), Ok(MasterReply::Done));
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn usage_includes_what_the_primary_has_committed() {
     let (mut rig, _, grant) = Rig::with_log(3);
     let request = rig.ask(MasterRequest::Usage { path: "/".into() });
     assert_eq!(rig.answer(request), None);
-    measure(&mut rig, &grant, 7);
+    report_length(&mut rig, &grant, 7);
     let usage = Usage { bytes: 7, files: 1, directories: 0, replicated_bytes: 21, incomplete: false };
     assert_eq!(rig.answer(request), Some(Ok(MasterReply::Usage(usage))));
 }
@@ -46,10 +46,10 @@ fn usage_includes_what_the_primary_has_committed() {
 #[test]
 fn a_tail_is_sealed_once_it_fills_the_quota() {
     let (mut rig, file, grant) = Rig::with_log(3);
-    rig.call(limit("/", 10)).unwrap();
+    rig.call(set_byte_limit("/", 10)).unwrap();
     for (committed, is_sealed) in [(9, false), (12, true)] {
         rig.ask(stat("/log"));
-        measure(&mut rig, &grant, committed);
+        report_length(&mut rig, &grant, committed);
         rig.pass(1_000, SERVERS);
         assert_eq!(rig.orders(1).iter().any(is_fence), is_sealed);
     }
@@ -62,7 +62,7 @@ fn a_tail_is_sealed_once_it_fills_the_quota() {
 fn free_space_and_the_status_show_the_quota() {
     let mut rig = Rig::with_servers(3);
     rig.mkdir("/q").unwrap();
-    rig.call(limit("/q", 0)).unwrap();
+    rig.call(set_byte_limit("/q", 0)).unwrap();
     let [root, limited] = ["/", "/q"].map(|path| {
         let file = rig.stat(path).node;
         let Ok(MasterReply::FileSystem(status)) = rig.call(MasterRequest::StatFileSystem { file }) else {

@@ -21,7 +21,8 @@ fn a_report_from_before_a_drop_does_not_bring_the_replica_back() {
     let victim = ordered_to_drop(&mut rig, &all);
     // The server sent this report before the order arrived.
     rig.report(victim, 9, &[sealed]);
-    let (chunk, version) = (sealed.chunk, sealed.version);
+    let chunk = sealed.chunk;
+    let version = sealed.version;
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: true });
     assert_eq!(rig.master.good_replicas(chunk), 3);
     rig.pass(25_000, &all);
@@ -42,7 +43,8 @@ fn replica_is_not_counted_while_its_drop_is_pending() {
     }
     assert!(all.into_iter().all(|n| rig.drops(n).is_empty()), "the others are needed");
     // The server declined to drop the replica, so it counts again.
-    let (chunk, version) = (sealed.chunk, sealed.version);
+    let chunk = sealed.chunk;
+    let version = sealed.version;
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: false });
     rig.report(victim, 12, &[sealed]);
     assert_eq!(rig.master.good_replicas(chunk), 4);
@@ -72,14 +74,14 @@ fn dead_server_whose_address_was_reused_is_ignored_until_it_registers() {
     // Another server registers at its address, before or after it is declared dead.
     for replaced_first in [true, false] {
         let (mut rig, sealed) = file_on_three(4);
-        let takes_place = Server { address: Address::new("cs3"), ..Server::new(5, 5) };
+        let replacement = Server { address: Address::new("cs3"), ..Server::new(5, 5) };
         if replaced_first {
-            rig.admit(takes_place);
+            rig.admit(replacement);
             rig.pass(16_000, &[1, 2, 4, 5]);
         } else {
             rig.pass(16_000, &[1, 2, 4]);
             assert_eq!(rig.closed, []);
-            rig.admit(takes_place);
+            rig.admit(replacement);
         }
         assert_eq!(rig.closed, [conn(3)]);
         rig.report(3, 9, &[sealed]);
@@ -253,7 +255,8 @@ fn retry_of_a_rejected_request_is_rejected_again() {
 /// Parks two attempts of one request behind the seals of different tails. The first attempt has the earlier
 /// deadline. Returns the id of the request, and the tails in the order of the attempts.
 fn park_two_attempts(rig: &mut Rig) -> (u64, [Grant; 2]) {
-    let (file, (_, first)) = (rig.create("/a", three_with(2)), rig.open_log("/b", 2));
+    let file = rig.create("/a", three_with(2));
+    let (_, first) = rig.open_log("/b", 2);
     let sources = ["/a", "/b"].map(String::from).to_vec();
     let concat = MasterRequest::Concat { sources, to: "/both".into(), replace: false, mode: 0o644 };
     let request = 1_000;

@@ -19,7 +19,7 @@ pub(super) struct Rig {
     /// Completions are held back while set.
     pub(super) disk_held: bool,
     pub(super) held: VecDeque<(OpId, DiskRequest)>,
-    mail: BTreeMap<Peer, VecDeque<Message>>,
+    inboxes: BTreeMap<Peer, VecDeque<Message>>,
     /// Connections that the master closed.
     pub(super) closed: Vec<Peer>,
     /// The last request number of the client.
@@ -115,7 +115,7 @@ impl Rig {
             halted: None,
             disk_held: false,
             held: VecDeque::new(),
-            mail: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
             closed: Vec::new(),
             requests: 0,
             heartbeats: 0,
@@ -149,7 +149,9 @@ impl Rig {
 
     /// Restarts the master on the same disk.
     pub(super) fn restart(&mut self) {
-        let (disk, config, requests) = (self.disk.clone(), self.config.clone(), self.requests);
+        let disk = self.disk.clone();
+        let config = self.config.clone();
+        let requests = self.requests;
         *self = match &self.access {
             Some(access) => Rig { requests, ..Rig::guarded(disk, access.closed, config) },
             None => Rig { requests, ..Rig::on(disk, config) },
@@ -173,7 +175,7 @@ impl Rig {
 
     /// Takes all messages sent on connection `n` so far.
     pub(super) fn mail_of(&mut self, n: u64) -> Vec<Message> {
-        self.mail.remove(&conn(n)).unwrap_or_default().into()
+        self.inboxes.remove(&conn(n)).unwrap_or_default().into()
     }
 
     fn input(&mut self, input: Input<MasterCall>) {
@@ -187,7 +189,7 @@ impl Rig {
                 *attempts = attempts.checked_sub(1).expect("at most one response for each attempt");
             }
             match effect {
-                Effect::Send { to, message } => self.mail.entry(to).or_default().push_back(message),
+                Effect::Send { to, message } => self.inboxes.entry(to).or_default().push_back(message),
                 Effect::Disk { op, request } => self.held.push_back((op, request)),
                 Effect::Halt { reason, failed } => self.halted = Some((reason, failed)),
                 Effect::Close { peer } => self.closed.push(peer),
@@ -201,6 +203,7 @@ impl Rig {
     /// Completes disk operations until there are none.
     pub(super) fn settle(&mut self) {
         self.complete();
+        super::consistency::assert_nothing_leaks(&self.master);
         // A new cluster serves no client without a chunkserver, but most tests need none.
         let is_new = self.master.is_ready() && self.master.witnesses.awaits_first_server(&self.master.cx);
         if is_new && !self.awaits_first {
@@ -250,11 +253,11 @@ impl Rig {
         self.restart();
     }
 
-    /// Cuts the power and restarts: operations in flight are lost, and unsynced writes are torn after `kept`
+    /// Cuts the power and restarts: operations in flight are lost, and unsynced writes are torn after `intact_bytes`
     /// bytes.
-    pub(super) fn power_loss(&mut self, kept: usize) {
+    pub(super) fn power_loss(&mut self, intact_bytes: usize) {
         self.held.clear();
-        self.disk.tear(kept);
+        self.disk.tear(intact_bytes);
         self.restart();
     }
 
@@ -282,11 +285,11 @@ impl Rig {
     /// Lets time pass in steps, wakes the master, and has `alive` servers send heartbeats.
     pub(super) fn pass(&mut self, ms: u64, alive: &[u64]) {
         let end = self.now + Span::from_ms(ms);
-        let mut beat = self.now;
+        let mut next_heartbeat = self.now;
         while self.now < end {
             self.now = (self.now + Span::from_ms(100)).min(end);
-            if self.now >= beat {
-                beat = self.now + Span::from_ms(1_000);
+            if self.now >= next_heartbeat {
+                next_heartbeat = self.now + Span::from_ms(1_000);
                 for &server in alive {
                     self.heartbeats += 1;
                     let heartbeat = heartbeat(self.heartbeats, self.heartbeats - 1, volumes(server));
@@ -307,11 +310,11 @@ impl Rig {
     pub(super) fn send(
         &mut self,
         n: u64,
-        asked: (ClientId, RequestId),
+        key: (ClientId, RequestId),
         identity: Identity,
         body: MasterRequest,
     ) {
-        let (client, request) = asked;
+        let (client, request) = key;
         self.message(
             conn(n),
             Message::MasterRequest { client, stale_ms: 0, age_ms: 0, request, identity, body, time: None },
@@ -334,11 +337,11 @@ impl Rig {
 
     /// Returns the response to a request, if it has arrived.
     pub(super) fn answer(&mut self, request: u64) -> Option<Answer> {
-        let mail = self.mail.entry(conn(CLIENT)).or_default();
+        let inboxes = self.inboxes.entry(conn(CLIENT)).or_default();
         let wanted =
             |m: &Message| matches!(m, Message::MasterReply { request: r, .. } if *r == RequestId(request));
-        let at = mail.iter().position(wanted)?;
-        match mail.remove(at) {
+        let at = inboxes.iter().position(wanted)?;
+        match inboxes.remove(at) {
             Some(Message::MasterReply { result, .. }) => Some(result),
             _ => None,
         }
@@ -351,8 +354,9 @@ impl Rig {
 
     /// Takes the messages sent to a server since the last call, without heartbeat responses.
     pub(super) fn orders(&mut self, server: u64) -> Vec<ToServer> {
-        let mail = core::mem::take(self.mail.entry(conn(server)).or_default());
-        mail.into_iter()
+        let inboxes = core::mem::take(self.inboxes.entry(conn(server)).or_default());
+        inboxes
+            .into_iter()
             .filter_map(|message| match message {
                 Message::ToServer(ToServer::HeartbeatAck { .. }) => None,
                 Message::ToServer(order) => Some(order),

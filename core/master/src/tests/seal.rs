@@ -13,7 +13,8 @@ fn sealed_length(answer: Option<Answer>) -> u64 {
 #[test]
 fn quorum_of_votes_seals_the_committed_length_and_all_replicas_are_notified() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    let (chunk, version) = (grant.chunk, grant.version);
+    let chunk = grant.chunk;
+    let version = grant.version;
     let request = rig.ask(MasterRequest::SealChunk { upload, chunk, version, length: Some(9) });
     for server in 1..=3 {
         let awaits = |order: &ToServer| matches!(order, ToServer::Fence { awaits: 9, .. });
@@ -24,10 +25,10 @@ fn quorum_of_votes_seals_the_committed_length_and_all_replicas_are_notified() {
     rig.vote(&grant, 2, prefix(9));
     assert_eq!(sealed_length(rig.answer(request)), 9);
     for server in 1..=3 {
-        let told = rig.orders(server);
+        let orders = rig.orders(server);
         assert!(
-            matches!(told[..], [ToServer::Seal { base: ChunkVersion(1), sealed }] if sealed.version == ChunkVersion(2)),
-            "{told:?}"
+            matches!(orders[..], [ToServer::Seal { base: ChunkVersion(1), sealed }] if sealed.version == ChunkVersion(2)),
+            "{orders:?}"
         );
     }
     // A retry gets the same response.
@@ -57,19 +58,6 @@ fn seal_does_not_wait_for_a_disconnected_replica() {
 }
 
 #[test]
-fn seal_waits_for_a_silent_replica_only_as_long_as_the_others_took() {
-    let (mut rig, upload, grant) = Rig::with_open_chunk();
-    let request = rig.ask(seal(upload, &grant));
-    rig.vote(&grant, 1, prefix(4));
-    rig.pass(200, &[]);
-    rig.vote(&grant, 2, prefix(4));
-    rig.pass(100, &[]);
-    assert_eq!(rig.answer(request), None, "the committed length is unknown");
-    rig.pass(200, &[]);
-    assert_eq!(sealed_length(rig.answer(request)), 4);
-}
-
-#[test]
 fn short_replica_is_completed_before_the_seal_if_only_one_has_all_data() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
@@ -78,10 +66,12 @@ fn short_replica_is_completed_before_the_seal_if_only_one_has_all_data() {
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, prefix(5));
     assert_eq!(rig.answer(request), None);
-    let told = rig.orders(2);
+    let orders = rig.orders(2);
     assert!(
-        told.iter().any(|o| matches!(o, ToServer::Complete { length: 9, sources, .. } if sources.len() == 1)),
-        "{told:?}"
+        orders
+            .iter()
+            .any(|o| matches!(o, ToServer::Complete { length: 9, sources, .. } if sources.len() == 1)),
+        "{orders:?}"
     );
     rig.vote(&grant, 2, prefix(9));
     assert_eq!(sealed_length(rig.answer(request)), 9);

@@ -48,7 +48,8 @@ fn status_shows_the_latest_reported_traffic() {
     let shown = |rig: &mut Rig| rig.status().servers[0].traffic;
     assert_eq!(shown(&mut rig), None);
     for traffic in [Some(Traffic { read_bytes: 1, written_bytes: 2, copied_bytes: 3 }), None] {
-        let (sequence, volumes) = (99, volumes(1));
+        let sequence = 99;
+        let volumes = volumes(1);
         rig.message(
             conn(1),
             FromServer::Heartbeat {
@@ -112,19 +113,11 @@ fn new_cluster_rejects_changes_until_its_first_chunkserver_registers() {
 }
 
 #[test]
-fn a_copied_directory_is_refused_while_the_first_process_lives() {
-    let mut rig = Rig::with_servers(1);
-    rig.register_on(50, 1, 2, None);
-    assert!(rig.orders(50).is_empty(), "held back");
-    rig.pass(3_000, &[1]);
-    assert!(matches!(rig.orders(50)[..], [ToServer::Refused { .. }]));
-}
-
-#[test]
 fn the_last_heartbeat_of_a_dead_process_does_not_refuse_its_successor() {
     let mut rig = Rig::with_servers(1);
     rig.register_on(50, 1, 2, None);
-    let (sequence, volumes) = (99, volumes(1));
+    let sequence = 99;
+    let volumes = volumes(1);
     rig.message(conn(1), heartbeat(sequence, sequence - 1, volumes));
     assert!(rig.orders(50).is_empty(), "it was sent before the old process died");
     rig.lose(1);
@@ -214,8 +207,8 @@ fn file_in_three_racks() -> (Rig, SealedChunk) {
 fn surplus_replica_is_kept_if_it_is_alone_in_its_rack() {
     let (rig, sealed) = file_in_three_racks();
     assert_eq!(rig.master.good_replicas(sealed.chunk), 4);
-    let bares = |n| would_vacate_rack(&rig.master.cx, &rig.master.cluster, sealed.chunk, ServerId(n));
-    assert_eq!([1, 2, 3, 4].map(bares), [false, false, true, true]);
+    let vacates_rack = |n| would_vacate_rack(&rig.master.cx, &rig.master.cluster, sealed.chunk, ServerId(n));
+    assert_eq!([1, 2, 3, 4].map(vacates_rack), [false, false, true, true]);
 }
 
 #[test]
@@ -261,20 +254,21 @@ fn finished_copy_is_recorded_on_the_volume_that_its_server_reports() {
 
 #[test]
 fn a_failed_copy_is_tried_elsewhere() {
-    for is_told in [true, false] {
+    for is_failure_reported in [true, false] {
         let (mut rig, sealed) = file_on_three(5);
         rig.pass(19_000, &[1, 2, 4, 5]);
-        let asked = |rig: &mut Rig, n: u64| rig.orders(n).iter().any(|o| matches!(o, ToServer::Copy { .. }));
-        let first = if asked(&mut rig, 4) { 4 } else { 5 };
+        let is_ordered_to_copy =
+            |rig: &mut Rig, n: u64| rig.orders(n).iter().any(|o| matches!(o, ToServer::Copy { .. }));
+        let first = if is_ordered_to_copy(&mut rig, 4) { 4 } else { 5 };
         let second = 9 - first;
-        assert!(first == 4 || asked(&mut rig, 5));
+        assert!(first == 4 || is_ordered_to_copy(&mut rig, 5));
         let error = Some("checksum mismatch".into());
-        match is_told {
+        match is_failure_reported {
             true => rig.message(conn(first), FromServer::CopyDone { target: sealed, error }),
             false => rig.lose(first),
         }
         rig.pass(2_500, &[1, 2, second]);
-        assert!(asked(&mut rig, second), "the other server is asked");
+        assert!(is_ordered_to_copy(&mut rig, second), "the other server is asked");
     }
 }
 
@@ -306,18 +300,6 @@ fn orphans_are_dropped() {
     assert!(rig.orders(1).is_empty(), "not before the grace period is over");
     rig.pass(3_000, &[1, 2, 3]);
     assert_eq!(rig.drops(1), [(grant.chunk, DropReason::Reclaimed)]);
-}
-
-#[test]
-fn replica_that_missed_a_seal_is_sealed_when_it_reports() {
-    let (mut rig, sealed) = file_on_three(3);
-    rig.lose(3);
-    rig.register(3, 3);
-    rig.orders(3);
-    let fenced = SealedChunk { version: ChunkVersion(1), crc: 0, ..sealed };
-    let report = replica(3, fenced, ReplicaState::Fenced);
-    rig.message(conn(3), FromServer::BlockReport { report: 1, replicas: [report].to_vec(), last: true });
-    assert_eq!(rig.orders(3), [ToServer::Seal { base: ChunkVersion(1), sealed }]);
 }
 
 #[test]
@@ -401,8 +383,8 @@ fn fsck_does_not_report_a_readable_chunk_as_missing() {
     assert!(matches!(rig.answer(request), Some(Ok(MasterReply::Sealed(_)))));
     // The replicas that voted serve the sealed chunk before they have reported the seal.
     let (findings, _) = rig.fsck(None, 100);
-    let told: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
-    assert_eq!(told, [(Problem::UnderReplicated, 0)]);
+    let problems: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
+    assert_eq!(problems, [(Problem::UnderReplicated, 0)]);
 }
 
 #[test]

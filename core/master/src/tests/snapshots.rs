@@ -15,8 +15,9 @@ fn snapshot_blocked_by_one_tail_delays_other_appenders_only_once_for_a_second() 
     let mut rig = Rig::with_servers(3);
     rig.mkdir("/d").unwrap();
     rig.pass(3_000, &ALL);
-    let ((_, stuck), (log, tail)) = (rig.open_log("/d/stuck", 2), rig.open_log("/d/log", 2));
-    let by_hand = rig.ask(create("s"));
+    let (_, stuck) = rig.open_log("/d/stuck", 2);
+    let (log, tail) = rig.open_log("/d/log", 2);
+    let manual = rig.ask(create("s"));
     rig.three_vote(&tail, prefix(5));
     assert!(matches!(rig.call(tail_of(log)), Err(MasterError::Busy(_))));
     rig.pass(1_000, &ALL);
@@ -33,17 +34,17 @@ fn snapshot_blocked_by_one_tail_delays_other_appenders_only_once_for_a_second() 
             matches!(rig.call(tail_of(log)), Ok(MasterReply::Tail { grant, .. }) if grant.chunk == tail.chunk)
         );
     }
-    for request in [by_hand, again] {
+    for request in [manual, again] {
         assert!(matches!(rig.answer(request), Some(Err(MasterError::QuorumLost { .. }))));
     }
-    let told = rig.status();
-    assert!(told.snapshot_trouble.unwrap().contains("/d/stuck") && told.snapshot_trouble_since.is_some());
+    let status = rig.status();
+    assert!(status.snapshot_trouble.unwrap().contains("/d/stuck") && status.snapshot_trouble_since.is_some());
 
     rig.three_vote(&stuck, prefix(5));
     rig.pass(800, &ALL);
     rig.three_vote(&tail, prefix(5));
-    let told = rig.status();
-    assert_eq!((told.snapshots, told.snapshot_trouble), (1, None), "it is made with the last seal");
+    let status = rig.status();
+    assert_eq!((status.snapshots, status.snapshot_trouble), (1, None), "it is made with the last seal");
     rig.call(tail_of(log)).unwrap();
 }
 
@@ -62,21 +63,21 @@ fn chunks_in_a_snapshot_keep_their_storage_class() {
     let entry = rig.delete("/d/copied", false);
     rig.call(MasterRequest::PurgeTrash { entries: Vec::from([entry]) }).unwrap();
     rig.set_class("/less", Some(StorageClass::Scratch), 1);
-    let kept = |rig: &mut Rig| {
+    let settled_classes = |rig: &mut Rig| {
         rig.pass(6_000, &ALL);
         assert!(!rig.status().classes_pending);
         chunks.map(|chunk| rig.master.catalog().chunk(chunk).unwrap().keeping())
     };
-    let was = Keeping { class: StorageClass::Standard, replicas: 3 };
-    let less = Keeping { class: StorageClass::Scratch, replicas: 1 };
-    assert_eq!(kept(&mut rig), [was, was, less]);
+    let original = Keeping { class: StorageClass::Standard, replicas: 3 };
+    let lowered = Keeping { class: StorageClass::Scratch, replicas: 1 };
+    assert_eq!(settled_classes(&mut rig), [original, original, lowered]);
     let progress = rig.call(MasterRequest::CheckClass { path: "/less".into(), after: None });
     assert!(
         matches!(progress, Ok(MasterReply::ClassProgress(ClassProgress { held: 2, .. }))),
         "{progress:?}"
     );
     rig.call(MasterRequest::DeleteSnapshot { path: "/d".into(), name: "s".into() }).unwrap();
-    assert_eq!(kept(&mut rig), [less; 3]);
+    assert_eq!(settled_classes(&mut rig), [lowered; 3]);
 }
 
 #[test]
@@ -89,17 +90,18 @@ fn all_pages_of_a_snapshot_diff_show_one_point_in_time() {
     let page = |rig: &mut Rig, after| {
         rig.call(MasterRequest::DiffSnapshots { path: "/d".into(), from: "s".into(), to: None, after })
     };
-    let (mut told, mut after) = (Vec::new(), None);
+    let mut paths = Vec::new();
+    let mut after = None;
     loop {
         let Ok(MasterReply::Differences { differences, next }) = page(&mut rig, after) else {
             panic!("a page")
         };
-        told.extend(differences.into_iter().map(|difference| difference.path));
+        paths.extend(differences.into_iter().map(|difference| difference.path));
         let _ = rig.call(MasterRequest::Delete { path: "/d/3499".into(), recursive: false });
         let Some(next) = next else { break };
         after = Some(next);
     }
-    assert_eq!(told, names);
+    assert_eq!(paths, names);
     assert!(page(&mut rig, after).is_ok(), "the last page may have been lost");
     rig.pass(21_000, &ALL);
     assert!(matches!(page(&mut rig, after), Err(MasterError::Changed(_))));

@@ -38,9 +38,9 @@ fn three_servers(members: u64) -> Rig {
     rig
 }
 
-fn number(grant: &Grant, server: u64) -> Option<u64> {
-    let place = grant.members.iter().position(|member| member.server == ServerId(server)).unwrap();
-    let token = grant.tokens.at(place)?;
+fn signing_period(grant: &Grant, server: u64) -> Option<u64> {
+    let replica_place = grant.members.iter().position(|member| member.server == ServerId(server)).unwrap();
+    let token = grant.tokens.at(replica_place)?;
     let secret = derive_server_key(&SECRET, token.key()?, ServerId(server));
     assert!(token.allows(&secret, &Right::write(grant)));
     Some(token.key()? & 0xffff_ffff)
@@ -52,16 +52,16 @@ fn keys_are_sent_a_period_early_and_only_to_authenticated_servers() {
     assert_eq!(keys(&mut rig, 1), [(0, 120), (1, 180)]);
     assert_eq!(keys(&mut rig, 3), []);
     let (upload, grant) = rig.open_chunk("/f", 2);
-    assert_eq!([1, 2, 3].map(|server| number(&grant, server)), [Some(0), Some(0), None]);
+    assert_eq!([1, 2, 3].map(|server| signing_period(&grant, server)), [Some(0), Some(0), None]);
 
     rig.pass(3_000, &[1, 2, 3]);
     assert_eq!(keys(&mut rig, 1).len(), 2, "the same keys are sent once more");
     rig.pass(PERIOD_MS - 1_000, &[1, 2, 3]);
-    let turned = keys(&mut rig, 1);
-    assert_eq!(turned.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2]);
+    let rotated = keys(&mut rig, 1);
+    assert_eq!(rotated.iter().map(|(period, _)| *period).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2]);
     let again = rig.call(chunk_of(upload, 0));
     let Ok(MasterReply::Grant(again)) = again else { panic!("the same grant, not {again:?}") };
-    assert_eq!([1, 2, 3].map(|server| number(&again, server)), [Some(1), Some(1), None]);
+    assert_eq!([1, 2, 3].map(|server| signing_period(&again, server)), [Some(1), Some(1), None]);
 }
 
 #[test]
@@ -121,16 +121,17 @@ fn revoked_user_gets_no_new_token_and_old_tokens_expire() {
     make(&mut rig, pack, &["/a", "/b"]);
     let by_path = || MasterRequest::Locate { path: "/b".into(), offset: 0, length: 10 };
     let Ok(MasterReply::Located(plan)) = rig.told(102, "", by_path()) else { panic!("no plan") };
-    let place = &plan.extents[0].replicas[0];
-    let (token, right) = (place.token.unwrap(), Right::read_within(grant.chunk, grant.version, 10..20));
-    let opens = |rig: &mut Rig| {
-        let last = rig.orders(place.server.0).into_iter().rev().find_map(|order| match order {
+    let replica_place = &plan.extents[0].replicas[0];
+    let token = replica_place.token.unwrap();
+    let right = Right::read_within(grant.chunk, grant.version, 10..20);
+    let is_token_valid = |rig: &mut Rig| {
+        let last = rig.orders(replica_place.server.0).into_iter().rev().find_map(|order| match order {
             ToServer::Keys { keys, .. } => Some(keys),
             _ => None,
         });
         last.expect("keys").iter().any(|key| token.allows(&key.secret, &right))
     };
-    assert!(opens(&mut rig));
+    assert!(is_token_valid(&mut rig));
 
     rig.told(101, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
     for request in [by_path(), MasterRequest::LocateFile { file: plan.file, offset: 0, length: 10 }] {
@@ -138,5 +139,5 @@ fn revoked_user_gets_no_new_token_and_old_tokens_expire() {
         assert!(format!("{refusal}").contains("was revoked"), "{refusal}");
     }
     rig.pass(2 * PERIOD_MS + 2_000, &[1, 2, 3]);
-    assert!(!opens(&mut rig));
+    assert!(!is_token_valid(&mut rig));
 }

@@ -34,7 +34,7 @@ fn source(chunk: u64, is_sparse: bool, files: &[(u32, u32, Keeping)]) -> Source 
 /// A data shard of one of the 4+2 stripes, with `files` cold files of this length.
 fn shard(chunk: u64, stripe: u64, files: u32, length: u32) -> Source {
     let files: Vec<_> = (0..files).map(|n| (n * length, length, COLD)).collect();
-    let stripe = Some(Stripe { name: ChunkId(stripe), living_shards: 4, other_bytes: 2 * CHUNK });
+    let stripe = Some(Stripe { stripe_id: ChunkId(stripe), live_shards: 4, other_bytes: 2 * CHUNK });
     Source { keeping: COLD, stripe, ..source(chunk, true, &files) }
 }
 

@@ -134,7 +134,9 @@ fn former_leader_forgets_all_reports_but_not_the_space_that_compaction_needs() {
 fn suspect_replica_is_verified_only_on_a_connected_server() {
     let mut f = Fixture::new("aa", config());
     f.stop(1);
-    let (chunk, version, mut out) = (ChunkId(5), ChunkVersion(2), Outbox::default());
+    let chunk = ChunkId(5);
+    let version = ChunkVersion(2);
+    let mut out = Outbox::default();
     (1..=3).for_each(|n| f.rig.master.cluster.verify_replica(chunk, version, ServerId(n), &mut out));
     let events = out.into_events();
     let [ComponentEvent::Send(to, message)] = &events[..] else { panic!("{events:?}") };

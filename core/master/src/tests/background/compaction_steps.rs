@@ -57,7 +57,8 @@ impl Fixture {
     }
 
     fn pace(&mut self, bytes: Option<u64>, has_list_request: bool) -> Response {
-        let (m, next) = (&mut self.rig.master, bytes.map(|bytes| Step { end: 0, bytes }));
+        let m = &mut self.rig.master;
+        let next = bytes.map(|bytes| Step { end: 0, bytes });
         let out = &mut Outbox::default();
         m.compaction.pace_compaction(&m.cx, &m.cluster, ClientId(1), next, has_list_request, out)
     }
@@ -92,7 +93,8 @@ fn steps_without_encoding(packs: usize, total_mib: u64, free_mib: u64) -> usize 
         f.change_volume(server, |it| (it.total_bytes, it.free_bytes) = (total_mib * MIB, free_mib * MIB));
     }
     f.held.push(Kind::Confirm);
-    let ((_, mut after), mut steps) = (f.first_step(), 1);
+    let (_, mut after) = f.first_step();
+    let mut steps = 1;
     loop {
         let ((parts, next), time) = f.list_extents(after, 1_000, 20);
         if parts.is_empty() {

@@ -151,8 +151,14 @@ impl Fixture {
     /// One chunkserver per letter of `racks`, numbered from 1, after the startup grace period.
     pub(super) fn new(racks: &'static str, config: MasterConfig) -> Fixture {
         let rig = Rig::started(MemoryDisk::new(), config);
-        let (nodes, lengths) = Default::default();
-        let mut fixture = Fixture { rig, nodes, orders: Vec::new(), held: Vec::new(), lengths };
+
+        let mut fixture = Fixture {
+            rig,
+            nodes: BTreeMap::new(),
+            orders: Vec::new(),
+            held: Vec::new(),
+            lengths: BTreeMap::new(),
+        };
         fixture.add_servers(racks);
         fixture.rig.pass(STARTUP_GRACE - STEP, &[]);
         fixture.run(STEP);
@@ -161,8 +167,10 @@ impl Fixture {
 
     pub(super) fn add_servers(&mut self, racks: &'static str) {
         for index in 0..racks.len() {
-            let (n, rack) = (self.nodes.len() as u64 + 1, &racks[index..=index]);
-            let (volumes, replicas) = (Vec::from([volume(n * 10, Medium::Hdd, 0)]), BTreeMap::new());
+            let n = self.nodes.len() as u64 + 1;
+            let rack = &racks[index..=index];
+            let volumes = Vec::from([volume(n * 10, Medium::Hdd, 0)]);
+            let replicas = BTreeMap::new();
             self.nodes.insert(n, Node { rack, process: n, volumes, pace: None, is_running: true, replicas });
             self.start(n);
         }
@@ -351,7 +359,8 @@ impl Fixture {
     }
 
     pub(super) fn execute(&mut self, order: &Order) {
-        let (server, chunk) = (order.server, order.chunk);
+        let server = order.server;
+        let chunk = order.chunk;
         let length = self.lengths.get(&chunk).copied().unwrap_or(9);
         let response = match order.body {
             ToServer::Copy { mut sealed, volume, .. } | ToServer::Derive { mut sealed, volume, .. } => {
@@ -386,7 +395,8 @@ impl Fixture {
     }
 
     pub(super) fn fail(&mut self, order: &Order) {
-        let (chunk, error) = (order.chunk, Some("I/O error".into()));
+        let chunk = order.chunk;
+        let error = Some("I/O error".into());
         let response = match order.body {
             ToServer::Copy { sealed, .. } | ToServer::Derive { sealed, .. } => {
                 FromServer::CopyDone { target: sealed, error }
@@ -430,7 +440,8 @@ impl Fixture {
 
     fn heartbeat(&mut self, server: u64) {
         self.rig.heartbeats += 1;
-        let (sequence, node) = (self.rig.heartbeats, &self.nodes[&server]);
+        let sequence = self.rig.heartbeats;
+        let node = &self.nodes[&server];
         let mut message = heartbeat(sequence, sequence - 1, node.volumes.clone());
         if let FromServer::Heartbeat { pace, .. } = &mut message {
             *pace = node.pace;

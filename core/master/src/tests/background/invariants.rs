@@ -8,12 +8,14 @@ use crate::Background;
 impl Fixture {
     pub(super) fn check_order(&mut self, order: &Order) {
         let volumes = Vec::from_iter(self.node(order.server).volumes.iter().map(|volume| volume.volume));
-        let (view, catalog) = (Background(&self.rig.master), self.rig.master.catalog());
+        let view = Background(&self.rig.master);
+        let catalog = self.rig.master.catalog();
         let server = ServerId(order.server);
         let copy = view.copies().into_iter().find(|it| (it.chunk, it.target) == (order.chunk, server));
         match &order.body {
             ToServer::Copy { sealed, volume, moves, .. } => {
-                let (sources, replicas) = (order.sources(), view.replicas(order.chunk));
+                let sources = order.sources();
+                let replicas = view.replicas(order.chunk);
                 let holds = |n: u64| replicas.iter().any(|it| it.server.0 == n && it.is_readable);
                 assert!(volumes.contains(volume) && *sealed == self.sealed(order.chunk), "{order:?}");
                 assert!(sources.iter().all(|source| holds(*source)), "{order:?}");
@@ -58,7 +60,8 @@ impl Fixture {
         let shards: BTreeSet<ChunkId> = terms.iter().map(|term| term.chunk.chunk).collect();
         assert!(shards.len() == terms.len() && !shards.contains(&order.chunk), "{order:?}");
         for term in terms {
-            let (chunk, sources) = (term.chunk.chunk, Vec::from_iter(term.sources.iter().map(server_at)));
+            let chunk = term.chunk.chunk;
+            let sources = Vec::from_iter(term.sources.iter().map(server_at));
             let holds = |server: &u64| self.holders(chunk).contains(server);
             assert!(!sources.is_empty() && sources.iter().all(holds), "{order:?}");
             let catalog = self.rig.master.catalog();

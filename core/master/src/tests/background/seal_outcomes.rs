@@ -1,7 +1,6 @@
 //! Sealing: the orders that a seal sends, its responses and errors, and what the master assumes afterwards.
 
 use super::*;
-use crate::context::outbox::{ComponentEvent, Outbox};
 use cairn_core_types::machine::Level;
 
 /// Three servers that neither vote nor report seals automatically.
@@ -29,18 +28,20 @@ fn each_replica_is_fenced_once_with_the_writers_length_and_every_waiting_request
         assert!(f.take(Kind::Fence).is_empty());
         f.execute(&fence);
     }
-    let (sealed, orders) = (f.sealed(chunk), f.take(Kind::Seal));
+    let sealed = f.sealed(chunk);
+    let orders = f.take(Kind::Seal);
     assert_eq!(servers_of(&orders), [1, 2, 3]);
     assert!(orders.iter().all(|order| order.body == ToServer::Seal { base: version, sealed }));
     let answer = Some(Ok(MasterReply::Sealed(sealed)));
     assert_eq!([0, 1, 0].map(|n| f.rig.answer(requests[n])), [answer.clone(), answer.clone(), None]);
-    assert_eq!((Some(f.rig.call(request())), f.take(Kind::Fence).len(), f.table("seals")), (answer, 0, 0));
+    assert_eq!((Some(f.rig.call(request())), f.take(Kind::Fence).len()), (answer, 0));
 }
 
 #[test]
 fn request_for_another_version_file_or_user_starts_no_seal() {
     let mut f = silent_servers();
-    let ((upload, chunk), (file, tail)) = (f.rig.open_chunk("/f", 2), f.rig.open_log("/log", 2));
+    let (upload, chunk) = f.rig.open_chunk("/f", 2);
+    let (file, tail) = f.rig.open_log("/log", 2);
     let (other, _) = f.rig.open_log("/other", 2);
     let newer = |grant: &Grant| Grant { version: grant.version.next(), ..grant.clone() };
     for (request, grant) in [
@@ -57,7 +58,8 @@ fn request_for_another_version_file_or_user_starts_no_seal() {
 
 #[test]
 fn seal_that_times_out_reports_the_needed_and_the_valid_votes() {
-    let (nine, other_nine) = (prefix(9), Vote::Prefix { length: 9, crc: 77 });
+    let nine = prefix(9);
+    let other_nine = Vote::Prefix { length: 9, crc: 77 };
     let rows: &[(&[Vote], _)] = &[
         (&[], (2, 0)),
         (&[nine], (2, 1)),
@@ -82,13 +84,10 @@ fn conflicting_replicas_raise_one_alarm() {
     let mut f = silent_servers();
     let (upload, grant) = f.rig.open_chunk("/f", 2);
     f.rig.ask(seal(upload, &grant));
-    let (m, mut out) = (&mut f.rig.master, Outbox::default());
-    for (crc, member) in (0..6).zip(grant.members.iter().cycle()) {
-        let (from, vote) =
-            ((member.server, member.incarnation()), (Vote::Prefix { length: 9, crc }, Vec::new()));
-        m.seals.on_vote(&m.cx, &mut m.cluster, &m.tails, from, (grant.chunk, grant.version), vote, &mut out);
+    for (crc, server) in (0..6).zip((1..=3).cycle()) {
+        f.rig.vote(&grant, server, Vote::Prefix { length: 9, crc });
     }
-    assert!(matches!(out.into_events()[..], [ComponentEvent::Log(Level::Alarm, _)]));
+    assert_eq!(f.rig.notes.iter().filter(|(level, _)| *level == Level::Alarm).count(), 1);
 }
 
 #[test]

@@ -32,11 +32,11 @@ impl Host {
 fn blocked() -> (Host, FileId, FileId) {
     let (mut host, top) = Host::new("ann");
     let above = host.rig.stat("/above").node;
-    host.master(make(above, "old", 0o644)).unwrap();
-    told(host.at_once(make(top, "stored", 0o644)));
+    host.call_master(make_node(above, "old", 0o644)).unwrap();
+    expect_status(host.call_from_memory(make_node(top, "stored", 0o644)));
     host.send();
-    let file = told(host.at_once(make(top, "queued", 0o644))).node;
-    assert!(matches!(host.at_once(edit(file, [write(0, 5)])), Some(Ok(_))));
+    let file = expect_status(host.call_from_memory(make_node(top, "queued", 0o644))).node;
+    assert!(matches!(host.call_from_memory(edit(file, [write(0, 5)])), Some(Ok(_))));
     host.is_full = true;
     host.pass_with_free(host.rig.master.cx.config.startup_grace_ms / 1_000 + 7, 0);
     (host, above, top)
@@ -47,7 +47,7 @@ fn no_delegation_is_granted_unless_a_whole_queue_would_fit() {
     let (mut host, above) = Host::without_delegations("ann");
     let config = &host.rig.master.cx.config;
     host.pass_with_free(1, config.min_free_bytes + 4 * config.chunk_bytes + (1 << 20));
-    host.call(make(above, "top/", 0o755));
+    host.call(make_node(above, "top/", 0o755));
     host.renew();
     assert!(host.rig.exists("/above/top") && host.holder().is_none());
 }
@@ -59,14 +59,15 @@ fn reads_and_deletions_overtake_a_blocked_queue_once_it_is_saved() {
     host.renew();
     assert!(host.rig.exists("/above/old"), "the deletion may depend on the queued write");
     assert!(matches!(host.poll(), QueueReport::Copy(unsent) if unsent.files.len() == 1));
-    host.at_once(DelegationCall::Saved);
-    let (listed, write) = (host.call(list(above)), host.call(make(above, "more", 0o644)));
+    host.call_from_memory(DelegationCall::Saved);
+    let listed = host.call(list(above));
+    let write = host.call(make_node(above, "more", 0o644));
     host.renew();
-    assert!([early, listed].iter().all(|call| matches!(host.answers.get(call), Some(Ok(_)))));
+    assert!([early, listed].iter().all(|call| matches!(host.results.get(call), Some(Ok(_)))));
     assert!(!host.rig.exists("/above/old"));
-    assert_eq!(told(host.at_once(stat(&at(top, "queued")))).length, 5);
+    assert_eq!(expect_status(host.call_from_memory(stat(&child_path(top, "queued")))).length, 5);
     host.pass_with_free(60, 0);
-    let no_space = host.answers.remove(&write);
+    let no_space = host.results.remove(&write);
     assert!(
         matches!(no_space, Some(Err(ClientError::Master(MasterError::NotEnoughServers { .. })))),
         "{no_space:?}"
@@ -76,7 +77,7 @@ fn reads_and_deletions_overtake_a_blocked_queue_once_it_is_saved() {
 #[test]
 fn deleting_the_delegated_files_unblocks_the_queue_without_a_loss() {
     let (mut host, _, top) = blocked();
-    host.at_once(DelegationCall::Saved);
+    host.call_from_memory(DelegationCall::Saved);
     // The client retries while the master recalls the delegation.
     for _ in 0..12 {
         host.call(unlink(top, "stored", false));
@@ -84,10 +85,10 @@ fn deleting_the_delegated_files_unblocks_the_queue_without_a_loss() {
     }
     assert!(host.is_revoked() && !host.rig.exists("/above/top/stored"));
     assert!(matches!(
-        host.at_once(stat(&at(top, "stored"))),
+        host.call_from_memory(stat(&child_path(top, "stored"))),
         Some(Err(ClientError::Master(MasterError::NotFound(_))))
     ));
-    assert!(matches!(host.at_once(unlink(top, "queued", false)), Some(Ok(_))));
+    assert!(matches!(host.call_from_memory(unlink(top, "queued", false)), Some(Ok(_))));
     host.pass_with_free(1, 0);
     assert_eq!(
         (host.poll(), host.holder(), host.rig.stat("/above/top").length),

@@ -5,12 +5,12 @@ use super::*;
 /// `/above/top/stored` is committed. The queue has `first` with five bytes, a rename of `first` to `second`, and the deletion of `stored`.
 fn with_queue() -> (Host, FileId) {
     let (mut host, top) = Host::new("ann");
-    told(host.at_once(make(top, "stored", 0o644)));
+    expect_status(host.call_from_memory(make_node(top, "stored", 0o644)));
     host.send();
-    let file = told(host.at_once(make(top, "first", 0o644))).node;
-    let rename = moved(at(top, "first"), at(top, "second"), true);
+    let file = expect_status(host.call_from_memory(make_node(top, "first", 0o644))).node;
+    let rename = move_node(child_path(top, "first"), child_path(top, "second"), true);
     for call in [edit(file, [write(0, 5)]), rename.into(), unlink(top, "stored", false).into()] {
-        assert!(matches!(host.at_once(call), Some(Ok(_))));
+        assert!(matches!(host.call_from_memory(call), Some(Ok(_))));
     }
     (host, top)
 }
@@ -19,16 +19,16 @@ fn with_queue() -> (Host, FileId) {
 fn revoked() -> (Host, FileId) {
     let (mut host, top) = with_queue();
     host.rig.pass(10_000, SERVERS);
-    assert!(host.waits(list(top)) && host.is_revoked() && !host.waits(list(top)));
+    assert!(host.other_client_waits(list(top)) && host.is_revoked() && !host.other_client_waits(list(top)));
     (host, top)
 }
 
 #[test]
 fn the_queue_is_replayed_after_reads_new_files_and_a_restart_of_the_master() {
     let (mut host, top) = revoked();
-    let theirs = status_in(host.rig.call(make(top, "theirs", 0o644))).node;
+    let theirs = status_in(host.rig.call(make_node(top, "theirs", 0o644))).node;
     host.rig.call(chmod(theirs, 0o600)).unwrap();
-    host.rig.call(moved(at(top, "theirs"), at(top, "renamed"), true)).unwrap();
+    host.rig.call(move_node(child_path(top, "theirs"), child_path(top, "renamed"), true)).unwrap();
     let catalog = host.rig.master.catalog();
     assert_eq!(
         Catalog::from_image(catalog.image(), catalog.image_version()).unwrap().digest(),
@@ -49,18 +49,21 @@ fn a_change_of_an_older_file_stops_the_replay_and_fences_the_mount() {
     let stored = host.rig.stat("/above/top/stored").node;
     host.rig.call(chmod(stored, 0o600)).unwrap();
     let above = host.rig.stat("/above").node;
-    assert!(is_lost(host.complete(make(above, "waiting", 0o644))));
+    assert!(is_lost(host.complete(make_node(above, "waiting", 0o644))));
     assert!(host.rig.exists("/above/top/stored") && !host.rig.exists("/above/top/first"));
     let later = || {
         [
-            Asked::from(make(top, "_SUCCESS", 0o644)),
-            make(above, "beside", 0o644).into(),
+            HostRequest::from(make_node(top, "_SUCCESS", 0o644)),
+            make_node(above, "beside", 0o644).into(),
             DelegationCall::Settle(Some(stored)).into(),
         ]
     };
     host.rig.pass(100_000, SERVERS);
     assert!(later().into_iter().all(|call| is_lost(host.complete(call))));
-    assert!(is_lost(host.at_once(DelegationCall::Acknowledge)), "the mount has not saved the queue yet");
+    assert!(
+        is_lost(host.call_from_memory(DelegationCall::Acknowledge)),
+        "the mount has not saved the queue yet"
+    );
     let lock_holder = MasterRequest::BeginPack { options: StorageOptions::default() };
     assert!([list(top), lock_holder].into_iter().all(|call| matches!(host.complete(call), Some(Ok(_)))));
 
@@ -72,7 +75,7 @@ fn a_change_of_an_older_file_stops_the_replay_and_fences_the_mount() {
     );
     assert_eq!(loss.unsent.operations.len(), 4);
     assert!(is_lost(host.complete(DelegationCall::Settle(None))));
-    assert_eq!(host.at_once(DelegationCall::Acknowledge), Some(Ok(ClientResponse::Done)));
+    assert_eq!(host.call_from_memory(DelegationCall::Acknowledge), Some(Ok(ClientResponse::Done)));
     assert!(later().into_iter().all(|call| matches!(host.complete(call), Some(Ok(_)))));
 }
 
@@ -80,7 +83,7 @@ fn a_change_of_an_older_file_stops_the_replay_and_fences_the_mount() {
 fn a_replay_stops_at_a_name_that_another_client_has_taken() {
     for (name, steps_lost) in [("first", 4), ("second", 2)] {
         let (mut host, top) = revoked();
-        let theirs = status_in(host.rig.call(make(top, name, 0o644))).node;
+        let theirs = status_in(host.rig.call(make_node(top, name, 0o644))).node;
         assert!(is_lost(host.complete(DelegationCall::Settle(None))));
         assert_eq!(host.rig.stat(&format!("/above/top/{name}")).node, theirs);
         assert!(host.rig.exists("/above/top/stored"), "a later step was stored");
@@ -115,21 +118,21 @@ fn a_silent_holder_is_revoked_ten_seconds_after_a_new_leader_starts() {
     host.rig.settle();
     SERVERS.iter().for_each(|server| host.rig.register(*server, 1));
     host.rig.pass(9_900, SERVERS);
-    assert!(host.waits(list(top)) && !host.is_revoked());
+    assert!(host.other_client_waits(list(top)) && !host.is_revoked());
     host.rig.pass(100, SERVERS);
-    assert!(host.waits(list(top)) && host.is_revoked());
+    assert!(host.other_client_waits(list(top)) && host.is_revoked());
 }
 
 #[test]
 fn time_in_which_the_master_is_stalled_or_cut_off_does_not_count() {
     for is_stalled in [true, false] {
         let (mut host, top) = with_queue();
-        assert!(host.waits(list(top)));
+        assert!(host.other_client_waits(list(top)));
         match is_stalled {
             true => host.rig.now = host.rig.now + Span::from_ms(30_000),
             false => host.rig.pass(30_000, &[]),
         }
-        assert!(host.waits(list(top)) && !host.is_revoked());
+        assert!(host.other_client_waits(list(top)) && !host.is_revoked());
     }
 }
 
@@ -137,26 +140,26 @@ fn time_in_which_the_master_is_stalled_or_cut_off_does_not_count() {
 fn time_in_which_the_chunkservers_are_down_does_not_count_although_no_client_waits() {
     let (mut host, top) = with_queue();
     let holder = host.holder().unwrap();
-    assert!(host.waits(list(top)));
+    assert!(host.other_client_waits(list(top)));
     for _ in 0..60 {
         host.rig.pass(1_000, &[]);
-        host.master(MasterRequest::Renew { holder }).unwrap();
+        host.call_master(MasterRequest::Renew { holder }).unwrap();
     }
     SERVERS.iter().for_each(|server| host.rig.register(*server, 2));
-    assert!(host.waits(list(top)) && !host.is_revoked());
+    assert!(host.other_client_waits(list(top)) && !host.is_revoked());
 }
 
 #[test]
 fn time_in_which_the_log_is_stalled_does_not_count() {
     let (mut host, top) = with_queue();
     let holder = host.holder().unwrap();
-    assert!(host.waits(list(top)));
+    assert!(host.other_client_waits(list(top)));
     host.rig.disk_held = true;
     host.rig.ask(mkdir("/elsewhere"));
     for _ in 0..30 {
         host.rig.pass(1_000, SERVERS);
-        host.master(MasterRequest::Renew { holder }).unwrap();
+        host.call_master(MasterRequest::Renew { holder }).unwrap();
     }
     host.rig.release_disk();
-    assert!(host.waits(list(top)) && !host.is_revoked());
+    assert!(host.other_client_waits(list(top)) && !host.is_revoked());
 }

@@ -6,28 +6,31 @@ use super::*;
 /// knowledge.
 fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
     let (mut host, above) = Host::without_delegations(user);
-    let old = status_in(host.master(make(above, "old/", 0o755))).node;
-    let parts = ["0/", "1/"].map(|name| status_in(host.master(make(old, name, 0o755))).node);
-    for (part, name) in parts.into_iter().flat_map(|part| (0..20).map(move |name| (part, name))) {
-        host.master(make(part, &format!("{name}"), 0o644)).unwrap();
+    let old = status_in(host.call_master(make_node(above, "old/", 0o755))).node;
+    let subdirectories =
+        ["0/", "1/"].map(|name| status_in(host.call_master(make_node(old, name, 0o755))).node);
+    for (subdirectory, name) in
+        subdirectories.into_iter().flat_map(|subdirectory| (0..20).map(move |name| (subdirectory, name)))
+    {
+        host.call_master(make_node(subdirectory, &format!("{name}"), 0o644)).unwrap();
     }
-    (host, old, parts)
+    (host, old, subdirectories)
 }
 
 impl Host {
     /// Executes a call. Returns whether it was completed from memory.
-    pub(super) fn is_quick(&mut self, request: MasterRequest) -> bool {
+    pub(super) fn completes_from_memory(&mut self, request: MasterRequest) -> bool {
         let call = self.call(request);
-        let is_quick = self.answers.contains_key(&call);
+        let completes_from_memory = self.results.contains_key(&call);
         self.send();
-        assert!(matches!(self.answers.remove(&call), Some(Ok(_))));
-        is_quick
+        assert!(matches!(self.results.remove(&call), Some(Ok(_))));
+        completes_from_memory
     }
 
     /// Makes enough changes in a directory that the next one requests a delegation.
     fn warm_up(&mut self, directory: FileId) {
         for name in ["x", "y"] {
-            assert!(!self.is_quick(make(directory, name, 0o644)));
+            assert!(!self.completes_from_memory(make_node(directory, name, 0o644)));
         }
     }
 }
@@ -35,18 +38,18 @@ impl Host {
 #[test]
 fn recursive_removal_gets_a_delegation_at_the_third_entry_and_then_on_siblings() {
     for user in ["root", "ann"] {
-        let (mut host, old, parts) = with_tree(user);
-        let mut asked = Vec::new();
-        for (number, part) in parts.into_iter().enumerate() {
+        let (mut host, old, subdirectories) = with_tree(user);
+        let mut sent_to_master = Vec::new();
+        for (number, subdirectory) in subdirectories.into_iter().enumerate() {
             for name in 0..20 {
-                asked.extend(
-                    (!host.is_quick(unlink(part, &format!("{name}"), false))).then_some((number, name)),
-                );
+                if !host.completes_from_memory(unlink(subdirectory, &format!("{name}"), false)) {
+                    sent_to_master.push((number, name));
+                }
             }
-            assert_eq!(host.is_quick(unlink(old, &format!("{number}"), true)), number == 1);
+            assert_eq!(host.completes_from_memory(unlink(old, &format!("{number}"), true)), number == 1);
         }
-        assert_eq!(asked, [(0, 0), (0, 1), (0, 2)]);
-        assert!(host.waits(stat("/above/old")));
+        assert_eq!(sent_to_master, [(0, 0), (0, 1), (0, 2)]);
+        assert!(host.other_client_waits(stat("/above/old")));
         host.rig.pass(100, SERVERS);
         host.send();
         assert_eq!(host.rig.stat("/above/old").length, 0);
@@ -55,32 +58,37 @@ fn recursive_removal_gets_a_delegation_at_the_third_entry_and_then_on_siblings()
 
 #[test]
 fn holder_lists_a_delegated_tree_as_the_master_does() {
-    let (mut host, old, parts) = with_tree("ann");
+    let (mut host, old, subdirectories) = with_tree("ann");
     host.warm_up(old);
-    host.is_quick(make(old, "z", 0o644));
-    let file = told(host.at_once(stat(&at(parts[1], "7")))).node;
+    host.completes_from_memory(make_node(old, "z", 0o644));
+    let file = expect_status(host.call_from_memory(stat(&child_path(subdirectories[1], "7")))).node;
     host.rig.pass(10, SERVERS);
-    let (from, to) = (at(parts[0], "3"), at(parts[1], "4"));
+    let from = child_path(subdirectories[0], "3");
+    let to = child_path(subdirectories[1], "4");
     for request in [chmod(file, 0o755), MasterRequest::Move { from, to, replace: true, keep_ms: Some(0) }] {
-        assert!(host.is_quick(request));
+        assert!(host.completes_from_memory(request));
     }
-    for directory in [old, parts[0], parts[1]] {
-        let believed = host.at_once(list(directory));
-        assert_eq!(believed, Some(Ok(ClientResponse::Master(host.master(list(directory)).unwrap()))));
+    for directory in [old, subdirectories[0], subdirectories[1]] {
+        let cached = host.call_from_memory(list(directory));
+        assert_eq!(cached, Some(Ok(ClientResponse::Master(host.call_master(list(directory)).unwrap()))));
     }
-    assert_eq!(host.at_once(edit(file, [write(0, 1)])), None, "only the master knows the file's extents");
+    assert_eq!(
+        host.call_from_memory(edit(file, [write(0, 1)])),
+        None,
+        "only the master knows the file's extents"
+    );
 }
 
 #[test]
 fn tree_is_not_delegated_while_an_entry_in_it_needs_the_master() {
     let path = String::from;
     for case in 0..8 {
-        let (mut host, old, parts) = with_tree("ann");
+        let (mut host, old, subdirectories) = with_tree("ann");
         let file = host.rig.stat("/above/old/1/7").node;
         let request = match case {
             0 => stat("/above"),
             1 => MasterRequest::Link { file, to: path("/elsewhere") },
-            2 => make(parts[1], "of root", 0o644),
+            2 => make_node(subdirectories[1], "of root", 0o644),
             3 => MasterRequest::CreateSnapshot { path: path("/above/old/1"), name: path("s") },
             4 => MasterRequest::SetClass {
                 path: path("/above/old/1"),
@@ -88,19 +96,19 @@ fn tree_is_not_delegated_while_an_entry_in_it_needs_the_master() {
                 replicas: 0,
             },
             5 => tail_of(file),
-            6 => chmod(parts[1], 0o300),
-            _ => borrow(DelegatedChange::BorrowTree { directory: parts[1], host: path("other") }),
+            6 => chmod(subdirectories[1], 0o300),
+            _ => borrow(DelegatedChange::BorrowTree { directory: subdirectories[1], host: path("other") }),
         };
         host.rig.call(request).unwrap();
         host.warm_up(old);
-        host.is_quick(make(old, "z", 0o644));
-        assert_eq!(host.is_quick(make(old, "next", 0o644)), case == 0, "case {case}");
+        host.completes_from_memory(make_node(old, "z", 0o644));
+        assert_eq!(host.completes_from_memory(make_node(old, "next", 0o644)), case == 0, "case {case}");
         assert!(host.rig.master.delegations.recalls(&host.rig.master.cx).is_empty());
     }
     let (mut host, _) = Host::without_delegations("root");
     host.warm_up(FileId(1));
     assert!(
-        !host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(),
+        !host.completes_from_memory(make_node(FileId(1), "z", 0o644)) && host.holder().is_none(),
         "the root is never delegated"
     );
 }
@@ -109,21 +117,21 @@ fn tree_is_not_delegated_while_an_entry_in_it_needs_the_master() {
 fn delegation_without_a_listing_is_returned() {
     let (mut host, old, _) = with_tree("ann");
     host.warm_up(old);
-    let call = host.call(make(old, "x", 0o644));
+    let call = host.call(make_node(old, "x", 0o644));
     // A request for the feature level precedes it.
     let Some(Out::Call(own, _, ClientRequest::Master(borrow))) = host.unsent.pop_back() else {
         panic!("no call")
     };
-    host.master(borrow.clone()).unwrap();
+    host.call_master(borrow.clone()).unwrap();
     // The response is lost, and the request is retried.
     host.calls -= 1;
-    let again = host.master(borrow).unwrap();
+    let again = host.call_master(borrow).unwrap();
     assert!(
         matches!(&again, MasterReply::Changed(changed) if changed.loan.as_ref().unwrap().below.is_empty())
     );
     host.delegated.on_reply(host.rig.now, own, Ok(ClientResponse::Master(again)));
     host.send();
-    let answer = host.answers.remove(&call);
+    let answer = host.results.remove(&call);
     assert!(matches!(answer, Some(Err(ClientError::Master(MasterError::AlreadyExists(_))))), "{answer:?}");
     assert_eq!(host.holder(), None);
 }
@@ -135,13 +143,13 @@ fn file_changed_during_a_delegation_grant_is_fetched_from_the_master() {
     host.warm_up(old);
     host.call(chmod(file, 0o600));
     let slow = host.unsent.pop_front().unwrap();
-    host.is_quick(make(old, "z", 0o644));
+    host.completes_from_memory(make_node(old, "z", 0o644));
     host.unsent.push_back(slow);
     host.send();
     let call = host.call(MasterRequest::StatFile { file });
     host.send();
     assert!(host.holder().is_some());
-    assert_eq!(told(host.answers.remove(&call)).mode, 0o600);
+    assert_eq!(expect_status(host.results.remove(&call)).mode, 0o600);
 }
 
 #[test]
@@ -155,11 +163,12 @@ fn data_in_a_delegated_tree_is_written_with_the_replicas_of_its_own_class() {
             host.rig.call(MasterRequest::SetClass { path: path.into(), class, replicas }).unwrap();
         }
         host.warm_up(old);
-        host.is_quick(make(old, "z", 0o644));
-        let file = told(host.at_once(make(old, "new", 0o644)));
-        let (storage, edits) = ((file.replication, 0), [write(0, 100)].into());
+        host.completes_from_memory(make_node(old, "z", 0o644));
+        let file = expect_status(host.call_from_memory(make_node(old, "new", 0o644)));
+        let storage = (file.replication, 0);
+        let edits = [write(0, 100)].into();
         let request = ClientRequest::Edit { file: file.node, storage, pack_key: file.pack_key, edits };
-        assert!(matches!(host.at_once(Asked(request)), Some(Ok(_))));
+        assert!(matches!(host.call_from_memory(HostRequest(request)), Some(Ok(_))));
         host.send();
         let chunk = host.rig.master.catalog().open_chunk(ChunkId(1)).unwrap();
         assert_eq!((chunk.quorum, file.replication), (quorum, own), "below {outer:?}");

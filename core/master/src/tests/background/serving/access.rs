@@ -138,12 +138,12 @@ fn only_the_hundred_latest_unauthenticated_peers_are_listed() {
 fn clients_can_have_each_replica_verified_once_a_minute_and_250_in_all() {
     let mut access = with_root(false).master.cx.access;
     let mut may = |ms, chunk, server| {
-        access.may_reread(Time::ZERO + Span::from_ms(ms), ChunkId(chunk), ServerId(server))
+        access.may_verify(Time::ZERO + Span::from_ms(ms), ChunkId(chunk), ServerId(server))
     };
     assert_eq!([may(0, 1, 1), may(0, 1, 2), may(59_999, 1, 1), may(60_000, 1, 1)], [true, true, false, true]);
     assert_eq!((2..300).filter(|chunk| may(60_000, *chunk, 1)).count(), 249);
     let mut unrestricted = without_servers(config()).master.cx.access;
-    assert!((0..2).all(|_| unrestricted.may_reread(Time::ZERO, ChunkId(1), ServerId(1))));
+    assert!((0..2).all(|_| unrestricted.may_verify(Time::ZERO, ChunkId(1), ServerId(1))));
 }
 
 #[test]
@@ -167,7 +167,8 @@ fn closed_connection_forgets_only_its_own_principal_and_impersonations() {
 fn master_may_make_only_the_requests_of_its_compactor() {
     let mut rig = with_root(true);
     rig.prove(8, Proof { role: Role::Master, name: "closed master".into(), joined: 0 });
-    let (file, piece) = (FileId(9), Piece { at: 0, length: 1, crc: 0 });
+    let file = FileId(9);
+    let piece = Piece { at: 0, length: 1, crc: 0 };
     let moved = Edit::Move { file, offset: 0, chunk: ChunkId(1), from: 0, piece, keep: false };
     let edit = |edits: &[Edit]| MasterRequest::Edit { pack: file, edits: edits.to_vec() };
     let rows = [
@@ -280,7 +281,7 @@ fn request_rotates_the_keys_itself_once_that_is_a_quarter_of_a_period_late() {
 fn keys_are_forgotten_for_a_server_that_is_replaced_or_returns_without_a_certificate() {
     let mut rig = with_root(false);
     (1..=2).for_each(|server| add_server(&mut rig, server));
-    assert_eq!(rig.master.cx.access.key(), None, "peer messages are not encrypted");
+    assert_eq!(rig.master.cx.access.signing_key(), None, "peer messages are not encrypted");
     rig.register_on(8, 1, 1, None);
     assert_eq!((keys(&mut rig, 8), table_size(&rig, "servers with keys")), (Vec::new(), 1));
     skip(&mut rig, DEAD_AFTER);

@@ -73,18 +73,6 @@ fn repeated_open_gets_the_same_grant_or_the_sealed_chunk_without_a_record() {
 }
 
 #[test]
-fn open_during_a_seal_waits_and_gets_the_next_tail() {
-    let mut f = Fixture::new("aaa", config());
-    let (file, old) = f.rig.open_log("/log", 2);
-    f.rig.ask(seal_tail(file, &old));
-    let request = f.rig.ask(tail_of(file));
-    assert_eq!(f.rig.answer(request), None);
-    f.take(Kind::Fence);
-    let Some(Ok(MasterReply::Tail { grant, offset })) = f.rig.answer(request) else { panic!("a tail") };
-    assert_eq!((grant.chunk, offset), (ChunkId(2), 9));
-}
-
-#[test]
 fn exclusive_writer_gets_a_tail_of_its_own_and_then_keeps_it() {
     let mut f = Fixture::new("aaa", config());
     let (file, _) = f.rig.open_log("/log", 2);

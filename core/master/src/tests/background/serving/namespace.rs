@@ -45,7 +45,8 @@ fn extended_attribute_is_created_or_replaced_only_as_requested_and_stays_in_a_sn
 #[test]
 fn file_in_the_trash_gets_no_new_attributes_or_locks_but_can_be_unlocked() {
     let mut rig = without_servers(config());
-    let (file, holder) = (rig.create("/f", three_with(2)), new_pack(&mut rig));
+    let file = rig.create("/f", three_with(2));
+    let holder = new_pack(&mut rig);
     rig.call(lock(holder, file, LockKind::Exclusive)).unwrap();
     rig.delete("/f", false);
     let acl =

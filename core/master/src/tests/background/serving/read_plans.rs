@@ -105,7 +105,8 @@ fn user_gets_a_ticket_that_names_the_servers_of_the_other_shards() {
     assert_eq!(extent.group.unwrap().members, []);
     let DecodePlan { ticket, decoders } = *extent.decode.unwrap();
     assert!(ticket.is_located && ticket.servers.len() == 5);
-    let (shards, servers) = (f.stripes().remove(0), shard_servers(&f));
+    let shards = f.stripes().remove(0);
+    let servers = shard_servers(&f);
     assert_eq!(shards[usize::from(ticket.wanted)], FIRST);
     for ((shard, chunk), server) in ticket.shards.iter().zip(shards).zip(servers) {
         let sources = sorted(shard.sources.iter().map(|source| ticket.servers[usize::from(source.server)].0));
@@ -149,7 +150,7 @@ fn plan_without_locations_names_every_server_for_every_shard() {
     let f = Fixture::encoded("aaaaaaa", 4, config());
     let master = &f.rig.master;
     let plan = master.catalog().plan(&root(), "/0", 0, 1_000, 1).unwrap();
-    let Ok(MasterReply::Located(mut plan)) = stale::anywhere(&master.cx, &master.group, plan) else {
+    let Ok(MasterReply::Located(mut plan)) = stale::list_all_servers(&master.cx, &master.group, plan) else {
         panic!("a plan")
     };
     let extent = plan.extents.remove(0);

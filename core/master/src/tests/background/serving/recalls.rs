@@ -16,7 +16,9 @@ fn from_mount(f: &mut Fixture, body: MasterRequest) -> Answer {
 
 fn send_step(f: &mut Fixture, change: DelegatedChange) -> Answer {
     let steps = Vec::from([Step { number: FileId(0), at: wall(&f.rig), change, precise: None }]);
-    let (holder, pack, options) = (FileId(0), FileId(0), StorageOptions::default());
+    let holder = FileId(0);
+    let pack = FileId(0);
+    let options = StorageOptions::default();
     from_mount(f, MasterRequest::Changes { holder, pack, first: 0, steps, options })
 }
 

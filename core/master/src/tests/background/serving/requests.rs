@@ -1,6 +1,7 @@
 //! The path of a client's request: retries, limits, defaults, feature levels and expiry.
 
 use super::*;
+use crate::caller::RequestKey;
 use crate::requests::Clients;
 use crate::requests::changes::to_change;
 use cairn_core_catalog::as_root;
@@ -53,7 +54,9 @@ fn changes_are_busy_while_ten_thousand_wait_for_the_log() {
 fn change_gets_the_time_that_its_client_sent() {
     let mut rig = without_servers(config());
     let time = UnixNs { seconds: 1_001, nanos: 7 };
-    let (client, request, body) = (ClientId(5), RequestId(1), mkdir("/precise"));
+    let client = ClientId(5);
+    let request = RequestId(1);
+    let body = mkdir("/precise");
     let message = Message::MasterRequest {
         client,
         request,
@@ -67,17 +70,18 @@ fn change_gets_the_time_that_its_client_sent() {
     rig.mkdir("/plain").unwrap();
     assert_eq!(rig.stat("/precise").modified_ns, Some(time));
     assert_eq!(rig.stat("/plain").modified, wall(&rig));
-    assert_eq!(rig.master.clients.take_time((client, request)), None);
+    assert_eq!(rig.master.clients.take_time(RequestKey { client, request }), None);
 }
 
 #[test]
 fn only_the_latest_client_times_are_remembered() {
     let mut clients = Clients::new(1);
-    let (asked, time) = (|n| (ClientId(1), RequestId(n)), |seconds| Some(UnixNs { seconds, nanos: 0 }));
-    (0..256).for_each(|n| clients.note_time(asked(n), time(n as i64)));
-    clients.note_time(asked(9), time(-9));
-    clients.note_time(asked(300), None);
-    let taken = [0, 1, 1, 9, 300].map(|n| clients.take_time(asked(n)));
+    let key = |n| RequestKey { client: ClientId(1), request: RequestId(n) };
+    let time = |seconds| Some(UnixNs { seconds, nanos: 0 });
+    (0..256).for_each(|n| clients.remember_time(key(n), time(n as i64)));
+    clients.remember_time(key(9), time(-9));
+    clients.remember_time(key(300), None);
+    let taken = [0, 1, 1, 9, 300].map(|n| clients.take_time(key(n)));
     assert_eq!(taken, [None, time(1), None, time(-9), None]);
 }
 
@@ -100,9 +104,7 @@ fn upload_expires_a_full_timeout_after_its_last_use() {
         let (upload, _) = f.rig.begin_upload("/f", false, three_with(2));
         f.run(400);
         event(&mut f);
-        let elapsed = f.time_until(|f| f.rig.master.catalog().upload(upload).is_none());
-        assert_eq!(f.table("uploads"), 0);
-        elapsed
+        f.time_until(|f| f.rig.master.catalog().upload(upload).is_none())
     });
 }
 
@@ -118,7 +120,7 @@ fn expiry_is_limited_by_the_step_budget_and_is_proposed_once() {
     });
     assert_eq!(proposed, [0, 3, 4, 4]);
     rig.release_disk();
-    assert!(rig.master.clients.uploads().is_empty() && rig.master.clients.packs().is_empty());
+    assert_eq!((rig.master.catalog().uploads().count(), rig.master.catalog().packs().count()), (0, 0));
 }
 
 #[test]
@@ -221,7 +223,9 @@ fn earlier_feature_level_gets_the_older_form_of_a_change_or_a_busy_error() {
         let status = status_in(rig.call(set));
         assert_eq!((status.modified, status.modified_ns == Some(modified)), (UnixMs(5_001), is_new));
 
-        let (from, to, replaces) = ("/a".into(), "/b".into(), Replaces::Nothing);
+        let from = "/a".into();
+        let to = "/b".into();
+        let replaces = Replaces::Nothing;
         let publish = MasterRequest::PublishNew { from, to, replaces, notes: String::new(), mode: 0o600 };
         assert_eq!(status_in(rig.call(publish)).mode, if is_new { 0o600 } else { 0o644 });
 

@@ -219,7 +219,8 @@ fn only_an_unsealed_replica_of_the_base_version_is_ordered_to_be_sealed() {
     assert_table(&rows, |(state, version)| {
         let mut f = Fixture::new("aaa", config());
         let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
-        let (sealed, base) = (f.sealed(chunk), ChunkVersion(version));
+        let sealed = f.sealed(chunk);
+        let base = ChunkVersion(version);
         let report = replica(1, SealedChunk { version: base, ..sealed }, state);
         f.rig.message(conn(1), FromServer::ReplicaChanged(report));
         let orders = f.rig.orders(1);

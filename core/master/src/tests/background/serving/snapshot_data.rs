@@ -7,7 +7,8 @@ const ALL: [u64; 3] = [1, 2, 3];
 
 /// Sends a request that needs a scan of the catalog, and waits for the response.
 fn scanned(f: &mut Fixture, request: MasterRequest) -> MasterReply {
-    let (request, mut answer) = (f.rig.ask(request), None);
+    let request = f.rig.ask(request);
+    let mut answer = None;
     f.time_until(|f| {
         answer = f.rig.answer(request);
         answer.is_some()

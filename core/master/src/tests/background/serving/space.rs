@@ -225,8 +225,9 @@ fn overwrites_are_deferred_for_one_window_at_twice_the_bound_while_compaction_pr
         let chunk = f.packed_files("/f", 100);
         (0..deleted).for_each(|n| f.purge(&format!("/f{n}")));
         f.run(1_000);
-        let (file, pack, piece) =
-            (f.rig.stat("/f9").node, new_pack(&mut f.rig), Piece { at: 0, length: 2, crc: 0 });
+        let file = f.rig.stat("/f9").node;
+        let pack = new_pack(&mut f.rig);
+        let piece = Piece { at: 0, length: 2, crc: 0 };
         let edit = |edit| MasterRequest::Edit { pack, edits: [edit].into() };
         if is_moving {
             f.rig.call(edit(Edit::Move { file, offset: 0, chunk, from: 0, piece, keep: false })).unwrap();

@@ -38,7 +38,8 @@ type Health = ([u64; 4], Option<u8>, Option<(Problem, u8)>);
 
 fn health(f: &mut Fixture, path: &str) -> Health {
     f.rig.pass(10, &[]);
-    let (status, (mut findings, next)) = (f.rig.status(), f.rig.fsck(None, 10));
+    let status = f.rig.status();
+    let (mut findings, next) = f.rig.fsck(None, 10);
     let finding = findings.pop().map(|found| {
         assert_eq!((found.chunk, found.path.as_deref(), found.goal), (FIRST, Some(path), 3));
         (found.problem, found.good)

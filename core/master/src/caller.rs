@@ -1,0 +1,39 @@
+//! Identifies a client's request on its way through the master.
+
+use cairn_core_types::id::{ClientId, Peer, RequestId};
+use cairn_core_types::message::{Identity, MasterRequest};
+
+/// The same for all attempts of one request, on whichever connection they arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct RequestKey {
+    pub(crate) client: ClientId,
+    pub(crate) request: RequestId,
+}
+
+impl From<(ClientId, RequestId)> for RequestKey {
+    fn from((client, request): (ClientId, RequestId)) -> RequestKey {
+        RequestKey { client, request }
+    }
+}
+
+/// The form in which a log record holds its origin.
+impl From<RequestKey> for (ClientId, RequestId) {
+    fn from(key: RequestKey) -> (ClientId, RequestId) {
+        (key.client, key.request)
+    }
+}
+
+/// The sender of one attempt of a request.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Caller {
+    pub(crate) peer: Peer,
+    pub(crate) key: RequestKey,
+    pub(crate) identity: Identity,
+}
+
+/// A request that waits for a seal or for the length of a tail, and is executed afterwards.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Parked {
+    pub(crate) caller: Caller,
+    pub(crate) body: MasterRequest,
+}
