@@ -16,10 +16,10 @@ use cairn_core_catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_s
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{FileToDelete, Keeping, StorageClass};
 use cairn_core_types::reached;
-use cairn_core_types::time::{Span, Time, UnixMs};
+use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of subtrees that are queued for priority scanning.
-const MAX_DUE: usize = 1_000;
+const MAX_PRIORITIZED: usize = 1_000;
 /// The interval between steps while the scan is finding work. Afterwards it runs with the other background
 /// steps.
 const STEP_INTERVAL: Span = Span::from_ms(20);
@@ -32,7 +32,7 @@ const LOST_FILE_TTL: Span = Span::from_ms(24 * 60 * 60 * 1000);
 /// Chunks that are stored better than their files require, but predate a snapshot that may still need them
 /// that way.
 #[derive(Clone, Debug, Default, Hash)]
-struct Older {
+struct PredatingSnapshots {
     /// Chunks that have not been searched for in the snapshots yet.
     unchecked: BTreeMap<ChunkId, ChunkGoal>,
     /// Chunks that a snapshot is known to reference.
@@ -42,15 +42,15 @@ struct Older {
     dropped: u64,
 }
 
-impl Older {
+impl PredatingSnapshots {
     /// Queues a chunk for the snapshot search. Returns `false` if a snapshot is known to reference it, so
     /// that it cannot be downgraded.
-    fn note(&mut self, goal: ChunkGoal) -> bool {
-        let is_open = !self.held.contains(&goal.chunk);
-        if is_open && self.unchecked.len() < MAX_UNCHECKED {
+    fn queue_for_search(&mut self, goal: ChunkGoal) -> bool {
+        let may_downgrade = !self.held.contains(&goal.chunk);
+        if may_downgrade && self.unchecked.len() < MAX_UNCHECKED {
             self.unchecked.insert(goal.chunk, goal);
         }
-        is_open
+        may_downgrade
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum Conflict {
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ClassScan {
     /// Directories to scan first, each with the name at which to resume.
-    due: Vec<(FileId, String)>,
+    priority_queue: Vec<(FileId, String)>,
     /// The cursor of the scan over all files.
     next: FileId,
     /// What files require of the chunks that they share, collected in this round.
@@ -76,17 +76,17 @@ pub(crate) struct ClassScan {
     conflicts: BTreeMap<ChunkId, Conflict>,
     /// Shared chunks that were stored better than any file required in the last round, each with the lower
     /// requirement and its referenced bytes.
-    spare: BTreeMap<ChunkId, (Keeping, u64)>,
-    older: Older,
+    downgrade_candidates: BTreeMap<ChunkId, (Keeping, u64)>,
+    predating: PredatingSnapshots,
     /// Files whose in-memory data is lost, with the time at which that was detected.
     lost: BTreeMap<FileId, Time>,
     next_step: Time,
     /// Whether a `SetGoals` record is proposed but not yet applied.
-    ordering: bool,
+    is_change_in_flight: bool,
     /// Whether the last complete round found nothing.
     is_over: bool,
     /// Whether the current round has found anything.
-    found: bool,
+    has_found_work: bool,
     /// Whether a class changed during this round. If so, `demands` may understate what files require.
     is_invalidated: bool,
 }
@@ -95,9 +95,9 @@ impl ClassScan {
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {
         [
             ("demands on shared chunks", self.demands.len()),
-            ("directories to walk through", self.due.len()),
-            ("chunks that snapshots hold", self.older.held.len()),
-            ("chunks to look for in snapshots", self.older.unchecked.len()),
+            ("directories to walk through", self.priority_queue.len()),
+            ("chunks that snapshots hold", self.predating.held.len()),
+            ("chunks to look for in snapshots", self.predating.unchecked.len()),
         ]
     }
 
@@ -105,7 +105,7 @@ impl ClassScan {
     pub(crate) fn begin_at(&mut self, id: FileId) {
         self.prioritize(id);
         self.is_invalidated = true;
-        self.older.unchecked.clear();
+        self.predating.unchecked.clear();
         self.conflicts.clear();
     }
 
@@ -113,8 +113,8 @@ impl ClassScan {
     pub(crate) fn on_moved_from(&mut self, chunk: ChunkId) {
         self.demands.entry(chunk).and_modify(|demand| demand.is_stale = true);
         // The extent may have been the last one that a snapshot had in the chunk.
-        self.older.held.remove(&chunk);
-        self.older.unchecked.remove(&chunk);
+        self.predating.held.remove(&chunk);
+        self.predating.unchecked.remove(&chunk);
         if self.conflicts.remove(&chunk).is_some() {
             self.wake();
         }
@@ -122,7 +122,8 @@ impl ClassScan {
 
     /// Runs at full speed until a whole round finds nothing.
     pub(crate) fn wake(&mut self) {
-        (self.is_over, self.found) = (false, true);
+        self.is_over = false;
+        self.has_found_work = true;
     }
 
     pub(crate) fn conflict(&self, chunk: ChunkId) -> Option<Conflict> {
@@ -131,34 +132,38 @@ impl ClassScan {
 
     /// Chunks that hold files of different classes.
     pub(crate) fn mixed(&self) -> impl Iterator<Item = ChunkId> {
-        self.conflicts.iter().filter(|(_, it)| **it == Conflict::Mixed).map(|(chunk, _)| *chunk)
+        self.conflicts.iter().filter(|(_, conflict)| **conflict == Conflict::Mixed).map(|(chunk, _)| *chunk)
     }
 
     /// Scans a file or directory first, because a client is waiting for it.
     pub(crate) fn prioritize(&mut self, id: FileId) {
         // If the queue is full, the next round covers it.
-        if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
-            self.due.push((id, String::new()));
+        if self.priority_queue.len() < MAX_PRIORITIZED
+            && !self.priority_queue.iter().any(|(queued, from)| *queued == id && from.is_empty())
+        {
+            self.priority_queue.push((id, String::new()));
         }
         self.wake();
     }
 
     /// Returns the chunks that can be downgraded if no snapshot references them.
     pub(crate) fn unchecked(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
-        &self.older.unchecked
+        &self.predating.unchecked
     }
 
     /// Records the result of searching the snapshots for those chunks.
     pub(crate) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
-        if dropped == self.older.dropped {
-            self.older.held.extend(held.iter().filter(|chunk| self.older.unchecked.contains_key(chunk)));
+        if dropped == self.predating.dropped {
+            self.predating
+                .held
+                .extend(held.iter().filter(|chunk| self.predating.unchecked.contains_key(chunk)));
         }
-        self.older.unchecked.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
+        self.predating.unchecked.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
     }
 
     /// Returns whether a snapshot is known to prevent downgrading a chunk.
     pub(crate) fn is_held(&self, chunk: ChunkId) -> bool {
-        self.older.held.contains(&chunk)
+        self.predating.held.contains(&chunk)
     }
 
     /// Schedules the next step, one interval after `now`.
@@ -167,28 +172,30 @@ impl ClassScan {
     }
 
     pub(crate) fn on_ordered(&mut self) {
-        self.ordering = false;
+        self.is_change_in_flight = false;
     }
 
-    /// Examines up to `budget` entries. Returns the files whose storage must change and, at the end of a
+    /// Examines up to `step_budget` entries. Returns the files whose storage must change and, at the end of a
     /// round, the shared chunks to downgrade.
     fn step(
         &mut self,
-        catalog: &Catalog,
-        budget: usize,
-        (now, at, is_lost): (Time, UnixMs, Option<impl Fn(ChunkId) -> bool>),
+        cx: &Context,
+        is_lost: Option<impl Fn(ChunkId) -> bool>,
     ) -> (Vec<FileId>, Vec<ChunkGoal>) {
+        let catalog = &cx.catalog;
+        let budget = cx.config.step_budget as usize;
+        let at = cx.wall.at(cx.now);
         let (dropped, _) = catalog.snapshot_only_state();
-        if core::mem::replace(&mut self.older.dropped, dropped) != dropped {
-            self.older.held.clear();
+        if core::mem::replace(&mut self.predating.dropped, dropped) != dropped {
+            self.predating.held.clear();
         }
-        let (mut files, mut looks) = (Vec::new(), 0);
-        while looks < budget && files.len() < MAX_TARGET_CHANGES {
-            let id = match self.next_due(catalog) {
+        let (mut files, mut examined) = (Vec::new(), 0);
+        while examined < budget && files.len() < MAX_TARGET_CHANGES {
+            let id = match self.next_prioritized(catalog) {
                 Some(Some(id)) => id,
                 // A directory, or a name that no longer exists.
                 Some(None) => {
-                    looks += 1;
+                    examined += 1;
                     continue;
                 }
                 None => {
@@ -199,13 +206,14 @@ impl ClassScan {
                     id
                 }
             };
-            let (is_right, parts) =
-                catalog.matches_class(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
-            looks += parts;
+            let (matches_class, parts) = catalog.matches_class(id, at, &mut self.demands, |goal| {
+                self.has_found_work |= self.predating.queue_for_search(goal)
+            });
+            examined += parts;
             // A lost file cannot be recovered, so it keeps its class and stays recognizable as lost.
             if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
-                self.lost.entry(id).or_insert(now);
-            } else if !is_right {
+                self.lost.entry(id).or_insert(cx.now);
+            } else if !matches_class {
                 files.push(id);
             }
         }
@@ -214,16 +222,16 @@ impl ClassScan {
 
     /// Advances the priority queue. Returns `None` if it is empty, and `Some(None)` if this step yielded no
     /// file.
-    fn next_due(&mut self, catalog: &Catalog) -> Option<Option<FileId>> {
-        let (directory, from) = self.due.pop()?;
+    fn next_prioritized(&mut self, catalog: &Catalog) -> Option<Option<FileId>> {
+        let (directory, from) = self.priority_queue.pop()?;
         if !catalog.is_directory(directory) {
             return Some(Some(directory));
         }
         let next = catalog.entries_from(directory, &from).next();
         if let Some((mut name, id)) = next {
             name.push('\0');
-            self.due.push((directory, name));
-            self.due.push((catalog.resolve_hard_link(id), String::new()));
+            self.priority_queue.push((directory, name));
+            self.priority_queue.push((catalog.resolve_hard_link(id), String::new()));
         }
         Some(None)
     }
@@ -231,8 +239,10 @@ impl ClassScan {
     /// Ends a round. Returns the shared chunks to downgrade: those for which two consecutive rounds found the
     /// same lower requirement.
     fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
-        (self.next, self.is_over) = (FileId(0), !take(&mut self.found));
-        let (before, is_invalidated) = (take(&mut self.spare), take(&mut self.is_invalidated));
+        self.next = FileId(0);
+        self.is_over = !take(&mut self.has_found_work);
+        let before = take(&mut self.downgrade_candidates);
+        let is_invalidated = take(&mut self.is_invalidated);
         self.lost.retain(|file, _| !catalog.is_discarded(*file));
         let mut goals = Vec::new();
         if is_invalidated {
@@ -254,17 +264,17 @@ impl ClassScan {
                 self.conflicts.insert(id, Conflict::Replicated);
             }
             let Keeping { class, replicas } = chunk.keeping();
-            let less = Keeping { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
-            if less == chunk.keeping() {
+            let lower = Keeping { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
+            if lower == chunk.keeping() {
                 continue;
             }
-            let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: less };
-            if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES {
-                self.spare.insert(id, (less, chunk.refs));
+            let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: lower };
+            if before.get(&id) != Some(&(lower, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES {
+                self.downgrade_candidates.insert(id, (lower, chunk.refs));
             } else if catalog.may_be_in_snapshot(id) {
-                match target_if_in_snapshot(less, chunk.keeping()) {
+                match target_if_in_snapshot(lower, chunk.keeping()) {
                     keeping if keeping != chunk.keeping() => goals.push(ChunkGoal { keeping, ..goal }),
-                    _ => self.is_over &= !self.older.note(goal),
+                    _ => self.is_over &= !self.predating.queue_for_search(goal),
                 }
             } else {
                 goals.push(goal);
@@ -280,25 +290,26 @@ impl ClassScan {
 
     /// Returns the time of the next step, if the scan is still finding work.
     pub(super) fn next_class_scan_step(&self, cx: &Context) -> Option<Time> {
-        let ClassScan { is_over, ordering, next_step, .. } = *self;
-        (cx.catalog.has_classes() && !is_over && !ordering && !cx.log.is_full()).then_some(next_step)
+        let ClassScan { is_over, is_change_in_flight, next_step, .. } = *self;
+        (cx.catalog.has_classes() && !is_over && !is_change_in_flight && !cx.log.is_full())
+            .then_some(next_step)
     }
 
     /// Runs one step of the scan, if a storage class was ever set.
     pub(super) fn step_class_scan(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
-        if !cx.catalog.has_classes() || self.ordering || cx.log.is_full() {
+        if !cx.catalog.has_classes() || self.is_change_in_flight || cx.log.is_full() {
             return;
         }
-        let budget = cx.config.step_budget as usize;
         let (.., lost) = cluster.replica_counts(cx);
         let is_lost = (lost > 0).then_some(|chunk| cluster.is_lost_scratch(cx, chunk));
-        let (files, chunks) = self.step(&cx.catalog, budget, (cx.now, cx.wall.at(cx.now), is_lost));
+        let (files, chunks) = self.step(cx, is_lost);
         self.delete_lost(cx, cluster, out);
         if files.is_empty() && chunks.is_empty() {
             return;
         }
         reached!("walk.goals");
-        (self.ordering, self.found) = (true, true);
+        self.is_change_in_flight = true;
+        self.has_found_work = true;
         out.propose(Change::SetGoals { files, chunks });
     }
 

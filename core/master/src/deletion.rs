@@ -14,16 +14,17 @@ use crate::history::hold::is_held;
 use crate::locations::{Quality, Replica, is_base};
 use crate::repair::Repair;
 use crate::servers::Server;
+use crate::stripes::env::ReplicaView;
 use crate::stripes::{Stripes, shards};
 use cairn_core_catalog::command::{Change, ReplicaDrop};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ServerId, TrashId, VolumeId};
 use cairn_core_types::message::{DropReason, ReplicaReport, ReplicaState, ToServer};
-use cairn_core_types::reached;
 use cairn_core_types::time::Time;
+use cairn_core_types::{invariant, invariant_violated, reached};
 
 /// The maximum number of replicas in one `DropReplicas` record.
-const BATCH: usize = 256;
+const MAX_DROPS_PER_RECORD: usize = 256;
 /// The maximum number of trash entries that are freed with one log sync.
 const RECLAIM_BATCH: usize = 64;
 
@@ -40,11 +41,11 @@ pub(crate) struct ReplicaDeletion {
     /// The cursor of the scan over chunks with stale or duplicate replicas.
     cursor: ChunkId,
     /// Whether a `DropReplicas` record is proposed and its orders are not yet sent.
-    ordering: bool,
+    is_drop_in_flight: bool,
     /// Drops that are logged but not yet sent.
-    ordered: Option<Vec<ReplicaDrop>>,
+    committed_drops: Option<Vec<ReplicaDrop>>,
     /// The number of `ReclaimTrash` records that are proposed but not yet applied.
-    reclaiming: usize,
+    reclaims_in_flight: usize,
     dropped: u64,
 }
 
@@ -59,7 +60,7 @@ impl ReplicaDeletion {
 
     /// Returns whether pending drops or trash reclamation will free space.
     pub(crate) fn is_freeing(&self) -> bool {
-        self.reclaiming > 0 || self.ordering || !self.queue.is_empty()
+        self.reclaims_in_flight > 0 || self.is_drop_in_flight || !self.queue.is_empty()
     }
 
     /// Returns the number of queued drops.
@@ -69,7 +70,8 @@ impl ReplicaDeletion {
 
     /// Records that these drops are logged.
     pub(crate) fn on_ordered(&mut self, drops: Vec<ReplicaDrop>) {
-        self.ordered.get_or_insert_default().extend(drops);
+        invariant!(self.is_drop_in_flight, "drops were logged that this leader did not propose");
+        self.committed_drops.get_or_insert_default().extend(drops);
     }
 
     /// Queues a reported replica to be dropped.
@@ -118,18 +120,18 @@ impl ReplicaDeletion {
         stripes: &Stripes,
         out: &mut Outbox,
     ) {
-        if self.ordering || self.queue.is_empty() || cx.log.is_full() {
+        if self.is_drop_in_flight || self.queue.is_empty() || cx.log.is_full() {
             return;
         }
         let mut drops = Vec::new();
-        while drops.len() < BATCH {
+        while drops.len() < MAX_DROPS_PER_RECORD {
             let Some((_, drop)) = self.queue.pop_first() else { break };
             if may_drop(cx, cluster, repair, stripes, &drop) && !is_held(cx, drop.chunk) {
                 drops.push(drop);
             }
         }
         if !drops.is_empty() {
-            self.ordering = true;
+            self.is_drop_in_flight = true;
             out.propose(Change::DropReplicas { drops });
         }
     }
@@ -137,14 +139,17 @@ impl ReplicaDeletion {
     /// Handles an applied `ReclaimTrash` record. The next ones are proposed at once, because users can delete
     /// faster than background steps run.
     pub(super) fn on_trash_reclaimed(&mut self, cx: &Context, out: &mut Outbox) {
-        self.reclaiming -= 1;
+        if self.reclaims_in_flight == 0 {
+            return invariant_violated!(out, "trash was reclaimed that this leader did not propose");
+        }
+        self.reclaims_in_flight -= 1;
         if cx.is_ready() {
             self.reclaim_trash(cx, out);
         }
     }
 
     fn reclaim_trash(&mut self, cx: &Context, out: &mut Outbox) {
-        if self.reclaiming > 0 || !cx.wall.is_settled() {
+        if self.reclaims_in_flight > 0 || !cx.wall.is_settled() {
             return;
         }
         let wall = cx.wall.at(cx.now);
@@ -155,7 +160,7 @@ impl ReplicaDeletion {
 
     /// Proposes one step of freeing a trash entry.
     pub(super) fn reclaim(&mut self, cx: &Context, entry: TrashId, out: &mut Outbox) {
-        self.reclaiming += 1;
+        self.reclaims_in_flight += 1;
         out.propose(Change::ReclaimTrash { entry, budget: cx.config.step_budget });
     }
 
@@ -174,11 +179,11 @@ impl ReplicaDeletion {
             over_replicated_chunks[over_replicated_chunks.len() - 1]
         };
         for chunk in over_replicated_chunks {
-            let first = *self.over_replicated_chunks.entry(chunk).or_insert(cx.now);
+            let surplus_since = *self.over_replicated_chunks.entry(chunk).or_insert(cx.now);
             let replaced = repair.moves().source(chunk);
             let expected = cx.expected(chunk);
-            let Some((_, goal)) = expected else { continue };
-            if cx.now < first + timeout && replaced.is_none() && goal.sole_stripe().is_none()
+            let Some((_, target)) = expected else { continue };
+            if cx.now < surplus_since + timeout && replaced.is_none() && target.sole_stripe().is_none()
                 || repair.targets(chunk).next().is_some()
                 || stripes.is_encoding(chunk)
             {
@@ -187,33 +192,34 @@ impl ReplicaDeletion {
             let replicas = cluster.locations.replicas(chunk, expected);
             let good: Vec<_> = replicas
                 .iter()
-                .filter(|(quality, r)| *quality == Quality::Good && cluster.counts_towards_target(r, goal))
+                .filter(|(quality, r)| *quality == Quality::Good && cluster.counts_towards_target(r, target))
                 .filter_map(|(_, r)| Some((r, cluster.servers.by_id(r.server)?)))
                 .collect();
             // The source of a move goes first, even if its stripe prefers it to the other copies.
             let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
-            let is_spare = |(r, _): &&(&Replica, &Server)| {
-                let is_surplus =
-                    |name| stripes.is_shard_copy_surplus(cx, cluster, repair, name, chunk, r.server);
-                goal.group.is_some_and(is_surplus)
+            let is_surplus = |(r, _): &&(&Replica, &Server)| {
+                stripes.is_shard_copy_surplus(ReplicaView { cx, cluster, repair }, chunk, r.server)
             };
-            if let Some((source, _)) = good.iter().find(was_replaced).filter(is_spare) {
+            if let Some((source, _)) = good.iter().find(was_replaced).filter(is_surplus) {
                 self.queue(source.server, &source.report, DropReason::Excess);
                 self.over_replicated_chunks.insert(chunk, cx.now);
                 continue;
             }
-            let home =
-                goal.group.and_then(|group| shards::assigned_server(cx, cluster, repair, group, chunk));
-            let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
-            if goal.sole_stripe().is_some() {
+            let assigned =
+                target.group.and_then(|group| shards::assigned_server(cx, cluster, repair, group, chunk));
+            let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != assigned).collect();
+            if target.sole_stripe().is_some() {
                 // If the stripe is complete, drop all surplus copies of the shard at once.
-                for (replica, _) in good.iter().filter(|_| home.is_some()) {
-                    self.queue(replica.server, &replica.report, DropReason::Excess);
+                if assigned.is_some() {
+                    for (replica, _) in &good {
+                        self.queue(replica.server, &replica.report, DropReason::Excess);
+                    }
                 }
                 continue;
             }
             let racks = good.iter().map(|(_, server)| server.rack.as_str());
-            let spread: Spread<'_> = racks.chain(home.and_then(|home| cluster.rack_of(home))).collect();
+            let spread: Spread<'_> =
+                racks.chain(assigned.and_then(|assigned| cluster.rack_of(assigned))).collect();
             let rack_load = |rack: &str| spread.rack_load(rack);
             let victim = good.iter().find(was_replaced).or_else(|| {
                 good.iter().max_by_key(|(_, server)| {
@@ -240,21 +246,21 @@ impl ReplicaDeletion {
             if needs_cleanup.len() < budget { ChunkId(0) } else { needs_cleanup[needs_cleanup.len() - 1] };
         for chunk in needs_cleanup {
             let expected = cx.expected(chunk);
-            let Some((sealed, goal)) = expected else { continue };
-            let is_whole = cluster.locations.good(chunk, expected) >= goal.replicas;
+            let Some((sealed, target)) = expected else { continue };
+            let meets_target = cluster.locations.good(chunk, expected) >= target.replicas;
             for (quality, replica) in cluster.locations.replicas(chunk, expected) {
                 let report = replica.report;
                 let unsealed = matches!(report.state, ReplicaState::Open | ReplicaState::Fenced);
                 if quality == Quality::Good {
                     // The chunk has enough durable replicas, so the one in memory is surplus.
-                    if is_whole && !cluster.locations.lasts(&replica, goal) {
+                    if meets_target && !cluster.locations.lasts(&replica, target) {
                         self.queue(replica.server, &report, DropReason::Excess);
                     }
                     continue;
                 }
                 let is_sealable = unsealed && is_base(report.version, sealed);
                 let is_abandoned = is_sealable
-                    && is_whole
+                    && meets_target
                     && cx.now
                         >= *self.unsealed_surplus.entry(chunk).or_insert(cx.now)
                             + ms(cx.config.dead_after_ms);
@@ -264,7 +270,7 @@ impl ReplicaDeletion {
                         ToServer::Seal { base: report.version, sealed },
                         out,
                     );
-                } else if repair.targets(chunk).all(|target| target != replica.server)
+                } else if repair.targets(chunk).all(|server| server != replica.server)
                     && report.version <= sealed.version
                 {
                     self.queue(replica.server, &report, DropReason::Stale);
@@ -285,14 +291,23 @@ impl ReplicaDeletion {
         stripes: &Stripes,
         out: &mut Outbox,
     ) -> bool {
-        let Some(drops) = self.ordered.take() else { return false };
-        self.ordering = false;
+        let Some(drops) = self.committed_drops.take() else { return false };
+        self.is_drop_in_flight = false;
         for drop in drops {
             if !may_drop(cx, cluster, repair, stripes, &drop) {
                 reached!("collect.order_withdrawn");
                 continue;
             }
             let Some(peer) = cluster.servers.peer(drop.server) else { continue };
+            if is_last_good_replica(cx, cluster, &drop) {
+                invariant_violated!(
+                    out,
+                    "dropping {} on {} would leave no good replica",
+                    drop.chunk,
+                    drop.server
+                );
+                continue;
+            }
             self.dropped += 1;
             let expected = cx.expected(drop.chunk);
             cluster.locations.remove(drop.server, drop.chunk, drop.volume, expected);
@@ -338,11 +353,12 @@ pub(super) fn may_drop(
         }
         DropReason::Stale | DropReason::Excess => {
             let expected = cx.expected(chunk);
-            let Some((_, goal)) = expected else { return false };
-            if let Some(group) = goal.group {
-                let is_spare = stripes.is_shard_copy_surplus(cx, cluster, repair, group, chunk, drop.server);
-                if !is_spare || goal.replicas == 1 {
-                    return is_spare;
+            let Some((_, target)) = expected else { return false };
+            if target.group.is_some() {
+                let is_surplus =
+                    stripes.is_shard_copy_surplus(ReplicaView { cx, cluster, repair }, chunk, drop.server);
+                if !is_surplus || target.replicas == 1 {
+                    return is_surplus;
                 }
             }
             let replicas = cluster.locations.replicas(chunk, expected);
@@ -351,17 +367,27 @@ pub(super) fn may_drop(
                 .iter()
                 .filter(|(_, r)| r.server != drop.server && r.is_confirmed())
                 .filter(|(_, r)| {
-                    cluster.servers.has_trusted_reports(r.server) && cluster.counts_towards_target(r, goal)
+                    cluster.servers.has_trusted_reports(r.server) && cluster.counts_towards_target(r, target)
                 })
                 .map(|(_, r)| r.server)
                 .collect();
-            let enough = others.len() >= usize::from(goal.replicas);
+            let enough = others.len() >= usize::from(target.replicas);
             // A stale replica may have become good since it was queued.
-            let lasts = |replica| cluster.locations.lasts(replica, goal);
+            let lasts = |replica| cluster.locations.lasts(replica, target);
             let is_good = good.iter().any(|(_, r)| r.server == drop.server && lasts(r));
             enough && !(is_good && would_vacate_rack(cx, cluster, chunk, drop.server))
         }
     }
+}
+
+/// Returns whether a chunk that depends on replicas has no good one on another server. [`may_drop`] rules that out.
+fn is_last_good_replica(cx: &Context, cluster: &Cluster, drop: &ReplicaDrop) -> bool {
+    let expected = cx.expected(drop.chunk);
+    let Some((_, target)) = expected else { return false };
+    let survives = |(quality, r): &(Quality, Replica)| *quality == Quality::Good && r.server != drop.server;
+    target.replicas > 0
+        && target.sole_stripe().is_none()
+        && !cluster.locations.replicas(drop.chunk, expected).iter().any(survives)
 }
 
 /// Returns whether a replica is the only one in its rack while another rack has several. This is checked

@@ -56,17 +56,20 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
         reached!("drain.not_known");
         return None;
     }
-    let standing = cluster.locations.index();
+    let index = cluster.locations.index();
     // Missing chunks may be on a disk that this server cannot read now. If it has such a disk, so may
     // replicas of under-replicated chunks.
-    let (below, missing, ..) = stripes.class_counts(cx, cluster);
-    let unseen =
-        if cluster.servers.by_id(server).is_some_and(Server::has_disk_out) { below } else { missing };
+    let (under_replicated, missing, ..) = stripes.class_counts(cx, cluster);
+    let possibly_held = if cluster.servers.by_id(server).is_some_and(Server::has_disk_out) {
+        under_replicated
+    } else {
+        missing
+    };
     // A shard may have a copy on a remaining server where it adds no fault tolerance to its stripe.
     let problems = stripes.problems();
-    let unseen = unseen
-        + problems.misplaced.max(problems.needs_draining_server).saturating_sub(standing.needed_for(server));
-    Some(standing.needed_for(server) + unseen + cx.catalog.open_on(server))
+    let possibly_held = possibly_held
+        + problems.misplaced.max(problems.needs_draining_server).saturating_sub(index.needed_for(server));
+    Some(index.needed_for(server) + possibly_held + cx.catalog.open_on(server))
 }
 
 /// Removes an absent draining server once no chunk is under-replicated, so that its disks cannot hold
@@ -77,17 +80,17 @@ pub(super) fn remove_absent_drained_server(
     cluster: &Cluster,
     stripes: &Stripes,
 ) -> Option<ServerId> {
-    let (below, ..) = stripes.class_counts(cx, cluster);
-    if below > 0 || raft.backlog() > 0 {
+    let (under_replicated, ..) = stripes.class_counts(cx, cluster);
+    if under_replicated > 0 || raft.backlog() > 0 {
         return None;
     }
-    let leaves = |&server: &ServerId| {
+    let is_removable = |&server: &ServerId| {
         cx.catalog.is_draining(server)
             && cluster.servers.is_dead(server)
             && cx.catalog.open_on(server) == 0
             && are_counts_current(cluster, stripes, server)
     };
-    cx.catalog.places().map(|(server, _)| server).find(leaves)
+    cx.catalog.places().map(|(server, _)| server).find(is_removable)
 }
 
 /// Removes a completely drained server from the cluster.

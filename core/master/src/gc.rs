@@ -23,13 +23,13 @@ use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ClientId, FileId, Peer, RequestId};
 use cairn_core_types::message::{ChunkUsers, LivePart, MasterReply, PartPlace};
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{invariant_violated, reached};
 
 /// The number of entries that one step scans, as a multiple of `step_budget`. Entries are much cheaper than
 /// other background work.
-const ENTRIES: usize = 16;
-const MIN_ENTRIES: usize = 200;
+const ENTRIES_PER_BUDGET: usize = 16;
+const MIN_ENTRIES_PER_STEP: usize = 200;
 /// The interval between steps.
 pub(super) const STEP_INTERVAL: Span = Span::from_ms(10);
 /// At most this much of a step's delay counts as duration of its pass. The pause after a pass is a multiple of
@@ -54,36 +54,39 @@ const MAX_QUERIES: usize = 100;
 
 /// The catalog's change counters. A pass is due when they differ from those of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct State {
-    kept: (u64, u64),
+struct ChangeCounters {
+    snapshot_only: (u64, u64),
     parts: u64,
 }
 
-impl State {
-    fn of(cx: &Context) -> State {
-        State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.partial_chunks_version() }
+impl ChangeCounters {
+    fn of(cx: &Context) -> ChangeCounters {
+        ChangeCounters {
+            snapshot_only: cx.catalog.snapshot_only_state(),
+            parts: cx.catalog.partial_chunks_version(),
+        }
     }
 }
 
 /// Returns the number of rows that one step of a scan of all files may visit.
 pub(super) fn scan_budget(cx: &Context) -> usize {
-    (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(MIN_ENTRIES)
+    (cx.config.step_budget as usize).saturating_mul(ENTRIES_PER_BUDGET).max(MIN_ENTRIES_PER_STEP)
 }
 
 /// A client request that needs a scan of all files.
 #[derive(Clone, Debug, Hash)]
 struct PendingQuery {
     from: Peer,
-    asked: (ClientId, RequestId),
+    request_key: (ClientId, RequestId),
     at: Time,
     /// When the client was last sent an empty page.
     empty_page_at: Time,
     /// Since when a request has been waiting. `None` between an empty page and the next request.
     unanswered_since: Option<Time>,
-    about: ScanQuery,
+    subject: ScanQuery,
 }
 
-/// The subject of such a request.
+/// What a query asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum ScanQuery {
     /// The live extents of chunks that are at least `dead_percent` dead.
@@ -98,20 +101,19 @@ pub(super) enum ScanQuery {
 enum Job {
     GcPass(GcPass),
     EstimateReclaimable(GcPass),
-    Find(Finder),
-    Hold(Holders),
+    FindExtents(Finder),
+    FindSnapshotHolders(Holders),
 }
 
 /// The extents to move, in order, as of log record `since`.
 #[derive(Clone, Debug, Default, Hash)]
-struct List {
+struct ExtentList {
     since: u64,
     /// The compactor that requested the list, and its query.
     query: Option<(ClientId, ScanQuery)>,
     parts: Vec<LivePart>,
     is_cut: bool,
-    /// The bytes of the extents that were not sent to a compactor yet.
-    left: u64,
+    unsent_bytes: u64,
     /// The number of leading extents that a compactor may have now.
     released: usize,
     /// The steps that follow those. `None` if there is nothing to wait for, not even the encoding of the last
@@ -119,30 +121,36 @@ struct List {
     steps: Option<VecDeque<Step>>,
 }
 
+/// What garbage collection borrows from the rest of the master.
+pub(crate) struct GcEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) compaction: &'a mut Compaction,
+    pub(crate) out: &'a mut Outbox,
+}
+
 /// The state of garbage collection and compaction.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct GarbageCollector {
     job: Option<Job>,
-    questions: VecDeque<PendingQuery>,
+    queries: VecDeque<PendingQuery>,
     next_step: Time,
-    /// The catalog state that the last pass saw. `began` and `ended` are its start and end times.
-    last_pass: Option<State>,
-    began: Time,
-    ended: Time,
+    /// The catalog state that the last pass saw.
+    last_pass: Option<ChangeCounters>,
+    pass_began: Time,
+    pass_ended: Time,
     /// The duration of that pass, without stalls of the master.
-    took: Span,
+    pass_duration: Span,
     /// Writers wait for the next pass, so it starts without a pause.
     is_pass_awaited: bool,
     uses: Uses,
     /// The bytes that deleting each snapshot alone would free.
     frees: BTreeMap<u16, u64>,
-    list: List,
-    /// When a compactor last requested extents.
-    listed: Time,
+    list: ExtentList,
+    last_page_request: Time,
     /// The total bytes of all extents sent to compactors.
-    handed_out: u64,
+    sent_bytes: u64,
     /// See [`cairn_core_types::message::ClusterStatus::cleanings_asked`].
-    asked: u64,
+    compaction_requests: u64,
     /// The compactor that waits for its next step.
     waiting: Option<PageRequest>,
 }
@@ -151,7 +159,8 @@ impl GarbageCollector {
     /// Discards all jobs and results. Proposals of the last pass may be lost with the term, so the next term
     /// must begin with a new pass.
     pub(super) fn on_leadership_lost(&mut self) {
-        *self = GarbageCollector { asked: self.asked, ..GarbageCollector::default() };
+        *self =
+            GarbageCollector { compaction_requests: self.compaction_requests, ..GarbageCollector::default() };
     }
 
     /// The bytes that deleting each snapshot would free, as of the last mark phase.
@@ -161,31 +170,31 @@ impl GarbageCollector {
 
     /// Records that a user has requested a compaction.
     pub(super) fn request_compaction(&mut self) {
-        self.asked += 1;
+        self.compaction_requests += 1;
     }
 
     pub(super) fn compaction_requests(&self) -> u64 {
-        self.asked
+        self.compaction_requests
     }
 
     /// Whether a compactor has asked for a new list, which will replace the current one.
     pub(super) fn has_list_request(&self) -> bool {
-        self.questions.iter().any(|question| matches!(question.about, ScanQuery::Parts { .. }))
+        self.queries.iter().any(|query| matches!(query.subject, ScanQuery::Parts { .. }))
     }
 
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 1] {
         let job = match &self.job {
             Some(Job::GcPass(gc_pass) | Job::EstimateReclaimable(gc_pass)) => gc_pass.entry_count(),
-            Some(Job::Find(finder)) => finder.entry_count(),
-            Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
+            Some(Job::FindExtents(finder)) => finder.entry_count(),
+            Some(Job::FindSnapshotHolders(holders)) => holders.free.len() + holders.held.len(),
             None => 0,
         };
-        [("extents and queries of garbage collection", job + self.list.parts.len() + self.questions.len())]
+        [("extents and queries of garbage collection", job + self.list.parts.len() + self.queries.len())]
     }
 
     /// Returns the bytes that compactors have yet to fetch, and the bytes that they have fetched so far.
     pub(super) fn cleaning(&self) -> (u64, u64) {
-        (self.list.left, self.handed_out)
+        (self.list.unsent_bytes, self.sent_bytes)
     }
 
     /// Returns whether a garbage collection pass is running, which may free snapshot-only chunks.
@@ -201,28 +210,29 @@ impl GarbageCollector {
     /// Returns whether the last pass has seen all changes before `since`, and all that may free a snapshot-only
     /// chunk. Otherwise starts another one as soon as possible.
     pub(super) fn await_pass(&mut self, cx: &Context, since: Time) -> bool {
-        let state = State::of(cx);
-        let is_recent = self
-            .last_pass
-            .is_some_and(|last| last == state || last.kept == state.kept && self.began >= since);
+        let counters = ChangeCounters::of(cx);
+        let is_recent = self.last_pass.is_some_and(|last| {
+            last == counters || last.snapshot_only == counters.snapshot_only && self.pass_began >= since
+        });
         self.is_pass_awaited = !is_recent;
         is_recent && !self.is_pass_running()
     }
 
     /// Returns the time of the next step, if a job is running or a query is waiting.
     pub(super) fn next_gc_step(&self) -> Option<Time> {
-        let GarbageCollector { job, questions, next_step, .. } = self;
-        (job.is_some() || !questions.is_empty()).then_some(*next_step)
+        let GarbageCollector { job, queries, next_step, .. } = self;
+        (job.is_some() || !queries.is_empty()).then_some(*next_step)
     }
 
     /// Returns the space in use by category, counting each byte once.
     pub(super) fn space(&self, cx: &Context) -> Space {
-        let (space, uses) = (cx.catalog.space(), &self.uses);
-        let with = |bytes: u64, more: i64| bytes.saturating_add_signed(more);
+        let space = cx.catalog.space();
+        let uses = &self.uses;
+        let adjusted = |bytes: u64, more: i64| bytes.saturating_add_signed(more);
         Space {
-            shared: with(space.shared, uses.shared),
-            snapshots: with(space.snapshots, uses.kept),
-            dead: with(space.dead, uses.dead),
+            shared: adjusted(space.shared, uses.shared),
+            snapshots: adjusted(space.snapshots, uses.kept),
+            dead: adjusted(space.dead, uses.dead),
             ..space
         }
     }
@@ -232,30 +242,34 @@ impl GarbageCollector {
         &mut self,
         cx: &Context,
         from: Peer,
-        asked: (ClientId, RequestId),
-        about: ScanQuery,
+        request_key: (ClientId, RequestId),
+        subject: ScanQuery,
         out: &mut Outbox,
     ) {
-        let questions = &mut self.questions;
+        let queries = &mut self.queries;
         // A client that timed out sends a new request, which takes over the scan in progress.
-        let same = |question: &&mut PendingQuery| question.asked.0 == asked.0 && question.about == about;
-        if let Some(question) = questions.iter_mut().find(same) {
-            (question.from, question.asked) = (from, asked);
-            question.unanswered_since.get_or_insert(cx.now);
-        } else if questions.len() < MAX_QUERIES {
+        let is_same_query =
+            |query: &&mut PendingQuery| query.request_key.0 == request_key.0 && query.subject == subject;
+        if let Some(query) = queries.iter_mut().find(is_same_query) {
+            query.from = from;
+            query.request_key = request_key;
+            query.unanswered_since.get_or_insert(cx.now);
+        } else if queries.len() < MAX_QUERIES {
             // The result of the client's previous search must not pass for the result of this one.
-            self.list.query.take_if(|(owner, its)| *owner == asked.0 && *its == about);
-            questions.push_back(PendingQuery {
+            self.list
+                .query
+                .take_if(|(owner, listed_subject)| *owner == request_key.0 && *listed_subject == subject);
+            queries.push_back(PendingQuery {
                 from,
-                asked,
+                request_key,
                 at: cx.now,
                 empty_page_at: cx.now,
                 unanswered_since: Some(cx.now),
-                about,
+                subject,
             });
         } else {
-            let why = "too many space usage queries are in progress";
-            out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
+            let reason = "too many space usage queries are in progress";
+            out.reply(from, request_key.1, Err(MasterError::Busy(reason.into())));
         }
     }
 
@@ -269,57 +283,67 @@ impl GarbageCollector {
         compaction: &mut Compaction,
         out: &mut Outbox,
     ) {
+        let env = &mut GcEnv { cx, compaction, out };
         if cx.now < self.next_step {
             return;
         }
         self.begin_step(cx.now);
-        if cx.now > self.listed + LIST_TTL {
-            self.list = List::default();
+        if cx.now > self.last_page_request + LIST_TTL {
+            self.list = ExtentList::default();
         }
-        self.send_empty_pages(cx.now, out);
-        let Some(mut job) = self.job.take().or_else(|| self.next_job(cx, cluster, scan, compaction)) else {
+        self.send_empty_pages(cx.now, env.out);
+        let Some(mut job) = self.job.take().or_else(|| self.next_job(cx, cluster, scan, env.compaction))
+        else {
             return;
         };
         let budget = scan_budget(cx);
-        let is_over = match &mut job {
+        let is_finished = match &mut job {
             Job::GcPass(gc_pass) | Job::EstimateReclaimable(gc_pass) => gc_pass.step(&cx.catalog, budget),
-            Job::Find(finder) => finder.step(budget),
-            Job::Hold(holders) => holders.step(budget),
+            Job::FindExtents(finder) => finder.step(budget),
+            Job::FindSnapshotHolders(holders) => holders.step(budget),
         };
         match job {
-            job if !is_over => self.job = Some(job),
-            Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, out),
+            job if !is_finished => self.job = Some(job),
+            Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, env.out),
             Job::EstimateReclaimable(gc_pass) => {
                 let bytes = gc_pass.rest(&cx.catalog);
-                if let Some(PendingQuery { from, asked, .. }) = self.questions.pop_front() {
-                    out.reply(from, asked.1, Ok(MasterReply::Weight { bytes }));
+                let Some(PendingQuery { from, request_key, subject: ScanQuery::Snapshots(_), .. }) =
+                    self.queries.pop_front()
+                else {
+                    return invariant_violated!(
+                        env.out,
+                        "no query waits for the estimate of reclaimable space"
+                    );
+                };
+                env.out.reply(from, request_key.1, Ok(MasterReply::Weight { bytes }));
+            }
+            Job::FindExtents(finder) => {
+                let Some(query) = self.queries.pop_front() else {
+                    return invariant_violated!(env.out, "no query waits for the search for extents");
+                };
+                if let Some(response) = self.finish_search(env, cluster, finder, &query) {
+                    env.out.reply(query.from, query.request_key.1, Ok(response));
                 }
             }
-            Job::Find(finder) => {
-                if let Some(query) = self.questions.pop_front()
-                    && let Some(answer) = self.found(cx, cluster, compaction, finder, &query)
-                {
-                    out.reply(query.from, query.asked.1, Ok(answer));
-                }
-            }
-            Job::Hold(holders) => end_holders(scan, holders, out),
+            Job::FindSnapshotHolders(holders) => downgrade_unheld_chunks(scan, holders, env.out),
         }
     }
 
     /// Adds the time since the last step to the duration of a running pass, and schedules the next step.
     fn begin_step(&mut self, now: Time) {
         if self.is_pass_running() {
-            self.took = self.took + STEP_INTERVAL + now.since(self.next_step).min(MAX_STEP_DELAY);
+            self.pass_duration =
+                self.pass_duration + STEP_INTERVAL + now.since(self.next_step).min(MAX_STEP_DELAY);
         }
         self.next_step = now + STEP_INTERVAL;
     }
 
     /// Returns whether the pause after the last pass is over.
     fn is_pass_due(&self, now: Time, may_free: bool) -> bool {
-        let took = self.took.as_ms();
+        let pass_duration = self.pass_duration.as_ms();
         match may_free {
-            true => now >= self.ended + ms(took * PAUSE_FACTOR),
-            false => now >= self.ended + ms(took * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE),
+            true => now >= self.pass_ended + ms(pass_duration * PAUSE_FACTOR),
+            false => now >= self.pass_ended + ms(pass_duration * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE),
         }
     }
 
@@ -331,82 +355,93 @@ impl GarbageCollector {
         compaction: &mut Compaction,
     ) -> Option<Job> {
         // A search for a compactor that is gone would delay the others, and replace the list that one is using.
-        self.questions.retain(|query| {
+        self.queries.retain(|query| {
             query.unanswered_since.is_some() || cx.now < query.empty_page_at + ABANDONED_AFTER
         });
-        let state = State::of(cx);
-        let GarbageCollector { last_pass, began, questions, .. } = &*self;
-        let is_known = *last_pass == Some(state);
-        let may_free = last_pass.is_none_or(|last_pass| state.kept != last_pass.kept);
-        match questions.front() {
-            Some(PendingQuery { about: ScanQuery::Parts { .. }, asked, .. })
-                if compaction.is_busy_for(cx.now, asked.0) =>
+        let counters = ChangeCounters::of(cx);
+        let GarbageCollector { last_pass, pass_began, queries, .. } = &*self;
+        let is_pass_current = *last_pass == Some(counters);
+        let may_free = last_pass.is_none_or(|last_pass| counters.snapshot_only != last_pass.snapshot_only);
+        match queries.front() {
+            Some(PendingQuery { subject: ScanQuery::Parts { .. }, request_key, .. })
+                if compaction.is_busy_for(cx.now, request_key.0) =>
             {
                 return None;
             }
             // The last pass is current, or began after the request arrived.
-            Some(PendingQuery { about: ScanQuery::Parts { dead_percent, .. }, at, .. })
-                if is_known || began >= at =>
+            Some(PendingQuery { subject: ScanQuery::Parts { dead_percent, .. }, at, .. })
+                if is_pass_current || pass_began >= at =>
             {
                 let wanted = compaction.select_for_compaction(cx, cluster, scan, &self.uses, *dead_percent);
                 let limit = if cx.catalog.has_classes() { MAX_PLANNED_EXTENTS } else { MAX_LISTED_EXTENTS };
-                return Some(Job::Find(Finder::new(&cx.catalog, wanted, limit)));
+                return Some(Job::FindExtents(Finder::new(&cx.catalog, wanted, limit)));
             }
-            Some(PendingQuery { about: ScanQuery::Parts { .. }, .. }) => {}
-            Some(PendingQuery { about: ScanQuery::Users(chunk), .. }) => {
+            Some(PendingQuery { subject: ScanQuery::Parts { .. }, .. }) => {}
+            Some(PendingQuery { subject: ScanQuery::Users(chunk), .. }) => {
                 let wanted = BTreeMap::from([(*chunk, 0)]);
-                return Some(Job::Find(Finder::new(&cx.catalog, wanted, MAX_LISTED_EXTENTS)));
+                return Some(Job::FindExtents(Finder::new(&cx.catalog, wanted, MAX_LISTED_EXTENTS)));
             }
-            Some(PendingQuery { about: ScanQuery::Snapshots(numbers), .. }) => {
+            Some(PendingQuery { subject: ScanQuery::Snapshots(numbers), .. }) => {
                 return Some(Job::EstimateReclaimable(GcPass::of_snapshots(&cx.catalog, numbers)));
             }
-            None if is_known || !self.is_pass_awaited && !self.is_pass_due(cx.now, may_free) => {
+            None if is_pass_current || !self.is_pass_awaited && !self.is_pass_due(cx.now, may_free) => {
                 let spare = scan.unchecked();
-                return (!spare.is_empty()).then(|| Job::Hold(Holders::new(&cx.catalog, spare.clone())));
+                return (!spare.is_empty())
+                    .then(|| Job::FindSnapshotHolders(Holders::new(&cx.catalog, spare.clone())));
             }
             None => {}
         }
-        (self.last_pass, self.began, self.took) = (Some(state), cx.now, Span::ZERO);
+        self.last_pass = Some(counters);
+        self.pass_began = cx.now;
+        self.pass_duration = Span::ZERO;
         self.is_pass_awaited = false;
         Some(Job::GcPass(GcPass::new(&cx.catalog)))
     }
 
     fn end_gc_pass(&mut self, cx: &Context, gc_pass: &GcPass, out: &mut Outbox) {
         let catalog = &cx.catalog;
-        self.ended = cx.now;
-        (self.frees, self.uses) = (gc_pass.alone(catalog), gc_pass.uses(catalog));
-        let (since, free) = (gc_pass.since, gc_pass.unneeded(catalog));
-        for chunks in free.chunks(MAX_FREED) {
+        self.pass_ended = cx.now;
+        self.frees = gc_pass.alone(catalog);
+        self.uses = gc_pass.uses(catalog);
+        for chunks in gc_pass.unneeded(catalog).chunks(MAX_FREED) {
             reached!("snapshots.freed");
-            out.propose(Change::FreeKept { chunks: chunks.to_vec(), since });
+            out.propose(Change::FreeKept { chunks: chunks.to_vec(), since: gc_pass.since });
         }
     }
 
     /// Builds the response from a finished search for extents, if a request is waiting for it.
-    fn found(
+    fn finish_search(
         &mut self,
-        cx: &Context,
+        env: &mut GcEnv<'_>,
         cluster: &mut Cluster,
-        compaction: &mut Compaction,
         finder: Finder,
         query: &PendingQuery,
     ) -> Option<MasterReply> {
-        let (since, is_cut) = (finder.since, finder.is_cut);
-        match &query.about {
+        let cx = env.cx;
+        let since = finder.since;
+        let is_cut = finder.is_cut;
+        match &query.subject {
             ScanQuery::Parts { limit, .. } => {
                 let Plan { parts, unpaced: released, steps } =
-                    compaction.plan_compaction(cx, cluster, finder);
+                    env.compaction.plan_compaction(cx, cluster, finder);
                 let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
-                let (left, owner) = (bytes_of(&parts), Some((query.asked.0, query.about.clone())));
-                self.list = List { since, query: owner, left, parts, is_cut, released, steps };
+                let unsent_bytes = bytes_of(&parts);
+                let owner = Some((query.request_key.0, query.subject.clone()));
+                self.list = ExtentList { since, query: owner, unsent_bytes, parts, is_cut, released, steps };
                 let start = PartPlace { file: FileId(since), offset: 0 };
-                query.unanswered_since.is_some().then(|| self.next_extent_page(cx, compaction, start, *limit))
+                query
+                    .unanswered_since
+                    .is_some()
+                    .then(|| self.next_extent_page(cx, env.compaction, start, *limit))
             }
             ScanQuery::Users(chunk) => {
                 let group = shards::stripe_plan(cx, cluster, *chunk, false);
                 Some(MasterReply::Users(ChunkUsers { group, ..cx.catalog.users_of(*chunk, finder) }))
             }
-            ScanQuery::Snapshots(_) => Some(MasterReply::Done),
+            ScanQuery::Snapshots(_) => {
+                invariant_violated!(env.out, "a search for extents ended for a query about snapshots");
+                None
+            }
         }
     }
 }
@@ -416,7 +451,7 @@ fn bytes_of(parts: &[LivePart]) -> u64 {
 }
 
 /// Downgrades the chunks that no snapshot references to what their files require.
-fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
+fn downgrade_unheld_chunks(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
     // Classes may have changed during the search.
     let unchecked = scan.unchecked();
     let is_wanted = |goal: &ChunkGoal| unchecked.get(&goal.chunk) == Some(goal);
@@ -439,7 +474,12 @@ mod tests {
     /// Returns a collector whose pass began at time zero.
     fn with_running_pass() -> GarbageCollector {
         let job = Some(Job::GcPass(GcPass::new(&Catalog::default())));
-        GarbageCollector { job, next_step: at(10), last_pass: Some(State::default()), ..Default::default() }
+        GarbageCollector {
+            job,
+            next_step: at(10),
+            last_pass: Some(ChangeCounters::default()),
+            ..Default::default()
+        }
     }
 
     #[test]
@@ -449,7 +489,7 @@ mod tests {
             for step in steps {
                 gc.begin_step(at(step));
             }
-            gc.ended = at(steps[2]);
+            gc.pass_ended = at(steps[2]);
             assert!(!gc.is_pass_due(at(steps[2] + pause - 1), true), "{steps:?}");
             assert!(gc.is_pass_due(at(steps[2] + pause), true), "{steps:?}");
         }

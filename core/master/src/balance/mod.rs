@@ -17,8 +17,9 @@ use crate::cluster::{Cluster, placement};
 use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::locations::{Quality, Replica, StorageTarget};
-use crate::repair::Repair;
+use crate::repair::{MoveOrder, PlannedMove, Repair};
 use crate::stripes::copy_places::has_repair_work;
+use crate::stripes::env::ReplicaView;
 use crate::stripes::{Stripes, shards};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ServerId, VolumeId};
@@ -35,7 +36,7 @@ const MAX_TARGET_UTILIZATION: u64 = 900;
 /// could move is already on all emptier servers.
 const MAX_IDLE_PASSES: u32 = 50;
 /// The number of fullest disks, and of emptiest disks, that are considered in one pass.
-const TRIES: usize = 8;
+const DISKS_PER_PASS: usize = 8;
 
 /// Where the search for the next moves continues.
 #[derive(Clone, Debug, Default, Hash)]
@@ -44,14 +45,40 @@ pub(crate) struct Balancer {
     /// The cursor of the scan for chunks on the wrong medium.
     cursor: ChunkId,
     /// Until when that scan waits for busy servers. Each move extends this, so a hung copy cannot stop the scan.
-    waits_until: Time,
+    wait_deadline: Time,
     /// Per volume, the cursor of the scan for chunks to move off it.
     cursors: BTreeMap<VolumeId, ChunkId>,
     /// Whether the last full scan found no chunk that could move to a better medium.
-    is_settled: bool,
+    are_media_settled: bool,
     found: bool,
     /// The number of consecutive passes that found nothing to move off a full disk.
-    idle: u32,
+    idle_passes: u32,
+}
+
+/// What rebalancing borrows from the rest of the master.
+pub(crate) struct BalanceEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) cluster: &'a mut Cluster,
+    pub(crate) repair: &'a mut Repair,
+    pub(crate) stripes: &'a Stripes,
+    pub(crate) out: &'a mut Outbox,
+}
+
+impl BalanceEnv<'_> {
+    fn view(&self) -> ReplicaView<'_> {
+        ReplicaView { cx: self.cx, cluster: self.cluster, repair: self.repair }
+    }
+
+    fn begin_move(&mut self, plan: PlannedMove) -> bool {
+        self.repair.begin_move(self.cx, self.cluster, plan, self.out)
+    }
+}
+
+/// A sealed chunk that is exactly at its replication target, and is not being copied or encoded.
+struct MovableChunk {
+    sealed: SealedChunk,
+    target: StorageTarget,
+    holders: Vec<Replica>,
 }
 
 /// A volume and its utilization.
@@ -81,12 +108,12 @@ impl Disk {
     }
 
     /// Returns the utilization without the bytes that are leaving, in thousandths.
-    fn rest(&self) -> u64 {
+    fn remaining_utilization(&self) -> u64 {
         self.used.saturating_sub(self.leaving).saturating_mul(1_000) / self.total.max(1)
     }
 
     /// Returns the utilization after adding `bytes`, in thousandths.
-    fn use_with(&self, bytes: u64) -> u64 {
+    fn utilization_with(&self, bytes: u64) -> u64 {
         (self.used.saturating_add(bytes)).saturating_mul(1_000) / self.total.max(1)
     }
 }
@@ -98,7 +125,8 @@ impl Balancer {
 
     /// Restarts the search for chunks on the wrong medium, after a storage class was set.
     pub(crate) fn begin(&mut self) {
-        (self.is_settled, self.found) = (false, true);
+        self.are_media_settled = false;
+        self.found = true;
     }
 
     /// Starts moves, up to the concurrency limit.
@@ -110,185 +138,172 @@ impl Balancer {
         stripes: &Stripes,
         out: &mut Outbox,
     ) {
-        repair.expire_moves(cx, cluster);
-        let few_racks = self.find_few_racks(cx, cluster);
+        let env = &mut BalanceEnv { cx, cluster, repair, stripes, out };
+        env.repair.expire_moves(cx, env.cluster);
+        let few_racks = self.find_few_racks(cx, env.cluster);
         if cx.config.background_bytes_per_second == 0
-            || has_repair_work(cx, cluster, repair)
-            || !cluster.locations.is_indexed()
-            || !repair.has_room_for_moves(cx)
+            || has_repair_work(cx, env.cluster, env.repair)
+            || !env.cluster.locations.is_indexed()
+            || !env.repair.has_room_for_moves(cx)
         {
             return;
         }
         for chunk in few_racks {
-            if repair.has_room_for_moves(cx) {
-                move_to_rack(cx, cluster, repair, stripes, chunk, out);
+            if env.repair.has_room_for_moves(cx) {
+                move_to_rack(env, chunk);
             }
         }
-        self.move_to_medium(cx, cluster, repair, stripes, out);
-        let is_throttled = repair.moves().is_throttling();
-        let goes = self.balance(cx, cluster, repair, stripes, out);
-        self.idle = if is_throttled || goes { 0 } else { self.idle.saturating_add(1) };
+        self.move_to_medium(env);
+        let is_throttled = env.repair.moves().is_throttling();
+        let has_started = self.balance(env);
+        self.idle_passes = if is_throttled || has_started { 0 } else { self.idle_passes.saturating_add(1) };
     }
 
     /// Returns whether replicas may still have to move to the medium of their storage class.
     pub(super) fn moves_to_media(&self, cx: &Context) -> bool {
-        cx.catalog.has_classes() && !self.is_settled && cx.config.background_bytes_per_second > 0
+        cx.catalog.has_classes() && !self.are_media_settled && cx.config.background_bytes_per_second > 0
     }
 
     /// Scans one page of chunks, and moves those that are not on the medium that their class prefers.
-    fn move_to_medium(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        stripes: &Stripes,
-        out: &mut Outbox,
-    ) {
+    fn move_to_medium(&mut self, env: &mut BalanceEnv<'_>) {
+        let cx = env.cx;
         if !cx.catalog.has_classes() {
             return;
         }
-        let (cursor, budget) = (self.cursor, cx.config.step_budget as usize);
-        let page: Vec<(ChunkId, StorageClass)> =
-            cx.catalog.chunks_after(Some(cursor)).take(budget).map(|(id, chunk)| (id, chunk.class)).collect();
+        let budget = cx.config.step_budget as usize;
+        let page: Vec<(ChunkId, StorageClass)> = cx
+            .catalog
+            .chunks_after(Some(self.cursor))
+            .take(budget)
+            .map(|(id, chunk)| (id, chunk.class))
+            .collect();
         let mut deferred = None;
         for (chunk, _) in page.iter().filter(|(_, class)| class.before_encoding() != StorageClass::Standard) {
-            if self.move_to_its_medium(cx, cluster, repair, stripes, *chunk, out) == Some(false) {
+            if self.move_to_its_medium(env, *chunk) == Some(false) {
                 deferred.get_or_insert(*chunk);
             }
         }
         // Resume at the first deferred move. A file's chunks are adjacent, so a full pass would otherwise move only a few.
-        if let Some(chunk) = deferred.filter(|_| cx.now < self.waits_until) {
+        if let Some(chunk) = deferred
+            && cx.now < self.wait_deadline
+        {
             self.cursor = ChunkId(chunk.0 - 1);
             return;
         }
         let is_end = page.len() < budget;
-        self.cursor = page.last().filter(|_| !is_end).map_or(ChunkId(0), |(last, _)| *last);
+        self.cursor = match page.last() {
+            Some((last, _)) if !is_end => *last,
+            _ => ChunkId(0),
+        };
         if is_end {
-            self.is_settled = !core::mem::take(&mut self.found) && repair.moves().count() == 0;
+            self.are_media_settled = !core::mem::take(&mut self.found) && env.repair.moves().count() == 0;
         }
     }
 
     /// Returns whether the move has started, or `None` if no replica can move.
-    fn move_to_its_medium(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        stripes: &Stripes,
-        chunk: ChunkId,
-        out: &mut Outbox,
-    ) -> Option<bool> {
-        let (sealed, goal, holders) = movable(cx, cluster, repair, stripes, chunk)?;
-        let mut misplaced = holders.clone();
-        misplaced.retain(|r| medium_rank(cluster, r, goal.class) > 0);
+    fn move_to_its_medium(&mut self, env: &mut BalanceEnv<'_>, chunk: ChunkId) -> Option<bool> {
+        let cx = env.cx;
+        let movable = movable(env, chunk)?;
+        let mut misplaced = movable.holders.clone();
+        misplaced.retain(|r| medium_rank(env.cluster, r, movable.target.class) > 0);
         // Try each replica: one may have no target while the next has an SSD on its own server.
-        let (from, to) = misplaced.iter().find_map(|from| {
-            let to = better_place(cx, cluster, sealed, goal, &holders, from)?;
-            stripes.allows_move(cx, cluster, repair, chunk, (from.server, to.0)).then_some((from, to))
+        let plan = misplaced.into_iter().find_map(|from| {
+            let order = preferred_medium_target(cx, env.cluster, &movable, &from)?;
+            env.stripes
+                .allows_move(env.view(), chunk, from.server, order.target)
+                .then_some(PlannedMove { from, order })
         })?;
         reached!("mover.medium");
-        (self.is_settled, self.found) = (false, true);
-        let has_started = repair.begin_move(cx, cluster, sealed, from, to, out);
+        self.are_media_settled = false;
+        self.found = true;
+        let has_started = env.begin_move(plan);
         if has_started {
-            self.waits_until = cx.now + ms(cx.config.dead_after_ms);
+            self.wait_deadline = cx.now + ms(cx.config.dead_after_ms);
         }
         Some(has_started)
     }
 
     /// Moves chunks from the fullest to the emptiest disks of each medium, if they differ by more than
     /// `IMBALANCE_THRESHOLD`. Returns whether any move started.
-    fn balance(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        stripes: &Stripes,
-        out: &mut Outbox,
-    ) -> bool {
-        let mut goes = false;
+    fn balance(&mut self, env: &mut BalanceEnv<'_>) -> bool {
+        let cx = env.cx;
+        let mut has_started = false;
         for is_ssd in [false, true] {
-            let mut disks = self::disks(cluster, repair, is_ssd);
-            disks.sort_by_key(|disk| disk.use_with(0));
+            let mut disks = self::disks(env.cluster, env.repair, is_ssd);
+            disks.sort_by_key(|disk| disk.utilization_with(0));
             // Try several disks: the chunks of the fullest one may already be on all other servers, or be
             // busy.
             let mut fullest: Vec<usize> =
-                (0..disks.len()).filter(|disk| !repair.is_throttled(cx, disks[*disk].server)).collect();
-            fullest.sort_by_key(|disk| Reverse(disks[*disk].rest()));
-            for full in fullest.into_iter().take(TRIES) {
-                while repair.has_room_for_moves(cx)
-                    && let Some((to, bytes)) =
-                        self.take_from(cx, cluster, repair, stripes, &disks[full], &disks, out)
+                (0..disks.len()).filter(|disk| !env.repair.is_throttled(cx, disks[*disk].server)).collect();
+            fullest.sort_by_key(|disk| Reverse(disks[*disk].remaining_utilization()));
+            for full in fullest.into_iter().take(DISKS_PER_PASS) {
+                while env.repair.has_room_for_moves(cx)
+                    && let Some((to, bytes)) = self.move_one_from(env, &disks[full], &disks)
                 {
                     disks[full].leaving += bytes;
                     disks[to].used += bytes;
-                    goes = true;
+                    has_started = true;
                 }
             }
         }
-        goes
+        has_started
     }
 
     /// Starts moving one chunk from `full` to one of the emptiest disks. Returns the target's index in
     /// `disks` and the chunk's length.
-    fn take_from(
+    fn move_one_from(
         &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        stripes: &Stripes,
+        env: &mut BalanceEnv<'_>,
         full: &Disk,
         disks: &[Disk],
-        out: &mut Outbox,
     ) -> Option<(usize, u64)> {
-        let goes_there = |disk: &&Disk| {
+        let cx = env.cx;
+        let is_emptier = |disk: &&Disk| {
             disk.writable
-                && disk.use_with(0) + IMBALANCE_THRESHOLD < full.rest()
-                && !repair.is_throttled(cx, disk.server)
+                && disk.utilization_with(0) + IMBALANCE_THRESHOLD < full.remaining_utilization()
+                && !env.repair.is_throttled(cx, disk.server)
         };
-        let empty: Vec<&Disk> = disks.iter().filter(goes_there).take(TRIES).collect();
-        if empty.is_empty() || repair.is_throttled(cx, full.server) {
+        let empty: Vec<&Disk> = disks.iter().filter(is_emptier).take(DISKS_PER_PASS).collect();
+        if empty.is_empty() || env.repair.is_throttled(cx, full.server) {
             return None;
         }
-        let (sealed, from, to) = self.find_to_move(cx, cluster, repair, stripes, full, &empty)?;
+        let plan = self.find_move(env, full, &empty)?;
         reached!("mover.balance");
-        let place = disks.iter().position(|disk| (disk.server, disk.volume) == to)?;
-        repair.begin_move(cx, cluster, sealed, &from, to, out).then_some((place, sealed.length))
+        let MoveOrder { sealed, target, volume, .. } = plan.order;
+        let index = disks.iter().position(|disk| (disk.server, disk.volume) == (target, volume))?;
+        env.begin_move(plan).then_some((index, sealed.length))
     }
 
     /// Finds a chunk on `full` that one of the `empty` disks may take without becoming as full as the source.
-    fn find_to_move(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &Repair,
-        stripes: &Stripes,
-        full: &Disk,
-        empty: &[&Disk],
-    ) -> Option<(SealedChunk, Replica, (ServerId, VolumeId))> {
+    fn find_move(&mut self, env: &BalanceEnv<'_>, full: &Disk, empty: &[&Disk]) -> Option<PlannedMove> {
+        let cx = env.cx;
         let budget = cx.config.step_budget as usize;
         let cursor = self.cursors.get(&full.volume).copied().unwrap_or_default();
-        let page: Vec<ChunkId> = cluster.locations.held_after(full.server, cursor).take(budget).collect();
+        let page: Vec<ChunkId> = env.cluster.locations.held_after(full.server, cursor).take(budget).collect();
         let floor = cx.config.min_free_bytes;
         let (mut found, mut last) = (None, ChunkId(0));
         for chunk in page.iter().copied() {
             last = chunk;
-            let Some((sealed, goal, holders)) = movable(cx, cluster, repair, stripes, chunk) else {
+            let Some(MovableChunk { sealed, target, holders }) = movable(env, chunk) else {
                 continue;
             };
-            let here = |r: &&Replica| (r.server, r.report.volume) == (full.server, full.volume);
-            let Some(from) = holders.iter().find(here).copied() else { continue };
-            let is_barred = shards::excluded_servers_for(cx, cluster, repair, chunk, goal);
-            let takes = |disk: &&&Disk| {
+            let is_on_source = |r: &&Replica| (r.server, r.report.volume) == (full.server, full.volume);
+            let Some(from) = holders.iter().find(is_on_source).copied() else { continue };
+            let is_barred = shards::excluded_servers_for(cx, env.cluster, env.repair, chunk, target);
+            let can_receive = |disk: &&&Disk| {
                 let is_elsewhere =
                     disk.server == full.server || holders.iter().all(|r| r.server != disk.server);
                 is_elsewhere
                     && (disk.server == full.server || !is_barred(disk.server))
-                    && disk.use_with(sealed.length) < full.rest()
-                    && disk.use_with(floor.saturating_add(sealed.length)) <= MAX_TARGET_UTILIZATION
-                    && racks_allow(cluster, &holders, full.server, disk.server)
-                    && stripes.allows_move(cx, cluster, repair, chunk, (full.server, disk.server))
+                    && disk.utilization_with(sealed.length) < full.remaining_utilization()
+                    && disk.utilization_with(floor.saturating_add(sealed.length)) <= MAX_TARGET_UTILIZATION
+                    && racks_allow(env.cluster, &holders, full.server, disk.server)
+                    && env.stripes.allows_move(env.view(), chunk, full.server, disk.server)
             };
-            found = empty.iter().find(takes).map(|disk| (sealed, from, (disk.server, disk.volume)));
+            found = empty
+                .iter()
+                .find(can_receive)
+                .map(|disk| PlannedMove { from, order: MoveOrder::new(sealed, disk.server, disk.volume) });
             if found.is_some() {
                 break;
             }
@@ -300,66 +315,60 @@ impl Balancer {
 
     /// Returns the number of moves in flight, and the bytes that still have to leave overfull disks.
     pub(super) fn to_move(&self, cluster: &Cluster, repair: &Repair) -> (u64, u64) {
-        if self.idle > MAX_IDLE_PASSES {
+        if self.idle_passes > MAX_IDLE_PASSES {
             return (repair.moves().count() as u64, 0);
         }
-        let mut left = 0_u64;
+        let mut excess_bytes = 0_u64;
         for is_ssd in [false, true] {
             let disks = self::disks(cluster, repair, is_ssd);
             let (used, total) = disks.iter().fold((0_u128, 0_u128), |(used, total), d| {
                 (used + u128::from(d.used), total + u128::from(d.total))
             });
-            let uses = disks.iter().map(|disk| disk.use_with(0));
-            let (Some(min), Some(max)) = (uses.clone().min(), uses.max()) else { continue };
+            let utilizations = disks.iter().map(|disk| disk.utilization_with(0));
+            let (Some(min), Some(max)) = (utilizations.clone().min(), utilizations.max()) else { continue };
             if max - min <= IMBALANCE_THRESHOLD {
                 continue;
             }
-            let fair = |disk: &Disk| (u128::from(disk.total).saturating_mul(used) / total.max(1)) as u64;
+            let fair_share =
+                |disk: &Disk| (u128::from(disk.total).saturating_mul(used) / total.max(1)) as u64;
             let surplus = |disk: &Disk| {
                 disk.used
-                    .saturating_sub(fair(disk))
+                    .saturating_sub(fair_share(disk))
                     .saturating_sub(disk.total / 1_000 * (IMBALANCE_THRESHOLD / 2))
             };
-            left = disks.iter().map(surplus).fold(left, u64::saturating_add);
+            excess_bytes = disks.iter().map(surplus).fold(excess_bytes, u64::saturating_add);
         }
-        (repair.moves().count() as u64, left)
+        (repair.moves().count() as u64, excess_bytes)
     }
 }
 
 /// Moves one replica from the rack that has the most to a rack that has none.
-fn move_to_rack(
-    cx: &Context,
-    cluster: &mut Cluster,
-    repair: &mut Repair,
-    stripes: &Stripes,
-    chunk: ChunkId,
-    out: &mut Outbox,
-) {
-    let Some((sealed, goal, holders)) = movable(cx, cluster, repair, stripes, chunk) else { return };
-    let racks = cluster.racks_of(holders.iter().map(|r| r.server));
+fn move_to_rack(env: &mut BalanceEnv<'_>, chunk: ChunkId) {
+    let cx = env.cx;
+    let Some(MovableChunk { sealed, target, holders }) = movable(env, chunk) else { return };
+    let racks = env.cluster.racks_of(holders.iter().map(|r| r.server));
     let spread: Spread<'_> = racks.iter().map(|rack| rack.as_str()).collect();
-    let mut candidates = cluster.candidates(cx, sealed.length, goal.class, &[], |_| true);
-    candidates.retain(|to| spread.rack_load(&to.rack) == 0 && !repair.is_throttled(cx, to.server));
-    let Some(to) = placement::choose(&candidates, 1, &racks, &mut cluster.rng).pop() else { return };
+    let mut candidates = env.cluster.candidates(cx, sealed.length, target.class, &[], |_| true);
+    candidates.retain(|to| spread.rack_load(&to.rack) == 0 && !env.repair.is_throttled(cx, to.server));
+    let Some(to) = placement::choose(&candidates, 1, &racks, &mut env.cluster.rng).pop() else { return };
     // Prefer the fullest disk, because balancing would have to fill an emptier one again.
-    let leaving = repair.moves().leaving_bytes();
+    let leaving = env.repair.moves().leaving_bytes();
     let utilization = |r: &Replica| {
-        let volumes = &cluster.servers.by_id(r.server)?.volumes;
+        let volumes = &env.cluster.servers.by_id(r.server)?.volumes;
         let volume = volumes.iter().find(|volume| volume.volume == r.report.volume)?;
-        Some(Disk::new(r.server, volume, &leaving).rest())
+        Some(Disk::new(r.server, volume, &leaving).remaining_utilization())
     };
     let preference = |r: &&Replica| {
         (
-            cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)),
-            stripes.allows_move(cx, cluster, repair, chunk, (r.server, to.server)),
-            medium_rank(cluster, r, goal.class),
-            !repair.is_throttled(cx, r.server),
+            env.cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)),
+            env.stripes.allows_move(env.view(), chunk, r.server, to.server),
+            medium_rank(env.cluster, r, target.class),
+            !env.repair.is_throttled(cx, r.server),
             utilization(r),
         )
     };
-    if let Some(from) = holders.iter().max_by_key(preference)
-        && repair.begin_move(cx, cluster, sealed, from, (to.server, to.volume), out)
-    {
+    let Some(&from) = holders.iter().max_by_key(preference) else { return };
+    if env.begin_move(PlannedMove { from, order: MoveOrder::new(sealed, to.server, to.volume) }) {
         reached!("mover.rack");
     }
 }
@@ -370,44 +379,35 @@ fn medium_rank(cluster: &Cluster, replica: &Replica, class: StorageClass) -> u8 
 }
 
 /// Returns a target on the preferred medium for a replica that is on another medium.
-fn better_place(
+fn preferred_medium_target(
     cx: &Context,
     cluster: &mut Cluster,
-    sealed: SealedChunk,
-    goal: StorageTarget,
-    holders: &[Replica],
+    chunk: &MovableChunk,
     from: &Replica,
-) -> Option<(ServerId, VolumeId)> {
+) -> Option<MoveOrder> {
+    let MovableChunk { sealed, target, holders } = chunk;
     let others = |id: ServerId| holders.iter().any(|r| r.server == id && r.server != from.server);
-    let mut candidates = cluster.candidates(cx, sealed.length, goal.class, &[], |id| !others(id));
+    let mut candidates = cluster.candidates(cx, sealed.length, target.class, &[], |id| !others(id));
     candidates.retain(|candidate| candidate.tier == 0);
     let racks = cluster.racks_of(holders.iter().map(|r| r.server).filter(|id| *id != from.server));
     let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);
     let to = chosen.first().filter(|to| racks_allow(cluster, holders, from.server, to.server))?;
-    Some((to.server, to.volume))
+    Some(MoveOrder::new(*sealed, to.server, to.volume))
 }
 
-/// Returns a chunk and its replicas if it is sealed, exactly at its replication target, and not being copied
-/// or encoded.
-fn movable(
-    cx: &Context,
-    cluster: &Cluster,
-    repair: &Repair,
-    stripes: &Stripes,
-    chunk: ChunkId,
-) -> Option<(SealedChunk, StorageTarget, Vec<Replica>)> {
-    let expected = cx.expected(chunk);
-    let (sealed, goal) = expected?;
-    let is_busy = repair.moves().source(chunk).is_some()
-        || repair.targets(chunk).next().is_some()
-        || stripes.is_encoding(chunk);
-    let replicas = cluster.locations.replicas(chunk, expected);
+fn movable(env: &BalanceEnv<'_>, chunk: ChunkId) -> Option<MovableChunk> {
+    let expected = env.cx.expected(chunk);
+    let (sealed, target) = expected?;
+    let is_busy = env.repair.moves().source(chunk).is_some()
+        || env.repair.targets(chunk).next().is_some()
+        || env.stripes.is_encoding(chunk);
+    let replicas = env.cluster.locations.replicas(chunk, expected);
     let good = replicas
         .iter()
-        .filter(|(quality, r)| *quality == Quality::Good && cluster.counts_towards_target(r, goal));
+        .filter(|(quality, r)| *quality == Quality::Good && env.cluster.counts_towards_target(r, target));
     let holders: Vec<Replica> = good.map(|(_, r)| *r).collect();
-    (!is_busy && holders.len() == usize::from(goal.replicas) && holders.len() == replicas.len())
-        .then_some((sealed, goal, holders))
+    (!is_busy && holders.len() == usize::from(target.replicas) && holders.len() == replicas.len())
+        .then_some(MovableChunk { sealed, target, holders })
 }
 
 /// Returns whether moving a replica from `from` to `to` preserves the chunk's spread over racks.
@@ -418,13 +418,13 @@ fn racks_allow(cluster: &Cluster, holders: &[Replica], from: ServerId, to: Serve
 /// Returns the SSDs or the spinning disks that take part in balancing. RAM volumes never do.
 fn disks(cluster: &Cluster, repair: &Repair, is_ssd: bool) -> Vec<Disk> {
     use VolumeCondition::{Full, Good, NoInodes};
-    let of = |volume: &VolumeStatus| {
+    let takes_part = |volume: &VolumeStatus| {
         let is_wanted = match volume.medium {
             Some(Medium::Ram) => false,
             medium => (medium == Some(Medium::Ssd)) == is_ssd,
         };
-        let serves = matches!(volume.condition, None | Some(Good | Full | NoInodes));
-        is_wanted && serves && volume.total_bytes > 0
+        let is_working = matches!(volume.condition, None | Some(Good | Full | NoInodes));
+        is_wanted && is_working && volume.total_bytes > 0
     };
     let leaving = &repair.moves().leaving_bytes();
     let servers = cluster.servers.usable().filter(|(id, _)| cluster.stays(*id));
@@ -433,7 +433,7 @@ fn disks(cluster: &Cluster, repair: &Repair, is_ssd: bool) -> Vec<Disk> {
             known
                 .volumes
                 .iter()
-                .filter(|volume| of(volume))
+                .filter(|volume| takes_part(volume))
                 .map(move |volume| Disk::new(server, volume, leaving))
         })
         .collect()

@@ -13,9 +13,9 @@ use cairn_core_types::id::ChunkId;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct FewRacks {
     chunks: BTreeSet<ChunkId>,
-    /// The cursor of the scan over all chunks. `turn` is that of the scan over `chunks`.
+    /// The cursor of the scan over all chunks. `recheck_cursor` is that of the scan over `chunks`.
     cursor: ChunkId,
-    turn: ChunkId,
+    recheck_cursor: ChunkId,
 }
 
 impl FewRacks {
@@ -43,11 +43,11 @@ impl Balancer {
         racks.chunks.extend(found);
         let page: Vec<ChunkId> = racks
             .chunks
-            .range((Bound::Excluded(racks.turn), Bound::Unbounded))
+            .range((Bound::Excluded(racks.recheck_cursor), Bound::Unbounded))
             .take(budget)
             .copied()
             .collect();
-        racks.turn = next(&page);
+        racks.recheck_cursor = next(&page);
         let (few, repaired): (Vec<ChunkId>, Vec<ChunkId>) =
             page.into_iter().partition(|chunk| cluster.lacks_racks(cx, *chunk) > 0);
         for chunk in repaired {

@@ -65,11 +65,13 @@ impl Cluster {
         wanted: impl Fn(ServerId, bool) -> bool,
     ) -> Vec<Candidate> {
         let is_memory_durable = self.locations.is_memory_durable();
-        let (rng, standing) = (&mut self.rng, self.locations.index());
+        let rng = &mut self.rng;
+        let index = self.locations.index();
         let candidate = |(id, server): (ServerId, &Server)| {
             let tier = |volume: &VolumeStatus| tier(volume.medium, class, is_memory_durable);
-            let best = fitting(server, floor).filter_map(tier).min()?;
-            let fit: Vec<_> = fitting(server, floor).filter(|volume| tier(volume) == Some(best)).collect();
+            let best = writable_with_room(server, floor).filter_map(tier).min()?;
+            let fit: Vec<_> =
+                writable_with_room(server, floor).filter(|volume| tier(volume) == Some(best)).collect();
             let volume = fit.get(placement::weighted(&fit, |v| (v.free_bytes >> 20) + 1, rng))?;
             Some(Candidate {
                 server: id,
@@ -83,8 +85,8 @@ impl Cluster {
                 tier: best,
             })
         };
-        let could = |(id, _): &(ServerId, &Server)| wanted(*id, standing.is_draining(*id));
-        self.servers.usable().filter(could).filter_map(candidate).collect()
+        let is_eligible = |(id, _): &(ServerId, &Server)| wanted(*id, index.is_draining(*id));
+        self.servers.usable().filter(is_eligible).filter_map(candidate).collect()
     }
 
     /// Returns whether a reachable server could take a chunk if only it had more space.
@@ -114,7 +116,7 @@ impl Cluster {
         bytes: u64,
     ) -> impl Iterator<Item = &'a VolumeStatus> {
         let is_memory_durable = self.locations.is_memory_durable();
-        fitting(server, cx.config.min_free_bytes.saturating_add(bytes))
+        writable_with_room(server, cx.config.min_free_bytes.saturating_add(bytes))
             .filter(move |volume| tier(volume.medium, class, is_memory_durable).is_some())
     }
 
@@ -123,11 +125,12 @@ impl Cluster {
     pub(crate) fn could_widen(&self, cx: &Context, chunk: ChunkId) -> bool {
         let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.lacks_members()) else { return false };
         let Some(open) = entry.open() else { return false };
-        let takes = |(id, server): &(ServerId, &Server)| {
+        let has_room = |(id, server): &(ServerId, &Server)| {
             self.stays(*id) && self.fitting_volumes(cx, server, entry.class, open.capacity).next().is_some()
         };
         // Counted as placement does, so that the next chunk really has more members.
-        let addresses: BTreeSet<_> = self.servers.usable().filter(takes).map(|(_, it)| &it.address).collect();
+        let addresses: BTreeSet<_> =
+            self.servers.usable().filter(has_room).map(|(_, server)| &server.address).collect();
         addresses.len() > open.members.len()
     }
 
@@ -140,10 +143,10 @@ impl Cluster {
     pub(crate) fn servers_with_room(&self, floor: u64) -> usize {
         let is_memory_durable = self.locations.is_memory_durable();
         let is_durable =
-            |it: &VolumeStatus| tier(it.medium, StorageClass::Standard, is_memory_durable).is_some();
+            |volume: &VolumeStatus| tier(volume.medium, StorageClass::Standard, is_memory_durable).is_some();
         self.servers
             .usable()
-            .filter(|(id, server)| self.stays(*id) && fitting(server, floor).any(is_durable))
+            .filter(|(id, server)| self.stays(*id) && writable_with_room(server, floor).any(is_durable))
             .count()
     }
 }
@@ -159,6 +162,6 @@ pub(crate) fn tier(medium: Option<Medium>, class: StorageClass, is_memory_durabl
     }
 }
 
-fn fitting(server: &Server, floor: u64) -> impl Iterator<Item = &VolumeStatus> {
+fn writable_with_room(server: &Server, floor: u64) -> impl Iterator<Item = &VolumeStatus> {
     server.volumes.iter().filter(move |v| v.writable && v.free_bytes >= floor)
 }

@@ -31,25 +31,25 @@ impl Cluster {
     pub(crate) fn compare_media(&mut self, cx: &Context) {
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         let is_replaced =
-            |place: &Place| self.servers.iter().any(|(_, known)| known.address == place.address);
-        let must_do = !has_disk
+            |entry: &Place| self.servers.iter().any(|(_, known)| known.address == entry.address);
+        let is_memory_only = !has_disk
             && self.servers.iter().next().is_some()
-            && (cx.catalog.is_memory_only() || self.absent(cx).all(|(_, place)| is_replaced(place)));
-        self.locations.set_memory_durable(must_do);
+            && (cx.catalog.is_memory_only() || self.absent(cx).all(|(_, entry)| is_replaced(entry)));
+        self.locations.set_memory_durable(is_memory_only);
     }
 
     /// Logs whether the cluster is memory-only when that changes, because the next leader may not see all
     /// chunkservers.
     pub(crate) fn log_memory_only_change(&self, cx: &Context, raft: &RaftNode, out: &mut Outbox) {
-        let is_so = self.locations.is_memory_durable();
+        let is_memory_only = self.locations.is_memory_durable();
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
-        if is_so != cx.catalog.is_memory_only()
-            && (is_so || has_disk)
+        if is_memory_only != cx.catalog.is_memory_only()
+            && (is_memory_only || has_disk)
             && cx.catalog.rules().level >= levels::JOINED
             && !cx.log.is_full()
             && !raft.proposes(|change| matches!(change, Change::SetMemoryOnly { .. }))
         {
-            out.propose(Change::SetMemoryOnly { is_so });
+            out.propose(Change::SetMemoryOnly { is_so: is_memory_only });
         }
     }
 }
@@ -59,11 +59,11 @@ impl Cluster {
 pub(crate) fn lacks_token_ranges(
     cx: &Context,
     raft: &RaftNode,
-    asked: &Registration,
+    registration: &Registration,
 ) -> Option<alloc::string::String> {
     let has_range_tokens =
         cx.catalog.has_range_tokens() || raft.proposes(|change| *change == Change::Windows {});
     let reason = "files of different users share chunks in this cluster, and a chunkserver of this \
             release would let them read each other's data: upgrade it";
-    (has_range_tokens && !asked.checks_byte_ranges).then(|| reason.into())
+    (has_range_tokens && !registration.checks_byte_ranges).then(|| reason.into())
 }

@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use core::hash::{Hash, Hasher};
 
-use self::space_demand::Room;
+use self::space_demand::SpaceDemands;
 use crate::context::outbox::Outbox;
 use crate::context::{Context, Phase, RECONNECT_TIMEOUT};
 use crate::locations::{Locations, Replica, StorageTarget};
@@ -34,13 +34,13 @@ pub(crate) struct Cluster {
     pub(crate) rng: Rng,
     /// Whether an operator has told this leader that no chunkserver unknown to a restored backup will connect.
     pub(crate) is_restore_finished: bool,
-    room: Room,
+    space_demands: SpaceDemands,
 }
 
 impl Hash for Cluster {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Cluster { servers, locations, rng: _, is_restore_finished, room } = self;
-        (servers, locations, is_restore_finished, room).hash(state);
+        let Cluster { servers, locations, rng: _, is_restore_finished, space_demands } = self;
+        (servers, locations, is_restore_finished, space_demands).hash(state);
     }
 }
 
@@ -51,7 +51,7 @@ impl Cluster {
             locations: Locations::default(),
             rng,
             is_restore_finished: false,
-            room: Room::default(),
+            space_demands: SpaceDemands::default(),
         }
     }
 
@@ -60,7 +60,7 @@ impl Cluster {
         self.servers = Servers::default();
         self.locations = Locations::default();
         self.is_restore_finished = false;
-        self.room.reset();
+        self.space_demands.reset();
     }
 
     /// Orders a server to verify a replica that a client has reported as bad.
@@ -91,10 +91,10 @@ impl Cluster {
     /// a moment.
     pub(super) fn awaits_reports(&self, cx: &Context) -> bool {
         let Phase::Ready { since } = cx.phase else { return false };
-        let may_come = cx.now < since + RECONNECT_TIMEOUT;
+        let may_reconnect = cx.now < since + RECONNECT_TIMEOUT;
         cx.catalog.places().any(|(server, _)| match self.servers.by_id(server) {
             Some(known) => known.live && !self.locations.has_reported_all(server),
-            None => may_come,
+            None => may_reconnect,
         })
     }
 
@@ -105,11 +105,11 @@ impl Cluster {
 
     /// Returns whether a replica counts towards its chunk's target: its server is not draining, its disk is
     /// writable, and its medium is as durable as the class requires.
-    pub(super) fn counts_towards_target(&self, replica: &Replica, goal: StorageTarget) -> bool {
+    pub(super) fn counts_towards_target(&self, replica: &Replica, target: StorageTarget) -> bool {
         let locations = &self.locations;
         self.stays(replica.server)
             && !locations.is_on_read_only_volume(replica)
-            && locations.lasts(replica, goal)
+            && locations.lasts(replica, target)
     }
 
     /// Rejects the drain of an unknown server. A drain of a mistyped id would never finish.
@@ -143,12 +143,12 @@ impl Cluster {
 
     /// Orders the chunkservers to empty their quarantines. Returns whether any was not empty.
     pub(super) fn empty_quarantines(&self, out: &mut Outbox) -> bool {
-        let holds = |id: ServerId| {
+        let has_quarantine = |id: ServerId| {
             let volumes = self.servers.by_id(id).into_iter().flat_map(|server| &server.volumes);
             volumes.map(|volume| volume.quarantine_bytes).any(|bytes| bytes > 0)
         };
         let mut any = false;
-        for server in self.servers.usable().map(|(id, _)| id).filter(|id| holds(*id)) {
+        for server in self.servers.usable().map(|(id, _)| id).filter(|id| has_quarantine(*id)) {
             if let Some(peer) = self.servers.peer(server) {
                 out.send(peer, ToServer::EmptyQuarantine);
                 any = true;

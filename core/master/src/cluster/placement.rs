@@ -27,29 +27,29 @@ pub(crate) struct Candidate {
     pub(crate) tier: u8,
 }
 
-/// Picks up to `want` of the candidates, one after the other, each time from a rack with the fewest replicas so far
-/// (`taken` are the racks of replicas that exist already), at random with weight `free / (load + 1)`.
+/// Picks up to `count` of the candidates, one after the other, each time from a rack with the fewest replicas so far
+/// (counting `existing_racks`), at random with weight `free / (load + 1)`.
 pub(crate) fn choose(
     candidates: &[Candidate],
-    want: usize,
-    taken: &[String],
+    count: usize,
+    existing_racks: &[String],
     rng: &mut Rng,
 ) -> Vec<Candidate> {
-    let mut spread: Spread<'_> = taken.iter().map(String::as_str).collect();
-    let mut left: Vec<&Candidate> = candidates.iter().collect();
-    let any_slow = left.iter().any(|candidate| candidate.slow);
+    let mut spread: Spread<'_> = existing_racks.iter().map(String::as_str).collect();
+    let mut remaining: Vec<&Candidate> = candidates.iter().collect();
+    let any_slow = remaining.iter().any(|candidate| candidate.slow);
     let mut chosen: Vec<Candidate> = Vec::new();
-    while chosen.len() < want && !left.is_empty() {
+    while chosen.len() < count && !remaining.is_empty() {
         // A writer whose pipeline has a slow server also blames that server's neighbours, so `avoid` ranks
         // last if any server is slow.
         let rank = |c: &Candidate| (c.avoid && !any_slow, spread.rack_load(&c.rack), c.tier, c.slow, c.avoid);
-        let best = left.iter().map(|c| rank(c)).min().unwrap_or_default();
-        let pool: Vec<usize> = (0..left.len()).filter(|&i| rank(left[i]) == best).collect();
-        let picked = left.remove(pool[weighted(&pool, |&i| weight(left[i]), rng)]);
+        let best = remaining.iter().map(|c| rank(c)).min().unwrap_or_default();
+        let pool: Vec<usize> = (0..remaining.len()).filter(|&i| rank(remaining[i]) == best).collect();
+        let picked = remaining.remove(pool[weighted(&pool, |&i| weight(remaining[i]), rng)]);
         spread.add(&picked.rack);
         // A machine that returns with a blank disk is a new server, and the old one at that address may not
         // be declared dead yet.
-        left.retain(|c| c.address != picked.address);
+        remaining.retain(|c| c.address != picked.address);
         chosen.push(picked.clone());
     }
     chosen
@@ -85,30 +85,31 @@ mod tests {
     /// `server rack free-GiB load [avoid]` on each line.
     fn parse(table: &str) -> Vec<Candidate> {
         let line = |line: &str| {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            let server = words[0].parse().unwrap();
+            let columns: Vec<&str> = line.split_whitespace().collect();
+            let server = columns[0].parse().unwrap();
             Candidate {
                 server: ServerId(server),
-                address: Address::new(words[0]),
+                address: Address::new(columns[0]),
                 volume: VolumeId(server * 10),
-                rack: words[1].into(),
-                free: words[2].parse::<u64>().unwrap() << 30,
-                load: words[3].parse().unwrap(),
-                avoid: words.get(4) == Some(&"avoid"),
-                slow: words.get(4) == Some(&"slow"),
-                tier: u8::from(words.get(4) == Some(&"unfit")),
+                rack: columns[1].into(),
+                free: columns[2].parse::<u64>().unwrap() << 30,
+                load: columns[3].parse().unwrap(),
+                avoid: columns.get(4) == Some(&"avoid"),
+                slow: columns.get(4) == Some(&"slow"),
+                tier: u8::from(columns.get(4) == Some(&"unfit")),
             }
         };
         table.lines().map(str::trim).filter(|l| !l.is_empty()).map(line).collect()
     }
 
     /// Returns how often each server was chosen in 1,000 draws, and the distinct sets of racks.
-    fn draw(table: &str, want: usize, taken: &[&str]) -> String {
-        let (candidates, taken) = (parse(table), taken.iter().copied().map(String::from).collect::<Vec<_>>());
+    fn draw(table: &str, count: usize, existing_racks: &[&str]) -> String {
+        let (candidates, existing_racks) =
+            (parse(table), existing_racks.iter().copied().map(String::from).collect::<Vec<_>>());
         let (mut counts, mut racks) = (BTreeMap::new(), BTreeSet::new());
         let mut rng = Rng::new(1);
         for _ in 0..1000 {
-            let chosen = choose(&candidates, want, &taken, &mut rng);
+            let chosen = choose(&candidates, count, &existing_racks, &mut rng);
             let mut set: Vec<String> = chosen.iter().map(|c| c.rack.clone()).collect();
             set.sort();
             racks.insert(set.join("+"));
@@ -148,7 +149,7 @@ mod tests {
         #[test]
         fn servers_are_distinct_and_racks_spread(
             servers in proptest::collection::vec((0_u8..4, 0_u64..1 << 40, 0_u32..9, any::<bool>()), 0..12),
-            want in 1_usize..8,
+            count in 1_usize..8,
             seed in any::<u64>(),
         ) {
             let candidates: Vec<Candidate> = servers.iter().enumerate().map(|(i, (rack, free, load, _))| Candidate {
@@ -156,9 +157,9 @@ mod tests {
                 volume: VolumeId(0), rack: format!("r{rack}"),
                 free: *free, load: *load, avoid: false, slow: false, tier: 0,
             }).collect();
-            let chosen = choose(&candidates, want, &[], &mut Rng::new(seed));
+            let chosen = choose(&candidates, count, &[], &mut Rng::new(seed));
             let distinct: BTreeSet<ServerId> = chosen.iter().map(|c| c.server).collect();
-            prop_assert_eq!(distinct.len(), want.min(candidates.len()));
+            prop_assert_eq!(distinct.len(), count.min(candidates.len()));
             let all: BTreeSet<&String> = candidates.iter().map(|c| &c.rack).collect();
             let used: BTreeSet<&String> = chosen.iter().map(|c| &c.rack).collect();
             prop_assert_eq!(used.len(), all.len().min(chosen.len()));

@@ -68,16 +68,16 @@ impl Cluster {
 
     /// Returns how many more racks a fully replicated sealed chunk could span.
     pub(crate) fn lacks_racks(&self, cx: &Context, chunk: ChunkId) -> u8 {
-        let Some((sealed, goal)) = cx.expected(chunk) else { return 0 };
+        let Some((sealed, target)) = cx.expected(chunk) else { return 0 };
         let good = self.good_places(cx, chunk);
-        if good.len() < usize::from(goal.replicas) {
+        if good.len() < usize::from(target.replicas) {
             return 0;
         }
         let with_room = self.servers.usable().filter(|(id, server)| {
-            self.stays(*id) && self.fitting_volumes(cx, server, goal.class, sealed.length).next().is_some()
+            self.stays(*id) && self.fitting_volumes(cx, server, target.class, sealed.length).next().is_some()
         });
         let spread: Spread<'_> = good.iter().map(|(_, rack)| *rack).collect();
-        spread.lacks(goal.replicas.into(), with_room.map(|(_, server)| server.rack.as_str())) as u8
+        spread.lacks(target.replicas.into(), with_room.map(|(_, server)| server.rack.as_str())) as u8
     }
 }
 

@@ -77,7 +77,8 @@ impl Cluster {
         let place = |member: &Member| {
             let server = member.server;
             let known = self.servers.by_id(server).filter(|known| known.live)?;
-            let (address, rack) = (known.address.clone(), known.rack.clone());
+            let address = known.address.clone();
+            let rack = known.rack.clone();
             let medium = known.medium_of(member.volume);
             Some(ReplicaPlace { server, address, rack, token: None, slow: known.is_slow(), medium })
         };
@@ -93,19 +94,19 @@ impl Cluster {
             server.and_then(|server| server.medium_of(member.volume)) == Some(Medium::Ram)
         };
         let is_scratch = || cx.catalog.chunk(chunk).is_some_and(|entry| entry.class == StorageClass::Scratch);
-        let lasts = self.locations.is_memory_durable() || !open.members.iter().any(is_in_memory);
-        (!lasts || is_scratch()) && cx.catalog.class_of(file) != StorageClass::Scratch
+        let is_durable = self.locations.is_memory_durable() || !open.members.iter().any(is_in_memory);
+        (!is_durable || is_scratch()) && cx.catalog.class_of(file) != StorageClass::Scratch
     }
 
     /// Returns the servers and racks of a sealed chunk's good replicas, excluding those that are due to be
     /// removed.
     pub(crate) fn good_places(&self, cx: &Context, chunk: ChunkId) -> Vec<(ServerId, &str)> {
         let expected = cx.expected(chunk);
-        let Some((_, goal)) = expected else { return Vec::new() };
+        let Some((_, target)) = expected else { return Vec::new() };
         let replicas = self.locations.replicas(chunk, expected);
         let good = replicas
             .iter()
-            .filter(|(quality, r)| *quality == Quality::Good && self.counts_towards_target(r, goal));
+            .filter(|(quality, r)| *quality == Quality::Good && self.counts_towards_target(r, target));
         good.filter_map(|(_, r)| Some((r.server, self.rack_of(r.server)?))).collect()
     }
 }

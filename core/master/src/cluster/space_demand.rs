@@ -54,7 +54,7 @@ impl Capacity {
 
 /// The state of emergency space reclamation.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Room {
+pub(super) struct SpaceDemands {
     /// The latest demand for each [`Shortage`].
     demands: [Option<Demand>; 3],
     /// Shards are in progress in a nearly full cluster, so erasure coding may use the space that writers leave free.
@@ -63,10 +63,10 @@ pub(super) struct Room {
     compactors: BTreeMap<ClientId, Time>,
 }
 
-impl Room {
+impl SpaceDemands {
     /// Compaction keeps its state when this master stops leading, so its demand stays too.
     pub(super) fn reset(&mut self) {
-        *self = Room { needs_reserve: self.needs_reserve, ..Room::default() };
+        *self = SpaceDemands { needs_reserve: self.needs_reserve, ..SpaceDemands::default() };
     }
 }
 
@@ -86,19 +86,19 @@ impl Cluster {
 
     /// Records that a client is compacting.
     pub(crate) fn record_compactor(&mut self, cx: &Context, client: ClientId) {
-        self.room.compactors.retain(|_, until| cx.now < *until);
-        self.room.compactors.insert(client, cx.now + COMPACTOR_TTL);
+        self.space_demands.compactors.retain(|_, until| cx.now < *until);
+        self.space_demands.compactors.insert(client, cx.now + COMPACTOR_TTL);
     }
 
     /// Whether a client is compacting. It frees space, so it may use the reserve of `min_free_bytes`.
     pub(crate) fn is_compactor(&self, cx: &Context, client: ClientId) -> bool {
-        self.room.compactors.get(&client).is_some_and(|until| cx.now < *until)
+        self.space_demands.compactors.get(&client).is_some_and(|until| cx.now < *until)
     }
 
     /// Records that a chunk of `bytes` could not be placed on `servers` chunkservers, if some volumes are full.
     pub(crate) fn record_space_demand(&mut self, cx: &Context, bytes: u64, servers: u8, shortage: Shortage) {
         if self.is_any_full(cx, bytes) {
-            self.room.demands[shortage as usize] = Some(Demand {
+            self.space_demands.demands[shortage as usize] = Some(Demand {
                 until: cx.now + DEMAND_TTL,
                 bytes,
                 servers,
@@ -108,16 +108,16 @@ impl Cluster {
     }
 
     pub(crate) fn demand(&self, shortage: Shortage) -> Option<Demand> {
-        self.room.demands[shortage as usize]
+        self.space_demands.demands[shortage as usize]
     }
 
     /// Returns whether a writer or compaction is waiting for space.
     pub(crate) fn is_space_needed(&self) -> bool {
-        self.room.demands.iter().any(Option::is_some) || self.room.needs_reserve
+        self.space_demands.demands.iter().any(Option::is_some) || self.space_demands.needs_reserve
     }
 
     pub(crate) fn set_needs_reserve(&mut self, needs_reserve: bool) {
-        self.room.needs_reserve = needs_reserve;
+        self.space_demands.needs_reserve = needs_reserve;
     }
 
     /// Forgets the demands that have expired or can be met.
@@ -128,7 +128,7 @@ impl Cluster {
                 let with_room = self.servers_with_room(demand.bytes.saturating_add(reserve));
                 cx.now <= demand.until && with_room < demand.servers.into()
             };
-            self.room.demands[index] = self.room.demands[index].filter(is_unmet);
+            self.space_demands.demands[index] = self.space_demands.demands[index].filter(is_unmet);
         }
     }
 }

@@ -4,7 +4,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::{GarbageCollector, List, ScanQuery, bytes_of};
+use super::{ExtentList, GarbageCollector, GcEnv, ScanQuery, bytes_of};
 use crate::cluster::Cluster;
 use crate::compaction::{Compaction, Pace};
 use crate::context::outbox::Outbox;
@@ -17,15 +17,15 @@ use cairn_core_types::time::{Span, Time};
 /// again. Its operation timeout therefore limits neither.
 const POLL_TIMEOUT: Span = Span::from_ms(1_000);
 /// The cursor offset that follows the last page of a truncated list. It requests a new list.
-const MORE: u64 = u64::MAX;
+const NEXT_LIST_OFFSET: u64 = u64::MAX;
 /// The cursor that follows an empty page while the search is running.
-const SEARCHING: PartPlace = PartPlace { file: FileId(0), offset: MORE - 1 };
+const SEARCHING: PartPlace = PartPlace { file: FileId(0), offset: NEXT_LIST_OFFSET - 1 };
 
 /// A request for the next page of the list.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct PageRequest {
     from: Peer,
-    asked: (ClientId, RequestId),
+    request_key: (ClientId, RequestId),
     at: Time,
     after: PartPlace,
     limit: usize,
@@ -38,67 +38,69 @@ impl GarbageCollector {
         cx: &Context,
         cluster: &mut Cluster,
         compaction: &mut Compaction,
-        (from, asked): (Peer, (ClientId, RequestId)),
+        (from, request_key): (Peer, (ClientId, RequestId)),
         identity: &Identity,
         (after, limit, dead_percent): (Option<PartPlace>, u32, u8),
         out: &mut Outbox,
     ) {
+        let env = &mut GcEnv { cx, compaction, out };
         if let Err(error) = cx.catalog.require_root(identity) {
-            return out.reply(from, asked.1, Err(error));
+            return env.out.reply(from, request_key.1, Err(error));
         }
-        cluster.record_compactor(cx, asked.0);
-        self.listed = cx.now;
+        cluster.record_compactor(cx, request_key.0);
+        self.last_page_request = cx.now;
         let limit = limit.clamp(1, MAX_PAGE) as usize;
-        let about = ScanQuery::Parts { dead_percent, limit };
+        let subject = ScanQuery::Parts { dead_percent, limit };
         let after = match after {
-            Some(SEARCHING) => self.start_of_list(asked.0, &about),
-            after => after.filter(|after| after.offset != MORE),
+            Some(SEARCHING) => self.start_of_list(request_key.0, &subject),
+            after => after.filter(|after| after.offset != NEXT_LIST_OFFSET),
         };
         match after {
             Some(after) => {
-                self.serve_page(
-                    cx,
-                    cluster,
-                    compaction,
-                    PageRequest { from, asked, at: cx.now, after, limit },
-                    out,
-                );
+                self.serve_page(env, cluster, PageRequest { from, request_key, at: cx.now, after, limit });
             }
-            None => self.on_scan_query(cx, from, asked, about, out),
+            None => self.on_scan_query(cx, from, request_key, subject, env.out),
         }
     }
 
     /// Returns the cursor of the first page, if the search for this query of `client` has finished.
-    fn start_of_list(&self, client: ClientId, about: &ScanQuery) -> Option<PartPlace> {
-        let is_listed = self.list.query.as_ref().is_some_and(|(owner, its)| *owner == client && its == about);
+    fn start_of_list(&self, client: ClientId, subject: &ScanQuery) -> Option<PartPlace> {
+        let is_listed = self
+            .list
+            .query
+            .as_ref()
+            .is_some_and(|(owner, listed_subject)| *owner == client && listed_subject == subject);
         is_listed.then_some(PartPlace { file: FileId(self.list.since), offset: 0 })
     }
 
     /// Sends an empty page to each compactor that has waited [`POLL_TIMEOUT`] for its search.
     pub(super) fn send_empty_pages(&mut self, now: Time, out: &mut Outbox) {
-        for query in self.questions.iter_mut().filter(|it| matches!(it.about, ScanQuery::Parts { .. })) {
+        for query in self.queries.iter_mut().filter(|query| matches!(query.subject, ScanQuery::Parts { .. }))
+        {
             if query.unanswered_since.take_if(|since| now >= *since + POLL_TIMEOUT).is_some() {
                 query.empty_page_at = now;
                 let page = MasterReply::Parts { parts: Vec::new(), next: Some(SEARCHING) };
-                out.reply(query.from.clone(), query.asked.1, Ok(page));
+                out.reply(query.from.clone(), query.request_key.1, Ok(page));
             }
         }
     }
 
     /// Responds with the next page. At the end of a step, this waits until the new stripes allow another one.
-    fn serve_page(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        compaction: &mut Compaction,
-        request: PageRequest,
-        out: &mut Outbox,
-    ) {
-        let (list, after) = (&self.list, request.after);
+    fn serve_page(&mut self, env: &mut GcEnv<'_>, cluster: &Cluster, request: PageRequest) {
+        let cx = env.cx;
+        let list = &self.list;
+        let after = request.after;
         let is_at_step = after.file.0 == list.since && after.offset >= list.released as u64;
-        if let Some(next) = list.steps.as_ref().filter(|_| is_at_step).map(|steps| steps.front().copied()) {
-            let pace =
-                compaction.pace_compaction(cx, cluster, request.asked.0, next, self.has_list_request(), out);
+        if is_at_step && let Some(steps) = &list.steps {
+            let next = steps.front().copied();
+            let pace = env.compaction.pace_compaction(
+                cx,
+                cluster,
+                request.request_key.0,
+                next,
+                self.has_list_request(),
+                env.out,
+            );
             let list = &mut self.list;
             match pace {
                 Pace::Continue => {
@@ -113,15 +115,15 @@ impl GarbageCollector {
                 Pace::Wait => {}
                 Pace::Replan | Pace::Stop => {
                     let has_more = pace == Pace::Replan || list.is_cut && next.is_none();
-                    *list = List::default();
-                    let next = has_more.then_some(PartPlace { offset: MORE, ..after });
+                    *list = ExtentList::default();
+                    let next = has_more.then_some(PartPlace { offset: NEXT_LIST_OFFSET, ..after });
                     let end = MasterReply::Parts { parts: Vec::new(), next };
-                    return out.reply(request.from, request.asked.1, Ok(end));
+                    return env.out.reply(request.from, request.request_key.1, Ok(end));
                 }
             }
         }
-        let page = self.next_extent_page(cx, compaction, after, request.limit);
-        out.reply(request.from, request.asked.1, Ok(page));
+        let page = self.next_extent_page(cx, env.compaction, after, request.limit);
+        env.out.reply(request.from, request.request_key.1, Ok(page));
     }
 
     pub(crate) fn respond_to_waiting_compactor(
@@ -131,8 +133,9 @@ impl GarbageCollector {
         compaction: &mut Compaction,
         out: &mut Outbox,
     ) {
+        let env = &mut GcEnv { cx, compaction, out };
         if let Some(request) = self.waiting.take() {
-            self.serve_page(cx, cluster, compaction, request, out);
+            self.serve_page(env, cluster, request);
         }
     }
 
@@ -152,13 +155,16 @@ impl GarbageCollector {
         let parts: Vec<LivePart> =
             list.parts[..list.released].iter().skip(from).take(limit).copied().collect();
         compaction.on_listed(cx.now, &parts);
-        let bytes = bytes_of(&parts).min(list.left);
-        list.left -= bytes;
-        self.handed_out += bytes;
-        let (file, end) = (FileId(list.since), from.saturating_add(parts.len()));
+        let bytes = bytes_of(&parts).min(list.unsent_bytes);
+        list.unsent_bytes -= bytes;
+        self.sent_bytes += bytes;
+        let file = FileId(list.since);
+        let end = from.saturating_add(parts.len());
         let next = match end < list.parts.len() || list.steps.is_some() {
             true => Some(PartPlace { file, offset: end as u64 }),
-            false => (list.is_cut && !parts.is_empty()).then_some(PartPlace { file, offset: MORE }),
+            false => {
+                (list.is_cut && !parts.is_empty()).then_some(PartPlace { file, offset: NEXT_LIST_OFFSET })
+            }
         };
         MasterReply::Parts { parts, next }
     }

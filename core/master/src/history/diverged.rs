@@ -24,10 +24,10 @@ use cairn_core_types::message::ToServer;
 
 /// Chunkservers that came back from a history that was accepted by mistake.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Returned {
+pub(super) struct ReturnedServers {
     servers: BTreeSet<ServerId>,
     /// The highest chunk that the other history created or sealed, until the log has skipped its id.
-    unskipped: Option<ChunkId>,
+    highest_unskipped: Option<ChunkId>,
 }
 
 impl LogAuthorityVotes {
@@ -36,9 +36,9 @@ impl LogAuthorityVotes {
         &self,
         cx: &Context,
         raft: &RaftNode,
-        asked: &Registration,
+        registration: &Registration,
     ) -> bool {
-        let accepted = asked.lineage.and_then(|lineage| lineage.accepted);
+        let accepted = registration.lineage.and_then(|lineage| lineage.accepted);
         cx.catalog.has_masters()
             && accepted > cx.catalog.adopted()
             && accepted.is_some_and(|accepted| raft.has_outlived(self.view(cx), accepted))
@@ -49,16 +49,16 @@ impl LogAuthorityVotes {
         &mut self,
         cx: &Context,
         raft: &RaftNode,
-        asked: &Registration,
+        registration: &Registration,
         out: &mut Outbox,
     ) -> Option<String> {
-        if self.comes_from_mistaken_history(cx, raft, asked) {
-            self.returned.servers.insert(asked.server);
-            self.record_vote(asked.server, true, "", out);
+        if self.comes_from_mistaken_history(cx, raft, registration) {
+            self.returned.servers.insert(registration.server);
+            self.record_vote(registration.server, true, "", out);
             return None;
         }
-        surviving_group_objection(cx, asked)
-            .or_else(|| self.count_registration_vote(cx, (asked.server, &asked.address), asked.obeyed, out))
+        surviving_group_objection(cx, registration)
+            .or_else(|| self.count_registration_vote(cx, registration, out))
     }
 
     /// Handles a replica that this log cannot explain. Returns whether its server came back from a mistaken
@@ -77,14 +77,14 @@ impl LogAuthorityVotes {
             return false;
         }
         if cx.catalog.rules().level >= levels::SAFETY {
-            returned.unskipped = returned.unskipped.max(Some(chunk));
+            returned.highest_unskipped = returned.highest_unskipped.max(Some(chunk));
             self.propose_skip(cx, raft, cluster, out);
         }
         true
     }
 
     fn propose_skip(&self, cx: &Context, raft: &RaftNode, cluster: &mut Cluster, out: &mut Outbox) {
-        if let Some(chunk) = self.returned.unskipped
+        if let Some(chunk) = self.returned.highest_unskipped
             && !raft.proposes(|change| matches!(change, Change::SkipChunkIds { .. }))
         {
             let drawn = cx.catalog.skip_past(chunk, cluster.rng.u64());
@@ -102,7 +102,12 @@ impl LogAuthorityVotes {
         out: &mut Outbox,
     ) {
         let next = cx.catalog.next_chunk();
-        if self.returned.unskipped.take_if(|chunk| *chunk < next || next == ChunkId(u64::MAX)).is_none() {
+        if self
+            .returned
+            .highest_unskipped
+            .take_if(|chunk| *chunk < next || next == ChunkId(u64::MAX))
+            .is_none()
+        {
             return self.propose_skip(cx, raft, cluster, out);
         }
         for server in &self.returned.servers {
@@ -113,17 +118,19 @@ impl LogAuthorityVotes {
     /// Whether a chunkserver must keep its old lineage for now: the next leader needs it to explain the server's replicas.
     pub(crate) fn awaits_skipped_ids(&self, server: ServerId) -> bool {
         let returned = &self.returned;
-        returned.unskipped.is_some() && returned.servers.contains(&server)
+        returned.highest_unskipped.is_some() && returned.servers.contains(&server)
     }
 }
 
 /// Returns the reason to decline a chunkserver whose masters served clients after an operator declared them
 /// lost.
-fn surviving_group_objection(cx: &Context, asked: &Registration) -> Option<String> {
-    let (accepted, theirs) = (cx.catalog.left_group_at()?, asked.lineage?);
+fn surviving_group_objection(cx: &Context, registration: &Registration) -> Option<String> {
+    let accepted = cx.catalog.left_group_at()?;
+    let server_lineage = registration.lineage?;
     // A change that lies in the future, or that this log has too, only shows that the old leader's clock was ahead.
-    let is_skewed = theirs.changed > cx.wall.at(cx.now) || theirs.changed == cx.catalog.lineage().changed;
-    (theirs.accepted < Some(accepted) && theirs.changed > accepted && !is_skewed).then(|| {
+    let is_skewed =
+        server_lineage.changed > cx.wall.at(cx.now) || server_lineage.changed == cx.catalog.lineage().changed;
+    (server_lineage.accepted < Some(accepted) && server_lineage.changed > accepted && !is_skewed).then(|| {
             format!(
                 "it was started with --accept-backup at {accepted}, but this chunkserver's masters still served clients after that. Reconnect \
                  them; if they are lost now, start this master once more with --accept-backup"

@@ -15,15 +15,16 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 
-use self::diverged::Returned;
+use self::diverged::ReturnedServers;
 use crate::cluster::Cluster;
 use crate::context::outbox::Outbox;
 use crate::context::{Context, Phase};
 use crate::raft::RaftNode;
+use crate::servers::Registration;
 use cairn_core_catalog::Rules;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::config::ms;
-use cairn_core_types::id::{Address, ChunkId, ClusterId, ServerId};
+use cairn_core_types::id::{ChunkId, ClusterId, ServerId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::LogPosition;
 use cairn_core_types::reached;
@@ -40,14 +41,14 @@ pub(crate) struct LogAuthorityVotes {
     /// If this log is considered outdated, the reason. The master then serves no requests.
     outdated: Option<String>,
     /// Whether the cluster had chunkservers when this master started, and none has registered yet.
-    awaited: bool,
+    awaits_witness: bool,
     /// Whether a chunkserver has followed this log since the process started.
     was_followed: bool,
     /// Another cluster whose chunkservers have tried to register here.
     foreign: Option<ClusterId>,
     /// The highest chunk id issued by a log that this accepted one replaced.
     replaced_max_chunk: ChunkId,
-    returned: Returned,
+    returned: ReturnedServers,
 }
 
 impl LogAuthorityVotes {
@@ -89,7 +90,7 @@ impl LogAuthorityVotes {
     /// Starts a leadership term. `has_witnesses` means that the log lists chunkservers, and `is_agreed` that
     /// other masters have the same log.
     pub(crate) fn begin(&mut self, has_witnesses: bool, is_agreed: bool) {
-        self.awaited = has_witnesses && !is_agreed && !self.was_followed;
+        self.awaits_witness = has_witnesses && !is_agreed && !self.was_followed;
     }
 
     /// Resets the votes when this master steps down.
@@ -99,17 +100,18 @@ impl LogAuthorityVotes {
 
     /// Discards the supporting votes of removed servers. Opposing votes stay, because their servers may never
     /// have been admitted.
-    pub(crate) fn forget_gone(&mut self, is_here: impl Fn(ServerId) -> bool) {
-        self.votes_by_server.retain(|server, speaks_for| !*speaks_for || is_here(*server));
+    pub(crate) fn forget_gone(&mut self, is_registered: impl Fn(ServerId) -> bool) {
+        self.votes_by_server.retain(|server, is_supporting| !*is_supporting || is_registered(*server));
     }
 
     /// Records that a chunkserver was admitted, whichever log it followed.
     pub(crate) fn on_admitted(&mut self) {
-        (self.awaited, self.was_followed) = (false, true);
+        self.awaits_witness = false;
+        self.was_followed = true;
     }
 
-    fn are_against(&self) -> bool {
-        let against = self.votes_by_server.values().filter(|speaks_for| !**speaks_for).count();
+    fn has_majority_against(&self) -> bool {
+        let against = self.votes_by_server.values().filter(|is_supporting| !**is_supporting).count();
         against * 2 > self.votes_by_server.len()
     }
 
@@ -117,18 +119,18 @@ impl LogAuthorityVotes {
     fn count_registration_vote(
         &mut self,
         cx: &Context,
-        (server, address): (ServerId, &Address),
-        obeyed: Option<LogPosition>,
+        registration: &Registration,
         out: &mut Outbox,
     ) -> Option<String> {
-        let obeyed = obeyed?;
-        let knows = cx.catalog.has_passed(obeyed) || was_ahead(cx, obeyed);
-        let what = match knows {
+        let Registration { server, address, .. } = registration;
+        let followed = registration.obeyed?;
+        let is_in_this_log = cx.catalog.has_passed(followed) || was_clock_ahead(cx, followed);
+        let evidence = match is_in_this_log {
             true => String::new(),
-            false => format!("{server} at {address} has followed it up to record {}", obeyed.index),
+            false => format!("{server} at {address} has followed it up to record {}", followed.index),
         };
-        self.record_vote(server, knows, &what, out);
-        if knows {
+        self.record_vote(*server, is_in_this_log, &evidence, out);
+        if is_in_this_log {
             return None;
         }
         reached!("witnesses.another_log");
@@ -137,7 +139,7 @@ impl LogAuthorityVotes {
                 "{server} at {address} followed a master with another log of this cluster, up to \
             record {}: was its directory or the master's copied? Its replicas are compared \
             with this log; those that this log does not know are left alone",
-                obeyed.index
+                followed.index
             );
             out.note(Level::Alarm, text);
         }
@@ -189,14 +191,14 @@ impl LogAuthorityVotes {
         out: &mut Outbox,
     ) {
         let Phase::Ready { since } = cx.phase else { return };
-        if !cx.catalog.is_newly_accepted() || self.may_lead_alone(cx, raft).is_err() {
+        if !cx.catalog.is_newly_accepted() || self.check_may_lead(cx, raft).is_err() {
             return;
         }
         let known = cx.catalog.places().count();
-        let told =
+        let reported =
             cx.catalog.places().filter(|(server, _)| cluster.locations.has_reported_all(*server)).count();
         let is_late = cx.now >= since + ms(cx.config.dead_after_ms);
-        let is_settled = told * 2 > known || is_late;
+        let is_settled = reported * 2 > known || is_late;
         if is_settled
             && !raft.proposes(|change| matches!(change, Change::Accept { .. } | Change::Raise { .. }))
         {
@@ -207,13 +209,13 @@ impl LogAuthorityVotes {
 
     /// Counts a vote against this log, because a chunkserver has a replica that only a longer log can
     /// explain.
-    pub(super) fn on_unknown_replica(&mut self, server: ServerId, what: &str, out: &mut Outbox) {
+    pub(super) fn on_unknown_replica(&mut self, server: ServerId, evidence: &str, out: &mut Outbox) {
         if self.votes_by_server.get(&server) != Some(&false) {
             out.note(
                 Level::Alarm,
-                format!("{server} has {what}, which this log does not know: it is left alone"),
+                format!("{server} has {evidence}, which this log does not know: it is left alone"),
             );
-            self.record_vote(server, false, &format!("{server} has {what}"), out);
+            self.record_vote(server, false, &format!("{server} has {evidence}"), out);
         }
     }
 
@@ -225,19 +227,19 @@ impl LogAuthorityVotes {
         }
     }
 
-    fn record_vote(&mut self, server: ServerId, speaks_for: bool, what: &str, out: &mut Outbox) {
-        self.votes_by_server.insert(server, speaks_for);
-        let are_against = self.are_against();
-        if are_against && self.outdated.is_none() {
+    fn record_vote(&mut self, server: ServerId, is_supporting: bool, evidence: &str, out: &mut Outbox) {
+        self.votes_by_server.insert(server, is_supporting);
+        let has_majority_against = self.has_majority_against();
+        if has_majority_against && self.outdated.is_none() {
             let reason = format!(
                 "this master's directory is an older copy (a backup, a snapshot, a wrong path): the \
-            cluster's log was longer, {what}. Nothing was changed. Stop this master and start \
+            cluster's log was longer, {evidence}. Nothing was changed. Stop this master and start \
             it with the right directory; to continue with this one anyway, and lose what was \
             stored since, start it once with --accept-backup"
             );
             out.note(Level::Alarm, reason.clone());
             self.outdated = Some(reason);
-        } else if !are_against && self.outdated.take().is_some() {
+        } else if !has_majority_against && self.outdated.take().is_some() {
             out.note(
                 Level::Info,
                 "at least half of the chunkservers followed this log: it is served after all",
@@ -249,8 +251,9 @@ impl LogAuthorityVotes {
 /// Returns whether a position belongs to a longer log that this accepted one replaced, although it seems to
 /// have started later because its master's clock was ahead. Once clients are being served, this is assumed
 /// only if the skew is obvious and this master's clock is not behind its own log.
-fn was_ahead(cx: &Context, obeyed: LogPosition) -> bool {
+fn was_clock_ahead(cx: &Context, followed: LogPosition) -> bool {
     let wall = cx.wall.at(cx.now);
     let is_accepted = cx.catalog.adopted().is_some_and(|at| at <= wall);
-    cx.catalog.is_newly_accepted() || is_accepted && obeyed.began.0 > wall.0.saturating_add(MAX_CLOCK_LEAD_MS)
+    cx.catalog.is_newly_accepted()
+        || is_accepted && followed.began.0 > wall.0.saturating_add(MAX_CLOCK_LEAD_MS)
 }

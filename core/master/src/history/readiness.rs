@@ -16,12 +16,13 @@ impl LogAuthorityVotes {
     /// Returns whether this master may order irreversible actions: as far as it knows, its log is the
     /// authoritative one.
     pub(crate) fn is_trusted(&self, cx: &Context, raft: &RaftNode) -> bool {
-        self.outdated().is_none() && self.may_lead_alone(cx, raft).is_ok()
+        self.outdated().is_none() && self.check_may_lead(cx, raft).is_ok()
     }
 
     /// Returns the Raft group's read-only view of the rest of the master.
     pub(crate) fn view<'a>(&self, cx: &'a Context) -> View<'a> {
-        let (at, may_serve) = (cx.wall.at(cx.now), self.may_serve(cx));
+        let at = cx.wall.at(cx.now);
+        let may_serve = self.may_serve(cx);
         View { now: cx.now, at, may_serve, config: &cx.config, catalog: &cx.catalog, log: &cx.log }
     }
 
@@ -30,7 +31,7 @@ impl LogAuthorityVotes {
         match cx.phase {
             Phase::Ready { since } => match self.outdated() {
                 Some(reason) => Err(MasterError::Outdated(reason.to_string())),
-                None if let Err(error) = self.may_lead_alone(cx, raft) => Err(error),
+                None if let Err(error) = self.check_may_lead(cx, raft) => Err(error),
                 None if self.awaits_log_confirmation(cx, since) => {
                     Err(MasterError::Unavailable("starting: waiting for the first chunkserver".to_string()))
                 }
@@ -61,7 +62,7 @@ impl LogAuthorityVotes {
 
     /// Checks the conditions for a leader to serve that depend on the other masters and on the first
     /// chunkserver.
-    pub(super) fn may_lead_alone(&self, cx: &Context, raft: &RaftNode) -> Result<(), MasterError> {
+    pub(super) fn check_may_lead(&self, cx: &Context, raft: &RaftNode) -> Result<(), MasterError> {
         raft.may_lead(self.view(cx))?;
         if self.awaits_first_server(cx) {
             return Err(MasterError::Unavailable(match self.foreign() {
@@ -108,14 +109,14 @@ impl LogAuthorityVotes {
         let masters = raft.masters_status(self.view(cx));
         let voters = masters.iter().filter(|master| master.votes);
         let silent = voters.clone().filter(|master| !master.live).count();
-        let is_choosing = raft.consensus.standing().leader == 0 && silent * 2 < voters.count();
-        is_choosing.then(|| MasterError::Unavailable(raft.why_no_leader(self.view(cx))))
+        let is_electing = raft.consensus.standing().leader == 0 && silent * 2 < voters.count();
+        is_electing.then(|| MasterError::Unavailable(raft.why_no_leader(self.view(cx))))
     }
 
     /// Returns whether this log may still turn out to be an older copy, in which case responses and changes
     /// could be wrong. The master waits for a chunkserver for at most `dead_after_ms`.
     fn awaits_log_confirmation(&self, cx: &Context, since: Time) -> bool {
-        self.awaited && cx.now < since + ms(cx.config.dead_after_ms)
+        self.awaits_witness && cx.now < since + ms(cx.config.dead_after_ms)
     }
 
     /// Returns whether a request may be served before a chunkserver has confirmed this log.

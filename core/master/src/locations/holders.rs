@@ -35,16 +35,16 @@ impl Holders {
     }
 
     /// Adds a reference to a holder and returns its number.
-    pub(super) fn take(&mut self, server: ServerId, volume: VolumeId, is_confirmed: bool) -> usize {
-        let place = (server, volume, is_confirmed);
-        let number = self.numbers.get(&place).copied().unwrap_or_else(|| {
+    pub(super) fn acquire(&mut self, server: ServerId, volume: VolumeId, is_confirmed: bool) -> usize {
+        let key = (server, volume, is_confirmed);
+        let number = self.numbers.get(&key).copied().unwrap_or_else(|| {
             let holder = Holder { server, volume, is_confirmed, is_gone: false, replicas: 0 };
             let number = self.free.pop().unwrap_or(self.list.len());
             match self.list.get_mut(number) {
                 Some(free) => *free = holder,
                 None => self.list.push(holder),
             }
-            self.numbers.insert(place, number);
+            self.numbers.insert(key, number);
             number
         });
         self.list[number].replicas += 1;
@@ -56,21 +56,21 @@ impl Holders {
         let holder = &mut self.list[number];
         holder.replicas -= 1;
         if holder.replicas == 0 {
-            let place = (holder.server, holder.volume, holder.is_confirmed);
-            if self.numbers.get(&place) == Some(&number) {
-                self.numbers.remove(&place);
+            let key = (holder.server, holder.volume, holder.is_confirmed);
+            if self.numbers.get(&key) == Some(&number) {
+                self.numbers.remove(&key);
             }
             self.free.push(number);
         }
     }
 
-    /// Marks all replicas of a server as unconfirmed until it reports them again.
-    pub(super) fn doubt(&mut self, server: ServerId) {
+    /// Applies to all replicas of a server, until it reports them again.
+    pub(super) fn mark_unconfirmed(&mut self, server: ServerId) {
         for (number, holder) in self.list.iter_mut().enumerate() {
-            let place = (server, holder.volume, true);
-            if holder.server == server && self.numbers.get(&place) == Some(&number) {
+            let key = (server, holder.volume, true);
+            if holder.server == server && self.numbers.get(&key) == Some(&number) {
                 holder.is_confirmed = false;
-                self.numbers.remove(&place);
+                self.numbers.remove(&key);
                 self.numbers.insert((server, holder.volume, false), number);
             }
         }
@@ -78,14 +78,14 @@ impl Holders {
 
     /// Marks the matching volumes of a server as gone. Returns whether any of them held replicas.
     pub(super) fn lose(&mut self, server: ServerId, is_lost: impl Fn(VolumeId) -> bool) -> bool {
-        let mut any = false;
+        let mut had_replicas = false;
         for holder in &mut self.list {
             if holder.server == server && holder.replicas > 0 && !holder.is_gone && is_lost(holder.volume) {
                 holder.is_gone = true;
-                any = true;
+                had_replicas = true;
             }
         }
         self.numbers.retain(|(owner, volume, _), _| *owner != server || !is_lost(*volume));
-        any
+        had_replicas
     }
 }

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 
 use super::set::ChunkSet;
 use cairn_core_types::id::{ChunkId, ServerId};
+use cairn_core_types::invariant;
 
 /// The state of a chunk relative to its replication target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -34,7 +35,7 @@ impl Health {
     pub(super) fn to_byte(self) -> u8 {
         match self {
             Health::Under(good) => good.saturating_add(PLAIN.len() as u8),
-            class => PLAIN.iter().position(|plain| *plain == class).unwrap_or(0) as u8,
+            health => PLAIN.iter().position(|plain| *plain == health).unwrap_or(0) as u8,
         }
     }
 
@@ -45,7 +46,7 @@ impl Health {
 }
 
 /// The repair priority of [`Health::Moving`] chunks, which come after all under-replicated chunks.
-const LAST: u8 = u8::MAX;
+const MOVING_PRIORITY: u8 = u8::MAX;
 
 /// The sets of chunks that need repair or cleanup.
 #[derive(Clone, Debug, Default, Hash)]
@@ -67,7 +68,8 @@ pub(crate) struct Index {
 
 impl Index {
     /// Moves a chunk from state `old` to state `new`.
-    pub(super) fn file(&mut self, chunk: ChunkId, old: Health, new: Health) {
+    pub(super) fn reclassify(&mut self, chunk: ChunkId, old: Health, new: Health) {
+        invariant!(self.lists(chunk, old), "{chunk} is {old:?} in its row, but not in the index");
         if old == new {
             return;
         }
@@ -93,6 +95,15 @@ impl Index {
         self.readable = self.readable + u64::from(new.is_readable()) - u64::from(old.is_readable());
     }
 
+    fn lists(&self, chunk: ChunkId, health: Health) -> bool {
+        match health {
+            Health::Under(good) => self.under.get(&good).is_some_and(|chunks| chunks.contains(chunk)),
+            Health::Moving => self.moving.contains(chunk),
+            Health::Over => self.over.contains(chunk),
+            Health::Fine | Health::Unindexed | Health::Missing => true,
+        }
+    }
+
     pub(super) fn set_needs_read_only(&mut self, chunk: ChunkId, needs: bool) {
         self.on_read_only.set(chunk, needs);
     }
@@ -103,8 +114,8 @@ impl Index {
     }
 
     /// Records whether a chunk is a readable `scratch` chunk.
-    pub(super) fn set_scratch(&mut self, chunk: ChunkId, is_there: bool) {
-        self.scratch.set(chunk, is_there);
+    pub(super) fn set_scratch(&mut self, chunk: ChunkId, is_readable: bool) {
+        self.scratch.set(chunk, is_readable);
     }
 
     /// Records whether a sealed chunk has replicas that are not good, or two on one server.
@@ -113,8 +124,8 @@ impl Index {
     }
 
     /// Records for each draining server whether this chunk still needs it.
-    pub(super) fn set_needed(&mut self, chunk: ChunkId, class: Health, holds: impl Fn(ServerId) -> bool) {
-        let needs = matches!(class, Health::Under(_) | Health::Moving);
+    pub(super) fn set_needed(&mut self, chunk: ChunkId, health: Health, holds: impl Fn(ServerId) -> bool) {
+        let needs = matches!(health, Health::Under(_) | Health::Moving);
         for (server, needed_for) in &mut self.draining {
             needed_for.set(chunk, needs && holds(*server));
         }
@@ -151,14 +162,14 @@ impl Index {
 
     /// Like `endangered`, but resumes after the position `after`.
     pub(crate) fn endangered_after(&self, after: (u8, ChunkId)) -> impl Iterator<Item = (u8, ChunkId)> {
-        self.endangered_from(after.0, after.1).filter(move |place| *place > after)
+        self.endangered_from(after.0, after.1).filter(move |position| *position > after)
     }
 
     fn endangered_from(&self, good: u8, first: ChunkId) -> impl Iterator<Item = (u8, ChunkId)> {
-        let moving = (LAST, &self.moving);
-        let classes = self.under.range(good..).map(|(good, chunks)| (*good, chunks)).chain([moving]);
-        classes.flat_map(move |(class, chunks)| {
-            chunks.from(if class == good { first } else { ChunkId(0) }).map(move |chunk| (class, chunk))
+        let moving = (MOVING_PRIORITY, &self.moving);
+        let sets = self.under.range(good..).map(|(good, chunks)| (*good, chunks)).chain([moving]);
+        sets.flat_map(move |(priority, chunks)| {
+            chunks.from(if priority == good { first } else { ChunkId(0) }).map(move |chunk| (priority, chunk))
         })
     }
 

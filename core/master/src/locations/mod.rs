@@ -6,33 +6,34 @@
 //! otherwise *bad*.
 //!
 //! Queries use `Rows`, which is always up to date, including events that affect a whole server. The `Index`
-//! of chunks that need attention agrees with it except for the chunks in `unsettled`: a server can hold
+//! of chunks that need attention agrees with it except for the chunks in `reindex_queue`: a server can hold
 //! millions, so they are reindexed in steps. Code that acts on the index must check the rows first.
 
 mod holders;
 mod index;
+mod reports;
 mod rows;
 mod set;
 pub(super) mod small_sort;
 #[cfg(test)]
 mod tests;
 
-use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+
 use smallvec::SmallVec;
 
 use self::index::{Health, Index};
 use self::rows::{Replicas, Row, Rows};
-pub(super) use self::set::ChunkSet;
 use self::small_sort::sort_few;
 use cairn_core_catalog::Chunk;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
-
+use cairn_core_types::invariant;
 use cairn_core_types::message::{
     Medium, ReplicaReport, ReplicaState, SealedChunk, StorageClass, VolumeCondition, VolumeStatus,
 };
-use cairn_core_types::reached;
+
+pub(super) use self::set::ChunkSet;
 
 /// The catalog's entry for a sealed chunk: its identity and its replication target. `None` for open and
 /// unknown chunks.
@@ -58,7 +59,7 @@ impl StorageTarget {
 
     /// Returns the chunk's stripe if that is its only redundancy.
     pub(crate) fn sole_stripe(self) -> Option<ChunkId> {
-        self.group.filter(|_| self.replicas == 1)
+        if self.replicas == 1 { self.group } else { None }
     }
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct Replica {
     pub(crate) server: ServerId,
     pub(crate) report: ReplicaReport,
     /// The number of the first block report that must contain this replica, or 0 if the next one must.
-    seen: u64,
+    required_from_report: u64,
     /// Whether the server reported it in its current session. A replica from an earlier session may have been
     /// lost in a power failure.
     confirmed: bool,
@@ -101,16 +102,16 @@ struct ReportProgress {
     /// The number of the current or most recent block report.
     number: u64,
     /// The report has been reconciled up to this chunk.
-    compared: Option<ChunkId>,
+    reconciled_to: Option<ChunkId>,
     /// Whether the report began before the server was declared dead.
-    is_torn: bool,
+    began_before_death: bool,
     /// Whether a complete report has been received.
     has_full_report: bool,
 }
 
 /// The chunks to reindex after an event that affected a whole server.
 #[derive(Clone, Debug, Default, Hash)]
-struct Unsettled {
+struct ReindexQueue {
     chunks: ChunkSet,
     /// Whether they may have lost a replica. If so, each counts as under-replicated until it is reindexed,
     /// since overcounting is the safer error.
@@ -127,7 +128,7 @@ pub(crate) struct Locations {
     /// meanwhile.
     leaving: BTreeSet<(ServerId, ChunkId)>,
     index: Index,
-    unsettled: BTreeMap<ServerId, Unsettled>,
+    reindex_queue: BTreeMap<ServerId, ReindexQueue>,
     /// Read-only volumes. Their replicas serve reads and copies, but do not count towards the replication
     /// target.
     read_only_volumes: BTreeSet<VolumeId>,
@@ -136,7 +137,7 @@ pub(crate) struct Locations {
     /// Whether replicas in memory count as durable, because the cluster has no other media.
     is_memory_durable: bool,
     /// Stripes to reassess because the state of a shard changed.
-    touched: ChunkSet,
+    stripes_to_assess: ChunkSet,
 }
 
 /// Compares a reported replica with the logged chunk.
@@ -154,7 +155,7 @@ fn quality(replica: &ReplicaReport, expected: Expected) -> Quality {
 }
 
 /// Returns the number of distinct servers among the replicas that satisfy `counts`.
-fn distinct(replicas: &RatedReplicas, counts: impl Fn(&(Quality, Replica)) -> bool) -> u8 {
+fn count_servers(replicas: &RatedReplicas, counts: impl Fn(&(Quality, Replica)) -> bool) -> u8 {
     let is_first = |(at, found): &(usize, &(Quality, Replica))| {
         counts(found) && !replicas[..*at].iter().any(|(_, other)| other.server == found.1.server)
     };
@@ -162,42 +163,42 @@ fn distinct(replicas: &RatedReplicas, counts: impl Fn(&(Quality, Replica)) -> bo
 }
 
 impl Locations {
-    fn judge(&self, replicas: &Replicas, expected: Expected) -> RatedReplicas {
-        let mut judged: RatedReplicas = replicas.iter().map(|r| (quality(&r.report, expected), *r)).collect();
-        sort_few(&mut judged, |(quality, replica)| (*quality, replica.server));
-        judged
+    fn rate(&self, replicas: &Replicas, expected: Expected) -> RatedReplicas {
+        let mut rated: RatedReplicas = replicas.iter().map(|r| (quality(&r.report, expected), *r)).collect();
+        sort_few(&mut rated, |(quality, replica)| (*quality, replica.server));
+        rated
     }
 
     /// Returns the replicas of a chunk with their quality, best first.
     pub(crate) fn replicas(&self, chunk: ChunkId, expected: Expected) -> RatedReplicas {
-        self.judge(&self.rows.get(chunk).replicas, expected)
+        self.rate(&self.rows.get(chunk).replicas, expected)
     }
 
     /// Returns the number of servers with a good replica of a sealed chunk. Replicas in memory count only if
     /// the chunk may be stored there.
     pub(crate) fn good(&self, chunk: ChunkId, expected: Expected) -> u8 {
-        let Some((_, goal)) = expected else { return 0 };
-        let is_good = |(quality, replica): &_| *quality == Quality::Good && self.lasts(replica, goal);
-        distinct(&self.replicas(chunk, expected), is_good)
+        let Some((_, target)) = expected else { return 0 };
+        let is_good = |(quality, replica): &_| *quality == Quality::Good && self.lasts(replica, target);
+        count_servers(&self.replicas(chunk, expected), is_good)
     }
 
     /// As [`Locations::good`], without the replicas on read-only disks, which operators are about to replace.
     pub(crate) fn good_on_writable(&self, chunk: ChunkId, expected: Expected) -> u8 {
-        expected.map_or(0, |(_, goal)| self.count_writable(&self.replicas(chunk, expected), goal))
+        expected.map_or(0, |(_, target)| self.count_writable(&self.replicas(chunk, expected), target))
     }
 
-    fn count_writable(&self, judged: &RatedReplicas, goal: StorageTarget) -> u8 {
-        distinct(judged, |(quality, replica)| {
-            *quality == Quality::Good && self.lasts(replica, goal) && !self.is_on_read_only_volume(replica)
+    fn count_writable(&self, rated: &RatedReplicas, target: StorageTarget) -> u8 {
+        count_servers(rated, |(quality, replica)| {
+            *quality == Quality::Good && self.lasts(replica, target) && !self.is_on_read_only_volume(replica)
         })
     }
 
     /// Handles a server's new session. Replicas on volumes that it no longer has are forgotten. The others
     /// are unconfirmed until it reports them.
-    pub(crate) fn new_session(&mut self, server: ServerId, has: impl Fn(VolumeId) -> bool) {
+    pub(crate) fn new_session(&mut self, server: ServerId, has_volume: impl Fn(VolumeId) -> bool) {
         self.progress.insert(server, ReportProgress::default());
-        self.leaving.retain(|(leaver, _)| *leaver != server);
-        if self.rows.new_session(server, has) {
+        self.leaving.retain(|(owner, _)| *owner != server);
+        if self.rows.new_session(server, has_volume) {
             self.queue_reindex(server, true);
         }
     }
@@ -207,8 +208,11 @@ impl Locations {
         if let Some(progress) = self.progress.get_mut(&server) {
             // If the server is alive after all, the rest of its current report must not count as a complete
             // report.
-            *progress =
-                ReportProgress { number: progress.number, is_torn: true, ..ReportProgress::default() };
+            *progress = ReportProgress {
+                number: progress.number,
+                began_before_death: true,
+                ..ReportProgress::default()
+            };
         }
         self.rows.server_died(server);
         self.queue_reindex(server, true);
@@ -218,29 +222,29 @@ impl Locations {
     /// Queues all chunks of a server for reindexing.
     fn queue_reindex(&mut self, server: ServerId, is_loss: bool) {
         let Some(chunks) = self.by_server.get(&server).filter(|chunks| !chunks.is_empty()) else { return };
-        let unsettled = self.unsettled.entry(server).or_default();
-        unsettled.chunks.unite(chunks);
-        unsettled.is_loss |= is_loss;
+        let queue = self.reindex_queue.entry(server).or_default();
+        queue.chunks.insert_all(chunks);
+        queue.is_loss |= is_loss;
     }
 
     /// Reindexes up to `budget` queued chunks, starting with those that may have lost a replica.
     pub(crate) fn reindex_some(&mut self, budget: usize, expected: impl Fn(ChunkId) -> Expected) {
-        let next = self.unsettled.iter().max_by_key(|(_, unsettled)| unsettled.is_loss);
-        let Some((&server, unsettled)) = next else { return };
-        for chunk in unsettled.chunks.from(ChunkId(0)).take(budget).collect::<Vec<ChunkId>>() {
-            let Row { class, replicas } = self.rows.get(chunk);
-            self.link(server, chunk, &replicas);
-            self.store(chunk, class, replicas, expected(chunk));
-            if let Some(unsettled) = self.unsettled.get_mut(&server) {
-                unsettled.chunks.remove(chunk);
+        let next = self.reindex_queue.iter().max_by_key(|(_, queue)| queue.is_loss);
+        let Some((&server, queue)) = next else { return };
+        for chunk in queue.chunks.from(ChunkId(0)).take(budget).collect::<Vec<ChunkId>>() {
+            let Row { health, replicas } = self.rows.get(chunk);
+            self.update_server_index(server, chunk, &replicas);
+            self.store(chunk, health, replicas, expected(chunk));
+            if let Some(queue) = self.reindex_queue.get_mut(&server) {
+                queue.chunks.remove(chunk);
             }
         }
-        self.unsettled.retain(|_, unsettled| !unsettled.chunks.is_empty());
+        self.reindex_queue.retain(|_, queue| !queue.chunks.is_empty());
     }
 
     /// Returns whether the index agrees with the rows.
     pub(crate) fn is_indexed(&self) -> bool {
-        self.unsettled.is_empty()
+        self.reindex_queue.is_empty()
     }
 
     /// Records that a server was ordered to drop its replica.
@@ -249,9 +253,9 @@ impl Locations {
     }
 
     /// Forgets the pending drops and report progress of servers that will never respond.
-    pub(crate) fn forget_servers(&mut self, gone: impl Fn(ServerId) -> bool) {
-        self.leaving.retain(|(server, _)| !gone(*server));
-        self.progress.retain(|server, _| !gone(*server));
+    pub(crate) fn forget_servers(&mut self, is_gone: impl Fn(ServerId) -> bool) {
+        self.leaving.retain(|(server, _)| !is_gone(*server));
+        self.progress.retain(|server, _| !is_gone(*server));
     }
 
     /// Returns the number of unacknowledged drop orders.
@@ -267,13 +271,6 @@ impl Locations {
     /// Records that a server responded to a drop order.
     pub(crate) fn drop_answered(&mut self, server: ServerId, chunk: ChunkId) {
         self.leaving.remove(&(server, chunk));
-    }
-
-    /// Records a replica that was reported outside a block report. A report that is already in progress need
-    /// not contain it.
-    pub(crate) fn set(&mut self, server: ServerId, report: ReplicaReport, expected: Expected) {
-        let seen = self.progress.get(&server).map_or(0, |p| p.number).saturating_add(2);
-        self.tell(server, &[report], seen, None, |_| expected);
     }
 
     /// Removes a replica. Returns whether it was known.
@@ -304,126 +301,21 @@ impl Locations {
         server: ServerId,
         chunk: ChunkId,
         expected: Expected,
-        mut stays: impl FnMut(&Replica) -> bool,
+        mut is_retained: impl FnMut(&Replica) -> bool,
     ) -> bool {
-        let Row { class, mut replicas } = self.rows.get(chunk);
+        let Row { health, mut replicas } = self.rows.get(chunk);
         let before = replicas.len();
-        replicas.retain(|replica| stays(replica));
+        replicas.retain(|replica| is_retained(replica));
         let removed = replicas.len() != before;
         if removed {
-            self.link(server, chunk, &replicas);
-            self.store(chunk, class, replicas, expected);
+            self.update_server_index(server, chunk, &replicas);
+            self.store(chunk, health, replicas, expected);
         }
         removed
     }
 
-    /// Applies one part of a block report, which lists replicas in chunk order. Replicas that the report
-    /// omits are removed. Returns the reported replicas that may need action.
-    pub(crate) fn report_part(
-        &mut self,
-        server: ServerId,
-        number: u64,
-        replicas: &[ReplicaReport],
-        last: bool,
-        expected: impl Fn(ChunkId) -> Expected,
-    ) -> Vec<ReplicaReport> {
-        let mut progress = self.progress.get(&server).copied().unwrap_or_default();
-        if progress.number != number {
-            progress = ReportProgress { number, compared: None, is_torn: false, ..progress };
-        }
-        progress.has_full_report |= last && !progress.is_torn;
-        let mut replicas = Cow::Borrowed(replicas);
-        if !replicas.is_sorted_by_key(|replica| replica.chunk) {
-            replicas.to_mut().sort_by_key(|replica| replica.chunk);
-        }
-        let upto = if last { ChunkId(u64::MAX) } else { replicas.last().map_or(ChunkId(0), |r| r.chunk) };
-        let from = progress.compared.map_or(ChunkId(0), |c| ChunkId(c.0.saturating_add(1)));
-        progress.compared = Some(upto.max(progress.compared.unwrap_or_default()));
-        self.progress.insert(server, progress);
-        let compares = from <= upto;
-        if compares {
-            let mut told = replicas.iter().map(|replica| replica.chunk).peekable();
-            let is_untold = |chunk: &ChunkId| {
-                while told.next_if(|next| next < chunk).is_some() {}
-                told.peek() != Some(chunk)
-            };
-            let known = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(from));
-            let untold: Vec<ChunkId> = known.take_while(|chunk| *chunk <= upto).filter(is_untold).collect();
-            for chunk in untold {
-                let stays = |r: &Replica| r.server != server || r.seen > number;
-                if self.retain(server, chunk, expected(chunk), stays) {
-                    reached!("locations.unreported");
-                }
-            }
-        }
-        let mut concerns = Vec::new();
-        for told in replicas.chunk_by(|a, b| a.chunk == b.chunk) {
-            if self.tell(server, told, number.saturating_add(1), compares.then_some(number), &expected) {
-                concerns.extend_from_slice(told);
-            }
-        }
-        concerns
-    }
-
-    /// Records a server's replicas of one chunk. If `all_in` has the number of a block report, `told` is all
-    /// that the server has of this chunk. Returns whether the chunk may need action.
-    fn tell(
-        &mut self,
-        server: ServerId,
-        told: &[ReplicaReport],
-        seen: u64,
-        all_in: Option<u64>,
-        expected: impl Fn(ChunkId) -> Expected,
-    ) -> bool {
-        let Some(chunk) = told.first().map(|report| report.chunk) else { return false };
-        let Row { class, mut replicas } = self.rows.get(chunk);
-        let mut changed = false;
-        if let Some(number) = all_in {
-            let is_told = |volume| told.iter().any(|report| report.volume == volume);
-            let before = replicas.len();
-            replicas.retain(|r| r.server != server || r.seen > number || is_told(r.report.volume));
-            changed = replicas.len() != before;
-        }
-        if self.leaving.contains(&(server, chunk)) {
-            reached!("locations.leaving");
-        } else {
-            for &report in told {
-                changed |= self.put(&mut replicas, server, report, seen, all_in.is_some());
-            }
-        }
-        if changed {
-            self.link(server, chunk, &replicas);
-            self.store(chunk, class, replicas, expected(chunk));
-        }
-        changed || !class.is_readable() || self.index.needs_replica_cleanup(chunk)
-    }
-
-    /// Inserts or updates one replica in `replicas`. Returns whether anything changed.
-    fn put(
-        &self,
-        replicas: &mut Replicas,
-        server: ServerId,
-        report: ReplicaReport,
-        seen: u64,
-        in_report: bool,
-    ) -> bool {
-        let known = replicas.iter_mut().find(|r| r.server == server && r.report.volume == report.volume);
-        let seen = known.as_ref().map_or(0, |replica| replica.seen).max(seen);
-        let told = self.progress.get(&server).map_or(0, |progress| progress.number);
-        // A replica from one report must be in the next. That is the default, stored as 0.
-        let is_plain = in_report && seen <= told.saturating_add(1);
-        let new = Replica { server, report, seen: if is_plain { 0 } else { seen }, confirmed: true };
-        match known {
-            Some(replica) => core::mem::replace(replica, new) != new,
-            None => {
-                replicas.push(new);
-                true
-            }
-        }
-    }
-
     /// Updates `by_server` according to whether the server has one of `replicas`.
-    fn link(&mut self, server: ServerId, chunk: ChunkId, replicas: &Replicas) {
+    fn update_server_index(&mut self, server: ServerId, chunk: ChunkId, replicas: &Replicas) {
         if replicas.iter().any(|replica| replica.server == server) {
             self.by_server.entry(server).or_default().insert(chunk);
         } else if let Some(chunks) = self.by_server.get_mut(&server) {
@@ -433,58 +325,63 @@ impl Locations {
 
     /// Reindexes a chunk after its catalog entry changed.
     pub(crate) fn refresh(&mut self, chunk: ChunkId, expected: Expected) {
-        let Row { class, replicas } = self.rows.get(chunk);
-        self.store(chunk, class, replicas, expected);
+        let Row { health, replicas } = self.rows.get(chunk);
+        self.store(chunk, health, replicas, expected);
     }
 
     /// Stores a chunk's replicas and updates the index. `old` is the chunk's previous state.
     fn store(&mut self, chunk: ChunkId, old: Health, replicas: Replicas, expected: Expected) {
-        let judged = self.judge(&replicas, expected);
-        let (mut good, mut class) = (0, Health::Unindexed);
-        if let Some((_, goal)) = expected {
+        invariant!(
+            replicas.iter().all(|r| r.report.chunk == chunk),
+            "{chunk} got a replica of another chunk"
+        );
+        let rated = self.rate(&replicas, expected);
+        let (mut good, mut health) = (0, Health::Unindexed);
+        if let Some((_, target)) = expected {
             let is_good =
-                |(quality, r): &(Quality, Replica)| *quality == Quality::Good && self.lasts(r, goal);
-            good = distinct(&judged, is_good);
-            let readable = distinct(&judged, |(quality, _)| *quality != Quality::Bad);
-            let staying = distinct(&judged, |found| is_good(found) && self.counts(&found.1));
-            class = match goal.replicas {
+                |(quality, r): &(Quality, Replica)| *quality == Quality::Good && self.lasts(r, target);
+            good = count_servers(&rated, is_good);
+            let readable = count_servers(&rated, |(quality, _)| *quality != Quality::Bad);
+            let counted = count_servers(&rated, |found| is_good(found) && self.counts(&found.1));
+            health = match target.replicas {
                 _ if readable == 0 => Health::Missing,
-                goal if good < goal => Health::Under(good),
-                goal if staying < goal => Health::Moving,
-                goal if staying > goal => Health::Over,
+                target if good < target => Health::Under(good),
+                target if counted < target => Health::Moving,
+                target if counted > target => Health::Over,
                 _ => Health::Fine,
             };
         }
-        let bad = judged.iter().any(|(quality, _)| *quality != Quality::Good);
+        let has_bad = rated.iter().any(|(quality, _)| *quality != Quality::Good);
         // This also catches a replica in memory of a chunk that belongs on disks, which is surplus.
-        let twice =
-            judged.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
-        self.index.file(chunk, old, class);
-        let is_short = |(_, goal): (_, StorageTarget)| self.count_writable(&judged, goal) < goal.replicas;
-        self.index.set_needs_read_only(chunk, class == Health::Moving && expected.is_some_and(is_short));
-        if let Some(group) = expected.and_then(|(_, goal)| goal.group) {
+        let has_duplicate =
+            rated.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
+        self.index.reclassify(chunk, old, health);
+        let is_short =
+            |(_, target): (_, StorageTarget)| self.count_writable(&rated, target) < target.replicas;
+        self.index.set_needs_read_only(chunk, health == Health::Moving && expected.is_some_and(is_short));
+        if let Some(group) = expected.and_then(|(_, target)| target.group) {
             self.touch_stripe(group);
         }
-        let is_scratch = expected.is_some_and(|(_, goal)| goal.class == StorageClass::Scratch);
-        self.index.set_scratch(chunk, is_scratch && class.is_readable());
-        self.index.set_needs_cleanup(chunk, (bad || twice) && class != Health::Unindexed);
-        self.index.set_needed(chunk, class, |server| judged.iter().any(|(_, r)| r.server == server));
-        self.rows.set(chunk, &Row { class, replicas });
+        let is_scratch = expected.is_some_and(|(_, target)| target.class == StorageClass::Scratch);
+        self.index.set_scratch(chunk, is_scratch && health.is_readable());
+        self.index.set_needs_cleanup(chunk, (has_bad || has_duplicate) && health != Health::Unindexed);
+        self.index.set_needed(chunk, health, |server| rated.iter().any(|(_, r)| r.server == server));
+        self.rows.set(chunk, &Row { health, replicas });
     }
 
     /// Queues a stripe for reassessment.
     pub(crate) fn touch_stripe(&mut self, group: ChunkId) {
-        self.touched.insert(group);
+        self.stripes_to_assess.insert(group);
     }
 
     pub(crate) fn has_touched_stripes(&self) -> bool {
-        !self.touched.is_empty()
+        !self.stripes_to_assess.is_empty()
     }
 
     /// Removes and returns a batch of the stripes that are queued for reassessment.
     pub(crate) fn take_touched_stripes(&mut self, max: usize) -> Vec<ChunkId> {
-        let groups: Vec<ChunkId> = self.touched.from(ChunkId(0)).take(max).collect();
-        groups.iter().for_each(|group| self.touched.remove(*group));
+        let groups: Vec<ChunkId> = self.stripes_to_assess.from(ChunkId(0)).take(max).collect();
+        groups.iter().for_each(|group| self.stripes_to_assess.remove(*group));
         groups
     }
 
@@ -504,13 +401,13 @@ impl Locations {
 
     /// Returns whether a replica is as durable as its chunk's class requires: durable data must survive a
     /// power failure.
-    pub(crate) fn lasts(&self, replica: &Replica, goal: StorageTarget) -> bool {
-        self.lasts_on(replica.report.volume, goal)
+    pub(crate) fn lasts(&self, replica: &Replica, target: StorageTarget) -> bool {
+        self.lasts_on(replica.report.volume, target)
     }
 
     /// Like [`Self::lasts`], for any replica on `volume`.
-    pub(crate) fn lasts_on(&self, volume: VolumeId, goal: StorageTarget) -> bool {
-        goal.class == StorageClass::Scratch
+    pub(crate) fn lasts_on(&self, volume: VolumeId, target: StorageTarget) -> bool {
+        target.class == StorageClass::Scratch
             || self.is_memory_durable
             || self.media.get(&volume) != Some(&Medium::Ram)
     }
@@ -518,9 +415,9 @@ impl Locations {
     /// Returns whether a replica keeps its server from being the target of a copy. A server with the chunk on a
     /// read-only disk would report that it already has it. A replica in memory can be copied to a disk of the
     /// same server once it is sealed.
-    pub(crate) fn blocks_copy(&self, found: &(Quality, Replica), goal: StorageTarget) -> bool {
+    pub(crate) fn blocks_copy(&self, found: &(Quality, Replica), target: StorageTarget) -> bool {
         match found.0 {
-            Quality::Good => self.lasts(&found.1, goal),
+            Quality::Good => self.lasts(&found.1, target),
             Quality::Readable => true,
             Quality::Bad => false,
         }
@@ -532,10 +429,10 @@ impl Locations {
     }
 
     /// Sets whether the cluster has only RAM volumes, and reindexes all chunks if that changed.
-    pub(crate) fn set_memory_durable(&mut self, must_do: bool) {
-        if core::mem::replace(&mut self.is_memory_durable, must_do) != must_do {
+    pub(crate) fn set_memory_durable(&mut self, is_durable: bool) {
+        if core::mem::replace(&mut self.is_memory_durable, is_durable) != is_durable {
             for server in self.by_server.keys().copied().collect::<Vec<ServerId>>() {
-                self.queue_reindex(server, !must_do);
+                self.queue_reindex(server, !is_durable);
             }
         }
     }
@@ -552,7 +449,8 @@ impl Locations {
             };
             let medium = volume.medium.filter(|medium| *medium != Medium::Hdd);
             if self.media.get(&volume.volume).copied() != medium {
-                (changed, is_loss) = (true, is_loss | (medium == Some(Medium::Ram)));
+                changed = true;
+                is_loss |= medium == Some(Medium::Ram);
                 match medium {
                     Some(medium) => drop(self.media.insert(volume.volume, medium)),
                     None => drop(self.media.remove(&volume.volume)),
@@ -571,9 +469,9 @@ impl Locations {
 
     /// See [`Index::counts`].
     pub(crate) fn class_counts(&self, sealed: u64, scratch: u64) -> (u64, u64, u64, u64) {
-        let (under, missing, over, gone) = self.index.counts(sealed, scratch);
-        let lost = self.unsettled.values().filter(|unsettled| unsettled.is_loss);
-        (under + lost.map(|unsettled| unsettled.chunks.len()).sum::<u64>(), missing, over, gone)
+        let (under, missing, over, lost_scratch) = self.index.counts(sealed, scratch);
+        let possible_losses = self.reindex_queue.values().filter(|queue| queue.is_loss);
+        (under + possible_losses.map(|queue| queue.chunks.len()).sum::<u64>(), missing, over, lost_scratch)
     }
 
     /// Starts or cancels the drain of a server. Replicas on a draining server serve reads and copies, but do

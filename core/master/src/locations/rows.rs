@@ -4,7 +4,8 @@
 //! A page holds the rows of [`PAGE`] consecutive chunks, in order. A row consists of the chunk's slot in the
 //! page (1 byte), the length of the rest, the chunk's health (1 byte), the version, length and checksum of
 //! the first replica, and then each replica's holder number, shifted left by one. The low bit is set if the
-//! replica is not sealed, differs from the first one, or has a `seen` number. Its own fields then follow.
+//! replica is not sealed, differs from the first one, or has a `required_from_report`.
+//! Its own fields then follow.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -38,7 +39,7 @@ pub(super) type Replicas = SmallVec<[Replica; 3]>;
 /// The health and replicas of one chunk.
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
 pub(super) struct Row {
-    pub(super) class: Health,
+    pub(super) health: Health,
     pub(super) replicas: Replicas,
 }
 
@@ -61,24 +62,29 @@ impl Reader<'_> {
         number::read(self.bytes, &mut self.at).unwrap_or_default()
     }
 
-    fn identity(&mut self) -> (ChunkVersion, u64, u32) {
-        let (version, length) = (ChunkVersion(self.number() as u32), self.number());
+    fn identity(&mut self) -> ContentIdentity {
+        let version = ChunkVersion(self.number() as u32);
+        let length = self.number();
         let crc = self.bytes[self.at..].first_chunk().copied().unwrap_or_default();
         self.at += crc.len();
         (version, length, u32::from_le_bytes(crc))
     }
 }
 
-fn identity(report: &ReplicaReport) -> (ChunkVersion, u64, u32) {
+/// The version, length and checksum of a replica.
+type ContentIdentity = (ChunkVersion, u64, u32);
+
+fn identity(report: &ReplicaReport) -> ContentIdentity {
     (report.version, report.length, report.crc)
 }
 
-fn put_identity(out: &mut Vec<u8>, (version, length, crc): (ChunkVersion, u64, u32)) {
+fn put_identity(out: &mut Vec<u8>, identity: ContentIdentity) {
+    let (version, length, crc) = identity;
     number::put_each(out, [u64::from(version.0), length]);
     out.extend_from_slice(&crc.to_le_bytes());
 }
 
-fn place(chunk: ChunkId) -> (u64, u8) {
+fn page_and_slot(chunk: ChunkId) -> (u64, u8) {
     (chunk.0 / PAGE, (chunk.0 % PAGE) as u8)
 }
 
@@ -106,7 +112,7 @@ impl Rows {
 
     /// Returns the chunks with replicas, starting at `first`.
     pub(super) fn chunks_from(&self, first: ChunkId) -> impl Iterator<Item = ChunkId> {
-        let chunks = self.pages.range(place(first).0..).flat_map(|(number, page)| {
+        let chunks = self.pages.range(page_and_slot(first).0..).flat_map(|(number, page)| {
             let slots = (0..PAGE).filter(|slot| !find(page, *slot as u8).0.is_empty());
             slots.map(move |slot| ChunkId(number * PAGE + slot))
         });
@@ -114,48 +120,50 @@ impl Rows {
     }
 
     fn bytes(&self, chunk: ChunkId) -> &[u8] {
-        let (page, slot) = place(chunk);
+        let (page, slot) = page_and_slot(chunk);
         let Some(page) = self.pages.get(&page) else { return &[] };
         let (row, body) = find(page, slot);
         &page[body..row.end]
     }
 
     /// Returns the stored health of a chunk.
-    pub(super) fn class(&self, chunk: ChunkId) -> Health {
-        self.bytes(chunk).first().map_or(Health::Unindexed, |class| Health::from_byte(*class))
+    pub(super) fn health(&self, chunk: ChunkId) -> Health {
+        self.bytes(chunk).first().map_or(Health::Unindexed, |health| Health::from_byte(*health))
     }
 
     pub(super) fn get(&self, chunk: ChunkId) -> Row {
-        let replica = |Written { holder, identity: (version, length, crc), state, seen }| {
-            let holder = self.holders.get(holder);
-            let report = ReplicaReport { chunk, volume: holder.volume, version, length, crc, state };
-            let replica = Replica {
-                server: holder.server,
-                report,
-                seen: if holder.is_confirmed { seen } else { 0 },
-                confirmed: holder.is_confirmed,
+        let replica =
+            |EncodedReplica { holder, identity: (version, length, crc), state, required_from_report }| {
+                let holder = self.holders.get(holder);
+                let report = ReplicaReport { chunk, volume: holder.volume, version, length, crc, state };
+                let replica = Replica {
+                    server: holder.server,
+                    report,
+                    required_from_report: if holder.is_confirmed { required_from_report } else { 0 },
+                    confirmed: holder.is_confirmed,
+                };
+                (!holder.is_gone).then_some(replica)
             };
-            (!holder.is_gone).then_some(replica)
-        };
-        let replicas = written(self.bytes(chunk)).filter_map(replica).collect();
-        Row { class: self.class(chunk), replicas }
+        let replicas = decode_replicas(self.bytes(chunk)).filter_map(replica).collect();
+        Row { health: self.health(chunk), replicas }
     }
 
     pub(super) fn set(&mut self, chunk: ChunkId, row: &Row) {
         let mut body = Vec::with_capacity(32);
         if let Some(first) = row.replicas.first().map(|replica| identity(&replica.report)) {
-            body.push(row.class.to_byte());
+            body.push(row.health.to_byte());
             put_identity(&mut body, first);
             for replica in &row.replicas {
-                let Replica { server, report, seen, confirmed } = replica;
-                let holder = self.holders.take(*server, report.volume, *confirmed) as u64;
-                let is_plain =
-                    identity(report) == first && report.state == ReplicaState::Sealed && *seen == 0;
+                let Replica { server, report, required_from_report, confirmed } = replica;
+                let holder = self.holders.acquire(*server, report.volume, *confirmed) as u64;
+                let is_plain = identity(report) == first
+                    && report.state == ReplicaState::Sealed
+                    && *required_from_report == 0;
                 number::put(&mut body, holder << 1 | u64::from(!is_plain));
                 if !is_plain {
                     put_identity(&mut body, identity(report));
                     body.push(STATES.iter().position(|state| *state == report.state).unwrap_or(0) as u8);
-                    number::put(&mut body, *seen);
+                    number::put(&mut body, *required_from_report);
                 }
             }
         }
@@ -163,10 +171,10 @@ impl Rows {
     }
 
     fn replace(&mut self, chunk: ChunkId, body: &[u8]) {
-        let (number, slot) = place(chunk);
+        let (number, slot) = page_and_slot(chunk);
         let page = self.pages.entry(number).or_default();
         let (old, old_body) = find(page, slot);
-        written(&page[old_body..old.end]).for_each(|replica| self.holders.release(replica.holder));
+        decode_replicas(&page[old_body..old.end]).for_each(|replica| self.holders.release(replica.holder));
         self.len = self.len + usize::from(!body.is_empty()) - usize::from(!old.is_empty());
         if !body.is_empty() && old.end - old_body == body.len() {
             page[old_body..old.end].copy_from_slice(body);
@@ -187,11 +195,11 @@ impl Rows {
         }
     }
 
-    /// Handles a server's new session: replicas on volumes that it still `has` become unconfirmed, and the
+    /// Handles a server's new session: replicas on volumes that it still has become unconfirmed, and the
     /// others are lost. Returns whether any were lost.
-    pub(super) fn new_session(&mut self, server: ServerId, has: impl Fn(VolumeId) -> bool) -> bool {
-        let lost = self.holders.lose(server, |volume| !has(volume));
-        self.holders.doubt(server);
+    pub(super) fn new_session(&mut self, server: ServerId, has_volume: impl Fn(VolumeId) -> bool) -> bool {
+        let lost = self.holders.lose(server, |volume| !has_volume(volume));
+        self.holders.mark_unconfirmed(server);
         lost
     }
 
@@ -202,15 +210,15 @@ impl Rows {
 }
 
 /// A replica as it is encoded in a row.
-struct Written {
+struct EncodedReplica {
     holder: usize,
-    identity: (ChunkVersion, u64, u32),
+    identity: ContentIdentity,
     state: ReplicaState,
-    seen: u64,
+    required_from_report: u64,
 }
 
 /// Decodes the replicas from the body of a row.
-fn written(row: &[u8]) -> impl Iterator<Item = Written> {
+fn decode_replicas(row: &[u8]) -> impl Iterator<Item = EncodedReplica> {
     let mut reader = Reader { bytes: row, at: 1 };
     let first = if row.is_empty() { <_>::default() } else { reader.identity() };
     core::iter::from_fn(move || {
@@ -218,12 +226,16 @@ fn written(row: &[u8]) -> impl Iterator<Item = Written> {
             return None;
         }
         let holder = reader.number();
-        let mut replica =
-            Written { holder: (holder >> 1) as usize, identity: first, state: ReplicaState::Sealed, seen: 0 };
+        let mut replica = EncodedReplica {
+            holder: (holder >> 1) as usize,
+            identity: first,
+            state: ReplicaState::Sealed,
+            required_from_report: 0,
+        };
         if holder & 1 == 1 {
             replica.identity = reader.identity();
             replica.state = STATES[reader.number() as usize];
-            replica.seen = reader.number();
+            replica.required_from_report = reader.number();
         }
         Some(replica)
     })
@@ -245,9 +257,9 @@ mod tests {
 
     fn any_replica(chunk: u64) -> impl Strategy<Value = Replica> {
         let identity = prop_oneof![Just((2, 10, 7)), Just((2, 1 << 26, u32::MAX)), any::<(u32, u64, u32)>()];
-        let seen = prop_oneof![Just(0), any::<u64>()];
-        (0..5_u64, 0..3_u64, identity, 0..5_usize, seen).prop_map(
-            move |(server, volume, (version, length, crc), state, seen)| Replica {
+        let required_from_report = prop_oneof![Just(0), any::<u64>()];
+        (0..5_u64, 0..3_u64, identity, 0..5_usize, required_from_report).prop_map(
+            move |(server, volume, (version, length, crc), state, required_from_report)| Replica {
                 server: ServerId(server),
                 report: ReplicaReport {
                     chunk: ChunkId(chunk),
@@ -257,7 +269,7 @@ mod tests {
                     crc,
                     state: STATES[state],
                 },
-                seen,
+                required_from_report,
                 confirmed: true,
             },
         )
@@ -266,21 +278,22 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Set(u64, Health, Vec<Replica>),
-        Dies(u64),
-        Registers(u64, u64),
+        ServerDies(u64),
+        NewSession(u64, u64),
     }
 
     fn any_step() -> impl Strategy<Value = Step> {
         let chunk = prop_oneof![0..70_u64, Just(u64::MAX)];
-        let class = prop_oneof![Just(Health::Missing), Just(Health::Fine), (0..9_u8).prop_map(Health::Under)];
-        let set = (chunk, class).prop_flat_map(|(chunk, class)| {
+        let health =
+            prop_oneof![Just(Health::Missing), Just(Health::Fine), (0..9_u8).prop_map(Health::Under)];
+        let set = (chunk, health).prop_flat_map(|(chunk, health)| {
             proptest::collection::vec(any_replica(chunk), 0..5)
-                .prop_map(move |replicas| Step::Set(chunk, class, replicas))
+                .prop_map(move |replicas| Step::Set(chunk, health, replicas))
         });
         prop_oneof![
             8 => set,
-            1 => (0..5_u64).prop_map(Step::Dies),
-            1 => (0..5_u64, 0..15_u64).prop_map(|(server, lost)| Step::Registers(server, lost)),
+            1 => (0..5_u64).prop_map(Step::ServerDies),
+            1 => (0..5_u64, 0..15_u64).prop_map(|(server, lost)| Step::NewSession(server, lost)),
         ]
     }
 
@@ -291,24 +304,24 @@ mod tests {
             let mut model: BTreeMap<u64, Row> = BTreeMap::new();
             for step in steps {
                 match step {
-                    Step::Set(chunk, class, replicas) => {
-                        let row = Row { class, replicas: replicas.into() };
+                    Step::Set(chunk, health, replicas) => {
+                        let row = Row { health, replicas: replicas.into() };
                         rows.set(ChunkId(chunk), &row);
                         model.insert(chunk, row);
                     }
-                    Step::Dies(server) => {
+                    Step::ServerDies(server) => {
                         rows.server_died(ServerId(server));
                         for row in model.values_mut() {
                             row.replicas.retain(|replica| replica.server.0 != server);
                         }
                     }
-                    Step::Registers(server, lost) => {
+                    Step::NewSession(server, lost) => {
                         rows.new_session(ServerId(server), |volume| volume.0 != lost);
                         for row in model.values_mut() {
                             row.replicas
                                 .retain(|replica| replica.server.0 != server || replica.report.volume.0 != lost);
                             for replica in row.replicas.iter_mut().filter(|replica| replica.server.0 == server) {
-                                (replica.confirmed, replica.seen) = (false, 0);
+                                (replica.confirmed, replica.required_from_report) = (false, 0);
                             }
                         }
                     }
@@ -316,7 +329,7 @@ mod tests {
                 for (chunk, row) in &model {
                     prop_assert_eq!(&rows.get(ChunkId(*chunk)).replicas, &row.replicas);
                     if !row.replicas.is_empty() {
-                        prop_assert_eq!(rows.class(ChunkId(*chunk)), row.class);
+                        prop_assert_eq!(rows.health(ChunkId(*chunk)), row.health);
                     }
                 }
             }

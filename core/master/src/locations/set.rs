@@ -35,7 +35,7 @@ impl ChunkSet {
     }
 
     /// Adds all chunks of `other`.
-    pub(super) fn unite(&mut self, other: &ChunkSet) {
+    pub(super) fn insert_all(&mut self, other: &ChunkSet) {
         self.0 |= &other.0;
     }
 

@@ -5,8 +5,8 @@
 pub(crate) fn sort_few<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     for next in 1..items.len() {
         let own = key(&items[next]);
-        let place = items[..next].partition_point(|item| key(item) <= own);
-        (place..next).rev().for_each(|at| items.swap(at, at + 1));
+        let position = items[..next].partition_point(|item| key(item) <= own);
+        (position..next).rev().for_each(|at| items.swap(at, at + 1));
     }
 }
 

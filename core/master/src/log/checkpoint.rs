@@ -10,6 +10,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+
 use bytes::Bytes;
 
 use super::identity;
@@ -23,8 +24,8 @@ use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::{ClusterId, OpId};
 use cairn_core_types::log::number_in;
 use cairn_core_types::machine::Level;
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{invariant_violated, reached};
 
 const MAGIC: &[u8; 8] = b"CAIRNCKP";
 /// The newest supported format version. New checkpoints use [`Catalog::image_version`].
@@ -32,7 +33,7 @@ const VERSION: u32 = 10;
 /// Magic, version, cluster id, last log index, checksum.
 pub(crate) const HEADER_BYTES: usize = 32;
 /// Temporary name of the checkpoint being written.
-const NEW: &str = "checkpoint.new";
+const NEW_FILE_NAME: &str = "checkpoint.new";
 /// Temporary name of the checkpoint being received from another master.
 pub const COPY: &str = "checkpoint.copy";
 /// Bytes serialized and written per step. This bounds how long requests are delayed.
@@ -147,7 +148,8 @@ pub fn write_directory<E>(
     catalog: &Catalog,
     mut write: impl FnMut(&str, &[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (cluster, index) = (catalog.cluster(), catalog.applied());
+    let cluster = catalog.cluster();
+    let index = catalog.applied();
     let name = name(index);
     write(&name, &header(catalog.image_version(), cluster, index))?;
     let mut writer = ImageWriter::new(HEADER_BYTES as u64, catalog.image());
@@ -171,7 +173,7 @@ enum State {
     /// Removing obsolete checkpoints and log segments.
     RemovingObsolete(VecDeque<DiskPath>),
     /// Removing the partial checkpoint after an error.
-    GivingUp,
+    RemovingPartial,
 }
 
 /// Tracks the checkpoints on disk and the one being written.
@@ -180,11 +182,11 @@ pub(crate) struct Checkpoints {
     state: State,
     /// The last log index of the checkpoint being written, and the number of log bytes that it covers.
     index: u64,
-    covers: u64,
+    covered_log_bytes: u64,
     /// The format version of the checkpoint being written.
     version: u32,
     /// The checkpoints on disk, oldest first, and the newest one that is known to be valid.
-    there: Vec<u64>,
+    on_disk_indexes: Vec<u64>,
     newest: Option<u64>,
     /// The size of the last checkpoint that this process wrote.
     bytes: u64,
@@ -215,19 +217,19 @@ impl Checkpoints {
         match writer.next_piece(PIECE) {
             Some(piece) => {
                 data.push(Bytes::from(piece));
-                let write = DiskRequest::Write { path: path(NEW), offset, data, create: true };
+                let write = DiskRequest::Write { path: path(NEW_FILE_NAME), offset, data, create: true };
                 self.start(State::Writing(writer), write, fx);
             }
             None => {
                 self.bytes = writer.offset();
-                self.start(State::Syncing, DiskRequest::Sync(path(NEW)), fx);
+                self.start(State::Syncing, DiskRequest::Sync(path(NEW_FILE_NAME)), fx);
             }
         }
     }
 
     /// Records the checkpoints that recovery found on disk.
     pub(crate) fn on_found(&mut self, indexes: impl IntoIterator<Item = u64>) {
-        self.there.extend(indexes);
+        self.on_disk_indexes.extend(indexes);
     }
 
     /// Records that recovery loaded this checkpoint, which is therefore intact.
@@ -245,17 +247,17 @@ impl Checkpoints {
         fx: &mut Fx,
     ) {
         // Checkpoint a large catalog less often, so that it does not keep the disk busy.
-        let enough = config.checkpoint_bytes.max(self.bytes / 8);
-        let is_due = log.grown() >= enough && self.retry_at.is_none_or(|at| now >= at);
+        let threshold = config.checkpoint_bytes.max(self.bytes / 8);
+        let is_due = log.grown() >= threshold && self.retry_at.is_none_or(|at| now >= at);
         if !matches!(self.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || log.is_full() {
             return;
         }
         reached!("checkpoint.begun");
         self.index = catalog.applied();
-        self.covers = log.grown();
+        self.covered_log_bytes = log.grown();
         self.version = catalog.image_version();
         let writer = Box::new(ImageWriter::new(HEADER_BYTES as u64, catalog.image()));
-        self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW)), fx);
+        self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW_FILE_NAME)), fx);
     }
 
     /// Handles the result of a disk operation. When a checkpoint is complete, returns the index of the
@@ -269,9 +271,9 @@ impl Checkpoints {
         fx: &mut Fx,
     ) -> Option<u64> {
         match (core::mem::take(&mut self.state), result) {
-            (State::GivingUp, _) | (State::Idle, _) => {}
-            (State::RemovingObsolete(left), Ok(_) | Err(DiskError::NotFound)) => {
-                self.tidy_checkpoints(left, fx)
+            (State::RemovingPartial, _) | (State::Idle, _) => {}
+            (State::RemovingObsolete(remaining), Ok(_) | Err(DiskError::NotFound)) => {
+                self.remove_next_obsolete(remaining, fx)
             }
             (State::RemovingObsolete(_), Err(error)) => {
                 // The leftover files only waste space.
@@ -287,12 +289,12 @@ impl Checkpoints {
                     format!("no checkpoint could be written: {error}; the log grows until the next one");
                 fx.note(Level::Warn, text);
                 self.retry_at = Some(now + RETRY_AFTER);
-                self.start(State::GivingUp, DiskRequest::Remove(path(NEW)), fx);
+                self.start(State::RemovingPartial, DiskRequest::Remove(path(NEW_FILE_NAME)), fx);
             }
             (State::Writing(writer), Ok(_)) => self.write_next_piece(writer, Vec::new(), fx),
             (State::Syncing, Ok(_)) => {
                 let to = path(&name(self.index));
-                self.start(State::Renaming, DiskRequest::Rename { from: path(NEW), to }, fx);
+                self.start(State::Renaming, DiskRequest::Rename { from: path(NEW_FILE_NAME), to }, fx);
             }
             (State::Renaming, Ok(_)) => {
                 self.start(State::SyncingDirectory, DiskRequest::SyncDir(path("")), fx);
@@ -300,24 +302,28 @@ impl Checkpoints {
             (State::SyncingDirectory, Ok(_)) => {
                 reached!("checkpoint.made");
                 self.retry_at = None;
-                log.on_checkpoint(self.covers);
-                let kept = self.newest.replace(self.index);
-                let is_old = |index: &mut u64| Some(*index) != kept;
+                log.on_checkpoint(self.covered_log_bytes);
+                if self.newest > Some(self.index) {
+                    invariant_violated!(fx, "checkpoint {} is older than the one before it", self.index);
+                    return None;
+                }
+                let previous = self.newest.replace(self.index);
+                let is_old = |index: &mut u64| Some(*index) != previous;
                 let mut old: VecDeque<_> =
-                    self.there.extract_if(.., is_old).map(|old| path(&name(old))).collect();
-                self.there.push(self.index);
-                old.extend(kept.map_or_else(Vec::new, |kept| log.remove_segments_through(kept)));
-                self.tidy_checkpoints(old, fx);
-                return kept;
+                    self.on_disk_indexes.extract_if(.., is_old).map(|old| path(&name(old))).collect();
+                self.on_disk_indexes.push(self.index);
+                old.extend(previous.map_or_else(Vec::new, |previous| log.remove_segments_through(previous)));
+                self.remove_next_obsolete(old, fx);
+                return previous;
             }
         }
         None
     }
 
-    fn tidy_checkpoints(&mut self, mut left: VecDeque<DiskPath>, fx: &mut Fx) {
-        if let Some(path) = left.pop_front() {
+    fn remove_next_obsolete(&mut self, mut remaining: VecDeque<DiskPath>, fx: &mut Fx) {
+        if let Some(path) = remaining.pop_front() {
             reached!("checkpoint.log_cut");
-            self.start(State::RemovingObsolete(left), DiskRequest::Remove(path), fx);
+            self.start(State::RemovingObsolete(remaining), DiskRequest::Remove(path), fx);
         }
     }
 }

@@ -10,8 +10,9 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use core::hash::{Hash, Hasher};
+
+use bytes::Bytes;
 
 use super::recovery::{Found, Recovery, Step};
 use cairn_core_types::consensus::Entry;
@@ -21,8 +22,8 @@ use cairn_core_types::limits::LOG_BATCH_BYTES;
 use cairn_core_types::log::{
     BatchWriter, COMMIT_INDEX_VERSION, FileHeader, HEADER_BYTES, LogKind, RECORD_OVERHEAD, VERSION,
 };
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{invariant, reached, violation};
 
 /// Idle time after which the end marker is written.
 const END_MARKER_DELAY: Span = Span::from_ms(1_000);
@@ -91,17 +92,25 @@ pub(crate) struct Segment {
     pub(crate) durable_end: u64,
     /// Whether the last batch is empty. That is the end marker, which proves that the batch before it was
     /// durable.
-    pub(crate) marked: bool,
-    /// Whether this segment's batches carry the commit index.
-    pub(crate) decides: bool,
+    pub(crate) has_end_marker: bool,
+    pub(crate) has_commit_index: bool,
 }
 
 impl Segment {
     /// Returns a segment that contains only its header.
     pub(super) fn blank(first_index: u64) -> Segment {
-        let (path, end) = (path(&segment_name(first_index)), HEADER_BYTES);
+        let path = path(&segment_name(first_index));
+        let end = HEADER_BYTES;
         let rotation_floor = first_index;
-        Segment { path, first_index, rotation_floor, end, durable_end: end, marked: true, decides: false }
+        Segment {
+            path,
+            first_index,
+            rotation_floor,
+            end,
+            durable_end: end,
+            has_end_marker: true,
+            has_commit_index: false,
+        }
     }
 
     /// Records that the segment continues with record `index`, where `next_index` would have followed.
@@ -179,10 +188,10 @@ pub(crate) struct Oplog {
     idle_since: Time,
     closing: bool,
     /// Whether new segments carry the commit index, and that index.
-    decides: bool,
-    decided: u64,
+    has_commit_index: bool,
+    commit_index: u64,
     /// The commit index in the last batch written.
-    told: u64,
+    written_commit_index: u64,
     stats: OplogStats,
 }
 
@@ -218,7 +227,7 @@ impl Oplog {
 
     /// Restarts recovery. If `replaces` is set, the checkpoint received from another master replaces the log.
     pub(crate) fn reopen(&mut self, replaces: bool) {
-        let (next_op, stats) = (self.next_op, self.stats);
+        let Oplog { next_op, stats, .. } = *self;
         // The directory is not empty, so no first record is needed.
         let recovery = Recovery::new(self.cluster, (0, Vec::new()), true);
         let recovery = if replaces { recovery.replacing() } else { recovery };
@@ -231,11 +240,12 @@ impl Oplog {
         self.next_index - 1
     }
 
-    /// Sets the commit index. Batches carry it once `all_know` says that every master can read that format.
-    pub(crate) fn on_decided(&mut self, index: u64, all_know: bool) {
-        (self.decided, self.decides) = (index, all_know);
+    /// Sets the commit index. Batches carry it once every master can read that format.
+    pub(crate) fn on_decided(&mut self, index: u64, is_format_supported: bool) {
+        self.commit_index = index;
+        self.has_commit_index = is_format_supported;
         // The last end marker has an older commit index, so write a new one.
-        self.segment.marked &= !self.segment.decides || index <= self.told;
+        self.segment.has_end_marker &= !self.segment.has_commit_index || index <= self.written_commit_index;
     }
 
     pub(crate) fn stats(&self) -> OplogStats {
@@ -254,13 +264,14 @@ impl Oplog {
 
     /// Forgets the segments that have no record after `index`, and returns their paths for removal.
     pub(crate) fn remove_segments_through(&mut self, index: u64) -> Vec<DiskPath> {
-        let nexts = self.closed.iter().skip(1).map(|(first, _)| *first).chain([self.segment.first_index]);
-        let nexts = nexts.take(self.closed.len());
-        let count = nexts.take_while(|next| *next <= index + 1).count();
-        let gone = self.closed.drain(..count);
+        let next_starts =
+            self.closed.iter().skip(1).map(|(first, _)| *first).chain([self.segment.first_index]);
+        let next_starts = next_starts.take(self.closed.len());
+        let count = next_starts.take_while(|next| *next <= index + 1).count();
+        let removed = self.closed.drain(..count);
         self.stats.bytes =
-            self.stats.bytes.saturating_sub(gone.as_slice().iter().map(|(_, length)| length).sum());
-        gone.map(|(first, _)| path(&segment_name(first))).collect()
+            self.stats.bytes.saturating_sub(removed.as_slice().iter().map(|(_, length)| length).sum());
+        removed.map(|(first, _)| path(&segment_name(first))).collect()
     }
 
     /// Returns whether recovery is still running.
@@ -306,7 +317,7 @@ impl Oplog {
     pub(crate) fn next_wake(&self) -> Option<Time> {
         match &self.state {
             State::Full(at, ..) => Some(*at),
-            State::Idle => (!self.segment.marked).then(|| self.idle_since + END_MARKER_DELAY),
+            State::Idle => (!self.segment.has_end_marker).then(|| self.idle_since + END_MARKER_DELAY),
             _ => None,
         }
     }
@@ -328,14 +339,15 @@ impl Oplog {
                 let step = recovery.start();
                 self.take_recovery_step(now, step, &mut outcome);
             }
-            State::Idle => self.begin(now, &mut outcome),
+            State::Idle => self.start_next_operation(now, &mut outcome),
             // The unwritten records were never acknowledged, so they can be dropped.
             State::Full(..) if self.closing => {
                 self.state = State::Ended;
                 outcome.closed = true;
             }
             State::Full(at, request, state) if now >= *at => {
-                let (request, state) = (request.clone(), core::mem::replace(&mut **state, State::Idle));
+                let request = request.clone();
+                let state = core::mem::replace(&mut **state, State::Idle);
                 self.state = state;
                 self.start(request, &mut outcome);
             }
@@ -386,10 +398,10 @@ impl Oplog {
                 self.stats.syncs += 1;
                 self.segment.end = self.batch_end;
                 self.segment.durable_end = self.batch_end;
-                self.segment.marked = self.batch_empty;
+                self.segment.has_end_marker = self.batch_empty;
                 outcome.written = self.end_batch();
                 self.idle_since = now;
-                self.begin(now, &mut outcome);
+                self.start_next_operation(now, &mut outcome);
             }
             State::RotateWrite(segment) => {
                 let request = DiskRequest::Sync(segment.path.clone());
@@ -404,9 +416,13 @@ impl Oplog {
                 self.stats.syncs += 1;
                 self.closed.push((self.segment.first_index, self.segment.end));
                 self.segment = segment;
-                self.begin(now, &mut outcome);
+                self.start_next_operation(now, &mut outcome);
             }
-            State::Idle | State::Full(..) | State::Ended | State::Recovering(_) => {}
+            State::Idle | State::Full(..) | State::Ended | State::Recovering(_) => {
+                self.state = State::Ended;
+                outcome.failed =
+                    Some(violation!("a disk operation of the log completed while it expected none").0);
+            }
         }
         outcome
     }
@@ -426,17 +442,19 @@ impl Oplog {
     }
 
     /// Starts the next operation of an idle log: rotates, writes a batch or the end marker, or closes.
-    fn begin(&mut self, now: Time, outcome: &mut Outcome) {
+    fn start_next_operation(&mut self, now: Time, outcome: &mut Outcome) {
         let next = self.queue.front().map_or(0, |entry| entry.index);
-        let is_over = self.segment.end >= self.segment_bytes || self.decides && !self.segment.decides;
+        let needs_rotation =
+            self.segment.end >= self.segment_bytes || self.has_commit_index && !self.segment.has_commit_index;
         // Segments are ordered by their first index, so a new one must start at a higher index. It must also
         // continue the log: if it replaced records, they could hide its loss from recovery.
-        if is_over && next > self.segment.rotation_floor && next == self.next_index {
+        if needs_rotation && next > self.segment.rotation_floor && next == self.next_index {
             reached!("oplog.rotate");
             self.rotate(outcome);
         } else if !self.queue.is_empty() {
             self.write_batch(outcome);
-        } else if !self.segment.marked && (self.closing || now >= self.idle_since + END_MARKER_DELAY) {
+        } else if !self.segment.has_end_marker && (self.closing || now >= self.idle_since + END_MARKER_DELAY)
+        {
             reached!("oplog.mark");
             self.write_batch(outcome);
         } else if self.closing {
@@ -448,12 +466,13 @@ impl Oplog {
     fn end_batch(&mut self) -> bool {
         let count = core::mem::take(&mut self.in_flight);
         self.written += count;
+        invariant!(self.written <= self.taken, "more records are durable than were appended");
         count > 0
     }
 
     fn rotate(&mut self, outcome: &mut Outcome) {
-        let segment = Segment { decides: self.decides, ..Segment::blank(self.next_index) };
-        let version = if segment.decides { COMMIT_INDEX_VERSION } else { VERSION };
+        let segment = Segment { has_commit_index: self.has_commit_index, ..Segment::blank(self.next_index) };
+        let version = if segment.has_commit_index { COMMIT_INDEX_VERSION } else { VERSION };
         let request = DiskRequest::Write {
             path: segment.path.clone(),
             offset: 0,
@@ -468,37 +487,38 @@ impl Oplog {
 
     fn write_batch(&mut self, outcome: &mut Outcome) {
         let first = self.queue.front().map_or(self.next_index, |entry| entry.index);
+        invariant!(first <= self.next_index, "record {first} would leave a gap in the log");
         self.segment.continue_at(first, self.next_index);
-        let Segment { end, durable_end, decides, .. } = self.segment;
-        let mut group = match decides {
+        let Segment { end, durable_end, has_commit_index, .. } = self.segment;
+        let mut batch = match has_commit_index {
             true => {
-                self.told = self.decided;
-                BatchWriter::deciding(end, durable_end, first, self.decided)
+                self.written_commit_index = self.commit_index;
+                BatchWriter::deciding(end, durable_end, first, self.commit_index)
             }
             false => BatchWriter::new(end, durable_end, first),
         };
         while let Some(record) = self.queue.front() {
             let more = record.payload.len() + RECORD_OVERHEAD;
-            let follows = record.index == first + group.records();
-            if !group.is_empty() && group.len() + more > LOG_BATCH_BYTES || !follows {
+            let follows = record.index == first + batch.records();
+            if !batch.is_empty() && batch.len() + more > LOG_BATCH_BYTES || !follows {
                 break;
             }
             let Some(record) = self.queue.pop_front() else { break };
-            group.push(record.op, &record.payload);
+            batch.push(record.op, &record.payload);
         }
-        self.in_flight = group.records();
-        self.next_index = first + group.records();
-        self.batch_empty = group.is_empty();
-        self.batch_end = self.segment.end + group.len() as u64;
+        self.in_flight = batch.records();
+        self.next_index = first + batch.records();
+        self.batch_empty = batch.is_empty();
+        self.batch_end = self.segment.end + batch.len() as u64;
         self.stats.groups += 1;
-        self.stats.records += group.records();
-        self.stats.bytes_written += group.len() as u64;
-        self.stats.bytes += group.len() as u64;
-        self.grown += group.len() as u64;
+        self.stats.records += batch.records();
+        self.stats.bytes_written += batch.len() as u64;
+        self.stats.bytes += batch.len() as u64;
+        self.grown += batch.len() as u64;
         let request = DiskRequest::Write {
             path: self.segment.path.clone(),
             offset: self.segment.end,
-            data: alloc::vec![Bytes::from(group.finish())],
+            data: alloc::vec![Bytes::from(batch.finish())],
             create: false,
         };
         self.state = State::Writing;
@@ -520,12 +540,13 @@ impl Oplog {
                 bytes,
                 bytes_read,
                 grown,
-                decided,
+                commit_index,
             } => {
                 outcome.found = found;
-                outcome.decided = decided;
-                self.told = decided;
-                (self.closed, self.grown) = (closed, grown);
+                outcome.decided = commit_index;
+                self.written_commit_index = commit_index;
+                self.closed = closed;
+                self.grown = grown;
                 outcome.opened = true;
                 self.cluster = cluster;
                 self.segment = segment;

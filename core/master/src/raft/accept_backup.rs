@@ -6,12 +6,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::actions::{Action, Actions};
-use super::messages::PeerMessage;
+use super::messages::{PeerMessage, Sender};
 use super::startup_quorum::STATUS_LEVEL;
 use super::{RaftNode, View};
 use cairn_core_catalog::command::membership_change;
 use cairn_core_types::consensus::MembershipChange;
-use cairn_core_types::id::Address;
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
@@ -30,7 +29,7 @@ impl RaftNode {
     /// Continues alone once the other masters have had time to respond, unless one of them is serving.
     pub(crate) fn accept_backup_if_alone(&mut self, view: View<'_>, out: &mut Actions) {
         let Some(until) = self.membership.accept_deadline else { return };
-        let serves = self.startup.stands.heard(view.now).find(|(_, _, stand)| stand.serves);
+        let serves = self.startup.peer_statuses.recent(view.now).find(|(_, _, status)| status.serves);
         if let Some((_, address, _)) = serves {
             reached!("group.adoption_refused");
             let text = format!(
@@ -46,7 +45,7 @@ impl RaftNode {
         let others = members.into_iter().filter(|master| **master != self.membership.me);
         let old = others.filter(|master| {
             self.level_of(**master).is_some_and(|level| level < STATUS_LEVEL)
-                && !self.startup.stands.heard(view.now).any(|(other, ..)| other == **master)
+                && !self.startup.peer_statuses.recent(view.now).any(|(other, ..)| other == **master)
         });
         if (old.count() + 1) * 2 > voters.len() && voters.len() > 1 {
             let text = "a majority of the masters is running and will recover automatically: nothing was changed. \
@@ -72,8 +71,8 @@ impl RaftNode {
     /// Returns the voters according to the whole log. The catalog may know only those of the checkpoint, because
     /// later records are applied only once the log is accepted.
     fn logged_voters(&self, view: View<'_>) -> BTreeSet<u64> {
-        let seated = view.catalog.masters().keys().copied();
-        let mut voters: BTreeSet<u64> = seated.filter(|master| view.catalog.has_vote(*master)).collect();
+        let members = view.catalog.masters().keys().copied();
+        let mut voters: BTreeSet<u64> = members.filter(|master| view.catalog.has_vote(*master)).collect();
         for entry in &self.restored {
             match membership_change(entry.op, &entry.payload) {
                 // The others may not have committed a new voter, and then need only the smaller majority.
@@ -94,34 +93,28 @@ impl RaftNode {
     /// Returns whether the other masters that are running form a majority of `voters` that can elect a leader.
     /// All of them count, because they may have become voters after this log ended.
     fn others_can_elect_leader(&self, now: Time, voters: usize) -> bool {
-        let heard = self.startup.stands.heard(now);
-        heard.filter(|(_, _, stand)| !stand.lacks && stand.parted.is_none()).count() * 2 > voters
+        let recent = self.startup.peer_statuses.recent(now);
+        recent.filter(|(_, _, status)| !status.lacks && status.parted.is_none()).count() * 2 > voters
     }
 
     /// Responds to a master of the Raft group that this master left with `--accept-backup`.
-    pub(super) fn respond_to_former_peer(
-        &self,
-        view: View<'_>,
-        (from, address): (u64, &Address),
-        level: u32,
-        out: &mut Actions,
-    ) {
+    pub(super) fn respond_to_former_peer(&self, view: View<'_>, sender: Sender<'_>, out: &mut Actions) {
         if view.catalog.adopted().is_none() {
             return;
         }
         // From this master's status, the sender works out which history wins.
-        if level >= STATUS_LEVEL {
-            return self.respond_with_status(view, (from, address, level), self.own_status(view), out);
+        if sender.level >= STATUS_LEVEL {
+            return self.respond_with_status(view, sender, self.own_status(view), out);
         }
         // `Gone` leads an operator to erase the directory, so only a serving master may send it.
         if self.serves(view) {
-            self.send_at(view, address, from, PeerMessage::Gone, out);
+            self.reply(view, sender, PeerMessage::Gone, out);
         }
     }
 }
 
 /// Returns the message with which a removed master stops.
-pub(super) fn gone() -> String {
+pub(super) fn removed_message() -> String {
     "this master was removed from the cluster and takes no more part in it; its directory is no \
             longer needed"
         .to_string()

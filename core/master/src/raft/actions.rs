@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use cairn_core_types::consensus::Entry;
 use cairn_core_types::disk::DiskRequest;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ClientId, OpId, Peer, RequestId};
+use cairn_core_types::id::{Address, ClientId, OpId, Peer, RequestId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{MasterReply, Message};
 
@@ -49,6 +49,10 @@ impl Actions {
 
     pub(super) fn send(&mut self, to: Peer, message: Message) {
         self.push(Action::Send(to, message));
+    }
+
+    pub(super) fn send_at(&mut self, address: &Address, message: Message) {
+        self.send(Peer::Dial(address.clone()), message);
     }
 
     pub(super) fn disk(&mut self, op: OpId, request: DiskRequest) {

@@ -20,24 +20,31 @@ pub(super) struct Age {
     current_at: Option<Time>,
     /// The time of a status request, and the position in the leader's response. That time becomes `current_at` once
     /// the position is applied.
-    awaits: Option<(Time, LogPosition)>,
+    catch_up_target: Option<(Time, LogPosition)>,
 }
 
 impl RaftNode {
     /// Takes the leader's commit position from a status message.
-    pub(super) fn compare_with_leader(&mut self, now: Time, from: u64, stand: &PeerStatus) {
+    pub(super) fn compare_with_leader(&mut self, now: Time, from: u64, status: &PeerStatus) {
         let standing = self.consensus.standing();
-        let leads = stand.serves && from == standing.leader && stand.term == standing.term;
+        let leads = status.serves && from == standing.leader && status.term == standing.term;
         // Keep the earlier target, or a lagging follower would never reach one.
-        if leads && self.age.awaits.is_none_or(|(asked, _)| now >= asked + CATCH_UP_TIMEOUT) {
-            self.age.awaits = stand.answers.zip(stand.decided);
+        if leads
+            && self.age.catch_up_target.is_none_or(|(requested_at, _)| now >= requested_at + CATCH_UP_TIMEOUT)
+        {
+            self.age.catch_up_target = status.answers.zip(status.decided);
         }
     }
 
     /// Updates the staleness bound on each tick.
     pub(super) fn update_age(&mut self, view: View<'_>) {
-        let has_arrived = self.age.awaits.take_if(|(_, position)| view.catalog.has_passed(*position));
-        let current_at = if self.serves(view) { Some(view.now) } else { has_arrived.map(|(asked, _)| asked) };
+        let has_arrived =
+            self.age.catch_up_target.take_if(|(_, position)| view.catalog.has_passed(*position));
+        let current_at = if self.serves(view) {
+            Some(view.now)
+        } else {
+            has_arrived.map(|(requested_at, _)| requested_at)
+        };
         self.age.current_at = self.age.current_at.max(current_at);
     }
 

@@ -17,7 +17,7 @@ const SPLIT_BRAIN_REMEDY: &str = "nothing was removed. Compare the logs with cai
                        others on empty directories";
 
 /// Returns the message for a master that was replaced by another one started with `--accept-backup`.
-pub(super) fn given_up(other: &Address, adopted: Option<UnixMs>) -> String {
+pub(super) fn replaced_message(other: &Address, adopted: Option<UnixMs>) -> String {
     let when = adopted.map_or_else(String::new, |at| format!(", {at}"));
     format!(
         "the cluster went on without this master (--accept-backup on {other}{when}): start it on an \
@@ -25,7 +25,7 @@ pub(super) fn given_up(other: &Address, adopted: Option<UnixMs>) -> String {
     )
 }
 
-fn list(names: &[String]) -> String {
+fn join_names(names: &[String]) -> String {
     match names {
         [] => String::new(),
         [name] => name.clone(),
@@ -50,11 +50,11 @@ impl RaftNode {
     /// Checks that this leader may serve: no other master knows of records that it lacks, and enough
     /// chunkservers have recorded it as their leader.
     pub(crate) fn may_lead(&self, view: View<'_>) -> Result<(), MasterError> {
-        if let Some(why) = self.split_brain_objection(view) {
-            return Err(MasterError::Outdated(why));
+        if let Some(reason) = self.split_brain_objection(view) {
+            return Err(MasterError::Outdated(reason));
         }
-        if let Some(why) = self.why_superseded(view) {
-            return Err(MasterError::Unavailable(why));
+        if let Some(reason) = self.why_superseded(view) {
+            return Err(MasterError::Unavailable(reason));
         }
         if let Some((address, position)) = self.master_ahead(view) {
             let index = position.index;
@@ -68,9 +68,9 @@ impl RaftNode {
                 ),
             }));
         }
-        if let Some((more, known)) = self.missing_confirmations(view) {
+        if let Some((missing, known)) = self.missing_confirmations(view) {
             return Err(MasterError::Unavailable(format!(
-                "the masters have just started: waiting for {more} more of {known} chunkservers"
+                "the masters have just started: waiting for {missing} more of {known} chunkservers"
             )));
         }
         Ok(())
@@ -78,8 +78,8 @@ impl RaftNode {
 
     /// Explains why there is no leader, as far as this master can tell, and what to do.
     pub(crate) fn why_no_leader(&self, view: View<'_>) -> String {
-        if let Some(why) = self.why_superseded(view) {
-            return why;
+        if let Some(reason) = self.why_superseded(view) {
+            return reason;
         }
         if let Some(DivergedLeader { same, .. }) = self.consensus.standing().parted {
             return format!(
@@ -88,48 +88,52 @@ impl RaftNode {
             );
         }
         let silent: Vec<String> = self.silent_masters(view).map(|address| address.to_string()).collect();
-        let (here, all) = (self.live_voter_count(view), view.catalog.voters());
-        if here * 2 > all
+        let live = self.live_voter_count(view);
+        let voters = view.catalog.voters();
+        if live * 2 > voters
             && !silent.is_empty()
             && let Some((old, new)) = self.unrecorded_move(view)
         {
             return format!(
                 "no master leads: no response from {}, and the move of the master at {old} to {new} is not recorded yet. \
             Start every master, or move that one back",
-                list(&silent)
+                join_names(&silent)
             );
         }
         // A follower that merely lags catches up once the master with the whole log is elected.
         let own_end = self.consensus.standing().end;
         let can_catch_up =
-            here * 2 > all && self.live_voters(view).any(|(_, other)| !other.lacks && other.end > own_end);
+            live * 2 > voters && self.live_voters(view).any(|(_, other)| !other.lacks && other.end > own_end);
         if !can_catch_up && let Some(known) = self.newest_known(view) {
-            let switch_on = match silent.is_empty() {
+            let remedy = match silent.is_empty() {
                 true => "start the master that has the rest".to_string(),
-                false => format!("start {}", list(&silent)),
+                false => format!("start {}", join_names(&silent)),
             };
             return format!(
                 "the reachable masters have older copies of the log (this one up to record {}; the cluster \
-            was at {known}): {switch_on}. If it is lost, start the newest once with --accept-backup",
+            was at {known}): {remedy}. If it is lost, start the newest once with --accept-backup",
                 self.log_end(view)
             );
         }
-        let away = "if their addresses have changed, list them in the setting `masters`; if they are lost \
+        let advice = "if their addresses have changed, list them in the setting `masters`; if they are lost \
             permanently, continue with one master: see --accept-backup";
-        if here * 2 <= all {
+        if live * 2 <= voters {
             return match silent.is_empty() {
                 true => "the masters are electing a leader".to_string(),
-                false => format!("no master leads: no response from {}; {away}", list(&silent)),
+                false => format!("no master leads: no response from {}; {advice}", join_names(&silent)),
             };
         }
         let (servers, server_reports) = self.server_reports(view);
-        let more = (startup_report_quorum(servers as usize) as u32).saturating_sub(server_reports);
-        if more == 0 || self.consensus.standing().vouched || all > 1 && (here == all || silent.is_empty()) {
+        let missing = (startup_report_quorum(servers as usize) as u32).saturating_sub(server_reports);
+        if missing == 0
+            || self.consensus.standing().vouched
+            || voters > 1 && (live == voters || silent.is_empty())
+        {
             return "the masters are electing a leader".to_string();
         }
         format!(
-            "the masters have just started: waiting for {}, or for {more} more of {servers} chunkservers",
-            list(&silent)
+            "the masters have just started: waiting for {}, or for {missing} more of {servers} chunkservers",
+            join_names(&silent)
         )
     }
 }

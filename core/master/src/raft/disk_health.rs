@@ -53,7 +53,7 @@ impl RaftNode {
     pub(super) fn offer_to_lead(&mut self, view: View<'_>, out: &mut Actions) {
         let leader = self.consensus.standing().leader;
         let is_slow = self.callers.is_quick(view.now, leader) == Some(false);
-        let is_unfit = |(master, stand): (u64, &PeerStatus)| master == leader && (stand.full || is_slow);
+        let is_unfit = |(master, status): (u64, &PeerStatus)| master == leader && (status.full || is_slow);
         let voters = 1 + self.voters_with_space(view).filter(|(master, _)| *master != leader).count();
         if self.live_voters(view).any(is_unfit)
             && voters * 2 > view.catalog.voters()
@@ -67,7 +67,7 @@ impl RaftNode {
 
     /// Measures the oldest write in flight, because a hung write never completes.
     pub(super) fn measure_disk(&mut self, view: View<'_>) {
-        if let Some(oldest) = self.writing.front() {
+        if let Some(oldest) = self.pending_writes.front() {
             self.callers.disk.on_write(view.now, view.now.since(oldest.since));
         }
         if self.consensus.standing().leads && self.callers.disk.is_slow(view.now) {
@@ -93,7 +93,7 @@ impl RaftNode {
     /// Returns whether the other voters can elect a leader without a write to this master's disk. Otherwise a
     /// transfer would stop reads too.
     pub(super) fn others_can_elect(&self, view: View<'_>) -> bool {
-        let full = self.live_voters(view).filter(|(_, stand)| stand.full).count();
+        let full = self.live_voters(view).filter(|(_, status)| status.full).count();
         self.live_voter_count(view).saturating_sub(1 + full) * 2 > view.catalog.voters()
             || view.now < self.callers.disk.electable_until
     }
@@ -102,7 +102,7 @@ impl RaftNode {
     /// vote, and its disk is too full or hung to record one.
     pub(super) fn must_stay_leader(&self, view: View<'_>) -> bool {
         let hangs =
-            self.writing.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
+            self.pending_writes.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
         (hangs || view.log.is_full()) && !self.others_can_elect(view)
     }
 
@@ -110,7 +110,7 @@ impl RaftNode {
     /// log, but its disk cannot record a candidacy.
     pub(super) fn blocks_election(&self, view: View<'_>) -> bool {
         let standing = self.consensus.standing();
-        self.writing.front().is_some_and(|oldest| view.now >= oldest.since + HUNG_WRITE_TIMEOUT)
+        self.pending_writes.front().is_some_and(|oldest| view.now >= oldest.since + HUNG_WRITE_TIMEOUT)
             && !standing.leads
             && !self.follows(view.now)
             && self.live_voters(view).any(|(_, status)| !status.vouched && status.end < standing.end)
@@ -121,7 +121,7 @@ impl RaftNode {
         let voters = self.live_voters(view).map(|(master, _)| master);
         let progress = self.relative_progress();
         let ahead: Vec<u64> = voters.filter(move |master| progress(*master).is_gt()).collect();
-        let Some(oldest) = self.writing.front_mut() else { return };
+        let Some(oldest) = self.pending_writes.front_mut() else { return };
         for master in ahead {
             oldest.overtaken_by.entry(master).or_insert(view.now);
         }
@@ -130,7 +130,7 @@ impl RaftNode {
     /// Returns the voters that completed a write long ago on which this leader still waits. Their disks are
     /// the better ones now, even if they were slow recently.
     fn voters_past_hung_write(&self, view: View<'_>) -> Vec<u64> {
-        let Some(oldest) = self.writing.front() else { return Vec::new() };
+        let Some(oldest) = self.pending_writes.front() else { return Vec::new() };
         let is_past = |master: &u64| {
             oldest.overtaken_by.get(master).is_some_and(|at| view.now >= *at + SLOW_WRITE_THRESHOLD)
         };
@@ -141,8 +141,8 @@ impl RaftNode {
     /// with free space and a log that is at least as recent.
     pub(super) fn should_not_campaign(&self, view: View<'_>) -> bool {
         let end = self.consensus.standing().end;
-        let is_better = |(master, stand): (u64, &PeerStatus)| {
-            stand.end >= end && self.callers.is_quick(view.now, master) == Some(true)
+        let is_better = |(master, status): (u64, &PeerStatus)| {
+            status.end >= end && self.callers.is_quick(view.now, master) == Some(true)
         };
         self.callers.disk.is_slow(view.now) && self.voters_with_space(view).any(is_better)
     }

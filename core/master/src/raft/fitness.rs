@@ -92,7 +92,7 @@ pub(crate) struct Callers {
     /// The latest fitness report of each other master.
     others: BTreeMap<u64, (Time, Fitness)>,
     /// Since when another master has been the better leader.
-    outdone: Option<Time>,
+    outperformed_since: Option<Time>,
     /// Counts the transfers to a master that more nodes reach.
     backoff: Backoff,
 }
@@ -141,24 +141,27 @@ impl Callers {
 
     /// Returns this master's fitness report. A leader counts all nodes that contact it.
     fn own(&self, now: Time, leads: bool) -> Fitness {
-        let is_left_alone =
+        let is_unserved =
             |(since, last): &&(Time, Time)| leads || *last >= *since + UNSERVED_CLIENT_THRESHOLD;
         Fitness {
             is_quick: !self.disk.is_slow(now),
             servers: self.servers.len() as u32 + if leads { self.connected } else { 0 },
-            clients: self.clients.values().filter(is_left_alone).count() as u32,
+            clients: self.clients.values().filter(is_unserved).count() as u32,
             served_ms: 0,
         }
     }
 
     /// Stores another master's fitness report.
-    pub(super) fn hear(&mut self, now: Time, master: u64, able: Fitness) {
-        self.others.insert(master, (now, able));
+    pub(super) fn record_fitness(&mut self, now: Time, master: u64, fitness: Fitness) {
+        self.others.insert(master, (now, fitness));
     }
 
     /// Returns whether another master's disk is fast enough, or `None` without a recent report.
     pub(super) fn is_quick(&self, now: Time, master: u64) -> Option<bool> {
-        self.others.get(&master).filter(|(at, _)| now < *at + CONTACT_TTL).map(|(_, able)| able.is_quick)
+        self.others
+            .get(&master)
+            .filter(|(at, _)| now < *at + CONTACT_TTL)
+            .map(|(_, fitness)| fitness.is_quick)
     }
 }
 
@@ -175,7 +178,7 @@ impl RaftNode {
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         for master in others.filter(|master| self.level_of(**master) >= Some(levels::JOINED)) {
             self.send_to(view, *master, PeerMessage::Fitness(own), out);
-            if let Some(key) = self.leaders_key.clone().filter(|_| leads) {
+            if leads && let Some(key) = self.leaders_key.clone() {
                 self.send_to(view, *master, PeerMessage::Signs(key), out);
             }
         }
@@ -193,44 +196,46 @@ impl RaftNode {
     pub(super) fn transfer_if_unfit(&mut self, view: View<'_>, out: &mut Actions) {
         self.measure_disk(view);
         if !self.consensus.standing().leads {
-            self.callers.outdone = None;
+            self.callers.outperformed_since = None;
             return;
         }
-        let (why, better) = self.better_leaders(view);
+        let (reason, better) = self.better_leaders(view);
         if better.is_empty() {
-            self.callers.outdone = None;
+            self.callers.outperformed_since = None;
             return;
         }
-        let is_first = self.callers.outdone.is_none();
-        let since = *self.callers.outdone.get_or_insert(view.now);
+        let is_first = self.callers.outperformed_since.is_none();
+        let since = *self.callers.outperformed_since.get_or_insert(view.now);
         // A slow disk has already been observed for some time, so the first attempt need not wait.
         if view.now < since + SUSTAINED && !(is_first && self.callers.disk.is_slow(view.now)) {
             return;
         }
         reached!("group.unable_leader_yields");
-        out.note(Level::Warn, why);
-        self.callers.outdone = Some(view.now);
+        out.note(Level::Warn, reason);
+        self.callers.outperformed_since = Some(view.now);
         if !self.callers.disk.is_slow(view.now) {
             self.callers.backoff.on_transfer(view.now);
         }
         let others = view.catalog.masters().keys().copied();
-        let unable: Vec<u64> = others.filter(|master| !better.contains(master)).collect();
-        self.consensus.hand_over(&unable);
+        let unfit_masters: Vec<u64> = others.filter(|master| !better.contains(master)).collect();
+        self.consensus.hand_over(&unfit_masters);
     }
 
     /// Returns the masters that would be better leaders, with the reason.
     fn better_leaders(&self, view: View<'_>) -> (&'static str, Vec<u64>) {
-        let able = |is_better: &dyn Fn(&Fitness) -> bool| -> Vec<u64> {
-            let there = self.voters_with_space(view).map(|(master, _)| master);
-            let says = |master: &u64| self.callers.others.get(master).map(|(_, able)| *able);
-            there
-                .filter(|master| says(master).is_some_and(|able| able.is_quick && is_better(&able)))
+        let fit_voters = |is_better: &dyn Fn(&Fitness) -> bool| -> Vec<u64> {
+            let with_space = self.voters_with_space(view).map(|(master, _)| master);
+            let fitness_of = |master: &u64| self.callers.others.get(master).map(|(_, fitness)| *fitness);
+            with_space
+                .filter(|master| {
+                    fitness_of(master).is_some_and(|fitness| fitness.is_quick && is_better(&fitness))
+                })
                 .collect()
         };
         // If the others are no majority, every commit waits for this disk under any leader.
         if self.callers.disk.is_slow(view.now) && self.others_can_elect(view) {
-            let why = "this master's disk takes seconds for a write: transferring leadership";
-            return (why, self.successors_for_slow_disk(view, able(&|_| true)));
+            let reason = "this master's disk takes seconds for a write: transferring leadership";
+            return (reason, self.successors_for_slow_disk(view, fit_voters(&|_| true)));
         }
         if self.must_stay_leader(view)
             || view.now < self.startup.leader_since() + self.callers.backoff.min_tenure(view.now)
@@ -238,19 +243,19 @@ impl RaftNode {
             return ("", Vec::new());
         }
         let own = self.callers.own(view.now, true);
-        let by_servers = able(&|other| other.servers > 2 * own.servers);
+        let by_servers = fit_voters(&|other| other.servers > 2 * own.servers);
         if !by_servers.is_empty() {
             return ("far more chunkservers reach another master: transferring leadership to it", by_servers);
         }
         if let Some(needed) = self.callers.needed_for(view.now, SHORTAGE_SUSTAINED) {
-            let with_enough = able(&|other| other.servers >= needed && other.servers > own.servers);
+            let with_enough = fit_voters(&|other| other.servers >= needed && other.servers > own.servers);
             if !with_enough.is_empty() {
-                let why = "this master reaches too few chunkservers for a write: transferring leadership to one that reaches enough";
-                return (why, with_enough);
+                let reason = "this master reaches too few chunkservers for a write: transferring leadership to one that reaches enough";
+                return (reason, with_enough);
             }
         }
-        let why = "far more clients reach another master: transferring leadership to it";
-        (why, able(&|other| other.clients > 2 * own.clients))
+        let reason = "far more clients reach another master: transferring leadership to it";
+        (reason, fit_voters(&|other| other.clients > 2 * own.clients))
     }
 }
 
@@ -269,12 +274,21 @@ mod tests {
         callers.on_client(at(0), ClientId(2));
         callers.on_client(at(1_000), ClientId(2));
         callers.on_server(at(0), ServerId(1));
-        let says = |callers: &Callers, leads| callers.own(at(1_000), leads);
-        assert_eq!(says(&callers, false), Fitness { is_quick: true, servers: 1, clients: 1, served_ms: 0 });
+        let fitness_of = |callers: &Callers, leads| callers.own(at(1_000), leads);
+        assert_eq!(
+            fitness_of(&callers, false),
+            Fitness { is_quick: true, servers: 1, clients: 1, served_ms: 0 }
+        );
         callers.set_connected(3);
-        assert_eq!(says(&callers, true), Fitness { is_quick: true, servers: 4, clients: 2, served_ms: 0 });
+        assert_eq!(
+            fitness_of(&callers, true),
+            Fitness { is_quick: true, servers: 4, clients: 2, served_ms: 0 }
+        );
         callers.forget_old(at(5_500));
-        assert_eq!(says(&callers, false), Fitness { is_quick: true, servers: 0, clients: 1, served_ms: 0 });
+        assert_eq!(
+            fitness_of(&callers, false),
+            Fitness { is_quick: true, servers: 0, clients: 1, served_ms: 0 }
+        );
     }
 
     #[test]

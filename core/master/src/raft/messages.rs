@@ -31,6 +31,14 @@ pub struct Envelope {
     pub(super) peer_message: PeerMessage,
 }
 
+/// The master that a peer message came from, as its envelope names it.
+#[derive(Clone, Copy)]
+pub(super) struct Sender<'a> {
+    pub(super) id: u64,
+    pub(super) address: &'a Address,
+    pub(super) level: u32,
+}
+
 /// The body of a peer message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum PeerMessage {
@@ -101,8 +109,8 @@ impl Envelope {
             PeerMessage::Piece { index, offset, bytes } => {
                 format!("Piece index={index} offset={offset} len={}", bytes.len())
             }
-            PeerMessage::PeerStatus(stand) => {
-                format!("Stand term={} log={}.{}", stand.term, stand.end.0, stand.end.1)
+            PeerMessage::PeerStatus(status) => {
+                format!("Stand term={} log={}.{}", status.term, status.end.0, status.end.1)
             }
             peer_message => format!("{peer_message:?}"),
         }
@@ -153,9 +161,9 @@ mod tests {
                 bytes
             }),
             any::<u64>().prop_map(|index| PeerMessage::Supplied { index }),
-            stand().prop_map(PeerMessage::PeerStatus),
-            (stand(), any::<u64>())
-                .prop_map(|(stand, at)| PeerMessage::AcceptedStatus { stand, clock: UnixMs(at) }),
+            peer_status().prop_map(PeerMessage::PeerStatus),
+            (peer_status(), any::<u64>())
+                .prop_map(|(status, at)| PeerMessage::AcceptedStatus { stand: status, clock: UnixMs(at) }),
             any::<(bool, u32, u32, u64)>().prop_map(|(is_quick, servers, clients, served_ms)| {
                 PeerMessage::Fitness(Fitness { is_quick, servers, clients, served_ms })
             }),
@@ -165,7 +173,7 @@ mod tests {
         ]
     }
 
-    fn stand() -> impl Strategy<Value = PeerStatus> {
+    fn peer_status() -> impl Strategy<Value = PeerStatus> {
         let position = |(run, began, index)| LogPosition { run, began: UnixMs(began), index };
         let decided = proptest::option::of(any::<(u64, u64, u64)>().prop_map(position));
         let flags = any::<[bool; 6]>();
@@ -200,7 +208,10 @@ mod tests {
         #[test]
         fn peer_messages_round_trip_and_corrupt_input_does_not_panic(
             peer_message in peer_message(),
-            (from, to, at, bit) in (any::<u64>(), any::<u64>(), any::<prop::sample::Index>(), 0..8_u8),
+            from in any::<u64>(),
+            to in any::<u64>(),
+            at in any::<prop::sample::Index>(),
+            bit in 0..8_u8,
         ) {
             let address = Address::new("m1:7400");
             let envelope = Envelope { cluster: ClusterId(7), from, address, level: 2, to, peer_message };

@@ -12,6 +12,7 @@ pub(super) mod actions;
 mod age;
 mod diagnosis;
 mod disk_health;
+mod dispatch;
 mod fitness;
 mod members;
 pub mod messages;
@@ -19,6 +20,7 @@ mod moves;
 mod peers;
 pub(super) mod proposal;
 mod read_barrier;
+mod recovery;
 mod split_brain;
 mod startup_quorum;
 mod transfer;
@@ -29,27 +31,24 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 use self::actions::{Action, Actions};
 use self::age::Age;
 use self::fitness::Callers;
-use self::members::{Heard, Invite};
-use self::messages::PeerMessage as Word;
+use self::members::{Contact, Invite};
+use self::messages::PeerMessage;
 use self::proposal::Proposal;
 use self::read_barrier::ReadBarrier;
 use self::split_brain::SplitBrain;
 use self::startup_quorum::StartupQuorum;
 use self::transfer::CheckpointTransfer;
-use self::vote_file::Vote;
-use self::vote_file::Votes;
+use self::vote_file::{Vote, VoteFile};
 use super::log::oplog::Oplog;
-use super::read_record;
-use cairn_core_catalog::command::{Change, Command, Role, membership_change};
+use cairn_core_catalog::command::{Change, Command};
 use cairn_core_catalog::{Catalog, Seat};
 use cairn_core_types::access::SigningKey;
 use cairn_core_types::config::MasterConfig;
-use cairn_core_types::consensus::{Ballot, Consensus, Entry, MembershipChange, RaftMessage, Start, Work};
+use cairn_core_types::consensus::{Ballot, Consensus, Entry, RaftMessage, Start, Work};
 use cairn_core_types::id::{Address, ClientId, RequestId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::reached;
@@ -74,7 +73,7 @@ pub(super) struct RaftNode {
     pub(super) transfer: CheckpointTransfer,
     barrier: ReadBarrier,
     ballot: Ballot,
-    pub(super) votes: Votes,
+    pub(super) votes: VoteFile,
     /// The status of the other masters, and the startup quorum check.
     startup: StartupQuorum,
     pub(super) callers: Callers,
@@ -93,8 +92,8 @@ pub(super) struct RaftNode {
     pub(super) rejected_requests: Vec<(ClientId, RequestId)>,
     /// The leader's own commands that Raft rejected during a leadership transfer. They are proposed again if
     /// the transfer fails, because no client retries them.
-    pub(super) put_off: VecDeque<Command>,
-    writing: VecDeque<Writing>,
+    pub(super) deferred: VecDeque<Command>,
+    pending_writes: VecDeque<PendingWrite>,
     /// Whether this process was started with `--accept-backup`, only to accept its log.
     pub(super) adopts: bool,
 }
@@ -112,7 +111,7 @@ impl RaftNode {
             transfer: CheckpointTransfer::default(),
             barrier: ReadBarrier::default(),
             ballot: Ballot::default(),
-            votes: Votes::default(),
+            votes: VoteFile::default(),
             startup: StartupQuorum::new(seed),
             callers: Callers::default(),
             split_brain_state: SplitBrain::default(),
@@ -123,8 +122,8 @@ impl RaftNode {
             leader_term: None,
             proposals: VecDeque::new(),
             rejected_requests: Vec::new(),
-            put_off: VecDeque::new(),
-            writing: VecDeque::new(),
+            deferred: VecDeque::new(),
+            pending_writes: VecDeque::new(),
             adopts,
         }
     }
@@ -139,7 +138,7 @@ pub(super) struct Membership {
     /// The address at which the other masters reach this one.
     pub(super) address: Address,
     /// The addresses in the `masters` setting.
-    named: Vec<Address>,
+    configured_addresses: Vec<Address>,
     /// Whether an empty directory waits to join an existing cluster instead of being formatted for a new one.
     pub(super) joins: bool,
     /// Why the log is unreadable. Set while the vote file is read to find out whether other masters have a
@@ -151,8 +150,7 @@ pub(super) struct Membership {
     runs_raft: bool,
     /// Set while a single master persists its id in order to form a Raft group.
     is_founding: bool,
-    /// The latest contact with each other master.
-    heard: BTreeMap<u64, Heard>,
+    contacts: BTreeMap<u64, Contact>,
     /// Suspected clones, by master id: the clone's address and the times of its first and latest message.
     clones: BTreeMap<u64, (Address, Time, Time)>,
     /// The addresses in records that may not be applied yet, each with its log index and master.
@@ -162,9 +160,9 @@ pub(super) struct Membership {
     /// For each master that lost its data, the id and address of the master that replaced it.
     successors: BTreeMap<u64, (u64, Address)>,
     /// The membership when the last no-op membership change was proposed.
-    seated: BTreeMap<u64, Seat>,
-    /// The shutdown deadline. The master stops earlier if it is no longer the leader.
-    leaves_at: Option<Time>,
+    logged_members: BTreeMap<u64, Seat>,
+    /// The master stops earlier if it is no longer the leader.
+    shutdown_deadline: Option<Time>,
     /// With `--accept-backup`: how long to wait for the other masters to report that they are serving.
     accept_deadline: Option<Time>,
     /// The time of the next Raft tick.
@@ -172,23 +170,28 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    pub(super) fn new(seed: u64, address: Address, named: Vec<Address>, joins: bool) -> Membership {
+    pub(super) fn new(
+        seed: u64,
+        address: Address,
+        configured_addresses: Vec<Address>,
+        joins: bool,
+    ) -> Membership {
         Membership {
             me: Rng::stream(seed, "master id").u64().max(1),
             address,
-            named,
+            configured_addresses,
             joins,
             unreadable: None,
             awaits: None,
             runs_raft: false,
             is_founding: false,
-            heard: BTreeMap::new(),
+            contacts: BTreeMap::new(),
             clones: BTreeMap::new(),
             pending_addresses: Vec::new(),
             invites: Vec::new(),
             successors: BTreeMap::new(),
-            seated: BTreeMap::new(),
-            leaves_at: None,
+            logged_members: BTreeMap::new(),
+            shutdown_deadline: None,
             accept_deadline: None,
             next_raft_tick: Time::ZERO,
         }
@@ -207,7 +210,7 @@ impl Membership {
 
 /// Raft work that is waiting to become durable.
 #[derive(Clone, Debug, Hash)]
-struct Writing {
+struct PendingWrite {
     number: u64,
     since: Time,
     /// The work is durable once this many records and this many votes have been written.
@@ -244,7 +247,7 @@ pub(super) struct View<'a> {
 impl RaftNode {
     /// Returns the number of changes that are proposed but not yet applied.
     pub(super) fn backlog(&self) -> usize {
-        self.proposals.len() + self.put_off.len()
+        self.proposals.len() + self.deferred.len()
     }
 
     /// Proposes one of the master's own changes.
@@ -257,23 +260,24 @@ impl RaftNode {
         &mut self,
         at: UnixMs,
         change: Change,
-        asked: Option<(ClientId, RequestId)>,
+        request_key: Option<(ClientId, RequestId)>,
         origin: Option<(ClientId, RequestId)>,
     ) {
-        self.propose_command(Command { origin, at, time: None, change }, asked);
+        self.propose_command(Command { origin, at, time: None, change }, request_key);
     }
 
     /// Like `propose_for`, for a complete command.
-    pub(super) fn propose_command(&mut self, command: Command, asked: Option<(ClientId, RequestId)>) {
+    pub(super) fn propose_command(&mut self, command: Command, request_key: Option<(ClientId, RequestId)>) {
         self.propose_deferred();
         let is_membership_change =
             matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });
-        let refused = if self.put_off.is_empty() { self.offer(command, asked) } else { Some(command) };
-        match (refused, asked) {
-            (Some(_), Some(asked)) => self.rejected_requests.push(asked),
+        let rejected =
+            if self.deferred.is_empty() { self.try_propose(command, request_key) } else { Some(command) };
+        match (rejected, request_key) {
+            (Some(_), Some(request_key)) => self.rejected_requests.push(request_key),
             // Membership changes need no queue, because they are recomputed regularly.
             (Some(command), None) if self.leader_term.is_some() && !is_membership_change => {
-                self.put_off.push_back(command)
+                self.deferred.push_back(command)
             }
             _ => {}
         }
@@ -282,16 +286,22 @@ impl RaftNode {
     /// Proposes the deferred commands in order and before any new one, as if the log had only been slow.
     fn propose_deferred(&mut self) {
         // They are valid only in the term in which they were deferred.
-        let goes_on = !self.put_off.is_empty() && self.leader_term == Some(self.consensus.standing().term);
-        while let Some(command) = self.put_off.pop_front_if(|_| goes_on) {
-            if let Some(command) = self.offer(command, None) {
-                return self.put_off.push_front(command);
+        if self.deferred.is_empty() || self.leader_term != Some(self.consensus.standing().term) {
+            return;
+        }
+        while let Some(command) = self.deferred.pop_front() {
+            if let Some(command) = self.try_propose(command, None) {
+                return self.deferred.push_front(command);
             }
         }
     }
 
     /// Proposes a command to Raft. Returns the command if Raft rejects it.
-    fn offer(&mut self, command: Command, asked: Option<(ClientId, RequestId)>) -> Option<Command> {
+    fn try_propose(
+        &mut self,
+        command: Command,
+        request_key: Option<(ClientId, RequestId)>,
+    ) -> Option<Command> {
         // Until Raft runs, `consensus` is that of a single master, which would commit the command without the others.
         if self.leader_term.is_none() && !self.membership.runs_raft {
             return Some(command);
@@ -299,155 +309,23 @@ impl RaftNode {
         let (op, payload) = command.encode();
         let Some(index) = self.consensus.propose(op, payload.into()) else { return Some(command) };
         let term = self.consensus.standing().term;
-        self.proposals.push_back((index, term, Proposal { command, asked, one_by_one: None }));
+        self.proposals.push_back((index, term, Proposal { command, asked: request_key, one_by_one: None }));
         None
-    }
-
-    /// Buffers a record that was replayed from a replicated log and may not be committed. Returns whether it
-    /// accepts a backup, which commits all replayed records regardless of the other masters.
-    pub(super) fn restore(
-        &mut self,
-        catalog: &Catalog,
-        index: u64,
-        op: u8,
-        payload: Vec<u8>,
-    ) -> Result<bool, String> {
-        let entries = &mut self.restored;
-        // The record overwrites uncommitted records of a previous leader.
-        while entries.pop_if(|entry| entry.index >= index).is_some() {}
-        if index <= catalog.applied() {
-            return Ok(false);
-        }
-        let before = entries.last().map_or(catalog.term().max(1), |entry| entry.term);
-        let (entry, is_adopted) = match read_record(index, op, &payload)?.change {
-            Change::Lead { term } => (Entry { index, term, op: 0, payload: Bytes::new() }, false),
-            // An operator made this log continue without the other masters.
-            Change::Adopt {} | Change::Accept { .. } => {
-                (Entry { index, term: before, op, payload: payload.into() }, true)
-            }
-            _ => (Entry { index, term: before, op, payload: payload.into() }, false),
-        };
-        entries.push(entry);
-        Ok(is_adopted)
-    }
-
-    /// Starts committing as a single master, with a log that ends at index `last`.
-    pub(super) fn start_single_master(&mut self, last: u64) {
-        self.consensus.begin(Start { applied: (last, 0), ..Start::default() });
-    }
-
-    /// Returns the buffered records in their log form.
-    pub(super) fn take_restored(&mut self) -> impl Iterator<Item = Entry> + use<> {
-        core::mem::take(&mut self.restored).into_iter().map(to_log)
-    }
-
-    /// Continues startup after the log has been read.
-    pub(super) fn join(&mut self, view: View<'_>, out: &mut Actions) {
-        if self.install_or_remove_checkpoint(view, out) {
-            return;
-        }
-        match view.catalog.has_masters() {
-            true => self.votes.read(out),
-            false => out.push(Action::StartSingleMaster),
-        }
-    }
-
-    fn on_vote_read(&mut self, view: View<'_>, found: Result<Vote, String>, out: &mut Actions) {
-        match (self.membership.unreadable.take(), found) {
-            (None, Ok(Vote { me, ballot })) => {
-                (self.membership.me, self.ballot) = (me, ballot);
-                match self.adopts {
-                    true => self.begin_accept_backup(view.now),
-                    false => self.start_raft(view, out),
-                }
-            }
-            (None, Err(_)) if self.adopts => self.begin_accept_backup(view.now),
-            (None, Err(why)) => {
-                reached!("group.vote_lost");
-                let reason =
-                    format!("master-vote: {why}, and a master that has lost its vote must not vote again");
-                out.push(Action::AwaitCopy(reason));
-            }
-            (Some(reason), Ok(_)) => out.push(Action::AwaitCopy(reason)),
-            // Without a vote file, there never were other masters to copy from.
-            (Some(reason), Err(_)) => out.halt(reason, true),
-        }
-    }
-
-    /// Handles an unreadable log. If there are other masters, this one recovers from them.
-    pub(super) fn on_log_unreadable(&mut self, reason: String, out: &mut Actions) {
-        if self.membership.joins {
-            return out.push(Action::AwaitCopy(reason));
-        }
-        self.membership.unreadable = Some(reason);
-        self.votes.read(out);
-    }
-
-    /// Takes the new id `me` and waits to be added to the cluster again, because the directory cannot be
-    /// trusted. Nothing is removed until a complete checkpoint has arrived.
-    pub(super) fn await_copy(&mut self, me: u64, reason: &str, out: &mut Actions) {
-        reached!("group.awaits_copy");
-        let text = format!("{reason}. This master waits for a copy from the others");
-        out.note(Level::Alarm, text.clone());
-        (self.membership.me, self.membership.awaits) = (me, Some(text));
-    }
-
-    /// Waits to be added to an existing cluster, because the directory is empty.
-    pub(super) fn await_invitation(&mut self, me: u64, out: &mut Actions) {
-        let text = format!(
-            "this master waits to be taken into a cluster: cairn admin masters add {}; if no other \
-            master has the cluster's data, mount its disk, restore a backup, or create a new cluster \
-            with --new-cluster",
-            self.membership.address
-        );
-        out.note(Level::Info, text.clone());
-        (self.membership.me, self.membership.awaits) = (me, Some(text));
-    }
-
-    /// Starts running Raft.
-    pub(super) fn start_raft(&mut self, view: View<'_>, out: &mut Actions) {
-        // A master that is the only member needs no confirmation, because no other master can know more.
-        let me = self.membership.me;
-        let is_other = |membership_change: MembershipChange| matches!(membership_change, MembershipChange::Seated { master, .. } if master != me);
-        let adds_other_master =
-            |entry: &Entry| membership_change(entry.op, &entry.payload).is_some_and(is_other);
-        let is_alone = view.catalog.masters().keys().all(|master| *master == me)
-            && !self.restored.iter().any(adds_other_master);
-        let entries = core::mem::take(&mut self.restored);
-        self.membership.pending_addresses.clear();
-        for entry in &entries {
-            self.startup.on_record(entry);
-            self.track_addresses(view.catalog.applied(), entry);
-        }
-        let seats = view.catalog.masters().iter();
-        self.consensus.begin(Start {
-            me,
-            members: seats.map(|(id, seat)| (*id, seat.role == Role::Votes)).collect(),
-            ballot: self.ballot,
-            applied: (view.catalog.applied(), view.catalog.term().max(1)),
-            entries,
-            decided: self.decided,
-            vouched: is_alone,
-        });
-        self.writing.clear();
-        self.barrier = ReadBarrier::default();
-        self.membership.runs_raft = true;
-        self.membership.next_raft_tick = view.now + TICK;
-        self.acknowledge_checkpoint(view, out);
     }
 
     /// Returns the time of the next Raft tick, if ticks are needed.
     pub(super) fn next_raft_tick(&self) -> Option<Time> {
         let membership = &self.membership;
-        let waits = membership.awaits.is_some() || !membership.invites.is_empty();
-        let waits = waits || membership.accept_deadline.is_some();
-        (membership.runs_raft || waits).then_some(membership.next_raft_tick)
+        let is_waiting = membership.awaits.is_some() || !membership.invites.is_empty();
+        let is_waiting = is_waiting || membership.accept_deadline.is_some();
+        (membership.runs_raft || is_waiting).then_some(membership.next_raft_tick)
     }
 
     /// Makes a leader that was frozen verify its leadership, because it may have been replaced long ago.
     pub(super) fn wake_up(&mut self, now: Time) {
-        let slept = self.membership.runs_raft && now >= self.membership.next_raft_tick + FREEZE_THRESHOLD;
-        if slept && self.consensus.standing().leads {
+        let was_frozen =
+            self.membership.runs_raft && now >= self.membership.next_raft_tick + FREEZE_THRESHOLD;
+        if was_frozen && self.consensus.standing().leads {
             reached!("group.leader_slept");
             // Enough ticks for Raft's quorum check to notice that no follower has responded.
             (0..QUORUM_CHECK_TICKS).for_each(|_| self.consensus.tick());
@@ -458,7 +336,7 @@ impl RaftNode {
     /// Handles a Raft tick.
     pub(super) fn tick(&mut self, view: View<'_>, out: &mut Actions) {
         self.membership.next_raft_tick = view.now + TICK;
-        self.votes.go_on(out);
+        self.votes.write_next(out);
         if self.membership.runs_raft {
             self.consensus.tick();
             self.propose_deferred();
@@ -473,31 +351,34 @@ impl RaftNode {
 
     /// Starts a leadership transfer before shutdown. Returns whether one was started.
     pub(super) fn hand_over(&mut self, view: View<'_>) -> bool {
-        if self.leader_term.is_none() || view.catalog.voters() < 2 || self.membership.leaves_at.is_some() {
+        if self.leader_term.is_none()
+            || view.catalog.voters() < 2
+            || self.membership.shutdown_deadline.is_some()
+        {
             return false;
         }
         reached!("group.hands_over");
-        self.consensus.hand_over(&self.unable(view));
-        self.membership.leaves_at = Some(view.now + HAND_OVER_TIMEOUT);
+        self.consensus.hand_over(&self.unfit_masters(view));
+        self.membership.shutdown_deadline = Some(view.now + HAND_OVER_TIMEOUT);
         true
     }
 
     /// Returns whether to shut down now, because the leadership transfer has completed or timed out.
     pub(super) fn is_over(&mut self, now: Time) -> bool {
         let leads = self.leader_term.is_some();
-        self.membership.leaves_at.take_if(|at| now >= *at || !leads).is_some()
+        self.membership.shutdown_deadline.take_if(|at| now >= *at || !leads).is_some()
     }
 
     /// Shuts down after this master has applied its own removal. No other master may be left to tell it.
     pub(super) fn on_removed(&mut self, now: Time, out: &mut Actions) {
         reached!("group.removed_leader_yields");
         out.note(Level::Info, "this master was removed from the cluster and is stopping");
-        self.membership.leaves_at.get_or_insert(now);
+        self.membership.shutdown_deadline.get_or_insert(now);
     }
 
     /// Executes Raft's next work: sends messages, and starts writing the vote and the entries.
     pub(super) fn take_work(&mut self, view: View<'_>, work: Work, out: &mut Actions) {
-        self.post(view, work.peer_messages, out);
+        self.send_raft_messages(view, work.peer_messages, out);
         if let Some(ballot) = work.ballot {
             self.ballot = ballot;
             self.votes.write(Vote { me: self.membership.me, ballot }, out);
@@ -510,27 +391,36 @@ impl RaftNode {
         }
         let Work { number, promises, lacking, .. } = work;
         let votes = self.votes.taken;
-        let (since, overtaken_by) = (view.now, BTreeMap::new());
-        self.writing.push_back(Writing { number, since, records: taken, votes, promises, overtaken_by });
+        let since = view.now;
+        let overtaken_by = BTreeMap::new();
+        self.pending_writes.push_back(PendingWrite {
+            number,
+            since,
+            records: taken,
+            votes,
+            promises,
+            overtaken_by,
+        });
         lacking.into_iter().for_each(|master| self.offer_checkpoint(view, master, out));
     }
 
-    fn post(&self, view: View<'_>, peer_messages: Vec<RaftMessage>, out: &mut Actions) {
+    fn send_raft_messages(&self, view: View<'_>, peer_messages: Vec<RaftMessage>, out: &mut Actions) {
         for peer_message in peer_messages {
-            self.send_to(view, peer_message.to, Word::Agree(peer_message.body), out);
+            self.send_to(view, peer_message.to, PeerMessage::Agree(peer_message.body), out);
         }
     }
 
     /// Reports durable work to Raft and sends the messages that waited for it. Returns whether there was any.
     pub(super) fn finish_work(&mut self, view: View<'_>, out: &mut Actions) -> bool {
-        let (records, votes) = (view.log.written(), self.votes.written);
+        let records = view.log.written();
+        let votes = self.votes.written;
         let mut any = false;
         while let Some(done) =
-            self.writing.pop_front_if(|writing| writing.records <= records && writing.votes <= votes)
+            self.pending_writes.pop_front_if(|write| write.records <= records && write.votes <= votes)
         {
             self.callers.disk.on_write(view.now, view.now.since(done.since));
             self.consensus.done(done.number);
-            self.post(view, done.promises, out);
+            self.send_raft_messages(view, done.promises, out);
             any = true;
         }
         any
@@ -564,8 +454,8 @@ impl RaftNode {
             out.push(Action::AwaitCopy(reason.into()));
             return false;
         }
-        let is_over = self.leader_term.is_some_and(|term| !standing.leads || standing.term != term);
-        if is_over {
+        let is_deposed = self.leader_term.is_some_and(|term| !standing.leads || standing.term != term);
+        if is_deposed {
             reached!("group.steps_down");
             out.note(Level::Info, format!("{} from now on", self.leader_name(view)));
             self.step_down(out);
@@ -579,13 +469,13 @@ impl RaftNode {
         self.leader_term = None;
         self.proposals.clear();
         self.rejected_requests.clear();
-        self.put_off.clear();
+        self.deferred.clear();
         self.transfer.stop_sending();
         self.end_run();
         self.barrier.forget();
         self.membership.invites.clear();
         self.membership.successors.clear();
-        self.membership.seated.clear();
+        self.membership.logged_members.clear();
     }
 
     /// Stops running Raft, so that this master neither acknowledges nor commits anything.
@@ -593,19 +483,7 @@ impl RaftNode {
         self.step_down(out);
         self.consensus.begin(Start::default());
         self.membership.runs_raft = false;
-        self.writing.clear();
-    }
-
-    /// Restarts recovery from disk. If `replaces` is set, the received checkpoint replaces the log.
-    pub(super) fn restart_recovery(&mut self, replaces: bool, out: &mut Actions) {
-        self.leave(out);
-        self.membership.awaits = None;
-        self.restored.clear();
-        self.decided = 0;
-        self.startup.restart_recovery();
-        self.age = Age::default();
-        self.ballot = Ballot::default();
-        out.push(Action::ReadAgain(replaces));
+        self.pending_writes.clear();
     }
 }
 

@@ -8,6 +8,7 @@ use alloc::format;
 
 use super::actions::Actions;
 use super::members::PEER_TIMEOUT;
+use super::messages::Sender;
 use super::{RaftNode, View};
 use cairn_core_catalog::command::{Change, master_address};
 use cairn_core_types::consensus::Entry;
@@ -60,7 +61,7 @@ impl RaftNode {
         view.catalog.masters().iter().find_map(|(master, seat)| {
             let address = match *master == self.membership.me {
                 true => &self.membership.address,
-                false => &self.membership.heard.get(master)?.address,
+                false => &self.membership.contacts.get(master)?.address,
             };
             let counts = view.catalog.has_vote(*master) && self.is_recently_heard(view.now, *master);
             (counts && *address != seat.address).then_some((&seat.address, address))
@@ -72,7 +73,8 @@ impl RaftNode {
         let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
             return;
         };
-        let (address, role) = (address.clone(), seat.role);
+        let address = address.clone();
+        let role = seat.role;
         if self.leader_term.is_some() {
             self.propose(view, Change::SeatMaster { master, address, role });
         }
@@ -83,14 +85,15 @@ impl RaftNode {
         let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
             return false;
         };
-        let heard = self.membership.heard.get(&master).filter(|heard| heard.address == seat.address);
-        heard.is_some_and(|heard| view.now < heard.at + PEER_TIMEOUT)
+        let contact = self.membership.contacts.get(&master).filter(|contact| contact.address == seat.address);
+        contact.is_some_and(|contact| view.now < contact.at + PEER_TIMEOUT)
     }
 
     /// Handles a second process with a master's id, which was started on a clone of its disk. The process at
     /// the logged address keeps the identity. The clone would vote a second time, so the leader tells it to stop once
     /// both are certain to be running.
-    pub(super) fn on_clone(&mut self, view: View<'_>, master: u64, address: Address, out: &mut Actions) {
+    pub(super) fn on_clone(&mut self, view: View<'_>, sender: Sender<'_>, out: &mut Actions) {
+        let Sender { id: master, address, .. } = sender;
         if self.leader_term.is_none() {
             return;
         }
@@ -98,14 +101,16 @@ impl RaftNode {
         clones.retain(|_, (.., last)| view.now < *last + PEER_TIMEOUT);
         let (known, since, last) = clones.entry(master).or_insert((address.clone(), view.now, view.now));
         *last = view.now;
-        if *known != address {
-            (*known, *since) = (address, view.now);
+        if known != address {
+            *known = address.clone();
+            *since = view.now;
             return;
         }
         let since = *since;
-        let heard = self.membership.heard.get(&master).map(|heard| (heard.at, heard.address.clone()));
+        let contact =
+            self.membership.contacts.get(&master).map(|contact| (contact.at, contact.address.clone()));
         let is_running = |at: Time| at > since + PEER_TIMEOUT && view.now < at + RECENT_CONTACT;
-        let Some((_, home)) = heard.filter(|(at, _)| is_running(*at)) else { return };
+        let Some((_, home)) = contact.filter(|(at, _)| is_running(*at)) else { return };
         reached!("group.double_turned_away");
         self.membership.clones.remove(&master);
         let text = format!(
@@ -114,6 +119,7 @@ impl RaftNode {
             to stop"
         );
         out.note(Level::Alarm, text);
-        self.dismiss(view, (master, 0), address, out);
+        // At level 0 the clone is told to stop, never to fetch a checkpoint.
+        self.dismiss(view, Sender { level: 0, ..sender }, out);
     }
 }

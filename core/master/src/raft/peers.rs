@@ -56,8 +56,8 @@ pub(super) struct PeerStatus {
 struct Received {
     at: Time,
     address: Address,
-    stand: PeerStatus,
-    answer: Option<(Time, PeerStatus)>,
+    status: PeerStatus,
+    last_response: Option<(Time, PeerStatus)>,
 }
 
 /// The times of the status requests that this process sent recently.
@@ -75,7 +75,7 @@ impl StatusRequests {
 
     /// Turns a response to an unknown request into a plain report.
     pub(super) fn verify(&self, status: PeerStatus) -> PeerStatus {
-        PeerStatus { answers: status.answers.filter(|asked| self.0.contains(asked)), ..status }
+        PeerStatus { answers: status.answers.filter(|requested_at| self.0.contains(requested_at)), ..status }
     }
 }
 
@@ -85,27 +85,28 @@ pub(super) struct PeerStatuses(BTreeMap<u64, Received>);
 
 impl PeerStatuses {
     /// Stores a master's status report.
-    pub(super) fn hear(&mut self, now: Time, master: u64, address: Address, stand: PeerStatus) {
-        self.0.retain(|_, said| now < said.at + STATUS_TTL);
-        let known = self.0.remove(&master).and_then(|said| said.answer);
+    pub(super) fn record(&mut self, now: Time, master: u64, address: Address, status: PeerStatus) {
+        self.0.retain(|_, received| now < received.at + STATUS_TTL);
+        let known = self.0.remove(&master).and_then(|received| received.last_response);
         // Ignore a response that is older than the one already stored.
-        let answered = stand.answers.filter(|asked| known.as_ref().is_none_or(|(last, _)| asked >= last));
-        let answer = answered.map(|asked| (asked, stand.clone())).or(known);
-        self.0.insert(master, Received { at: now, address, stand, answer });
+        let response_to =
+            status.answers.filter(|requested_at| known.as_ref().is_none_or(|(last, _)| requested_at >= last));
+        let last_response = response_to.map(|requested_at| (requested_at, status.clone())).or(known);
+        self.0.insert(master, Received { at: now, address, status, last_response });
     }
 
     /// Returns the recently received reports, with their senders. A report may have been delayed, but its
     /// commit position remains true.
-    pub(super) fn heard(&self, now: Time) -> impl Iterator<Item = (u64, &Address, &PeerStatus)> {
-        let is_new = move |(_, said): &(&u64, &Received)| now < said.at + STATUS_TTL;
-        self.0.iter().filter(is_new).map(|(master, said)| (*master, &said.address, &said.stand))
+    pub(super) fn recent(&self, now: Time) -> impl Iterator<Item = (u64, &Address, &PeerStatus)> {
+        let is_new = move |(_, received): &(&u64, &Received)| now < received.at + STATUS_TTL;
+        self.0.iter().filter(is_new).map(|(master, received)| (*master, &received.address, &received.status))
     }
 
     /// Returns the masters that are alive: those that responded to a recent request.
-    pub(super) fn here(&self, now: Time) -> impl Iterator<Item = (u64, &PeerStatus)> {
-        self.0.iter().filter_map(move |(master, said)| {
-            let (asked, stand) = said.answer.as_ref()?;
-            (now < *asked + STATUS_TTL).then_some((*master, stand))
+    pub(super) fn alive(&self, now: Time) -> impl Iterator<Item = (u64, &PeerStatus)> {
+        self.0.iter().filter_map(move |(master, received)| {
+            let (requested_at, status) = received.last_response.as_ref()?;
+            (now < *requested_at + STATUS_TTL).then_some((*master, status))
         })
     }
 }
@@ -119,12 +120,12 @@ mod tests {
         let at = |seconds: u64| Time(seconds * 1_000_000_000);
         let (mut requests, mut statuses) = (StatusRequests::default(), PeerStatuses::default());
         requests.on_sent(at(1));
-        for (asked, has_leader) in [(at(86_400), true), (at(1), false)] {
-            let status = PeerStatus { answers: Some(asked), has_leader, ..PeerStatus::default() };
-            statuses.hear(at(2), 2, Address::new("m2"), requests.verify(status));
+        for (requested_at, has_leader) in [(at(86_400), true), (at(1), false)] {
+            let status = PeerStatus { answers: Some(requested_at), has_leader, ..PeerStatus::default() };
+            statuses.record(at(2), 2, Address::new("m2"), requests.verify(status));
         }
-        assert!(statuses.here(at(2)).map(|(_, status)| status.has_leader).eq([false]));
-        assert_eq!(statuses.here(at(60)).count(), 0);
+        assert!(statuses.alive(at(2)).map(|(_, status)| status.has_leader).eq([false]));
+        assert_eq!(statuses.alive(at(60)).count(), 0);
         requests.on_sent(at(60));
         assert_eq!(requests.0, [at(60)], "expired requests are removed");
     }
@@ -132,7 +133,7 @@ mod tests {
     #[test]
     fn only_a_response_to_a_recent_request_proves_a_master_alive() {
         let at = |seconds: u64| Time(seconds * 1_000_000_000);
-        let said = |end, answers| PeerStatus {
+        let received = |end, answers| PeerStatus {
             term: 1,
             end: (1, end),
             vouched: true,
@@ -140,18 +141,24 @@ mod tests {
             answers,
             ..PeerStatus::default()
         };
-        let mut stands = PeerStatuses::default();
-        let here = |stands: &PeerStatuses, now| {
-            stands.here(now).map(|(_, stand)| stand.end.1).collect::<alloc::vec::Vec<_>>()
+        let mut peer_statuses = PeerStatuses::default();
+        let alive = |peer_statuses: &PeerStatuses, now| {
+            peer_statuses.alive(now).map(|(_, status)| status.end.1).collect::<alloc::vec::Vec<_>>()
         };
-        stands.hear(at(10), 2, Address::new("m2"), said(5, None));
-        assert!(here(&stands, at(10)).is_empty(), "an unrequested report may have been sent long ago");
-        stands.hear(at(10), 2, Address::new("m2"), said(7, Some(at(9))));
-        stands.hear(at(10), 2, Address::new("m2"), said(6, Some(at(8))));
-        stands.hear(at(11), 2, Address::new("m2"), said(3, None));
-        assert_eq!((here(&stands, at(11)), stands.heard(at(11)).count()), (alloc::vec![7], 1));
-        assert_eq!((here(&stands, at(12)), stands.heard(at(12)).count()), (alloc::vec![], 1));
-        stands.hear(at(20), 3, Address::new("m3"), said(3, None));
-        assert_eq!(stands.0.len(), 1, "expired reports are removed");
+        peer_statuses.record(at(10), 2, Address::new("m2"), received(5, None));
+        assert!(
+            alive(&peer_statuses, at(10)).is_empty(),
+            "an unrequested report may have been sent long ago"
+        );
+        peer_statuses.record(at(10), 2, Address::new("m2"), received(7, Some(at(9))));
+        peer_statuses.record(at(10), 2, Address::new("m2"), received(6, Some(at(8))));
+        peer_statuses.record(at(11), 2, Address::new("m2"), received(3, None));
+        assert_eq!(
+            (alive(&peer_statuses, at(11)), peer_statuses.recent(at(11)).count()),
+            (alloc::vec![7], 1)
+        );
+        assert_eq!((alive(&peer_statuses, at(12)), peer_statuses.recent(at(12)).count()), (alloc::vec![], 1));
+        peer_statuses.record(at(20), 3, Address::new("m3"), received(3, None));
+        assert_eq!(peer_statuses.0.len(), 1, "expired reports are removed");
     }
 }

@@ -13,22 +13,22 @@ use cairn_core_types::message::Message;
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ReadBarrier {
     /// Each response with the number of the confirmation round that releases it.
-    answers: VecDeque<(u64, Peer, Message)>,
+    held_responses: VecDeque<(u64, Peer, Message)>,
     /// The number of the latest round, and whether it is still in flight.
-    asked: u64,
+    latest_round: u64,
     is_request_in_flight: bool,
 }
 
 impl ReadBarrier {
     /// Returns the peers that wait for a response.
     pub(super) fn askers(&self) -> impl Iterator<Item = Peer> {
-        self.answers.iter().map(|(_, peer, _)| peer.clone())
+        self.held_responses.iter().map(|(_, peer, _)| peer.clone())
     }
 
     /// Drops the held responses. Round numbers keep increasing, so that an old confirmation cannot release a
     /// later response.
     pub(super) fn forget(&mut self) {
-        self.answers.clear();
+        self.held_responses.clear();
         self.is_request_in_flight = false;
     }
 }
@@ -39,7 +39,7 @@ impl RaftNode {
         if self.leader_term.is_none_or(|term| term == 0) {
             return Some((to, message));
         }
-        self.barrier.answers.push_back((self.barrier.asked + 1, to, message));
+        self.barrier.held_responses.push_back((self.barrier.latest_round + 1, to, message));
         None
     }
 
@@ -48,19 +48,19 @@ impl RaftNode {
     pub(crate) fn release_held(&mut self, _: View<'_>, out: &mut Actions) -> bool {
         let confirmed = self.consensus.confirmed();
         while let Some((_, to, message)) =
-            self.barrier.answers.pop_front_if(|(number, ..)| *number <= confirmed)
+            self.barrier.held_responses.pop_front_if(|(number, ..)| *number <= confirmed)
         {
             out.send(to, message);
         }
-        self.barrier.is_request_in_flight &= confirmed < self.barrier.asked;
-        let asks = !self.barrier.is_request_in_flight
-            && !self.barrier.answers.is_empty()
+        self.barrier.is_request_in_flight &= confirmed < self.barrier.latest_round;
+        let starts_round = !self.barrier.is_request_in_flight
+            && !self.barrier.held_responses.is_empty()
             && self.consensus.standing().leads;
-        if asks {
+        if starts_round {
             self.barrier.is_request_in_flight = true;
-            self.barrier.asked += 1;
-            self.consensus.confirm(self.barrier.asked);
+            self.barrier.latest_round += 1;
+            self.consensus.confirm(self.barrier.latest_round);
         }
-        asks
+        starts_round
     }
 }

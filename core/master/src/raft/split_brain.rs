@@ -12,16 +12,15 @@ use alloc::format;
 use alloc::string::String;
 
 use super::actions::Actions;
-use super::messages::PeerMessage;
+use super::messages::{PeerMessage, Sender};
 use super::peers::PeerStatus;
 use super::{RaftNode, View};
 use cairn_core_types::id::Address;
-use cairn_core_types::levels;
 use cairn_core_types::machine::Level;
 use cairn_core_types::masters::MAX_MASTER_ADDRESSES;
 use cairn_core_types::message::LogPosition;
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixMs};
+use cairn_core_types::{levels, reached};
 
 /// An outage shorter than this counts as uninterrupted service: it is too short for an operator to conclude
 /// that the masters are lost.
@@ -57,18 +56,23 @@ pub(super) struct SplitBrain {
 }
 
 impl SplitBrain {
-    /// A master of the history that was accepted at `accepted` reports its wall clock, while this master's shows `own`.
-    pub(super) fn place_acceptance(&mut self, accepted: Option<UnixMs>, theirs: UnixMs, own: UnixMs) {
+    /// A master of the history that was accepted at `accepted` reports its wall clock.
+    pub(super) fn localize_acceptance(
+        &mut self,
+        accepted: Option<UnixMs>,
+        their_clock: UnixMs,
+        own_clock: UnixMs,
+    ) {
         let Some(accepted) = accepted else { return };
-        let here = UnixMs(own.0.saturating_add(accepted.0).saturating_sub(theirs.0));
+        let local_time = UnixMs(own_clock.0.saturating_add(accepted.0).saturating_sub(their_clock.0));
         // A delayed message makes the acceptance look later than it was.
         let known = self.acceptance.filter(|(known, _)| *known == accepted);
-        self.acceptance = Some((accepted, known.map_or(here, |(_, earlier)| here.min(earlier))));
+        self.acceptance = Some((accepted, known.map_or(local_time, |(_, earlier)| local_time.min(earlier))));
     }
 
     /// The time of an acceptance by this master's clock, as far as that is known.
     fn on_own_clock(&self, accepted: UnixMs) -> UnixMs {
-        self.acceptance.filter(|(known, _)| *known == accepted).map_or(accepted, |(_, here)| here)
+        self.acceptance.filter(|(known, _)| *known == accepted).map_or(accepted, |(_, local_time)| local_time)
     }
 
     /// Records that clients are being served now.
@@ -101,8 +105,8 @@ impl RaftNode {
     /// Returns whether this master, or the leader that it follows, is serving clients.
     pub(crate) fn is_served(&self, view: View<'_>) -> bool {
         let leader = self.consensus.standing().leader;
-        let leads = |(master, _, stand): (u64, &Address, &PeerStatus)| master == leader && stand.serves;
-        self.serves(view) || self.follows(view.now) && self.startup.stands.heard(view.now).any(leads)
+        let leads = |(master, _, status): (u64, &Address, &PeerStatus)| master == leader && status.serves;
+        self.serves(view) || self.follows(view.now) && self.startup.peer_statuses.recent(view.now).any(leads)
     }
 
     /// Returns whether this master's Raft group served clients after another master's backup was accepted at
@@ -111,30 +115,30 @@ impl RaftNode {
         let accepted = self.split_brain_state.on_own_clock(accepted);
         let began = view.at.0.saturating_sub(self.split_brain_state.served_ms(view.now));
         let was_served_since = self.was_served_recently(view) && began <= accepted.0;
-        was_served_since || view.catalog.lineage().changed.max(self.startup.last_request) > accepted
+        was_served_since || view.catalog.lineage().changed.max(self.startup.last_request_at) > accepted
     }
 
     /// Returns whether a master that this log does not list has shown that it belongs to the same history.
     pub(super) fn has_same_history(&self, view: View<'_>, master: u64) -> bool {
-        let mut heard = self.startup.stands.heard(view.now);
-        heard.any(|(other, _, stand)| other == master && stand.adopted == view.catalog.adopted())
+        let mut recent = self.startup.peer_statuses.recent(view.now);
+        recent.any(|(other, _, status)| other == master && status.adopted == view.catalog.adopted())
     }
 
-    /// Sends this master's status to a master with feature level `level`. Includes the wall clock if the
+    /// Sends this master's status to another master. Includes the wall clock if the
     /// receiver may belong to the Raft group that this master left.
     pub(super) fn respond_with_status(
         &self,
         view: View<'_>,
-        (to, address, level): (u64, &Address, u32),
-        stand: PeerStatus,
+        sender: Sender<'_>,
+        status: PeerStatus,
         out: &mut Actions,
     ) {
-        let is_non_member = stand.adopted.is_some() && !view.catalog.masters().contains_key(&to);
-        let peer_message = match is_non_member && level >= levels::SAFETY {
-            true => PeerMessage::AcceptedStatus { stand, clock: view.at },
-            false => PeerMessage::PeerStatus(stand),
+        let is_non_member = status.adopted.is_some() && !view.catalog.masters().contains_key(&sender.id);
+        let peer_message = match is_non_member && sender.level >= levels::SAFETY {
+            true => PeerMessage::AcceptedStatus { stand: status, clock: view.at },
+            false => PeerMessage::PeerStatus(status),
         };
-        self.send_at(view, address, to, peer_message, out);
+        self.reply(view, sender, peer_message, out);
     }
 
     /// Returns whether clients were served within the last [`MAX_SERVICE_GAP`].
@@ -147,35 +151,37 @@ impl RaftNode {
     pub(super) fn compare_histories(
         &mut self,
         view: View<'_>,
-        (from, address, level): (u64, &Address, u32),
-        stand: &PeerStatus,
+        sender: Sender<'_>,
+        status: &PeerStatus,
         out: &mut Actions,
     ) -> bool {
         let own = view.catalog.adopted();
         // A master that is about to accept its log listens to every master that serves.
-        if self.adopts || stand.adopted == own {
+        if self.adopts || status.adopted == own {
             return false;
         }
-        let Some(accepted) = stand.adopted.filter(|_| stand.adopted > own) else {
-            if let Some(position) = stand.decided.filter(|_| stand.serves) {
-                self.split_brain_state.rival = Some((address.clone(), position));
+        let Some(accepted) = status.adopted.filter(|accepted| Some(*accepted) > own) else {
+            if status.serves
+                && let Some(position) = status.decided
+            {
+                self.split_brain_state.rival = Some((sender.address.clone(), position));
             }
             return true;
         };
-        if stand.decided.is_none_or(|position| self.log_has_passed(view, position)) {
+        if status.decided.is_none_or(|position| self.log_has_passed(view, position)) {
             return true;
         }
         if self.has_outlived(view, accepted) {
             // A leftover disk of a group that has since been lost must not stop the history that replaced it.
             if self.was_served_recently(view) || self.live_voter_count(view) * 2 > view.catalog.voters() {
-                self.overrule(view, (from, address, level), stand, out);
+                self.overrule(view, sender, status, out);
             }
-        } else if stand.serves {
+        } else if status.serves {
             self.split_brain_state.successor.take_if(|known| known.accepted < accepted);
             let new = || Successor { accepted, addresses: BTreeSet::new(), first_heard: view.now };
             let addresses = &mut self.split_brain_state.successor.get_or_insert_with(new).addresses;
             if addresses.len() < MAX_MASTER_ADDRESSES {
-                addresses.insert(address.clone());
+                addresses.insert(sender.address.clone());
             }
         }
         true
@@ -186,10 +192,10 @@ impl RaftNode {
     /// this master follows and votes but does not lead.
     pub(super) fn superseded_by(&self, view: View<'_>) -> Option<(&Address, UnixMs)> {
         let Successor { accepted, addresses, .. } = self.split_brain_state.successor.as_ref()?;
-        let stands = Some(*accepted) > view.catalog.adopted()
+        let is_superseded = Some(*accepted) > view.catalog.adopted()
             && !self.has_outlived(view, *accepted)
             && !self.was_served_recently(view);
-        addresses.first().filter(|_| stands).map(|address| (address, *accepted))
+        if is_superseded { Some((addresses.first()?, *accepted)) } else { None }
     }
 
     /// Describes [`RaftNode::superseded_by`] for operators.
@@ -203,21 +209,21 @@ impl RaftNode {
 
     /// Stops this master if its history has lost.
     pub(crate) fn resolve_split_brain(&mut self, view: View<'_>, out: &mut Actions) {
-        if let (Some(at), Some((address, theirs))) =
+        if let (Some(at), Some((address, their_position))) =
             (self.split_brain_state.stops_at, &self.split_brain_state.rival)
         {
             // The other group may not know the masters that were added here.
             for master in view.catalog.masters().keys().filter(|master| **master != self.membership.me) {
-                self.send_to(view, *master, PeerMessage::Overruled(*theirs), out);
+                self.send_to(view, *master, PeerMessage::Overruled(*their_position), out);
             }
             if view.now >= at {
-                out.halt(self.describe_split_brain(view, address, *theirs), false);
+                out.halt(self.describe_split_brain(view, address, *their_position), false);
             }
         } else if let Some((address, accepted)) = self.superseded_by(view)
             && self.is_raft_group_abandoned(view)
         {
             reached!("group.given_up");
-            let reason = super::diagnosis::given_up(address, Some(accepted));
+            let reason = super::diagnosis::replaced_message(address, Some(accepted));
             out.note(Level::Alarm, reason.clone());
             out.halt(reason, false);
         }
@@ -228,36 +234,32 @@ impl RaftNode {
     fn is_raft_group_abandoned(&self, view: View<'_>) -> bool {
         let Some(successor) = &self.split_brain_state.successor else { return false };
         let members = view.catalog.masters();
-        let heard =
-            || self.startup.stands.heard(view.now).filter(|(master, ..)| members.contains_key(master));
+        let recent = || {
+            self.startup.peer_statuses.recent(view.now).filter(|(master, ..)| members.contains_key(master))
+        };
         let unknown = members.iter().filter(|(master, seat)| {
             view.catalog.has_vote(**master)
                 && **master != self.membership.me
                 && !successor.addresses.contains(&seat.address)
-                && heard().all(|(other, ..)| other != **master)
+                && recent().all(|(other, ..)| other != **master)
         });
         view.now >= successor.first_heard + STOP_DELAY
-            && heard().all(|(_, _, stand)| stand.lacks && !stand.serves)
+            && recent().all(|(_, _, status)| status.lacks && !status.serves)
             && unknown.count() * 2 <= view.catalog.voters()
     }
 
     /// Tells a master that continued alone that this Raft group kept serving.
-    fn overrule(
-        &mut self,
-        view: View<'_>,
-        (from, address, level): (u64, &Address, u32),
-        stand: &PeerStatus,
-        out: &mut Actions,
-    ) {
-        if level >= levels::JOINED
+    fn overrule(&mut self, view: View<'_>, sender: Sender<'_>, status: &PeerStatus, out: &mut Actions) {
+        if sender.level >= levels::JOINED
             && let Some(position) = view.catalog.position()
         {
-            self.send_at(view, address, from, PeerMessage::Overruled(position), out);
+            self.reply(view, sender, PeerMessage::Overruled(position), out);
         }
-        if self.split_brain_state.overruled != stand.adopted {
+        if self.split_brain_state.overruled != status.adopted {
             reached!("group.overrules");
-            self.split_brain_state.overruled = stand.adopted;
-            let when = stand.adopted.map_or_else(String::new, |at| format!(" at {at}"));
+            self.split_brain_state.overruled = status.adopted;
+            let address = sender.address;
+            let when = status.adopted.map_or_else(String::new, |at| format!(" at {at}"));
             out.note(
                 Level::Alarm,
                 format!(
@@ -270,38 +272,38 @@ impl RaftNode {
     }
 
     /// Handles the verdict that this master was accepted by mistake: the old Raft group kept serving and is
-    /// at position `theirs`.
+    /// at `their_position`.
     pub(super) fn on_acceptance_overruled(
         &mut self,
         view: View<'_>,
         address: &Address,
-        theirs: LogPosition,
+        their_position: LogPosition,
         out: &mut Actions,
     ) {
         if view.catalog.adopted().is_none() || self.adopts || self.split_brain_state.stops_at.is_some() {
             return;
         }
         reached!("group.overruled");
-        let reason = self.describe_split_brain(view, address, theirs);
+        let reason = self.describe_split_brain(view, address, their_position);
         out.note(Level::Alarm, reason.clone());
         if !view.catalog.has_masters() {
             return out.halt(reason, false);
         }
-        self.split_brain_state.rival = Some((address.clone(), theirs));
+        self.split_brain_state.rival = Some((address.clone(), their_position));
         self.split_brain_state.stops_at = Some(view.now + STOP_DELAY);
     }
 
     /// Returns why this accepted master does not serve, if the old Raft group is still serving.
     pub(super) fn split_brain_objection(&self, view: View<'_>) -> Option<String> {
-        let (address, theirs) = self.split_brain_state.rival.as_ref()?;
-        Some(self.describe_split_brain(view, address, *theirs))
+        let (address, their_position) = self.split_brain_state.rival.as_ref()?;
+        Some(self.describe_split_brain(view, address, *their_position))
     }
 
     /// Describes how the two histories differ, and what the operator can do.
-    fn describe_split_brain(&self, view: View<'_>, address: &Address, theirs: LogPosition) -> String {
+    fn describe_split_brain(&self, view: View<'_>, address: &Address, their_position: LogPosition) -> String {
         let (parted, when) = view.catalog.acceptance_point().unwrap_or_default();
         let own = view.catalog.applied().saturating_sub(parted);
-        let others = theirs.index.saturating_sub(parted);
+        let others = their_position.index.saturating_sub(parted);
         format!(
             "split brain: this master was started with --accept-backup ({when}), but the other masters \
             serve the cluster, as reported by {address}: this one has {own} changes since then that they \
@@ -335,8 +337,8 @@ mod tests {
         let (mut split_brain_state, accepted) = (SplitBrain::default(), UnixMs(400_000));
         assert_eq!(split_brain_state.on_own_clock(accepted), accepted);
         // The other clock is 300 s ahead. The second message is delayed by 9 s.
-        split_brain_state.place_acceptance(Some(accepted), UnixMs(420_000), UnixMs(120_000));
-        split_brain_state.place_acceptance(Some(accepted), UnixMs(421_000), UnixMs(130_000));
+        split_brain_state.localize_acceptance(Some(accepted), UnixMs(420_000), UnixMs(120_000));
+        split_brain_state.localize_acceptance(Some(accepted), UnixMs(421_000), UnixMs(130_000));
         assert_eq!(split_brain_state.on_own_clock(accepted), UnixMs(100_000));
         assert_eq!(split_brain_state.on_own_clock(UnixMs(7)), UnixMs(7), "another acceptance");
     }

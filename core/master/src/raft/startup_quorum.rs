@@ -11,25 +11,24 @@
 //! the chunkservers have durably recorded it as their leader, so that they can testify against an outdated
 //! master that starts later.
 
+mod confirmation;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::actions::{Action, Actions};
-use super::messages::PeerMessage;
+use super::messages::{PeerMessage, Sender};
 use super::peers::{PeerStatus, PeerStatuses, StatusRequests};
 use super::{RaftNode, View};
-use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command;
-use cairn_core_types::config::ms;
 use cairn_core_types::consensus::{Entry, Trust};
 use cairn_core_types::id::{Address, Peer, ServerId};
-use cairn_core_types::levels;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::LogPosition;
-use cairn_core_types::reached;
 use cairn_core_types::rng::Rng;
 use cairn_core_types::time::{Span, Time, UnixMs};
+use cairn_core_types::{levels, reached};
 
 /// Interval between status reports during an election, and otherwise.
 const ELECTION_STATUS_INTERVAL: Span = Span::from_ms(100);
@@ -60,22 +59,21 @@ pub(super) fn startup_report_quorum(servers: usize) -> usize {
 /// State of the startup quorum check.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct StartupQuorum {
-    /// The other masters' status reports.
-    pub(super) stands: PeerStatuses,
+    pub(super) peer_statuses: PeerStatuses,
     requests: StatusRequests,
     /// The last known leader position that each chunkserver reported while there was no leader, with the time
     /// of the report.
     server_reports: BTreeMap<ServerId, (Time, LogPosition)>,
     /// Chunkservers that have just asked for the leader. One that disconnects before the next tick is
     /// ignored, because its request was old.
-    callers: Vec<(Peer, ServerId, Option<LogPosition>)>,
+    searching_servers: Vec<(Peer, ServerId, Option<LogPosition>)>,
     /// Index and time of each [`Change::Start`](command::Change::Start) record in the log that may not be
     /// committed yet.
-    later: Vec<(u64, UnixMs)>,
+    uncommitted_starts: Vec<(u64, UnixMs)>,
     /// The index of the first record that names each chunkserver, whether or not it is known to be committed.
     logged_servers: Vec<(u64, ServerId)>,
     /// When the latest client request in the log was proposed, whether or not it is known to be committed.
-    pub(super) last_request: UnixMs,
+    pub(super) last_request_at: UnixMs,
     ahead: u64,
     has_gone_ahead: bool,
     /// Whether this master has already campaigned without waiting for its election timeout.
@@ -89,11 +87,11 @@ pub(crate) struct StartupQuorum {
     was_confirmed: bool,
     /// The chunkservers that have recorded this master as their leader. Set while a leader that was elected
     /// without all voters waits for enough of them.
-    written: Option<BTreeSet<ServerId>>,
+    recorded_by: Option<BTreeSet<ServerId>>,
     leader_since: Time,
     /// When each chunkserver was first sent this leader's position, and the sequence number of that
     /// heartbeat.
-    told: BTreeMap<ServerId, (Time, u64)>,
+    position_sent: BTreeMap<ServerId, (Time, u64)>,
 }
 
 impl StartupQuorum {
@@ -109,9 +107,9 @@ impl StartupQuorum {
 
     /// Records that `entry` is now the last record in the log.
     pub(super) fn on_record(&mut self, entry: &Entry) {
-        while self.later.pop_if(|(first, _)| *first >= entry.index).is_some() {}
+        while self.uncommitted_starts.pop_if(|(first, _)| *first >= entry.index).is_some() {}
         if let Some(began) = command::begun(entry.op, &entry.payload) {
-            self.later.push((entry.index, began));
+            self.uncommitted_starts.push((entry.index, began));
         }
         while self.logged_servers.pop_if(|(index, _)| *index >= entry.index).is_some() {}
         if let Some(server) = command::registered_server(entry.op, &entry.payload)
@@ -119,7 +117,7 @@ impl StartupQuorum {
         {
             self.logged_servers.push((entry.index, server));
         }
-        self.last_request = command::requested_at(&entry.payload).unwrap_or(self.last_request);
+        self.last_request_at = command::requested_at(&entry.payload).unwrap_or(self.last_request_at);
     }
 
     /// Resets the state, because the log is about to be read again.
@@ -132,8 +130,8 @@ impl RaftNode {
     /// Returns whether the log, including uncommitted records, contains `position`.
     pub(super) fn log_has_passed(&self, view: View<'_>, position: LogPosition) -> bool {
         let applied = view.catalog.applied();
-        let later = self.startup.later.iter().filter(|(first, _)| *first > applied);
-        view.catalog.will_have_passed(position, later.copied(), self.log_end(view))
+        let uncommitted_starts = self.startup.uncommitted_starts.iter().filter(|(first, _)| *first > applied);
+        view.catalog.will_have_passed(position, uncommitted_starts.copied(), self.log_end(view))
     }
 
     /// Returns the index of the last record in the log, committed or not.
@@ -146,25 +144,25 @@ impl RaftNode {
     pub(super) fn live_voters(&self, view: View<'_>) -> impl Iterator<Item = (u64, &PeerStatus)> {
         // A master that was started with `--accept-backup` or whose disk hangs reports no last term, and
         // takes no part in elections.
-        let here = self.startup.stands.here(view.now).filter(|(_, stand)| stand.end.0 > 0);
-        here.filter(move |(master, _)| view.catalog.has_vote(*master))
+        let alive = self.startup.peer_statuses.alive(view.now).filter(|(_, status)| status.end.0 > 0);
+        alive.filter(move |(master, _)| view.catalog.has_vote(*master))
     }
 
     /// Returns the other voters that are alive and whose disk is not full.
     pub(super) fn voters_with_space(&self, view: View<'_>) -> impl Iterator<Item = (u64, &PeerStatus)> {
-        self.live_voters(view).filter(|(_, stand)| !stand.full)
+        self.live_voters(view).filter(|(_, status)| !status.full)
     }
 
     /// Counts the voters that are alive, including this master and masters of an earlier release, which send
     /// no status reports.
     pub(super) fn live_voter_count(&self, view: View<'_>) -> usize {
         let voters = view.catalog.masters().keys().filter(|master| view.catalog.has_vote(**master));
-        let says = |master: u64| self.live_voters(view).any(|(other, _)| other == master);
+        let has_reported = |master: u64| self.live_voters(view).any(|(other, _)| other == master);
         let is_old = |master: u64| self.level_of(master).is_some_and(|level| level < STATUS_LEVEL);
         voters
             .filter(|&&master| {
                 master == self.membership.me
-                    || says(master)
+                    || has_reported(master)
                     || is_old(master) && self.is_recently_heard(view.now, master)
             })
             .count()
@@ -191,15 +189,22 @@ impl RaftNode {
 
     /// Returns whether the startup quorum is met for a candidate that has reports from `server_reports` of its
     /// `servers` chunkservers.
-    fn has_startup_quorum(&self, view: View<'_>, (servers, server_reports): (u32, u32)) -> bool {
-        let (here, all) = (self.live_voter_count(view), view.catalog.voters());
-        let (servers, server_reports) = (servers as usize, server_reports as usize);
+    fn has_startup_quorum(&self, view: View<'_>, servers: u32, server_reports: u32) -> bool {
+        let live = self.live_voter_count(view);
+        let voters = view.catalog.voters();
+        let servers = servers as usize;
+        let server_reports = server_reports as usize;
         // If the log names no other master, or no chunkserver yet, no other node can know of a newer log.
         let is_alone =
             view.catalog.masters().len() == 1 && view.catalog.applied() == self.log_end(view) || servers == 0;
-        here * 2 > all
-            && (here == all && (all > 1 || is_alone)
+        live * 2 > voters
+            && (live == voters && (voters > 1 || is_alone)
                 || server_reports > 0 && server_reports >= startup_report_quorum(servers))
+    }
+
+    fn has_own_startup_quorum(&self, view: View<'_>) -> bool {
+        let (servers, server_reports) = self.server_reports(view);
+        self.has_startup_quorum(view, servers, server_reports)
     }
 
     /// Returns whether another master, or most chunkservers, know of a committed record that this log lacks.
@@ -217,10 +222,13 @@ impl RaftNode {
     /// Returns the highest index that the cluster is known to have reached, if this log lacks committed
     /// records.
     pub(super) fn newest_known(&self, view: View<'_>) -> Option<u64> {
+        if !self.lacks_committed(view) {
+            return None;
+        }
         let server_reports = self.recent_server_reports(view.now).map(|(_, position)| position);
         let known = server_reports.chain(self.master_ahead(view).map(|(_, position)| position));
         let lacks = known.filter(|position| !self.log_has_passed(view, *position));
-        lacks.map(|position| position.index).max().filter(|_| self.lacks_committed(view))
+        lacks.map(|position| position.index).max()
     }
 
     /// Returns a master that knows of a committed record that this log lacks, with its commit position.
@@ -229,20 +237,20 @@ impl RaftNode {
         let counts =
             |master: u64| !view.catalog.has_masters() || view.catalog.masters().contains_key(&master);
         let own = (self.membership.me, self.consensus.standing().term);
-        let mut others = self.startup.stands.heard(view.now).filter(|(master, ..)| counts(*master));
-        others.find_map(|(_, address, stand)| {
+        let mut others = self.startup.peer_statuses.recent(view.now).filter(|(master, ..)| counts(*master));
+        others.find_map(|(_, address, status)| {
             // A position cannot distinguish two records with the same index, so also check for a reported
             // conflict.
             let lacks =
-                |position: &LogPosition| stand.parted == Some(own) || !self.log_has_passed(view, *position);
-            stand.decided.filter(lacks).map(|position| (address, position))
+                |position: &LogPosition| status.parted == Some(own) || !self.log_has_passed(view, *position);
+            status.decided.filter(lacks).map(|position| (address, position))
         })
     }
 
     /// Returns whether another master also lacks committed records, so that the logs have diverged.
     pub(super) fn is_divergence_mutual(&self, now: Time) -> bool {
-        let mut others = self.startup.stands.heard(now);
-        others.any(|(_, _, stand)| stand.lacks || stand.parted.is_some())
+        let mut others = self.startup.peer_statuses.recent(now);
+        others.any(|(_, _, status)| status.lacks || status.parted.is_some())
     }
 
     pub(super) fn own_status(&self, view: View<'_>) -> PeerStatus {
@@ -289,7 +297,7 @@ impl RaftNode {
             self.send_fitness(view, out);
             self.log_leaderless_reason(view, is_leaderless, out);
         }
-        self.respond_to_callers(view.now, out);
+        self.disconnect_searching_servers(view.now, out);
         if !self.membership.runs_raft {
             return;
         }
@@ -306,13 +314,14 @@ impl RaftNode {
         }
         let trusted_leaders = self
             .startup
-            .stands
-            .here(view.now)
+            .peer_statuses
+            .alive(view.now)
             .map(|(master, _)| master)
             .chain(self.old_masters(view))
             .collect();
         if !is_leaderless {
-            (self.startup.has_gone_ahead, self.startup.has_campaigned) = (false, false);
+            self.startup.has_gone_ahead = false;
+            self.startup.has_campaigned = false;
             self.startup.server_reports.clear();
             // The leader can confirm this master once it has responded to a status request.
             if unvouched {
@@ -320,17 +329,15 @@ impl RaftNode {
             }
             return;
         }
-        if self.live_voters(view).any(|(_, stand)| stand.has_leader) {
+        if self.live_voters(view).any(|(_, status)| status.has_leader) {
             // That leader will contact this master shortly, and confirm it.
             if unvouched {
                 self.consensus.trust(Trust { trusted_leaders, ..Trust::default() });
             }
             return;
         }
-        let is_new = |(_, stand): (u64, &PeerStatus)| !stand.vouched;
-        if (unvouched || self.live_voters(view).any(is_new))
-            && self.has_startup_quorum(view, self.server_reports(view))
-        {
+        let is_new = |(_, status): (u64, &PeerStatus)| !status.vouched;
+        if (unvouched || self.live_voters(view).any(is_new)) && self.has_own_startup_quorum(view) {
             self.go_ahead(view);
         }
         if unvouched {
@@ -353,9 +360,9 @@ impl RaftNode {
             self.startup.leaderless = None;
             return;
         }
-        let (since, told) = self.startup.leaderless.get_or_insert((view.now, None)).clone();
+        let (since, logged_reason) = self.startup.leaderless.get_or_insert((view.now, None)).clone();
         let reason = self.why_no_leader(view);
-        if view.now >= since + LEADERLESS_WARNING_DELAY && told.as_ref() != Some(&reason) {
+        if view.now >= since + LEADERLESS_WARNING_DELAY && logged_reason.as_ref() != Some(&reason) {
             out.note(Level::Warn, reason.clone());
             self.startup.leaderless = Some((since, Some(reason)));
         }
@@ -365,22 +372,24 @@ impl RaftNode {
     /// vote.
     fn trust_newest(&mut self, view: View<'_>, has_room: bool, trusted_leaders: Vec<u64>) {
         let own = self.consensus.standing().end;
-        let newest = self.live_voters(view).map(|(_, stand)| stand.end).fold(own, Ord::max);
+        let newest = self.live_voters(view).map(|(_, status)| status.end).fold(own, Ord::max);
         let is_newest = |end: (u64, u64)| end >= newest;
-        let votes_for = self.live_voters(view).filter(|(_, stand)| {
-            is_newest(stand.end)
-                && !stand.lacks
-                && self.has_startup_quorum(view, (stand.servers, stand.server_reports))
+        let votes_for = self.live_voters(view).filter(|(_, status)| {
+            is_newest(status.end)
+                && !status.lacks
+                && self.has_startup_quorum(view, status.servers, status.server_reports)
         });
-        let has_startup_quorum = self.has_startup_quorum(view, self.server_reports(view));
-        let old = self.old_masters(view).filter(|_| has_startup_quorum);
-        let votes_for: Vec<u64> = votes_for.map(|(master, _)| master).chain(old).collect();
+        let has_startup_quorum = self.has_own_startup_quorum(view);
+        let mut votes_for: Vec<u64> = votes_for.map(|(master, _)| master).collect();
+        if has_startup_quorum {
+            votes_for.extend(self.old_masters(view));
+        }
         let may_lead = is_newest(own) && !self.lacks_committed(view) && has_startup_quorum;
         // Among masters with the same log, the one with the highest id campaigns first.
         let is_first = votes_for.iter().all(|other| *other < self.membership.me);
-        let stands = may_lead && has_room;
-        self.consensus.trust(Trust { stands, votes_for, trusted_leaders });
-        if stands && is_first && !self.startup.has_campaigned && self.writing.is_empty() {
+        let may_campaign = may_lead && has_room;
+        self.consensus.trust(Trust { stands: may_campaign, votes_for, trusted_leaders });
+        if may_campaign && is_first && !self.startup.has_campaigned && self.pending_writes.is_empty() {
             reached!("group.roll_called");
             self.startup.has_campaigned = true;
             self.consensus.stand();
@@ -392,12 +401,13 @@ impl RaftNode {
         if core::mem::replace(&mut self.startup.has_gone_ahead, true) {
             return;
         }
-        let others = || self.live_voters(view).map(|(_, stand)| stand);
-        let there = others().filter(|stand| stand.has_gone_ahead).map(|stand| stand.term).max();
-        let newest = others().map(|stand| stand.term).fold(self.consensus.standing().term, Ord::max);
-        let ahead = others().map(|stand| stand.ahead).fold(self.startup.ahead, Ord::max);
+        let others = || self.live_voters(view).map(|(_, status)| status);
+        let advanced_term = others().filter(|status| status.has_gone_ahead).map(|status| status.term).max();
+        let newest = others().map(|status| status.term).fold(self.consensus.standing().term, Ord::max);
+        let ahead = others().map(|status| status.ahead).fold(self.startup.ahead, Ord::max);
         // All masters use the term that the first one advanced to.
-        let term = there.filter(|term| *term == newest).unwrap_or_else(|| newest.saturating_add(ahead));
+        let term =
+            advanced_term.filter(|term| *term == newest).unwrap_or_else(|| newest.saturating_add(ahead));
         self.consensus.go_ahead(term);
     }
 
@@ -411,35 +421,36 @@ impl RaftNode {
         if view.now >= since + FULL_DISK_TIMEOUT && self.others_can_elect(view) {
             reached!("group.full_leader_yields");
             self.startup.full_since = Some(view.now);
-            self.consensus.hand_over(&self.unable(view));
+            self.consensus.hand_over(&self.unfit_masters(view));
         }
     }
 
     /// Returns the masters whose disk is too full or too slow to lead. A slow disk is acceptable if no voter,
     /// including this one, has a healthy disk and a current log.
-    pub(super) fn unable(&self, view: View<'_>) -> Vec<u64> {
+    pub(super) fn unfit_masters(&self, view: View<'_>) -> Vec<u64> {
         let is_slow = |master: u64| self.callers.is_quick(view.now, master) == Some(false);
         let progress = self.relative_progress();
         let any_is_healthy = !view.log.is_full() && !self.callers.disk.is_slow(view.now)
             || self.voters_with_space(view).any(|(master, _)| !is_slow(master) && progress(master).is_ge());
-        let heard = self.startup.stands.heard(view.now);
-        let unable = heard.filter(|(master, _, stand)| stand.full || any_is_healthy && is_slow(*master));
-        unable.map(|(master, ..)| master).collect()
+        let recent = self.startup.peer_statuses.recent(view.now);
+        let unfit_masters =
+            recent.filter(|(master, _, status)| status.full || any_is_healthy && is_slow(*master));
+        unfit_masters.map(|(master, ..)| master).collect()
     }
 
     fn send_status(&mut self, view: View<'_>, is_leaderless: bool, out: &mut Actions) {
         self.startup.requests.on_sent(view.now);
-        let stand = PeerStatus { asks: Some(view.now), ..self.own_status(view) };
+        let status = PeerStatus { asks: Some(view.now), ..self.own_status(view) };
         let others = view.catalog.masters().iter().filter(|(master, _)| **master != self.membership.me);
         for (master, seat) in others {
             let peer_message = match self.understands(view, *master) {
-                true => PeerMessage::PeerStatus(stand.clone()),
+                true => PeerMessage::PeerStatus(status.clone()),
                 // The response to an invitation reveals the master's feature level.
                 false if is_leaderless => PeerMessage::Invite,
                 false => continue,
             };
-            let heard = self.membership.heard.get(master).map(|heard| &heard.address);
-            self.send_at(view, heard.unwrap_or(&seat.address), *master, peer_message, out);
+            let last_address = self.membership.contacts.get(master).map(|last_address| &last_address.address);
+            out.send_at(last_address.unwrap_or(&seat.address), self.enclose(view, *master, peer_message));
         }
         // Also try the configured addresses. All masters may have moved, or they may be the Raft group that
         // this master left, which knows only the address of its former member.
@@ -450,12 +461,12 @@ impl RaftNode {
             return;
         }
         let seats = || view.catalog.masters().values().map(|seat| &seat.address);
-        for address in &self.membership.named {
+        for address in &self.membership.configured_addresses {
             if *address != self.membership.address && !seats().any(|known| known == address) {
                 let is_raised = view.catalog.rules().level >= STATUS_LEVEL;
                 let peer_message =
-                    if is_raised { PeerMessage::PeerStatus(stand.clone()) } else { PeerMessage::Invite };
-                self.send_at(view, address, 0, peer_message, out);
+                    if is_raised { PeerMessage::PeerStatus(status.clone()) } else { PeerMessage::Invite };
+                out.send_at(address, self.enclose(view, 0, peer_message));
             }
         }
     }
@@ -469,116 +480,46 @@ impl RaftNode {
     pub(super) fn on_peer_status(
         &mut self,
         view: View<'_>,
-        (from, address, level): (u64, Address, u32),
-        stand: PeerStatus,
+        sender: Sender<'_>,
+        status: PeerStatus,
         out: &mut Actions,
     ) {
-        if stand.term > MAX_TERM {
+        if status.term > MAX_TERM {
             return out.note(Level::Warn, "ignored a malformed message from another master");
         }
-        let stand = self.startup.requests.verify(stand);
-        if stand.asks.is_some() {
-            let own = PeerStatus { answers: stand.asks, ..self.own_status(view) };
-            self.respond_with_status(view, (from, &address, level), own, out);
+        let status = self.startup.requests.verify(status);
+        if status.asks.is_some() {
+            let own = PeerStatus { answers: status.asks, ..self.own_status(view) };
+            self.respond_with_status(view, sender, own, out);
         }
-        if self.compare_histories(view, (from, &address, level), &stand, out) {
+        if self.compare_histories(view, sender, &status, out) {
             return;
         }
-        self.compare_with_leader(view.now, from, &stand);
-        self.startup.stands.hear(view.now, from, address, stand);
+        self.compare_with_leader(view.now, sender.id, &status);
+        self.startup.peer_statuses.record(view.now, sender.id, sender.address.clone(), status);
     }
 
     /// Queues a chunkserver that is looking for the leader and reports its last known one. Its connection is
     /// closed on the next tick.
-    pub(crate) fn on_leader_search(&mut self, peer: Peer, server: ServerId, obeyed: Option<LogPosition>) {
-        self.startup.callers.push((peer, server, obeyed));
+    pub(crate) fn on_leader_search(
+        &mut self,
+        peer: Peer,
+        server: ServerId,
+        last_leader: Option<LogPosition>,
+    ) {
+        self.startup.searching_servers.push((peer, server, last_leader));
     }
 
     pub(crate) fn on_searcher_lost(&mut self, peer: &Peer) {
-        self.startup.callers.retain(|(caller, ..)| caller != peer);
+        self.startup.searching_servers.retain(|(caller, ..)| caller != peer);
     }
 
-    fn respond_to_callers(&mut self, now: Time, out: &mut Actions) {
-        for (peer, server, obeyed) in core::mem::take(&mut self.startup.callers) {
-            if let Some(position) = obeyed {
+    fn disconnect_searching_servers(&mut self, now: Time, out: &mut Actions) {
+        for (peer, server, last_leader) in core::mem::take(&mut self.startup.searching_servers) {
+            if let Some(position) = last_leader {
                 self.startup.server_reports.insert(server, (now, position));
             }
             out.push(Action::HangUp(peer));
         }
-    }
-
-    /// Decides whether this new leader must wait for chunkservers to record it before it serves.
-    pub(crate) fn begin_run(&mut self, view: View<'_>) {
-        let unheard = self.live_voter_count(view) < view.catalog.voters();
-        let says = |vouched: bool| self.live_voters(view).filter(move |(_, stand)| stand.vouched == vouched);
-        // A voter that is not heard from may have voted from a rolled-back disk, so require a confirmed
-        // majority. Masters of an earlier release send no status, and count as confirmed.
-        let silent = self.live_voter_count(view).saturating_sub(1 + says(true).count() + says(false).count());
-        let vouched = usize::from(self.startup.was_confirmed) + says(true).count() + silent;
-        let unvouched = says(false).next().is_some() || vouched * 2 <= view.catalog.voters();
-        // No other master confirms one that continues alone after `--accept-backup`.
-        let is_alone = !view.catalog.has_masters() && view.catalog.term() > 0;
-        let needs_servers = is_alone || view.catalog.has_masters() && unheard && unvouched;
-        self.startup.written = needs_servers.then(BTreeSet::new);
-        self.startup.leader_since = view.now;
-        self.startup.server_reports.clear();
-        self.startup.told.clear();
-    }
-
-    /// Clears the state of a leader that has stepped down.
-    pub(super) fn end_run(&mut self) {
-        self.startup.written = None;
-        self.startup.server_reports.clear();
-    }
-
-    /// Records that a heartbeat response has sent this leader's position to a chunkserver.
-    pub(crate) fn on_position_sent(&mut self, now: Time, server: ServerId, sequence: u64) {
-        if self.startup.written.is_some() {
-            self.startup.told.entry(server).or_insert((now, sequence));
-        }
-    }
-
-    /// Handles a chunkserver's report of the leader run that it has durably recorded. A chunkserver of an
-    /// earlier release sends none (`confirms` is false), and is assumed to have recorded the run shortly
-    /// after the response that named it.
-    pub(crate) fn on_leader_recorded(
-        &mut self,
-        now: Time,
-        catalog: &Catalog,
-        (server, confirms): (ServerId, bool),
-        acked: u64,
-        written: Option<u64>,
-    ) {
-        if self.startup.written.is_none() {
-            return;
-        }
-        let own = catalog.position().map(|position| position.run);
-        let told = self.startup.told.get(&server);
-        let has_had_time =
-            told.is_some_and(|(at, sequence)| acked >= *sequence && now >= *at + ASSUME_RECORDED_AFTER);
-        if written.is_some() && written == own || !confirms && has_had_time {
-            let known = catalog.places().count();
-            let obeyed = self.startup.written.get_or_insert_default();
-            obeyed.insert(server);
-            let count = catalog.places().filter(|(server, _)| obeyed.contains(server)).count();
-            if count >= startup_report_quorum(known) {
-                reached!("group.run_written");
-                self.startup.written = None;
-            }
-        }
-    }
-
-    /// Returns how many more chunkservers must record this leader before it serves, and their total number.
-    /// Chunkservers may have been lost with the other masters, so a master that continues alone waits only
-    /// until the missing ones would count as dead.
-    pub(super) fn missing_confirmations(&self, view: View<'_>) -> Option<(usize, usize)> {
-        let written = self.startup.written.as_ref()?;
-        let known = view.catalog.places().count();
-        let is_late = view.now >= self.startup.leader_since + ms(view.config.dead_after_ms);
-        if !view.catalog.has_masters() && is_late && !written.is_empty() {
-            return None;
-        }
-        let count = view.catalog.places().filter(|(server, _)| written.contains(server)).count();
-        Some((startup_report_quorum(known).saturating_sub(count).max(1), known))
     }
 }

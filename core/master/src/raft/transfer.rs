@@ -9,10 +9,11 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
+
 use bytes::Bytes;
 
 use super::actions::Actions;
-use super::messages::PeerMessage;
+use super::messages::{PeerMessage, Sender};
 use super::peers::PeerStatus;
 use super::vote_file::Vote;
 use super::{RaftNode, View};
@@ -38,12 +39,25 @@ const RETRY_INTERVAL: Span = Span::from_ms(1_000);
 /// Disk operation ids for transfers. The log, checkpoints and the vote file use other ranges.
 const OPERATIONS: core::ops::Range<u64> = 1 << 61..1 << 62;
 
+/// The last log record that a checkpoint includes.
+#[derive(Clone, Copy)]
+pub(super) struct CheckpointId {
+    pub(super) index: u64,
+    pub(super) term: u64,
+}
+
+/// The piece at `offset` of the checkpoint that ends at log index `index`.
+#[derive(Clone, Copy)]
+pub(super) struct PieceId {
+    pub(super) index: u64,
+    pub(super) offset: u64,
+}
+
 /// Checkpoint transfers in progress.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct CheckpointTransfer {
     /// Outgoing transfers, by receiver.
     sending: BTreeMap<u64, Outgoing>,
-    /// The incoming transfer.
     incoming: Option<Incoming>,
     /// The sender to notify once the checkpoint is installed, and the checkpoint's last log index.
     sender_to_notify: Option<(u64, Address, u64)>,
@@ -51,7 +65,7 @@ pub(crate) struct CheckpointTransfer {
     /// is readable.
     pub(crate) waiting: Option<(u64, Option<Box<Catalog>>)>,
     /// The disk operation that removes an unneeded checkpoint.
-    removes: Option<OpId>,
+    removal_op: Option<OpId>,
     operations: u64,
 }
 
@@ -72,12 +86,12 @@ struct Outgoing {
 enum Step {
     /// Removing a partial checkpoint that a crashed process may have left.
     Clearing,
-    Asking,
+    Requesting,
     Writing(u64),
     Syncing,
-    Voting,
+    PersistingId,
     /// Waiting for writes in flight, which must not overlap with replacing the directory's contents.
-    Settling,
+    AwaitingIdleDisk,
     Renaming,
     SyncingDirectory,
 }
@@ -89,8 +103,8 @@ struct Incoming {
     index: u64,
     offset: u64,
     step: Step,
-    heard: Time,
-    asked: Time,
+    last_piece_at: Time,
+    requested_at: Time,
 }
 
 impl CheckpointTransfer {
@@ -101,10 +115,10 @@ impl CheckpointTransfer {
     /// Returns whether the directory's contents are about to be replaced. Nothing may be written or
     /// acknowledged meanwhile.
     pub(crate) fn takes_over(&self) -> bool {
-        let settles = |incoming: &Incoming| {
-            matches!(incoming.step, Step::Settling | Step::Renaming | Step::SyncingDirectory)
+        let is_replacing = |incoming: &Incoming| {
+            matches!(incoming.step, Step::AwaitingIdleDisk | Step::Renaming | Step::SyncingDirectory)
         };
-        self.incoming.as_ref().is_some_and(settles)
+        self.incoming.as_ref().is_some_and(is_replacing)
     }
 
     pub(super) fn is_sending_to(&self, master: u64) -> bool {
@@ -134,7 +148,8 @@ impl RaftNode {
     /// Starts a transfer to a master that needs entries which the log no longer has.
     pub(super) fn offer_checkpoint(&mut self, view: View<'_>, master: u64, out: &mut Actions) {
         reached!("transfer.offered");
-        let (index, term) = (view.catalog.applied(), view.catalog.term().max(1));
+        let index = view.catalog.applied();
+        let term = view.catalog.term().max(1);
         let (head, writer) = checkpoint::begin(view.catalog);
         let sending = Outgoing {
             index,
@@ -151,7 +166,8 @@ impl RaftNode {
     }
 
     /// Handles a request for the next piece, or for the previous one again.
-    pub(super) fn on_next(&mut self, view: View<'_>, from: u64, index: u64, offset: u64, out: &mut Actions) {
+    pub(super) fn on_next(&mut self, view: View<'_>, from: u64, piece: PieceId, out: &mut Actions) {
+        let PieceId { index, offset } = piece;
         let Some(sending) = self.transfer.sending.get_mut(&from).filter(|sending| sending.index == index)
         else {
             return;
@@ -161,7 +177,8 @@ impl RaftNode {
                 Some(head) => head,
                 None => sending.writer.next_piece(PIECE).unwrap_or_default().into(),
             };
-            (sending.offset, sending.piece) = (offset, piece);
+            sending.offset = offset;
+            sending.piece = piece;
         } else if offset != sending.offset {
             // The receiver has started over.
             return self.offer_checkpoint(view, from, out);
@@ -182,22 +199,24 @@ impl RaftNode {
     pub(super) fn on_offer(
         &mut self,
         view: View<'_>,
-        (from, address): (u64, Address),
-        (index, term): (u64, u64),
+        sender: Sender<'_>,
+        offered: CheckpointId,
         out: &mut Actions,
     ) {
+        let Sender { id: from, address, .. } = sender;
+        let CheckpointId { index, term } = offered;
         let is_transfer_active = |incoming: &Incoming| {
             // The leader offers a newer checkpoint when it is asked again for the start of one that it has
             // already sent.
-            let is_replaced = (incoming.from, incoming.step, incoming.offset) == (from, Step::Asking, 0)
+            let is_replaced = (incoming.from, incoming.step, incoming.offset) == (from, Step::Requesting, 0)
                 && index > incoming.index;
             (incoming.from, incoming.index) == (from, index)
-                || view.now < incoming.heard + TRANSFER_TIMEOUT && !is_replaced
+                || view.now < incoming.last_piece_at + TRANSFER_TIMEOUT && !is_replaced
         };
         // Never replace records that are known to be committed with a log that lacks them.
-        let lacks = |(master, _, stand): (u64, &Address, &PeerStatus)| master == from && stand.lacks;
-        let has_diverged =
-            self.consensus.standing().parted.is_some() || self.startup.stands.heard(view.now).any(lacks);
+        let lacks = |(master, _, status): (u64, &Address, &PeerStatus)| master == from && status.lacks;
+        let has_diverged = self.consensus.standing().parted.is_some()
+            || self.startup.peer_statuses.recent(view.now).any(lacks);
         if self.transfer.incoming.as_ref().is_some_and(is_transfer_active)
             || self.leader_term.is_some()
             || has_diverged
@@ -206,7 +225,7 @@ impl RaftNode {
         }
         let runs_raft = self.membership.runs_raft;
         if runs_raft && (view.catalog.applied() >= index || self.consensus.has(index, term)) {
-            return self.send_at(view, &address, from, PeerMessage::Supplied { index }, out);
+            return self.reply(view, sender, PeerMessage::Supplied { index }, out);
         }
         out.note(
             Level::Info,
@@ -214,12 +233,12 @@ impl RaftNode {
         );
         let incoming = Incoming {
             from,
-            address,
+            address: address.clone(),
             index,
             offset: 0,
             step: Step::Clearing,
-            heard: view.now,
-            asked: view.now,
+            last_piece_at: view.now,
+            requested_at: view.now,
         };
         self.transfer.incoming = Some(incoming);
         self.transfer.start(Step::Clearing, DiskRequest::Remove(path(COPY)), out);
@@ -227,17 +246,19 @@ impl RaftNode {
 
     fn request_piece(&mut self, view: View<'_>, out: &mut Actions) {
         let Some(incoming) = &mut self.transfer.incoming else { return };
-        (incoming.step, incoming.asked) = (Step::Asking, view.now);
+        incoming.step = Step::Requesting;
+        incoming.requested_at = view.now;
         let Incoming { from, address, index, offset, .. } = incoming.clone();
-        self.send_at(view, &address, from, PeerMessage::Next { index, offset }, out);
+        out.send_at(&address, self.enclose(view, from, PeerMessage::Next { index, offset }));
     }
 
-    pub(super) fn on_piece(&mut self, now: Time, index: u64, offset: u64, bytes: Bytes, out: &mut Actions) {
+    pub(super) fn on_piece(&mut self, now: Time, piece: PieceId, bytes: Bytes, out: &mut Actions) {
+        let PieceId { index, offset } = piece;
         let is_next = |incoming: &&mut Incoming| {
-            incoming.step == Step::Asking && (incoming.index, incoming.offset) == (index, offset)
+            incoming.step == Step::Requesting && (incoming.index, incoming.offset) == (index, offset)
         };
         let Some(incoming) = self.transfer.incoming.as_mut().filter(is_next) else { return };
-        incoming.heard = now;
+        incoming.last_piece_at = now;
         if bytes.is_empty() {
             return self.transfer.start(Step::Syncing, DiskRequest::Sync(path(COPY)), out);
         }
@@ -262,7 +283,7 @@ impl RaftNode {
     fn remove_copy(&mut self, index: u64, out: &mut Actions) {
         self.transfer.operations += 1;
         let op = OpId(OPERATIONS.start + self.transfer.operations);
-        self.transfer.removes = Some(op);
+        self.transfer.removal_op = Some(op);
         out.disk(op, DiskRequest::Remove(path(&checkpoint::received_name(index))));
     }
 
@@ -273,10 +294,11 @@ impl RaftNode {
             // This master's own cluster was never used.
             return true;
         }
-        let (index, term) = (copy.applied(), copy.term().max(1));
-        let is_there = |entry: &Entry| (entry.index, entry.term) == (index, term);
-        let has_it = view.catalog.applied() >= index || self.restored.iter().any(is_there);
-        !has_it && self.committed_position(view).is_none_or(|position| copy.has_passed(position))
+        let index = copy.applied();
+        let term = copy.term().max(1);
+        let is_last_record = |entry: &Entry| (entry.index, entry.term) == (index, term);
+        let log_has_checkpoint = view.catalog.applied() >= index || self.restored.iter().any(is_last_record);
+        !log_has_checkpoint && self.committed_position(view).is_none_or(|position| copy.has_passed(position))
     }
 
     /// Returns the last position that the replayed log knows to be committed.
@@ -298,7 +320,7 @@ impl RaftNode {
         result: DiskResult,
         out: &mut Actions,
     ) {
-        if self.transfer.removes.take_if(|removes| *removes == op).is_some() {
+        if self.transfer.removal_op.take_if(|removal_op| *removal_op == op).is_some() {
             // If the removal failed, the next startup compares the checkpoint again.
             return;
         }
@@ -321,31 +343,31 @@ impl RaftNode {
                 self.request_piece(view, out);
             }
             (Step::Syncing, Ok(_)) if self.membership.awaits.is_some() => {
-                incoming.step = Step::Voting;
+                incoming.step = Step::PersistingId;
                 let vote = Vote { me: self.membership.me, ..Vote::default() };
                 self.votes.write(vote, out);
             }
-            (Step::Syncing, Ok(_)) => incoming.step = Step::Settling,
+            (Step::Syncing, Ok(_)) => incoming.step = Step::AwaitingIdleDisk,
             (Step::Renaming, Ok(_)) => {
                 self.transfer.start(Step::SyncingDirectory, DiskRequest::SyncDir(path("")), out);
             }
             (Step::SyncingDirectory, Ok(_)) => {
                 reached!("transfer.taken");
                 let Incoming { from, address, index, .. } = incoming.clone();
-                (self.transfer.incoming, self.transfer.sender_to_notify) =
-                    (None, Some((from, address, index)));
+                self.transfer.incoming = None;
+                self.transfer.sender_to_notify = Some((from, address, index));
                 self.restart_recovery(false, out);
             }
-            (Step::Asking | Step::Voting | Step::Settling, Ok(_)) => {}
+            (Step::Requesting | Step::PersistingId | Step::AwaitingIdleDisk, Ok(_)) => {}
         }
     }
 
     /// Continues the transfer after a new master's id has become durable.
     pub(super) fn on_id_persisted(&mut self) {
         if let Some(incoming) =
-            self.transfer.incoming.as_mut().filter(|incoming| incoming.step == Step::Voting)
+            self.transfer.incoming.as_mut().filter(|incoming| incoming.step == Step::PersistingId)
         {
-            incoming.step = Step::Settling;
+            incoming.step = Step::AwaitingIdleDisk;
         }
     }
 
@@ -354,11 +376,13 @@ impl RaftNode {
     pub(crate) fn advance_transfers(&mut self, view: View<'_>, is_quiet: bool, out: &mut Actions) {
         if let Some(incoming) = &self.transfer.incoming {
             match incoming.step {
-                Step::Asking if view.now >= incoming.heard + TRANSFER_TIMEOUT => {
+                Step::Requesting if view.now >= incoming.last_piece_at + TRANSFER_TIMEOUT => {
                     self.transfer.incoming = None
                 }
-                Step::Asking if view.now >= incoming.asked + RETRY_INTERVAL => self.request_piece(view, out),
-                Step::Settling if is_quiet && view.log.is_quiet() && self.votes.is_idle() => {
+                Step::Requesting if view.now >= incoming.requested_at + RETRY_INTERVAL => {
+                    self.request_piece(view, out)
+                }
+                Step::AwaitingIdleDisk if is_quiet && view.log.is_quiet() && self.votes.is_idle() => {
                     let to = path(&checkpoint::received_name(incoming.index));
                     self.transfer.start(Step::Renaming, DiskRequest::Rename { from: path(COPY), to }, out);
                 }
@@ -371,8 +395,8 @@ impl RaftNode {
         // store the checkpoint does not report it.
         let is_due =
             |sending: &Outgoing| sending.piece.is_empty() && view.now >= sending.offered + RETRY_INTERVAL;
-        let unheard = self.transfer.sending.iter_mut().filter(|(_, sending)| is_due(sending));
-        let offers = unheard.map(|(master, sending)| {
+        let unacknowledged = self.transfer.sending.iter_mut().filter(|(_, sending)| is_due(sending));
+        let offers = unacknowledged.map(|(master, sending)| {
             sending.offered = view.now;
             (*master, PeerMessage::Offer { index: sending.index, term: sending.term })
         });
@@ -384,7 +408,7 @@ impl RaftNode {
     /// Tells the sender that its checkpoint has been processed.
     pub(super) fn acknowledge_checkpoint(&mut self, view: View<'_>, out: &mut Actions) {
         if let Some((from, address, index)) = self.transfer.sender_to_notify.take() {
-            self.send_at(view, &address, from, PeerMessage::Supplied { index }, out);
+            out.send_at(&address, self.enclose(view, from, PeerMessage::Supplied { index }));
         }
     }
 }

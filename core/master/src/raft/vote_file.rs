@@ -20,8 +20,8 @@ use cairn_core_types::id::OpId;
 const MAGIC: [u8; 8] = *b"CAIRNVOT";
 const VERSION: u32 = 1;
 const BYTES: usize = 40;
-const NAME: &str = "master-vote";
-const NEW: &str = "master-vote.new";
+const FILE_NAME: &str = "master-vote";
+const NEW_FILE_NAME: &str = "master-vote.new";
 /// Disk operation ids for the vote file. The log and checkpoints use other ranges.
 const OPERATIONS: core::ops::Range<u64> = 1 << 62..1 << 63;
 
@@ -64,7 +64,7 @@ enum Step {
 
 /// Reads and writes the vote file.
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Votes {
+pub(crate) struct VoteFile {
     step: Step,
     /// Pending votes. The first is being written.
     queue: VecDeque<Vote>,
@@ -74,7 +74,7 @@ pub(crate) struct Votes {
     operations: u64,
 }
 
-impl Votes {
+impl VoteFile {
     pub(crate) fn owns(&self, op: OpId) -> bool {
         OPERATIONS.contains(&op.0)
     }
@@ -97,20 +97,22 @@ impl Votes {
     /// Starts reading the vote file.
     pub(super) fn read(&mut self, out: &mut Actions) {
         let length = BYTES as u32 * 2;
-        self.start(Step::Reading, DiskRequest::Read { path: path(NAME), offset: 0, length }, out);
+        self.start(Step::Reading, DiskRequest::Read { path: path(FILE_NAME), offset: 0, length }, out);
     }
 
     pub(super) fn write(&mut self, vote: Vote, out: &mut Actions) {
         self.taken += 1;
         self.queue.push_back(vote);
-        self.go_on(out);
+        self.write_next(out);
     }
 
     /// Starts writing the next vote, or retries one that failed because the disk was full.
-    pub(super) fn go_on(&mut self, out: &mut Actions) {
-        if let Some(vote) = self.queue.front().filter(|_| self.step == Step::Idle) {
+    pub(super) fn write_next(&mut self, out: &mut Actions) {
+        if self.is_idle()
+            && let Some(vote) = self.queue.front()
+        {
             let data = alloc::vec![Bytes::from(encode(*vote))];
-            let write = DiskRequest::Write { path: path(NEW), offset: 0, data, create: true };
+            let write = DiskRequest::Write { path: path(NEW_FILE_NAME), offset: 0, data, create: true };
             self.start(Step::Writing, write, out);
         }
     }
@@ -132,12 +134,13 @@ impl RaftNode {
             // The next tick retries. The vote is not sent until then.
             (_, Err(DiskError::NoSpace)) => {}
             (_, Err(error)) => {
-                let reason = format!("{NAME}: {error}; a master that cannot persist its vote must not vote");
+                let reason =
+                    format!("{FILE_NAME}: {error}; a master that cannot persist its vote must not vote");
                 out.halt(reason, true);
             }
-            (Step::Writing, Ok(_)) => votes.start(Step::Syncing, DiskRequest::Sync(path(NEW)), out),
+            (Step::Writing, Ok(_)) => votes.start(Step::Syncing, DiskRequest::Sync(path(NEW_FILE_NAME)), out),
             (Step::Syncing, Ok(_)) => {
-                let rename = DiskRequest::Rename { from: path(NEW), to: path(NAME) };
+                let rename = DiskRequest::Rename { from: path(NEW_FILE_NAME), to: path(FILE_NAME) };
                 votes.start(Step::Renaming, rename, out);
             }
             (Step::Renaming, Ok(_)) => {
@@ -146,7 +149,7 @@ impl RaftNode {
             (Step::SyncingDirectory, Ok(_)) => {
                 votes.queue.pop_front();
                 votes.written += 1;
-                votes.go_on(out);
+                votes.write_next(out);
                 self.on_vote_written(view);
             }
             (Step::Idle | Step::Reading, Ok(_)) => {}

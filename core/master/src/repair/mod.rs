@@ -10,22 +10,24 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+
 use smallvec::SmallVec;
 
 use self::moves::Moves;
+pub(crate) use self::moves::{MoveOrder, PlannedMove};
 use crate::cluster::Cluster;
-use crate::cluster::placement::{self, Candidate};
+use crate::cluster::placement;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::locations::small_sort::sort_few;
-use crate::locations::{Locations, Quality, StorageTarget};
+use crate::locations::{Locations, Quality};
 use crate::servers::Server;
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{Address, ChunkId, ServerId};
 use cairn_core_types::machine::Level;
-use cairn_core_types::message::{SealedChunk, ToServer};
-use cairn_core_types::reached;
+use cairn_core_types::message::ToServer;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{invariant, invariant_violated, reached};
 
 /// The delay before a chunk is retried after a failed copy.
 const RETRY_DELAY: Span = Span::from_ms(1_000);
@@ -61,9 +63,10 @@ impl Repair {
     /// chunks that cannot be repaired now do not starve the rest.
     pub(crate) fn round(&mut self, locations: &Locations, budget: usize) -> Vec<ChunkId> {
         let mut due: Vec<ChunkId> = locations.index().endangered().take(budget).collect();
-        let turn: Vec<(u8, ChunkId)> = locations.index().endangered_after(self.cursor).take(budget).collect();
-        self.cursor = if turn.len() < budget { <_>::default() } else { turn[turn.len() - 1] };
-        due.extend(turn.into_iter().map(|(_, chunk)| chunk));
+        let rotation: Vec<(u8, ChunkId)> =
+            locations.index().endangered_after(self.cursor).take(budget).collect();
+        self.cursor = if rotation.len() < budget { <_>::default() } else { rotation[rotation.len() - 1] };
+        due.extend(rotation.into_iter().map(|(_, chunk)| chunk));
         due.retain(|chunk| !self.delayed.contains_key(chunk));
         due
     }
@@ -117,11 +120,14 @@ impl Repair {
     /// Records that a server has started to reconstruct a shard.
     pub(super) fn begin_reconstruction(
         &mut self,
-        of: (ChunkId, ServerId),
+        chunk: ChunkId,
+        target: ServerId,
         sources: Vec<ServerId>,
         deadline: Time,
     ) {
-        self.copies.insert(of, Copy { sources: sources.into(), deadline, moves: false });
+        let previous =
+            self.copies.insert((chunk, target), Copy { sources: sources.into(), deadline, moves: false });
+        invariant!(previous.is_none(), "{target} is already receiving {chunk}");
     }
 
     pub(super) fn streams(&self, server: ServerId) -> usize {
@@ -185,31 +191,34 @@ impl Repair {
         out: &mut Outbox,
     ) {
         let expected = cx.expected(chunk);
-        let Some((sealed, goal)) = expected else { return };
+        let Some((sealed, storage_target)) = expected else { return };
 
         let replicas = cluster.locations.replicas(chunk, expected);
         let mut holders = Servers::default();
         for (_, replica) in replicas.iter().filter(|(quality, _)| *quality != Quality::Bad) {
-            if !holders.contains(&replica.server) && cluster.counts_towards_target(replica, goal) {
+            if !holders.contains(&replica.server) && cluster.counts_towards_target(replica, storage_target) {
                 holders.push(replica.server);
             }
         }
         // A server that is moving its replica to another volume is already counted as a holder.
         let counts = |id: &ServerId| cluster.stays(*id) && !holders.contains(id);
         let targets: Servers = self.targets(chunk).filter(counts).collect();
-        let wanted = usize::from(goal.replicas).saturating_sub(holders.len() + targets.len());
+        let wanted = usize::from(storage_target.replicas).saturating_sub(holders.len() + targets.len());
         if wanted == 0 {
             return;
         }
-        let has = |id: &ServerId| {
-            replicas.iter().any(|found| found.1.server == *id && cluster.locations.blocks_copy(found, goal))
+        let blocks_copy = |id: &ServerId| {
+            replicas
+                .iter()
+                .any(|found| found.1.server == *id && cluster.locations.blocks_copy(found, storage_target))
         };
         let has_any =
             |id: ServerId| replicas.iter().any(|(quality, r)| *quality != Quality::Bad && r.server == id);
         let is_target = |id: &ServerId| self.targets(chunk).any(|target| target == *id);
-        let could =
-            |id: &ServerId| cluster.stays(*id) && !has(id) && !is_target(id) && !self.is_busy(cx, *id);
-        let eligible: Servers = cluster.servers.usable().map(|(id, _)| id).filter(could).collect();
+        let can_receive = |id: &ServerId| {
+            cluster.stays(*id) && !blocks_copy(id) && !is_target(id) && !self.is_busy(cx, *id)
+        };
+        let eligible: Servers = cluster.servers.usable().map(|(id, _)| id).filter(can_receive).collect();
         // Return early: while servers are down, there may be many such chunks and no target for any of them.
         if eligible.is_empty() {
             return;
@@ -225,29 +234,39 @@ impl Repair {
             .collect();
         cluster.rng.shuffle(&mut sources);
         sort_few(&mut sources, |(quality, streams, ..)| (*quality, *streams));
-        let Some(first) = sources.first().map(|s| s.2) else { return };
+        let Some(first_source) = sources.first().map(|s| s.2) else { return };
         let avoid: Vec<ServerId> = self.failed_for(chunk).collect();
         let candidates =
-            cluster.candidates(cx, sealed.length, goal.class, &avoid, |id| eligible.contains(&id));
+            cluster.candidates(cx, sealed.length, storage_target.class, &avoid, |id| eligible.contains(&id));
         let racks = cluster.racks_of(holders.iter().chain(&targets).copied());
         let chosen = placement::choose(&candidates, wanted, &racks, &mut cluster.rng);
-        let count =
-            chosen.len() - usize::from(self.awaits_other_rack(cx, cluster, (sealed, goal), &racks, &chosen));
+        let planned_racks: Vec<&String> =
+            racks.iter().chain(chosen.iter().map(|target| &target.rack)).collect();
+        let defers_last = !chosen.is_empty() && self.awaits_other_rack(cx, cluster, chunk, &planned_racks);
+        let count = chosen.len() - usize::from(defers_last);
         let tokens = cx.access.read_tokens((chunk, sealed.version), sources.iter().map(|source| source.2));
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
         for target in chosen.into_iter().take(count) {
-            let Some(peer) = cluster.servers.peer(target.server) else { continue };
-            // All these copies read from `first`, so an earlier one may have taken its last stream.
-            if self.in_flight() >= cx.config.repair_streams as usize || self.is_busy(cx, first) {
+            let Some(peer) = cluster.servers.peer(target.server) else {
+                return invariant_violated!(
+                    out,
+                    "{} was chosen for a copy, but is not connected",
+                    target.server
+                );
+            };
+            // All these copies read from one source, so an earlier one may have taken its last stream.
+            if self.in_flight() >= cx.config.repair_streams as usize || self.is_busy(cx, first_source) {
                 return;
             }
             reached!("repair.copy");
             self.moves.forget(chunk);
             let deadline = cx.now + ms(cx.config.repair_timeout_ms);
-            let copy = Copy { sources: [first].into_iter().collect(), deadline, moves: false };
-            self.copies.insert((chunk, target.server), copy);
+            let copy = Copy { sources: [first_source].into_iter().collect(), deadline, moves: false };
+            let previous = self.copies.insert((chunk, target.server), copy);
+            invariant!(previous.is_none(), "{} is already receiving {chunk}", target.server);
             cluster.servers.reserve(target.server, target.volume, sealed.length);
-            let (sources, tokens) = (addresses.clone(), tokens.clone());
+            let sources = addresses.clone();
+            let tokens = tokens.clone();
             let moves = has_any(target.server);
             out.send(peer, ToServer::Copy { sealed, sources, tokens, volume: target.volume, moves });
         }
@@ -292,25 +311,19 @@ impl Repair {
 
     /// Whether the last replica of a chunk that leaves a stripe should wait for a busy server in another rack. The stripe ends with that
     /// replica, and the chunk would then depend on a single rack.
-    fn awaits_other_rack(
-        &self,
-        cx: &Context,
-        cluster: &Cluster,
-        (sealed, goal): (SealedChunk, StorageTarget),
-        racks: &[alloc::string::String],
-        chosen: &[Candidate],
-    ) -> bool {
-        let Some(rack) = chosen.first().map(|target| &target.rack) else { return false };
+    fn awaits_other_rack(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId, racks: &[&String]) -> bool {
+        let Some((sealed, storage_target)) = cx.expected(chunk) else { return false };
+        let Some(&rack) = racks.first() else { return false };
         let could_take = |(id, server): (ServerId, &Server)| {
             server.rack != *rack
                 && cluster.stays(id)
-                && self.failed_for(sealed.chunk).all(|failed| failed != id)
-                && cluster.fitting_volumes(cx, server, goal.class, sealed.length).next().is_some()
+                && self.failed_for(chunk).all(|failed| failed != id)
+                && cluster.fitting_volumes(cx, server, storage_target.class, sealed.length).next().is_some()
         };
-        goal.group.is_some()
-            && goal.replicas > 1
-            && racks.len() + chosen.len() >= goal.replicas.into()
-            && racks.iter().chain(chosen.iter().map(|target| &target.rack)).all(|other| other == rack)
+        storage_target.group.is_some()
+            && storage_target.replicas > 1
+            && racks.len() >= storage_target.replicas.into()
+            && racks.iter().all(|other| *other == rack)
             && cluster.servers.usable().any(could_take)
     }
 }
@@ -322,7 +335,7 @@ mod tests {
 
     use crate::locations::StorageTarget;
     use cairn_core_types::id::{ChunkVersion, VolumeId};
-    use cairn_core_types::message::{ReplicaReport, ReplicaState, StorageClass};
+    use cairn_core_types::message::{ReplicaReport, ReplicaState, SealedChunk, StorageClass};
 
     #[test]
     fn repair_rotation_reaches_every_under_replicated_chunk() {
@@ -337,16 +350,16 @@ mod tests {
                 crc: sealed.crc,
                 state: ReplicaState::Sealed,
             };
-            let goal = StorageTarget { replicas: 3, class: StorageClass::Standard, group: None };
-            locations.set(ServerId(1), replica, Some((sealed, goal)));
+            let storage_target = StorageTarget { replicas: 3, class: StorageClass::Standard, group: None };
+            locations.set(ServerId(1), replica, Some((sealed, storage_target)));
         }
         let mut repair = Repair::default();
-        let mut looked_at = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         for _ in 0..5 {
             let round = repair.round(&locations, 2);
             assert!(round.len() <= 4 && round.starts_with(&[ChunkId(1), ChunkId(2)]), "{round:?}");
-            looked_at.extend(round);
+            visited.extend(round);
         }
-        assert_eq!(looked_at.len(), 10);
+        assert_eq!(visited.len(), 10);
     }
 }

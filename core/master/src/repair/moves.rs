@@ -16,7 +16,7 @@ use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of moves in flight. The main limit is on their bytes, which lets many small chunks move
 /// at once.
-const MOST: usize = 256;
+const MAX_MOVES: usize = 256;
 /// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
 const USAGE_LAG_HEARTBEATS: u64 = 2;
 
@@ -29,15 +29,37 @@ struct Move {
     until: Time,
 }
 
+/// An order to copy a chunk that is not under-replicated.
+#[derive(Clone, Copy)]
+pub(crate) struct MoveOrder {
+    pub(crate) sealed: SealedChunk,
+    pub(crate) target: ServerId,
+    pub(crate) volume: VolumeId,
+    pub(crate) is_for_new_stripe: bool,
+}
+
+impl MoveOrder {
+    pub(crate) fn new(sealed: SealedChunk, target: ServerId, volume: VolumeId) -> MoveOrder {
+        MoveOrder { sealed, target, volume, is_for_new_stripe: false }
+    }
+}
+
+/// A copy, and the replica that it replaces.
+#[derive(Clone, Copy)]
+pub(crate) struct PlannedMove {
+    pub(crate) from: Replica,
+    pub(crate) order: MoveOrder,
+}
+
 /// The moves in flight, and their cost.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Moves {
     moves: BTreeMap<ChunkId, Move>,
     /// Until when each server's background bandwidth is used up.
-    busy: BTreeMap<ServerId, Time>,
+    throttled_until: BTreeMap<ServerId, Time>,
     /// Bytes that have left a volume but may not be reflected in its reported usage yet, with the time at
     /// which the entry expires.
-    left: Vec<(Time, VolumeId, u64)>,
+    departed: Vec<(Time, VolumeId, u64)>,
     /// Total bytes for which moves were ordered.
     pub(super) moved: u64,
 }
@@ -53,7 +75,7 @@ impl Moves {
 
     /// Whether any chunkserver is still using its background bandwidth.
     pub(crate) fn is_throttling(&self) -> bool {
-        !self.busy.is_empty()
+        !self.throttled_until.is_empty()
     }
 
     /// Cancels the move of a chunk that has become under-replicated, so that the source replica is not
@@ -71,7 +93,9 @@ impl Moves {
     pub(crate) fn leaving_bytes(&self) -> BTreeMap<VolumeId, u64> {
         let mut leaving: BTreeMap<VolumeId, u64> = BTreeMap::new();
         let in_flight = self.moves.values().map(|planned| (planned.volume, planned.bytes));
-        for (volume, bytes) in in_flight.chain(self.left.iter().map(|(_, volume, bytes)| (*volume, *bytes))) {
+        for (volume, bytes) in
+            in_flight.chain(self.departed.iter().map(|(_, volume, bytes)| (*volume, *bytes)))
+        {
             *leaving.entry(volume).or_default() += bytes;
         }
         leaving
@@ -82,22 +106,22 @@ impl Repair {
     /// Forgets moves that have ended or timed out.
     pub(crate) fn expire_moves(&mut self, cx: &Context, cluster: &Cluster) {
         let locations = &cluster.locations;
-        let is_there = |chunk: ChunkId, planned: &Move| {
+        let has_source = |chunk: ChunkId, planned: &Move| {
             let holds =
                 |(_, r): &(Quality, Replica)| (r.server, r.report.volume) == (planned.from, planned.volume);
             locations.replicas(chunk, None).iter().any(holds)
         };
-        let told = cx.now + ms(cx.config.heartbeat_ms * USAGE_LAG_HEARTBEATS);
-        let mover = &mut self.moves;
-        mover.left.retain(|(until, ..)| cx.now < *until);
-        mover.moves.retain(|chunk, planned| {
-            let stays = is_there(*chunk, planned);
-            if !stays {
-                mover.left.push((told, planned.volume, planned.bytes));
+        let reported_by = cx.now + ms(cx.config.heartbeat_ms * USAGE_LAG_HEARTBEATS);
+        let moves = &mut self.moves;
+        moves.departed.retain(|(until, ..)| cx.now < *until);
+        moves.moves.retain(|chunk, planned| {
+            let is_in_flight = has_source(*chunk, planned);
+            if !is_in_flight {
+                moves.departed.push((reported_by, planned.volume, planned.bytes));
             }
-            cx.now < planned.until && stays
+            cx.now < planned.until && is_in_flight
         });
-        mover.busy.retain(|_, until| cx.now < *until);
+        moves.throttled_until.retain(|_, until| cx.now < *until);
     }
 
     /// Returns whether another move may start. A few moves of any size are allowed, and more while their
@@ -105,32 +129,36 @@ impl Repair {
     pub(crate) fn has_room_for_moves(&self, cx: &Context) -> bool {
         let moves = &self.moves.moves;
         let bytes = moves.values().map(|planned| planned.bytes).fold(0, u64::saturating_add);
-        let few = (cx.config.repair_streams as usize / 4).max(1);
-        moves.len() < few || moves.len() < MOST && bytes < cx.config.background_bytes_per_second
+        let always_allowed = (cx.config.repair_streams as usize / 4).max(1);
+        moves.len() < always_allowed
+            || moves.len() < MAX_MOVES && bytes < cx.config.background_bytes_per_second
     }
 
     pub(crate) fn begin_move(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
-        sealed: SealedChunk,
-        from: &Replica,
-        (to, volume): (ServerId, VolumeId),
+        plan: PlannedMove,
         out: &mut Outbox,
     ) -> bool {
+        let PlannedMove { from, order } = plan;
+        let MoveOrder { sealed, target: to, .. } = order;
         if self.is_throttled(cx, from.server)
             || self.is_throttled(cx, to)
-            || !self.order_move(cx, cluster, sealed, (to, volume), false, out)
+            || !self.order_move(cx, cluster, order, out)
         {
             return false;
         }
         // Charge the bandwidth of both servers.
         [from.server, to].into_iter().for_each(|end| self.charge_bandwidth(cx, end, sealed.length));
-        let mover = &mut self.moves;
-        mover.moved = mover.moved.saturating_add(sealed.length);
+        let moves = &mut self.moves;
+        moves.moved = moves.moved.saturating_add(sealed.length);
         let timeout = cx.config.repair_timeout_ms.saturating_add(cx.config.dead_after_ms);
-        let (volume, bytes, until) = (from.report.volume, sealed.length, cx.now + Span::from_ms(timeout));
-        mover.moves.insert(sealed.chunk, Move { from: from.server, volume, bytes, until });
+        let until = cx.now + Span::from_ms(timeout);
+        moves.moves.insert(
+            sealed.chunk,
+            Move { from: from.server, volume: from.report.volume, bytes: sealed.length, until },
+        );
         true
     }
 
@@ -138,13 +166,13 @@ impl Repair {
     pub(crate) fn charge_bandwidth(&mut self, cx: &Context, server: ServerId, bytes: u64) {
         let rate = cx.config.background_bytes_per_second;
         let cost = Span(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0).saturating_mul(1_000));
-        let until = self.moves.busy.entry(server).or_insert(cx.now);
+        let until = self.moves.throttled_until.entry(server).or_insert(cx.now);
         *until = cx.now.max(*until) + cost;
     }
 
     /// Returns whether a server's background bandwidth is used up beyond the next background step.
     pub(crate) fn is_throttled(&self, cx: &Context, server: ServerId) -> bool {
-        self.moves.busy.get(&server).is_some_and(|until| *until > cx.now + cx.tick())
+        self.moves.throttled_until.get(&server).is_some_and(|until| *until > cx.now + cx.tick())
     }
 
     /// Orders a server to copy a chunk that is not under-replicated, or to move its own replica to another
@@ -153,11 +181,10 @@ impl Repair {
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
-        sealed: SealedChunk,
-        (target, volume): (ServerId, VolumeId),
-        is_for_new_stripe: bool,
+        order: MoveOrder,
         out: &mut Outbox,
     ) -> bool {
+        let MoveOrder { sealed, target, volume, is_for_new_stripe } = order;
         let chunk = sealed.chunk;
         let replicas = cluster.locations.replicas(chunk, cx.expected(chunk));
         let good = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).map(|(_, r)| r.server);

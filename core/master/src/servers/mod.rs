@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use self::reachability::Demand;
+use self::reachability::QuorumDemand;
 use self::speed::Speed;
 use crate::context::outbox::Outbox;
 use cairn_core_types::id::{
@@ -94,14 +94,14 @@ pub(super) struct Server {
 #[derive(Clone, Debug, Hash)]
 struct LivenessCheck {
     /// When the process was last heard from, or when the check began.
-    heard: Time,
+    last_heard: Time,
     /// The sequence number of the first heartbeat that was answered since the check began.
-    witness: Option<u64>,
+    first_sequence: Option<u64>,
 }
 
 impl LivenessCheck {
     fn since(now: Time) -> LivenessCheck {
-        LivenessCheck { heard: now, witness: None }
+        LivenessCheck { last_heard: now, first_sequence: None }
     }
 }
 
@@ -125,9 +125,9 @@ impl Server {
     /// Returns whether one of its volumes has failed, is missing or has become read-only.
     pub(super) fn has_lost_use_of(&self, id: VolumeId) -> bool {
         use VolumeCondition::{Failed, Missing, ReadOnly};
-        self.volumes
-            .iter()
-            .any(|it| it.volume == id && matches!(it.condition, Some(Failed | Missing | ReadOnly)))
+        self.volumes.iter().any(|volume| {
+            volume.volume == id && matches!(volume.condition, Some(Failed | Missing | ReadOnly))
+        })
     }
 
     /// Returns whether it is much slower than the other servers.
@@ -188,7 +188,7 @@ pub(super) struct Servers {
     contenders: BTreeMap<ServerId, Registration>,
     epoch: u32,
     sessions: u32,
-    demand: Demand,
+    demand: QuorumDemand,
 }
 
 impl Servers {
@@ -206,7 +206,7 @@ impl Servers {
         self.map.get(&server)
     }
 
-    fn doubt(&mut self, now: Time, server: ServerId) {
+    fn start_liveness_check(&mut self, now: Time, server: ServerId) {
         if let Some(entry) = self.map.get_mut(&server) {
             entry.liveness_check = Some(LivenessCheck::since(now));
         }
@@ -244,48 +244,48 @@ impl Servers {
     }
 
     /// Handles a registration.
-    pub(super) fn register(&mut self, now: Time, cluster: ClusterId, asked: Registration) -> Admission {
-        if let Some(foreign) = asked.cluster.filter(|c| *c != cluster) {
+    pub(super) fn register(&mut self, now: Time, cluster: ClusterId, request: Registration) -> Admission {
+        if let Some(foreign) = request.cluster.filter(|c| *c != cluster) {
             return Admission::Refused(format!(
                 "this chunkserver's volumes belong to {foreign}, this master serves {cluster}; point it at its own \
                  master, or give it empty volumes"
             ));
         }
-        if let Some(old) = self.map.get(&asked.server) {
-            let speaks = old.is_usable() && old.peer.as_ref() != Some(&asked.peer);
-            if speaks && old.process != asked.process {
+        if let Some(old) = self.map.get(&request.server) {
+            let is_active = old.is_usable() && old.peer.as_ref() != Some(&request.peer);
+            if is_active && old.process != request.process {
                 reached!("servers.contender");
                 // A retry by the same process does not restart the liveness check.
-                if self.contenders.get(&asked.server).is_none_or(|known| known.process != asked.process) {
-                    self.doubt(now, asked.server);
+                if self.contenders.get(&request.server).is_none_or(|known| known.process != request.process) {
+                    self.start_liveness_check(now, request.server);
                 }
-                self.contenders.insert(asked.server, asked);
+                self.contenders.insert(request.server, request);
                 return Admission::Parked;
             }
         }
-        self.admit(now, asked)
+        self.admit(now, request)
     }
 
-    fn admit(&mut self, now: Time, asked: Registration) -> Admission {
-        self.contenders.remove(&asked.server);
-        self.check_replaced_servers(now, &asked);
+    fn admit(&mut self, now: Time, request: Registration) -> Admission {
+        self.contenders.remove(&request.server);
+        self.check_replaced_servers(now, &request);
         self.sessions += 1;
         let session = SessionId(u64::from(self.epoch) << 32 | u64::from(self.sessions));
         // Retain the speed history: a restart does not make a disk faster.
-        let speed = self.map.get(&asked.server).map(|old| old.speed.clone()).unwrap_or_default();
+        let speed = self.map.get(&request.server).map(|old| old.speed.clone()).unwrap_or_default();
         let server = Server {
-            address: asked.address,
-            rack: asked.rack,
-            boot: asked.boot,
-            process: asked.process,
+            address: request.address,
+            rack: request.rack,
+            boot: request.boot,
+            process: request.process,
             session,
-            peer: Some(asked.peer.clone()),
-            volumes: asked.volumes,
-            confirms: asked.confirms,
-            checks_byte_ranges: asked.checks_byte_ranges,
-            derives: asked.derives,
-            decodes: asked.decodes,
-            paths: asked.paths,
+            peer: Some(request.peer.clone()),
+            volumes: request.volumes,
+            confirms: request.confirms,
+            checks_byte_ranges: request.checks_byte_ranges,
+            derives: request.derives,
+            decodes: request.decodes,
+            paths: request.paths,
             reserved: BTreeMap::new(),
             reported_before: ChunkId(0),
             load: 0,
@@ -296,20 +296,20 @@ impl Servers {
             is_drained: false,
             liveness_check: None,
         };
-        let replaced = self.map.insert(asked.server, server).and_then(|old| old.peer);
+        let replaced = self.map.insert(request.server, server).and_then(|old| old.peer);
         if let Some(peer) = &replaced {
             self.by_peer.remove(peer);
         }
-        let replaced = replaced.filter(|peer| *peer != asked.peer);
-        self.by_peer.insert(asked.peer, asked.server);
+        let replaced = replaced.filter(|peer| *peer != request.peer);
+        self.by_peer.insert(request.peer, request.server);
         Admission::Admitted { session, replaced }
     }
 
     /// Starts a liveness check of other servers at the same address. Two servers cannot share one, so unless
     /// they respond, their disks were replaced.
-    fn check_replaced_servers(&mut self, now: Time, asked: &Registration) {
+    fn check_replaced_servers(&mut self, now: Time, request: &Registration) {
         for (id, other) in &mut self.map {
-            if *id != asked.server && other.live && other.address == asked.address {
+            if *id != request.server && other.live && other.address == request.address {
                 reached!("servers.replaced_while_live");
                 other.liveness_check = Some(LivenessCheck::since(now));
             }
@@ -343,13 +343,13 @@ impl Servers {
         entry.reserved.clear();
         entry.reported_before = next_chunk;
         entry.load = load;
-        let doubt = entry.liveness_check.as_mut()?;
-        doubt.heard = now;
-        if doubt.witness.is_some_and(|witness| acked >= witness) {
+        let check = entry.liveness_check.as_mut()?;
+        check.last_heard = now;
+        if check.first_sequence.is_some_and(|first_sequence| acked >= first_sequence) {
             entry.liveness_check = None;
-            return self.contenders.remove(&server).map(|asked| asked.peer);
+            return self.contenders.remove(&server).map(|request| request.peer);
         }
-        doubt.witness = doubt.witness.or(Some(sequence));
+        check.first_sequence = check.first_sequence.or(Some(sequence));
         None
     }
 
@@ -363,7 +363,7 @@ impl Servers {
 
     /// Handles a closed connection. Returns the server whose session it carried.
     pub(super) fn lose(&mut self, peer: &Peer) -> Option<ServerId> {
-        self.contenders.retain(|_, asked| asked.peer != *peer);
+        self.contenders.retain(|_, request| request.peer != *peer);
         let server = self.by_peer.remove(peer)?;
         if let Some(entry) = self.map.get_mut(&server).filter(|e| e.peer.as_ref() == Some(peer)) {
             entry.peer = None;
@@ -375,19 +375,19 @@ impl Servers {
     /// enough. The caller admits them with [`Servers::readmit`].
     pub(super) fn take_admissible_contenders(&mut self, now: Time, timeout: Span) -> Vec<Registration> {
         let map = &self.map;
-        let ripe = |id: &ServerId| {
-            map.get(id).filter(|rival| rival.is_usable()).is_none_or(|rival| {
-                rival.liveness_check.as_ref().is_none_or(|doubt| now >= doubt.heard + timeout)
+        let is_admissible = |id: &ServerId| {
+            map.get(id).filter(|predecessor| predecessor.is_usable()).is_none_or(|predecessor| {
+                predecessor.liveness_check.as_ref().is_none_or(|check| now >= check.last_heard + timeout)
             })
         };
-        let ids: Vec<ServerId> = self.contenders.keys().filter(|id| ripe(id)).copied().collect();
+        let ids: Vec<ServerId> = self.contenders.keys().filter(|id| is_admissible(id)).copied().collect();
         ids.iter().filter_map(|id| self.contenders.remove(id)).collect()
     }
 
     /// Admits a contender whose predecessor has gone silent.
-    pub(super) fn readmit(&mut self, now: Time, asked: Registration) -> Admission {
+    pub(super) fn readmit(&mut self, now: Time, request: Registration) -> Admission {
         reached!("servers.contender_admitted");
-        self.admit(now, asked)
+        self.admit(now, request)
     }
 
     /// Returns whether any contender is waiting.
@@ -485,103 +485,4 @@ impl Servers {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-    use alloc::string::ToString;
-    use cairn_core_types::id::ConnId;
-
-    fn registration(server: u64, peer: u64, process: u64, address: &str) -> Registration {
-        Registration {
-            peer: Peer::Conn(ConnId(peer)),
-            server: ServerId(server),
-            cluster: None,
-            boot: BootId(process),
-            process: ProcessId(process),
-            address: Address::new(address),
-            rack: "rack".to_string(),
-            volumes: Vec::new(),
-            obeyed: None,
-            lineage: None,
-            confirms: true,
-            checks_byte_ranges: true,
-            derives: true,
-            decodes: true,
-            paths: Vec::new(),
-        }
-    }
-
-    pub(in crate::servers) fn register(servers: &mut Servers, at: u64, server: u64, address: &str) {
-        let asked = registration(server, server, server, address);
-        let admission = servers.register(Time(at), ClusterId(1), asked);
-        assert!(matches!(admission, Admission::Admitted { .. }), "{admission:?}");
-    }
-
-    fn ids(servers: &Servers) -> Vec<u64> {
-        servers.iter().map(|(id, _)| id.0).collect()
-    }
-
-    #[test]
-    fn server_is_not_trusted_while_a_contender_waits() {
-        let asked = |peer, process| registration(1, peer, process, "a");
-        let beat = |servers: &mut Servers, at, sequence, acked| {
-            servers.heartbeat(Time(at), ServerId(1), Vec::new(), 0, (sequence, acked), ChunkId(0))
-        };
-        let mut servers = Servers::default();
-        servers.register(Time(0), ClusterId(1), asked(1, 1));
-        assert!(servers.has_trusted_reports(ServerId(1)));
-        let held = servers.register(Time(10), ClusterId(1), asked(2, 2));
-        assert!(matches!(held, Admission::Parked));
-        assert!(!servers.has_trusted_reports(ServerId(1)));
-        assert_eq!(beat(&mut servers, 12, 7, 6), None);
-        assert_eq!(beat(&mut servers, 13, 8, 6), None);
-        assert!(!servers.has_trusted_reports(ServerId(1)), "it may have sent both heartbeats before it died");
-        assert!(
-            servers.take_admissible_contenders(Time(22), Span(10)).is_empty(),
-            "it was heard from recently"
-        );
-        assert_eq!(beat(&mut servers, 15, 9, 7), Some(Peer::Conn(ConnId(2))));
-        assert!(servers.has_trusted_reports(ServerId(1)), "it is alive, so the contender is a copy");
-        servers.register(Time(20), ClusterId(1), asked(3, 3));
-        assert!(!servers.has_trusted_reports(ServerId(1)));
-        let ripe = servers.take_admissible_contenders(Time(30), Span(10));
-        assert!(matches!(servers.readmit(Time(30), ripe[0].clone()), Admission::Admitted { .. }));
-        assert!(servers.has_trusted_reports(ServerId(1)));
-    }
-
-    #[test]
-    fn server_whose_address_is_taken_is_not_trusted_until_it_responds() {
-        let mut servers = Servers::default();
-        register(&mut servers, 0, 1, "a");
-        register(&mut servers, 0, 2, "b");
-        register(&mut servers, 5, 3, "a");
-        let trusted = |servers: &Servers| [1, 2, 3].map(|id| servers.has_trusted_reports(ServerId(id)));
-        assert_eq!(trusted(&servers), [false, true, true], "its disks may be gone");
-        // Both were configured with the same address.
-        servers.heartbeat(Time(20), ServerId(1), Vec::new(), 0, (4, 3), ChunkId(0));
-        servers.heartbeat(Time(30), ServerId(1), Vec::new(), 0, (5, 4), ChunkId(0));
-        assert_eq!(trusted(&servers), [true, true, true]);
-    }
-
-    #[test]
-    fn a_dead_server_is_forgotten_when_another_lives_at_its_address() {
-        // The disks were replaced either before or after the old server was declared dead.
-        for replaced_first in [true, false] {
-            let mut servers = Servers::default();
-            register(&mut servers, 0, 1, "a");
-            register(&mut servers, 0, 2, "b");
-            if replaced_first {
-                register(&mut servers, 5, 3, "a");
-                assert_eq!(ids(&servers), [1, 2, 3]);
-            }
-            servers.heartbeat(Time(8), ServerId(2), Vec::new(), 0, (1, 0), ChunkId(0));
-            assert_eq!(servers.declare_dead(Time(11), Span(10)), [ServerId(1)]);
-            if !replaced_first {
-                assert_eq!(servers.forget_gone(), []);
-                assert_eq!(ids(&servers), [1, 2], "it was not replaced, so operators still see it");
-                register(&mut servers, 12, 3, "a");
-            }
-            assert_eq!(servers.forget_gone(), [Peer::Conn(ConnId(1))]);
-            assert_eq!(ids(&servers), [2, 3]);
-        }
-    }
-}
+pub(super) mod tests;

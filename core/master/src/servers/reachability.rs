@@ -12,13 +12,13 @@ use cairn_core_types::message::StorageOptions;
 use cairn_core_types::time::{Span, Time};
 
 /// A chunkserver whose heartbeat is this late does not count as one that reaches this master.
-const LATE_MS: u64 = 500;
+const MAX_HEARTBEAT_DELAY_MS: u64 = 500;
 /// How long a quorum that a client requested counts as needed.
 const DEMAND_TTL: Span = Span::from_ms(60_000);
 
 /// When a chunk with each quorum was last requested. Directories and clients can ask for another quorum than the default.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Demand(BTreeMap<u8, Time>);
+pub(super) struct QuorumDemand(BTreeMap<u8, Time>);
 
 impl Servers {
     /// Records that a client requested a chunk with this quorum.
@@ -30,10 +30,11 @@ impl Servers {
     /// how many a leader must reach.
     pub(crate) fn report_reachable_servers(&self, cx: &Context, raft: &mut RaftNode) {
         let heartbeat = cx.config.heartbeat_ms;
-        let lately = ms(heartbeat + (heartbeat * 2).min(LATE_MS));
-        let is_there = |server: &Server| server.peer.is_some() && cx.now < server.last_heard + lately;
+        let max_silence = ms(heartbeat + (heartbeat * 2).min(MAX_HEARTBEAT_DELAY_MS));
+        let is_responsive =
+            |server: &Server| server.peer.is_some() && cx.now < server.last_heard + max_silence;
         let (mut connected, mut writable) = (0, 0);
-        for (id, server) in self.iter().filter(|(_, server)| is_there(server)) {
+        for (id, server) in self.iter().filter(|(_, server)| is_responsive(server)) {
             let floor = cx.config.min_free_bytes;
             let has_room = server.volumes.iter().any(|volume| volume.writable && volume.free_bytes >= floor);
             connected += 1;
@@ -45,8 +46,8 @@ impl Servers {
         // Full and draining servers are of no use to another leader either.
         let needed =
             quorums.filter(|quorum| *quorum > writable).min().map(|quorum| quorum + connected - writable);
-        let exist = |needed: &u32| *needed as usize <= cx.catalog.places().count();
-        let needed = needed.filter(|_| cx.is_ready()).filter(exist);
+        let is_attainable = |needed: &u32| *needed as usize <= cx.catalog.places().count();
+        let needed = if cx.is_ready() { needed.filter(is_attainable) } else { None };
         raft.callers.set_connected(connected);
         raft.callers.set_needed(cx.now, needed);
     }

@@ -35,9 +35,8 @@ const MAX_SLOW_HEARTBEATS: u64 = 1_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Speed {
     pub(crate) told: Option<Pace>,
-    /// Until when it counts as slow. `lasts` is the length of that period.
-    until: Time,
-    lasts: Span,
+    slow_until: Time,
+    slow_period: Span,
     is_slow: bool,
 }
 
@@ -61,49 +60,62 @@ impl Servers {
     /// Compares all reachable servers. Returns those that became slow or recovered, each with a description
     /// for the log.
     fn compare(&mut self, now: Time, heartbeat: Span) -> Vec<(ServerId, bool, String)> {
-        let beat = heartbeat.min(MAX_HEARTBEAT_INTERVAL);
+        let interval = heartbeat.min(MAX_HEARTBEAT_INTERVAL);
         let pace = |server: &Server| {
-            let told = server.speed.told.filter(|_| server.is_usable())?;
+            if !server.is_usable() {
+                return None;
+            }
+            let reported = server.speed.told?;
             // A nearly stalled server may not even manage to report its latency.
             let silent = Some(now.since(server.last_heard))
-                .filter(|silence| silence.0 > beat.0 * MAX_MISSED_HEARTBEATS);
-            let answer_us = told.answer_us.max(silent.map_or(0, |silence| silence.0 / 1_000));
-            Some(Pace { answer_us, ..told })
+                .filter(|silence| silence.0 > interval.0 * MAX_MISSED_HEARTBEATS);
+            let answer_us = reported.answer_us.max(silent.map_or(0, |silence| silence.0 / 1_000));
+            Some(Pace { answer_us, ..reported })
         };
-        let usual = |of: fn(&Pace) -> u64| {
-            let told = self.iter().filter_map(|(_, server)| pace(server));
-            let mut all: Vec<u64> = told.map(|pace| of(&pace)).filter(|us| *us > 0).collect();
+        let median = |latency_of: fn(&Pace) -> u64| {
+            let reported = self.iter().filter_map(|(_, server)| pace(server));
+            let mut all: Vec<u64> = reported.map(|pace| latency_of(&pace)).filter(|us| *us > 0).collect();
             all.sort_unstable();
             // The lower median: of two servers, the faster one.
             all.get(all.len().saturating_sub(1) / 2).copied().unwrap_or(0)
         };
-        let (answer, sync) = (usual(|pace| pace.answer_us), usual(|pace| pace.sync_us));
+        let median_response = median(|pace| pace.answer_us);
+        let median_sync = median(|pace| pace.sync_us);
         let min = |thousandths: u64| heartbeat.0 / 1_000_000 * thousandths;
         let mut changed = Vec::new();
         for (id, server) in &mut self.map {
             let pace = pace(server).unwrap_or_default();
-            let answers = pace.answer_us >= (answer * SLOW_FACTOR).max(min(MIN_SLOW_RESPONSE)).max(1);
-            let syncs = pace.sync_us >= (sync * SLOW_FACTOR).max(min(MIN_SLOW_SYNC_PERMILLE)).max(1);
+            let responds_slowly =
+                pace.answer_us >= (median_response * SLOW_FACTOR).max(min(MIN_SLOW_RESPONSE)).max(1);
+            let syncs_slowly =
+                pace.sync_us >= (median_sync * SLOW_FACTOR).max(min(MIN_SLOW_SYNC_PERMILLE)).max(1);
             let speed = &mut server.speed;
             let was_slow = speed.is_slow;
-            if answers || syncs {
+            if responds_slowly || syncs_slowly {
                 if !was_slow {
-                    let again = now < speed.until + speed.lasts + speed.lasts;
-                    let twice = if again { speed.lasts.0.saturating_mul(2) } else { 0 };
-                    speed.lasts = Span(
-                        twice.clamp(heartbeat.0 * MIN_SLOW_HEARTBEATS, heartbeat.0 * MAX_SLOW_HEARTBEATS),
+                    let has_relapsed = now < speed.slow_until + speed.slow_period + speed.slow_period;
+                    let doubled = if has_relapsed { speed.slow_period.0.saturating_mul(2) } else { 0 };
+                    speed.slow_period = Span(
+                        doubled.clamp(heartbeat.0 * MIN_SLOW_HEARTBEATS, heartbeat.0 * MAX_SLOW_HEARTBEATS),
                     );
                 }
-                (speed.is_slow, speed.until) = (true, now + speed.lasts);
-            } else if now >= speed.until {
+                speed.is_slow = true;
+                speed.slow_until = now + speed.slow_period;
+            } else if now >= speed.slow_until {
                 speed.is_slow = false;
             }
             if speed.is_slow != was_slow {
-                let what = match answers {
-                    true => format!("{} to respond, others {}", shown(pace.answer_us), shown(answer)),
-                    false => format!("{} for a sync, others {}", shown(pace.sync_us), shown(sync)),
+                let latency_text = match responds_slowly {
+                    true => format!(
+                        "{} to respond, others {}",
+                        format_ms(pace.answer_us),
+                        format_ms(median_response)
+                    ),
+                    false => {
+                        format!("{} for a sync, others {}", format_ms(pace.sync_us), format_ms(median_sync))
+                    }
                 };
-                changed.push((*id, speed.is_slow, what));
+                changed.push((*id, speed.is_slow, latency_text));
             }
         }
         changed
@@ -112,14 +124,14 @@ impl Servers {
     /// Detects slow chunkservers. Returns whether one has become slow.
     pub(crate) fn compare_servers(&mut self, cx: &Context, out: &mut Outbox) -> bool {
         let mut any_slow = false;
-        for (server, is_slow, what) in self.compare(cx.now, ms(cx.config.heartbeat_ms)) {
+        for (server, is_slow, latency_text) in self.compare(cx.now, ms(cx.config.heartbeat_ms)) {
             let Some(known) = self.by_id(server) else { continue };
             let name = format!("{server} at {}", known.address);
             if is_slow {
                 reached!("servers.slow");
                 out.note(
                     Level::Warn,
-                    format!("{name} is slow: it takes {what}. Other chunkservers are preferred"),
+                    format!("{name} is slow: it takes {latency_text}. Other chunkservers are preferred"),
                 );
                 any_slow = true;
             } else {
@@ -131,7 +143,7 @@ impl Servers {
 }
 
 /// Formats microseconds as milliseconds.
-fn shown(us: u64) -> String {
+fn format_ms(us: u64) -> String {
     if us < 10_000 { format!("{}.{} ms", us / 1_000, us % 1_000 / 100) } else { format!("{} ms", us / 1_000) }
 }
 
@@ -142,7 +154,7 @@ mod tests {
 
     const MAX_HEARTBEAT_INTERVAL: Span = Span::from_ms(3_000);
 
-    fn tell(servers: &mut Servers, now: Time, paces: &[(u64, u64)]) {
+    fn report_paces(servers: &mut Servers, now: Time, paces: &[(u64, u64)]) {
         for (n, (answer_ms, sync_ms)) in (1..).zip(paces) {
             let pace = Pace { answer_us: answer_ms * 1_000, sync_us: sync_ms * 1_000 };
             let server = servers.map.get_mut(&ServerId(n)).unwrap();
@@ -170,7 +182,7 @@ mod tests {
             for n in 1..=paces.len() as u64 {
                 register(&mut servers, 0, n, &format!("a:{n}"));
             }
-            tell(&mut servers, Time(1), paces);
+            report_paces(&mut servers, Time(1), paces);
             servers.compare(Time(1), MAX_HEARTBEAT_INTERVAL);
             let found: Vec<u64> =
                 (1..=paces.len() as u64).filter(|n| servers.is_slow(ServerId(*n))).collect();
@@ -182,7 +194,7 @@ mod tests {
     fn server_silent_for_several_heartbeats_is_marked_slow() {
         let mut servers = Servers::default();
         (1..=3).for_each(|n| register(&mut servers, 0, n, &format!("a:{n}")));
-        tell(&mut servers, Time(1), &[(1, 2), (1, 2), (1, 2)]);
+        report_paces(&mut servers, Time(1), &[(1, 2), (1, 2), (1, 2)]);
         let later = Time(1) + Span::from_ms(3_500);
         for n in [1, 3] {
             servers.map.get_mut(&ServerId(n)).unwrap().last_heard = later;
@@ -196,18 +208,18 @@ mod tests {
     fn slow_period_doubles_when_a_server_relapses() {
         let mut servers = Servers::default();
         (1..=3).for_each(|n| register(&mut servers, 0, n, &format!("a:{n}")));
-        let (mut now, mut lasted) = (Time::ZERO, Vec::new());
+        let (mut now, mut periods) = (Time::ZERO, Vec::new());
         for _ in 0..3 {
-            tell(&mut servers, now, &[(1, 2), (100, 2), (1, 2)]);
+            report_paces(&mut servers, now, &[(1, 2), (100, 2), (1, 2)]);
             assert_eq!(servers.compare(now, MAX_HEARTBEAT_INTERVAL).len(), 1);
             let began = now;
             while servers.is_slow(ServerId(2)) {
                 now = now + MAX_HEARTBEAT_INTERVAL;
-                tell(&mut servers, now, &[(1, 2), (1, 2), (1, 2)]);
+                report_paces(&mut servers, now, &[(1, 2), (1, 2), (1, 2)]);
                 servers.compare(now, MAX_HEARTBEAT_INTERVAL);
             }
-            lasted.push(now.since(began).as_ms() / 1_000);
+            periods.push(now.since(began).as_ms() / 1_000);
         }
-        assert_eq!(lasted, [30, 60, 120]);
+        assert_eq!(periods, [30, 60, 120]);
     }
 }

@@ -17,11 +17,10 @@ use cairn_core_catalog::command::{Change, MAX_PURGED};
 use cairn_core_catalog::{Restorable, RestorableScan, as_root};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ServerId, TrashId, VolumeId};
-use cairn_core_types::levels;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{StorageClass, VolumeCondition, VolumeStatus};
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{invariant_violated, levels, reached};
 
 /// A scan's result is used for this multiple of its duration, which bounds the share of time spent scanning.
 const SCAN_REUSE_FACTOR: u64 = 10;
@@ -102,7 +101,7 @@ impl EarlyDeleter {
         out: &mut Outbox,
     ) -> bool {
         let cx = storage.cx;
-        if !may_delete(cx) || may_room_return(storage, demand, blocked_since) {
+        if !may_delete(cx) || may_space_return(storage, demand, blocked_since) {
             return false;
         }
         if matches!(self.scan, Scan::None) {
@@ -134,6 +133,13 @@ impl EarlyDeleter {
         {
             return false;
         }
+        if !snapshots.is_empty() && !cx.config.snapshots_yield {
+            invariant_violated!(
+                out,
+                "snapshots were chosen for early deletion, which `snapshots_yield` forbids"
+            );
+            return false;
+        }
         *is_used = true;
         let trash_entries = delete(cx, &cx.catalog.trash_up_to(&victims), snapshots, out);
         self.last = Some(EarlyDeletion {
@@ -151,25 +157,25 @@ fn may_delete(cx: &Context) -> bool {
 }
 
 /// Whether data may be deleted early, and too few chunkservers have a tenth of their space left for writers.
-pub(super) fn is_near(cx: &Context, cluster: &Cluster) -> bool {
+pub(super) fn is_deletion_near(cx: &Context, cluster: &Cluster) -> bool {
     let floor = cx.config.min_free_bytes.saturating_add(cx.config.chunk_bytes);
-    let (mut roomy, mut nearly_full) = (0, 0);
+    let (mut with_margin, mut nearly_full) = (0, 0);
     for (_, server) in cluster.servers.usable().filter(|(id, _)| cluster.stays(*id)) {
         let has_margin = |volume: &VolumeStatus| {
             let free = server.free_of(volume).saturating_add(volume.quarantine_bytes);
             free.saturating_sub(floor) >= volume.total_bytes / 10
         };
         match cluster.working_volumes(server).map(has_margin).max() {
-            Some(true) => roomy += 1,
+            Some(true) => with_margin += 1,
             Some(false) => nearly_full += 1,
             None => {}
         }
     }
-    nearly_full > 0 && roomy < usize::from(cx.config.replication) && may_delete(cx)
+    nearly_full > 0 && with_margin < usize::from(cx.config.replication) && may_delete(cx)
 }
 
 /// Whether a chunkserver or disk that may have room is absent, and does not count as dead yet.
-fn may_room_return(storage: &Storage<'_>, demand: Demand, blocked_since: Time) -> bool {
+fn may_space_return(storage: &Storage<'_>, demand: Demand, blocked_since: Time) -> bool {
     let Storage { cx, cluster, .. } = storage;
     let dead_after = ms(cx.config.dead_after_ms);
     let is_starting = |volume: &VolumeStatus| volume.condition == Some(VolumeCondition::Starting);
@@ -242,7 +248,9 @@ fn select(storage: &Storage<'_>, scan: &RestorableScan, demand: Demand) -> BTree
     let mut shortfalls = shortfalls(cluster, floor);
     let mut releases: BTreeMap<ChunkId, Release> = BTreeMap::new();
     let mut victims = BTreeSet::new();
-    for candidate in scan.candidates().filter(|it| it.holders.iter().all(|it| cx.catalog.is_restorable(*it)))
+    for candidate in scan
+        .candidates()
+        .filter(|candidate| candidate.holders.iter().all(|holder| cx.catalog.is_restorable(*holder)))
     {
         let chunk = candidate.chunk;
         let release = releases.entry(chunk).or_default();
@@ -252,7 +260,8 @@ fn select(storage: &Storage<'_>, scan: &RestorableScan, demand: Demand) -> BTree
         if gain == 0 {
             continue;
         }
-        (release.freed, release.needed_holders) = (release.freed + gain, release.holders.len());
+        release.freed += gain;
+        release.needed_holders = release.holders.len();
         for (_, replica) in cluster.locations.replicas(chunk, cx.expected(chunk)) {
             let Some(shortfall) = shortfalls.get_mut(&(replica.server, replica.report.volume)) else {
                 continue;
@@ -281,14 +290,18 @@ fn freed_bytes(cx: &Context, scan: &RestorableScan, chunk: ChunkId, released: u6
     // A dead shard stays until its stripe is rewritten or wholly dead. Those that are left show whether rewriting works.
     let rewrites =
         cx.config.background_bytes_per_second > 0 && cx.catalog.stripe_bytes().dead < cx.config.chunk_bytes;
-    let stripe = entry.group.filter(|_| !rewrites).and_then(|(name, _)| cx.catalog.group(name));
-    if stripe.is_some_and(|stripe| !stripe.data.iter().all(|shard| scan.can_be_emptied(*shard))) {
+    if !rewrites
+        && let Some(stripe) = entry.group.and_then(|(name, _)| cx.catalog.group(name))
+        && !stripe.data.iter().all(|shard| scan.can_be_emptied(*shard))
+    {
         return 0;
     }
-    let (live, can_compact) = (scan.live_bytes(chunk), can_compact && scan.is_movable(chunk));
+    let live = scan.live_bytes(chunk);
+    let can_compact = can_compact && scan.is_movable(chunk);
     let percent = if entry.is_encoded() { ENCODED_DEAD_PERCENT } else { MIN_DEAD_PERCENT };
     let is_sparse = |dead: u64| dead * 100 >= sealed.length * u64::from(percent);
-    let (before, after) = (sealed.length.saturating_sub(live), sealed.length.saturating_sub(live - released));
+    let before = sealed.length.saturating_sub(live);
+    let after = sealed.length.saturating_sub(live - released);
     // Compaction has already failed on a chunk that was sparse before.
     if released == live || can_compact && is_sparse(after) && !is_sparse(before) { after } else { 0 }
 }

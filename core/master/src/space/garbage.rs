@@ -24,7 +24,9 @@ pub(super) struct Garbage {
 
 impl Garbage {
     pub(super) fn measure(storage: &Storage<'_>, packs: &LivePacks) -> Garbage {
-        let (cx, uses, space) = (storage.cx, storage.gc.uses(), storage.gc.space(storage.cx));
+        let cx = storage.cx;
+        let uses = storage.gc.uses();
+        let space = storage.gc.space(storage.cx);
         let replication = u64::from(cx.config.replication.max(1));
         let retained = cx.catalog.retained_bytes() / replication;
         // The totals count replicas, so they understate files that have fewer than the default number.

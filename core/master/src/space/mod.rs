@@ -112,10 +112,13 @@ impl SpaceReclaimer {
         self.scheduler.is_needed_by_writers = false;
         let blocked = storage.cluster.demand(Shortage::WriterBlocked);
         if blocked.is_some() && self.blocked_since.is_none() {
+            self.blocked_since = Some(cx.now);
             self.scheduler.forget_futile_attempts();
             self.exhausted_since = cx.now;
         }
-        self.blocked_since = blocked.map(|_| self.blocked_since.unwrap_or(cx.now));
+        if blocked.is_none() {
+            self.blocked_since = None;
+        }
         self.deleter.expire_scan(cx, blocked.is_some());
         // Nothing frees space while replicas are held.
         if cx.log.is_full() || holds_older_replicas(cx) {
@@ -131,7 +134,7 @@ impl SpaceReclaimer {
         if self.has_space_changed(storage) || is_pending {
             self.exhausted_since = cx.now;
         } else if let Some(blocked_since) = self.blocked_since
-            && self.are_figures_current(storage)
+            && self.are_space_reports_current(storage)
             && (reservations::seal_uploads(storage, demand, out)
                 || self.deleter.delete_for(storage, demand, blocked_since, out))
         {
@@ -152,7 +155,8 @@ impl SpaceReclaimer {
 
     /// Step 3.
     fn free_unrestorable(&self, storage: &mut Storage<'_>, demand: Demand, out: &mut Outbox) -> bool {
-        let (cx, now) = (storage.cx, storage.cx.wall.at(storage.cx.now));
+        let cx = storage.cx;
+        let now = storage.cx.wall.at(storage.cx.now);
         let has_retained = garbage::free_retained(storage, u64::MAX, out);
         if self.blocked_since.is_none() {
             return has_retained;
@@ -196,7 +200,7 @@ impl SpaceReclaimer {
     }
 
     /// Returns whether heartbeats and garbage collection reflect everything that the earlier steps have done.
-    fn are_figures_current(&self, storage: &mut Storage<'_>) -> bool {
+    fn are_space_reports_current(&self, storage: &mut Storage<'_>) -> bool {
         let settled = self.exhausted_since + heartbeats(storage.cx, SETTLING_HEARTBEATS);
         storage.gc.await_pass(storage.cx, self.exhausted_since)
             && storage.cluster.servers.usable().all(|(_, server)| server.last_heard >= settled)
@@ -252,7 +256,7 @@ impl SpaceReclaimer {
             retained_bytes: cx.catalog.retained_bytes(),
             garbage_bytes: self.garbage.bytes,
             garbage_limit: self.garbage.limit,
-            is_early_deletion_near: early_deletion::is_near(cx, cluster),
+            is_early_deletion_near: early_deletion::is_deletion_near(cx, cluster),
             deleted_trash_entries: deleted.trash_entries,
             deleted_snapshots: deleted.snapshots,
             last_early_deletion: deleted.last,

@@ -102,13 +102,13 @@ impl LivePacks {
             _ => 0_u64,
         };
         let bytes: u64 = edits.map(overwritten).sum();
-        let Some(pack) =
-            self.packs.get_mut(&pack).filter(|_| bytes > 0 && cx.catalog.may_use_pack(identity, pack))
-        else {
+        if bytes == 0 || !cx.catalog.may_use_pack(identity, pack) {
             return Ok(());
-        };
+        }
+        let Some(pack) = self.packs.get_mut(&pack) else { return Ok(()) };
         if cx.now >= pack.window_end {
-            (pack.overwritten, pack.window_end) = (0, cx.now + heartbeats(cx, WINDOW_HEARTBEATS));
+            pack.overwritten = 0;
+            pack.window_end = cx.now + heartbeats(cx, WINDOW_HEARTBEATS);
         }
         let share = cx.config.garbage_allowance_bytes / THROTTLED_ONE_IN;
         if is_throttled && pack.overwritten > share {
@@ -146,18 +146,18 @@ impl LivePacks {
         let catalog = &storage.cx.catalog;
         let is_sparse =
             |(dead, length): (u64, u64)| dead > 0 && dead * 100 >= length * u64::from(dead_percent);
-        let mut is_any = false;
+        let mut has_sparse = false;
         for (&id, pack) in self.packs.iter().filter(|(id, _)| !catalog.is_session(**id)) {
             if !catalog.dead_in_pack(id, pack.edited_end).any(is_sparse) {
                 continue;
             }
-            is_any = true;
+            has_sparse = true;
             if !storage.raft.proposes(|change| matches!(change, Change::EndPack { pack, .. } if *pack == id))
             {
                 reached!("space.pack_ended");
                 out.propose(Change::EndPack { identity: as_root(), pack: id });
             }
         }
-        is_any
+        has_sparse
     }
 }

@@ -17,7 +17,8 @@ pub(super) fn seal_tails(
     includes_packs: bool,
     out: &mut Outbox,
 ) -> bool {
-    let (cx, now) = (storage.cx, storage.cx.wall.at(storage.cx.now));
+    let cx = storage.cx;
+    let now = storage.cx.wall.at(storage.cx.now);
     // The leader polls a tail only when it has been open for a while.
     let idle_ms = |chunk| storage.tails.last_write(chunk).map_or(0, |at| now.0.saturating_sub(at.0));
     // A missing replica does not justify interrupting other writers. The reported times can be one poll old.

@@ -4,6 +4,7 @@ use super::{Storage, heartbeats};
 use crate::cluster::space_demand::Shortage;
 use crate::context::Context;
 use cairn_core_types::config::ms;
+use cairn_core_types::invariant;
 use cairn_core_types::message::{CompactionReport, CompactionTask};
 use cairn_core_types::time::{Span, Time};
 
@@ -13,7 +14,7 @@ pub(super) const MIN_DEAD_PERCENT: u8 = 20;
 /// Every compaction separates storage classes. One with this threshold does nothing else.
 const MIXED_ONLY: u8 = 100;
 /// The pause between two tasks of one kind that no writer waits for, in heartbeats.
-const REST_HEARTBEATS: u64 = 5;
+const TASK_PAUSE_HEARTBEATS: u64 = 5;
 /// After a compaction that found nothing to move, the next one waits this long, or until more data is dead.
 const FUTILE_TTL: Span = Span::from_ms(120_000);
 /// Extents that this many compactions in a row have failed to move count as unmovable.
@@ -103,20 +104,23 @@ impl Scheduler {
         let Some(Running { task, started, dead_bytes }) = self.running.take() else { return };
         let Some(report) = report.filter(|report| report.task == task.id) else { return };
         let rate = cx.config.background_bytes_per_second;
-        let paced = started + ms(report.moved_bytes.saturating_mul(1_000).checked_div(rate).unwrap_or(0));
-        let rest = heartbeats(cx, REST_HEARTBEATS);
+        let bandwidth_free_at =
+            started + ms(report.moved_bytes.saturating_mul(1_000).checked_div(rate).unwrap_or(0));
+        let pause_between_tasks = heartbeats(cx, TASK_PAUSE_HEARTBEATS);
         let Some(dead_percent) = task.dead_percent else {
             if report.moved_bytes == 0 {
                 self.scan_time = self.scan_time + cx.now.since(started).min(MAX_SCAN_STEP);
             }
             let pause = match report.is_complete {
-                true => rest.max(Span(core::mem::take(&mut self.scan_time).0 * SCAN_PAUSE_FACTOR)),
+                true => {
+                    pause_between_tasks.max(Span(core::mem::take(&mut self.scan_time).0 * SCAN_PAUSE_FACTOR))
+                }
                 false => MIN_STEP_PAUSE,
             };
-            self.next_defragmentation = paced.max(cx.now + pause);
+            self.next_defragmentation = bandwidth_free_at.max(cx.now + pause);
             return;
         };
-        self.next_routine = paced.max(cx.now + rest);
+        self.next_routine = bandwidth_free_at.max(cx.now + pause_between_tasks);
         self.next_urgent = cx.now + cx.tick();
         let has_failed = report.moved_bytes == 0 && !report.is_complete;
         self.failures = if has_failed { self.failures + 1 } else { 0 };
@@ -142,7 +146,8 @@ impl Scheduler {
     ) -> CompactionTask {
         let cx = storage.cx;
         let is_started = cx.grace_is_over() || storage.cluster.have_all_servers_reported(cx);
-        let Some(task) = is_started.then(|| self.choose(storage, excess, has_mixed_chunks)).flatten() else {
+        let task = if is_started { self.choose(storage, excess, has_mixed_chunks) } else { None };
+        let Some(task) = task else {
             let timers = [self.next_urgent, self.next_defragmentation].into_iter().filter(|at| *at > cx.now);
             let pause = timers.map(|at| at.since(cx.now)).fold(heartbeats(cx, 1), Span::min);
             return CompactionTask { pause_ms: pause.as_ms() + 1, ..CompactionTask::default() };
@@ -150,6 +155,7 @@ impl Scheduler {
         self.tasks = self.tasks.wrapping_add(1).max(1);
         let task = CompactionTask { id: u64::from(cx.catalog.epoch()) << 32 | u64::from(self.tasks), ..task };
         let dead_bytes = task.dead_percent.map_or(0, |percent| storage.gc.uses().compactable(percent));
+        invariant!(self.running.is_none(), "a compaction task starts before the last one has ended");
         self.running = Some(Running { task, started: cx.now, dead_bytes });
         task
     }
@@ -160,7 +166,8 @@ impl Scheduler {
         excess: u64,
         has_mixed_chunks: bool,
     ) -> Option<CompactionTask> {
-        let (cx, capacity) = (storage.cx, storage.cluster.capacity(storage.cx));
+        let cx = storage.cx;
+        let capacity = storage.cluster.capacity(storage.cx);
         let headroom = capacity.available.saturating_sub(capacity.total / 10);
         let is_repairing = storage.repair.in_flight() > 0;
         let has_room = headroom > 0 && !storage.cluster.is_space_needed();
@@ -168,7 +175,7 @@ impl Scheduler {
         if has_room && !is_repairing && cx.now >= self.next_defragmentation {
             let idle_ms = heartbeats(cx, IDLE_FILE_HEARTBEATS).as_ms();
             // A step that fails must not keep compaction from its turn.
-            self.next_defragmentation = cx.now + heartbeats(cx, REST_HEARTBEATS);
+            self.next_defragmentation = cx.now + heartbeats(cx, TASK_PAUSE_HEARTBEATS);
             return Some(CompactionTask { idle_ms, keep, ..CompactionTask::default() });
         }
         let urgent: &[u8] = match self.is_needed_by_writers || headroom == 0 && !is_repairing {
@@ -199,7 +206,8 @@ impl Scheduler {
         has_room: bool,
         has_mixed_chunks: bool,
     ) -> Option<u8> {
-        let (cx, requests) = (storage.cx, storage.gc.compaction_requests());
+        let cx = storage.cx;
+        let requests = storage.gc.compaction_requests();
         if cx.now < self.next_routine {
             return None;
         }

@@ -40,24 +40,27 @@ pub(crate) fn copy_places<'a>(
     chunk: ChunkId,
 ) -> CopyPlaces<'a> {
     let expected = cx.expected(chunk);
-    let Some((SealedChunk { length: bytes, .. }, goal)) = expected else {
+    let Some((SealedChunk { length: bytes, .. }, target)) = expected else {
         return CopyPlaces { taken: Vec::new(), free: Vec::new(), leaves: None };
     };
     let replicas = cluster.locations.replicas(chunk, expected);
     let holds =
-        |(quality, r): &&(Quality, Replica)| *quality != Quality::Bad && cluster.locations.lasts(r, goal);
+        |(quality, r): &&(Quality, Replica)| *quality != Quality::Bad && cluster.locations.lasts(r, target);
     let holders = replicas.iter().filter(holds).map(|(_, r)| r.server);
     let taken: BTreeSet<ServerId> =
         holders.chain(repair.targets(chunk)).filter(|id| cluster.stays(*id)).collect();
     let failed: BTreeSet<ServerId> = repair.failed_for(chunk).collect();
     let rack = |id: &ServerId| Some((*id, cluster.rack_of(*id)?));
-    let is_barred = shards::excluded_servers_for(cx, cluster, repair, chunk, goal);
-    let could = |(id, server): &(ServerId, &Server)| {
-        let here = taken.contains(id) || failed.contains(id) || repair.is_busy(cx, *id) || is_barred(*id);
-        !here && cluster.stays(*id) && cluster.fitting_volumes(cx, server, goal.class, bytes).next().is_some()
+    let is_barred = shards::excluded_servers_for(cx, cluster, repair, chunk, target);
+    let can_receive = |(id, server): &(ServerId, &Server)| {
+        let is_excluded =
+            taken.contains(id) || failed.contains(id) || repair.is_busy(cx, *id) || is_barred(*id);
+        !is_excluded
+            && cluster.stays(*id)
+            && cluster.fitting_volumes(cx, server, target.class, bytes).next().is_some()
     };
     let free =
-        cluster.servers.usable().filter(could).map(|(id, server)| (id, server.rack.as_str())).collect();
+        cluster.servers.usable().filter(can_receive).map(|(id, server)| (id, server.rack.as_str())).collect();
     let leaves = repair.moves().source(chunk).map(|(server, _)| server);
     CopyPlaces { taken: taken.iter().filter_map(rack).collect(), free, leaves }
 }

@@ -6,23 +6,25 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use super::placement::{Place, fits_racks, homes, is_complete};
+use super::env::ReplicaView;
+use super::placement::{ShardLocation, assign_servers, fits_racks, is_complete};
 use super::risk::{self, Layout, Tolerances};
 use super::select::code;
 use super::tolerance::guarantee;
-use super::{Counting, StripeShard, Stripes, shards};
+use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::repair::Repair;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::invariant;
 use cairn_core_types::message::{ColdStatus, FaultTolerance, GroupProblem};
 use cairn_core_types::time::Time;
 
 /// The repair priority of stripes that are not urgent, or that have already lost data. It sorts last.
-const LATER: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
+const LOWEST_PRIORITY: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
 /// One repair step handles this many of the most endangered stripes, and as many others in rotation.
-const ROUND: usize = 32;
+const STRIPES_PER_STEP: usize = 32;
 /// The maximum number of shards that are queued for reconstruction on behalf of readers.
 const MAX_REQUESTED_SHARDS: usize = 256;
 
@@ -39,8 +41,8 @@ pub(crate) struct StripeProblems {
     pub(crate) misplaced: u64,
     /// Stripes that have too many shards in one rack.
     pub(crate) few_racks: u64,
-    /// Degraded stripes: they have lost shards, or their shards share a server.
-    pub(super) hurt: u64,
+    /// Stripes that have lost shards, or whose shards share a server.
+    pub(super) degraded: u64,
     /// Stripes that end as soon as their data chunks have their replicas.
     ending: u64,
     /// Dissolved stripes that still have chunks to copy.
@@ -58,22 +60,22 @@ pub(crate) struct StripeProblems {
 }
 
 impl StripeProblems {
-    fn with(self, other: StripeProblems, how: fn(u64, u64) -> u64) -> StripeProblems {
+    fn combined(self, other: StripeProblems, combine: fn(u64, u64) -> u64) -> StripeProblems {
         StripeProblems {
-            lost: how(self.lost, other.lost),
-            recoverable: how(self.recoverable, other.recoverable),
-            shared: how(self.shared, other.shared),
-            misplaced: how(self.misplaced, other.misplaced),
-            few_racks: how(self.few_racks, other.few_racks),
-            hurt: how(self.hurt, other.hurt),
-            ending: how(self.ending, other.ending),
-            dissolving: how(self.dissolving, other.dissolving),
-            at_risk: how(self.at_risk, other.at_risk),
-            at_risk_bytes: how(self.at_risk_bytes, other.at_risk_bytes),
-            server_risk: how(self.server_risk, other.server_risk),
-            rack_risk: how(self.rack_risk, other.rack_risk),
-            too_wide: how(self.too_wide, other.too_wide),
-            needs_draining_server: how(self.needs_draining_server, other.needs_draining_server),
+            lost: combine(self.lost, other.lost),
+            recoverable: combine(self.recoverable, other.recoverable),
+            shared: combine(self.shared, other.shared),
+            misplaced: combine(self.misplaced, other.misplaced),
+            few_racks: combine(self.few_racks, other.few_racks),
+            degraded: combine(self.degraded, other.degraded),
+            ending: combine(self.ending, other.ending),
+            dissolving: combine(self.dissolving, other.dissolving),
+            at_risk: combine(self.at_risk, other.at_risk),
+            at_risk_bytes: combine(self.at_risk_bytes, other.at_risk_bytes),
+            server_risk: combine(self.server_risk, other.server_risk),
+            rack_risk: combine(self.rack_risk, other.rack_risk),
+            too_wide: combine(self.too_wide, other.too_wide),
+            needs_draining_server: combine(self.needs_draining_server, other.needs_draining_server),
         }
     }
 }
@@ -83,8 +85,8 @@ impl StripeProblems {
 pub(super) struct StripeAssessment {
     pub(super) problems: StripeProblems,
     pub(super) tolerance: FaultTolerance,
-    /// Its place in the repair order: its tolerance, or [`LATER`].
-    turn: FaultTolerance,
+    /// Its place in the repair order: its tolerance, or [`LOWEST_PRIORITY`].
+    priority: FaultTolerance,
     /// Whether it was dissolved and nothing is left to copy.
     is_finished: bool,
     /// When the stripe became degraded, or otherwise when it was last assessed.
@@ -103,12 +105,12 @@ pub(super) struct Health {
     /// The stripes after this one have not been assessed since the layout changed.
     pub(super) rescan: Option<ChunkId>,
     pub(super) problems: StripeProblems,
-    /// The cursor of the rotation through the less endangered stripes. `slow_cursor` is that of the
+    /// The cursor of the rotation through the less endangered stripes. `scan_cursor` is that of the
     /// background scan over all stripes.
     cursor: (FaultTolerance, ChunkId),
-    slow_cursor: ChunkId,
+    scan_cursor: ChunkId,
     /// Unavailable shards that readers are waiting for.
-    pub(super) asked: BTreeSet<ChunkId>,
+    pub(super) requested_shards: BTreeSet<ChunkId>,
     /// Whether every stripe has been assessed once since this master became the leader.
     pub(super) was_assessed: bool,
 }
@@ -117,47 +119,66 @@ impl Health {
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
         [
             ("stripes that need attention", self.flagged.len()),
-            ("shards that readers wait for", self.asked.len()),
+            ("shards that readers wait for", self.requested_shards.len()),
         ]
     }
 
     /// Records that a reader needs a shard whose server is unreachable.
     pub(crate) fn request_reconstruction(&mut self, chunk: ChunkId) {
-        if self.asked.len() < MAX_REQUESTED_SHARDS {
-            self.asked.insert(chunk);
+        if self.requested_shards.len() < MAX_REQUESTED_SHARDS {
+            self.requested_shards.insert(chunk);
         }
     }
 
-    fn set(&mut self, name: ChunkId, found: Option<StripeAssessment>) {
-        self.tolerances.set(name, found.map(|found| found.tolerance));
-        let before = self.flagged.remove(&name);
+    fn set(&mut self, stripe_id: ChunkId, assessment: Option<StripeAssessment>) {
+        self.tolerances.set(stripe_id, assessment.map(|assessment| assessment.tolerance));
+        let before = self.flagged.remove(&stripe_id);
         if let Some(before) = before {
-            self.order.remove(&(before.turn, name));
-            self.finished.remove(&name);
-            self.problems = self.problems.with(before.problems, u64::saturating_sub);
+            self.order.remove(&(before.priority, stripe_id));
+            self.finished.remove(&stripe_id);
+            self.problems = self.problems.combined(before.problems, u64::saturating_sub);
         }
-        let Some(found) = found.filter(|found| found.problems != StripeProblems::default()) else { return };
-        let degraded = before.filter(|before| before.problems.hurt + before.problems.at_risk > 0);
-        self.flagged.insert(name, StripeAssessment { since: degraded.unwrap_or(found).since, ..found });
-        self.order.insert((found.turn, name));
-        if found.is_finished {
-            self.finished.insert(name);
+        let Some(assessment) =
+            assessment.filter(|assessment| assessment.problems != StripeProblems::default())
+        else {
+            return;
+        };
+        let degraded = before.filter(|before| before.problems.degraded + before.problems.at_risk > 0);
+        self.flagged.insert(
+            stripe_id,
+            StripeAssessment { since: degraded.unwrap_or(assessment).since, ..assessment },
+        );
+        self.order.insert((assessment.priority, stripe_id));
+        if assessment.is_finished {
+            self.finished.insert(stripe_id);
         }
-        self.problems = self.problems.with(found.problems, u64::saturating_add);
+        self.problems = self.problems.combined(assessment.problems, u64::saturating_add);
+        invariant!(
+            self.order.len() == self.flagged.len(),
+            "the repair order lost track of stripe {stripe_id}"
+        );
     }
 
     /// Returns the stripes for one repair step, each with the number of server failures that it survives. The
     /// most endangered comes last.
     pub(crate) fn round(&mut self) -> Vec<(u8, ChunkId)> {
-        let later: Vec<_> =
-            self.order.range((Bound::Excluded(self.cursor), Bound::Unbounded)).take(ROUND).collect();
-        self.cursor = if later.len() < ROUND { <_>::default() } else { *later[ROUND - 1] };
-        let mut all: BTreeSet<_> = self.order.iter().take(ROUND).chain(later).copied().collect();
+        let rotation: Vec<_> = self
+            .order
+            .range((Bound::Excluded(self.cursor), Bound::Unbounded))
+            .take(STRIPES_PER_STEP)
+            .collect();
+        self.cursor =
+            if rotation.len() < STRIPES_PER_STEP { <_>::default() } else { *rotation[STRIPES_PER_STEP - 1] };
+        let mut all: BTreeSet<_> =
+            self.order.iter().take(STRIPES_PER_STEP).chain(rotation).copied().collect();
         // Their data takes the most space that it ever does, so they do not wait for the cursor.
         all.extend(
-            self.finished.iter().take(ROUND).filter_map(|name| Some((self.flagged.get(name)?.turn, *name))),
+            self.finished
+                .iter()
+                .take(STRIPES_PER_STEP)
+                .filter_map(|stripe_id| Some((self.flagged.get(stripe_id)?.priority, *stripe_id))),
         );
-        all.into_iter().rev().map(|(turn, name)| (turn.servers, name)).collect()
+        all.into_iter().rev().map(|(priority, stripe_id)| (priority.servers, stripe_id)).collect()
     }
 }
 
@@ -184,17 +205,17 @@ impl Stripes {
         if !self.should_assess_stripes(cx, cluster) {
             return;
         }
-        let mut names = cluster.locations.take_touched_stripes(stripes_per_step(cx));
+        let mut stripe_ids = cluster.locations.take_touched_stripes(stripes_per_step(cx));
         if let Some(after) = self.health.rescan {
             let page: Vec<ChunkId> = cx.catalog.stripes_after(after).take(stripes_per_step(cx)).collect();
             self.health.rescan = page.get(stripes_per_step(cx) - 1).copied();
-            names.extend(page);
+            stripe_ids.extend(page);
         }
         let racks = shards::hosts_by_rack(cluster);
-        for name in names {
-            let found = shards::parts(cx, name)
-                .map(|(code, parts)| assess(cx, cluster, repair, code, &parts, &racks));
-            self.health.set(name, found);
+        for stripe_id in stripe_ids {
+            let assessment = shards::load_stripe(cx, stripe_id)
+                .map(|(code, shards)| assess(ReplicaView { cx, cluster, repair }, code, &shards, &racks));
+            self.health.set(stripe_id, assessment);
         }
         self.health.was_assessed |= !self.has_stripes_to_assess(cluster);
     }
@@ -203,14 +224,17 @@ impl Stripes {
     /// absent, or the racks may have changed.
     pub(crate) fn touch_some_stripes(&mut self, cx: &Context, cluster: &mut Cluster) {
         let count = stripes_per_step(cx);
-        let page: Vec<ChunkId> = cx.catalog.stripes_after(self.health.slow_cursor).take(count).collect();
-        self.health.slow_cursor = page.get(count - 1).copied().unwrap_or_default();
-        page.into_iter().for_each(|name| cluster.locations.touch_stripe(name));
+        let page: Vec<ChunkId> = cx.catalog.stripes_after(self.health.scan_cursor).take(count).collect();
+        self.health.scan_cursor = page.get(count - 1).copied().unwrap_or_default();
+        page.into_iter().for_each(|stripe_id| cluster.locations.touch_stripe(stripe_id));
     }
 
     /// Whether a stripe has too many shards in one rack, so that it may need surplus copies in other racks.
-    pub(crate) fn is_crowded(&self, name: ChunkId) -> bool {
-        self.health.flagged.get(&name).is_some_and(|it| it.problems.too_wide + it.problems.few_racks > 0)
+    pub(crate) fn is_crowded(&self, stripe_id: ChunkId) -> bool {
+        self.health
+            .flagged
+            .get(&stripe_id)
+            .is_some_and(|assessment| assessment.problems.too_wide + assessment.problems.few_racks > 0)
     }
 
     /// Returns the problem of a shard that is present, if any, and whether its rack holds too many shards of
@@ -220,25 +244,26 @@ impl Stripes {
         cx: &Context,
         cluster: &Cluster,
         repair: &Repair,
-        name: ChunkId,
+        stripe_id: ChunkId,
         chunk: ChunkId,
     ) -> (Option<GroupProblem>, bool) {
-        let Some((flagged, (code, parts))) = self.health.flagged.get(&name).zip(shards::parts(cx, name))
+        let Some((flagged, (code, shards))) =
+            self.health.flagged.get(&stripe_id).zip(shards::load_stripe(cx, stripe_id))
         else {
             return (None, false);
         };
-        let is_left_out = |counting, per_rack| {
-            let homes = homes(&shards::places_of(cluster, repair, &parts, counting), per_rack);
-            parts.iter().zip(homes).any(|(part, home)| part.id() == chunk && home.is_none())
+        let is_unassigned = |filter, per_rack| {
+            let placement = assign_servers(&shards::locations_of(cluster, repair, &shards, filter), per_rack);
+            shards.iter().zip(placement).any(|(shard, location)| shard.id() == chunk && location.is_none())
         };
-        let shares = flagged.problems.shared > 0 && is_left_out(Counting::There, usize::MAX);
-        let crowds =
-            flagged.problems.few_racks > 0 && is_left_out(Counting::Staying, shards::per_rack(cluster, code));
+        let shares_server = flagged.problems.shared > 0 && is_unassigned(ReplicaFilter::Durable, usize::MAX);
+        let crowds_rack = flagged.problems.few_racks > 0
+            && is_unassigned(ReplicaFilter::NotDraining, shards::per_rack(cluster, code));
         // If shards are lost, report only those: the remaining ones are placed correctly.
         let is_exposed = flagged.problems.rack_risk > 0
             && flagged.problems.lost == 0
-            && is_in_fatal_rack(cluster, repair, code, &parts, chunk);
-        (shares.then_some(GroupProblem::SharedServer), crowds || is_exposed)
+            && is_in_fatal_rack(cluster, repair, code, &shards, chunk);
+        (shares_server.then_some(GroupProblem::SharedServer), crowds_rack || is_exposed)
     }
 
     /// The first stripes in the repair order that lack a shard or are below their guarantee.
@@ -247,39 +272,42 @@ impl Stripes {
         cx: &Context,
     ) -> impl Iterator<Item = (StripeAssessment, Code, Vec<StripeShard>)> {
         let Health { order, flagged, .. } = &self.health;
-        order.iter().take(ROUND).filter_map(|(_, name)| {
-            let flagged =
-                flagged.get(name).filter(|flagged| flagged.problems.hurt + flagged.problems.at_risk > 0)?;
-            shards::parts(cx, *name).map(|(code, parts)| (*flagged, code, parts))
+        order.iter().take(STRIPES_PER_STEP).filter_map(|(_, stripe_id)| {
+            let flagged = flagged
+                .get(stripe_id)
+                .filter(|flagged| flagged.problems.degraded + flagged.problems.at_risk > 0)?;
+            shards::load_stripe(cx, *stripe_id).map(|(code, shards)| (*flagged, code, shards))
         })
     }
 
     /// Returns the number of servers needed by the most endangered stripes whose shards share a server.
     pub(crate) fn servers_needed_by_stripes(&self, cx: &Context) -> Option<u8> {
         let Health { order, flagged, .. } = &self.health;
-        let shares = order
-            .iter()
-            .take(ROUND)
-            .filter(|(_, name)| flagged.get(name).is_some_and(|it| it.problems.shared > 0));
-        shares.filter_map(|(_, name)| Some(cx.catalog.group(*name)?.code().width() as u8)).max()
+        let shares_server = order.iter().take(STRIPES_PER_STEP).filter(|(_, stripe_id)| {
+            flagged.get(stripe_id).is_some_and(|assessment| assessment.problems.shared > 0)
+        });
+        shares_server
+            .filter_map(|(_, stripe_id)| Some(cx.catalog.group(*stripe_id)?.code().width() as u8))
+            .max()
     }
 
     pub(crate) fn cold_status(&self, cx: &Context, cluster: &Cluster, repair: &Repair) -> Box<ColdStatus> {
-        let (codes, bytes, racks) =
-            (cx.catalog.stripe_codes(), cx.catalog.stripe_bytes(), shards::hosts_by_rack(cluster));
+        let codes = cx.catalog.stripe_codes();
+        let bytes = cx.catalog.stripe_bytes();
+        let racks = shards::hosts_by_rack(cluster);
         let code = code(cx, cluster);
         Box::new(ColdStatus {
             code: code.as_ref().ok().copied(),
             why_not: code.err().unwrap_or_default(),
             groups: codes.values().sum(),
-            hurt: self.health.problems.hurt,
+            hurt: self.health.problems.degraded,
             too_wide: codes
                 .iter()
                 .filter(|(code, _)| !fits_racks(**code, &racks))
                 .map(|(_, count)| count)
                 .sum(),
             making: self.encoder.in_flight() as u64,
-            derived: self.encoder.derived,
+            derived: self.encoder.reconstructed,
             widest: codes.keys().map(|code| code.width() as u8).max().unwrap_or(0),
             coded_bytes: bytes.encoded,
             saved_bytes: bytes.saved,
@@ -308,79 +336,82 @@ pub(super) fn stripes_per_step(cx: &Context) -> usize {
 }
 
 /// Computes a stripe's fault tolerance and what it needs. `racks` has the number of hosts in each rack.
-fn assess(
-    cx: &Context,
-    cluster: &Cluster,
-    repair: &Repair,
-    code: Code,
-    parts: &[StripeShard],
-    racks: &[usize],
-) -> StripeAssessment {
+fn assess(view: ReplicaView<'_>, code: Code, shards: &[StripeShard], racks: &[usize]) -> StripeAssessment {
+    let ReplicaView { cx, cluster, repair } = view;
     let tolerance_with =
-        |counting| shards::fatal_failures(cluster, repair, code, parts, counting).tolerance(code);
-    let (tolerance, guaranteed) = (tolerance_with(Counting::There), guarantee(code, racks.len()));
-    let (server_risk, rack_risk) =
-        (tolerance.servers < guaranteed.servers, tolerance.racks < guaranteed.racks);
+        |filter| shards::fatal_failures(cluster, repair, code, shards, filter).tolerance(code);
+    let tolerance = tolerance_with(ReplicaFilter::Durable);
+    let guaranteed = guarantee(code, racks.len());
+    let server_risk = tolerance.servers < guaranteed.servers;
+    let rack_risk = tolerance.racks < guaranteed.racks;
     let at_risk = server_risk || rack_risk;
-    let remaining = tolerance_with(Counting::Staying);
-    let data = parts.iter().filter(|part| part.is_live_data);
+    let remaining = tolerance_with(ReplicaFilter::NotDraining);
+    let data = shards.iter().filter(|shard| shard.is_live_data);
     let problems = StripeProblems {
         at_risk: at_risk.into(),
-        at_risk_bytes: if at_risk { data.map(|part| part.sealed.length).sum() } else { 0 },
+        at_risk_bytes: if at_risk { data.map(|shard| shard.sealed.length).sum() } else { 0 },
         server_risk: server_risk.into(),
         rack_risk: rack_risk.into(),
         too_wide: (!fits_racks(code, racks)).into(),
         needs_draining_server: (remaining.servers < tolerance.servers
             || remaining.racks < tolerance.racks.min(guaranteed.racks))
         .into(),
-        ..problems_of(cx, cluster, repair, code, parts, racks.iter().sum())
+        ..problems_of(view, code, shards, racks.iter().sum())
     };
     // Nothing can be done soon for a stripe that has lost data.
-    let is_urgent = (problems.hurt > 0 || at_risk) && problems.recoverable == problems.lost;
-    let has_lost_data = parts.iter().any(|part| part.is_live_data && shards::is_lost_shard(cluster, part));
-    let is_finished = problems.dissolving == 0 && !has_lost_data && parts.iter().any(|part| part.is_leaving);
+    let is_urgent = (problems.degraded > 0 || at_risk) && problems.recoverable == problems.lost;
+    let has_lost_data =
+        shards.iter().any(|shard| shard.is_live_data && shards::is_lost_shard(cluster, shard));
+    let is_finished =
+        problems.dissolving == 0 && !has_lost_data && shards.iter().any(|shard| shard.is_dissolved);
     StripeAssessment {
         problems,
         tolerance,
-        turn: if is_urgent { tolerance } else { LATER },
+        priority: if is_urgent { tolerance } else { LOWEST_PRIORITY },
         is_finished,
         since: cx.now,
     }
 }
 
-fn problems_of(
-    cx: &Context,
-    cluster: &Cluster,
-    repair: &Repair,
-    code: Code,
-    parts: &[StripeShard],
-    hosts: usize,
-) -> StripeProblems {
-    let is_needed = parts.iter().any(|part| part.is_encoded);
-    let (staying, is_spread) =
-        shards::best_assignment(cluster, code, &shards::places_of(cluster, repair, parts, Counting::Staying));
-    let is_copied = |part: &StripeShard| {
-        let reachable = hosts.min(part.goal.replicas.into());
-        part.is_leaving
-            && !shards::is_lost_shard(cluster, part)
-            && cluster.good_places(cx, part.id()).len() < reachable
+fn problems_of(view: ReplicaView<'_>, code: Code, shards: &[StripeShard], hosts: usize) -> StripeProblems {
+    let ReplicaView { cx, cluster, repair } = view;
+    let is_needed = shards.iter().any(|shard| shard.is_encoded);
+    let (placement, is_spread) = shards::best_assignment(
+        cluster,
+        code,
+        &shards::locations_of(cluster, repair, shards, ReplicaFilter::NotDraining),
+    );
+    let needs_copies = |shard: &StripeShard| {
+        let reachable = hosts.min(shard.target.replicas.into());
+        shard.is_dissolved
+            && !shards::is_lost_shard(cluster, shard)
+            && cluster.good_places(cx, shard.id()).len() < reachable
     };
-    let (ending, dissolving) = ((!is_needed).into(), parts.iter().any(is_copied).into());
+    let ending = (!is_needed).into();
+    let dissolving = shards.iter().any(needs_copies).into();
     if is_spread {
         return StripeProblems { ending, dissolving, ..StripeProblems::default() };
     }
-    let count = |is: &dyn Fn(&StripeShard) -> bool| parts.iter().filter(|part| is(part)).count() as u64;
-    let lost = count(&|part| shards::is_lost_shard(cluster, part));
+    let count =
+        |matches: &dyn Fn(&StripeShard) -> bool| shards.iter().filter(|shard| matches(shard)).count() as u64;
+    let lost = count(&|shard| shards::is_lost_shard(cluster, shard));
     let is_broken = lost > code.parity.into();
-    let unassigned = |homes: &[Option<_>]| homes.iter().filter(|home| home.is_none()).count() as u64 - lost;
-    let shared = unassigned(&homes(&shards::places_of(cluster, repair, parts, Counting::There), usize::MAX));
+    let unassigned = |placement: &[Option<_>]| {
+        placement.iter().filter(|location| location.is_none()).count() as u64 - lost
+    };
+    let shared = unassigned(&assign_servers(
+        &shards::locations_of(cluster, repair, shards, ReplicaFilter::Durable),
+        usize::MAX,
+    ));
     StripeProblems {
         lost,
-        recoverable: count(&|part| shards::is_lost_shard(cluster, part) && !(is_broken && part.is_live_data)),
+        recoverable: count(&|shard| {
+            shards::is_lost_shard(cluster, shard) && !(is_broken && shard.is_live_data)
+        }),
         shared: if is_needed { shared } else { 0 },
-        misplaced: if is_needed { unassigned(&staying) } else { 0 },
-        few_racks: (is_needed && is_complete(&staying)).into(),
-        hurt: (lost > 0 || is_needed && shared > 0).into(),
+        misplaced: if is_needed { unassigned(&placement) } else { 0 },
+        few_racks: (is_needed && is_complete(&placement)).into(),
+        degraded: (lost > 0 || is_needed && shared > 0).into(),
         ending,
         dissolving,
         ..StripeProblems::default()
@@ -392,15 +423,15 @@ fn is_in_fatal_rack(
     cluster: &Cluster,
     repair: &Repair,
     code: Code,
-    parts: &[StripeShard],
+    shards: &[StripeShard],
     chunk: ChunkId,
 ) -> bool {
-    let places = shards::places_of(cluster, repair, parts, Counting::There);
-    let Some((_, own)) = parts.iter().zip(&places).find(|(part, _)| part.id() == chunk) else {
+    let locations = shards::locations_of(cluster, repair, shards, ReplicaFilter::Durable);
+    let Some((_, own)) = shards.iter().zip(&locations).find(|(shard, _)| shard.id() == chunk) else {
         return false;
     };
     own.first().is_some_and(|(_, rack)| {
-        let is_confined = |copies: &Vec<Place<'_>>| copies.iter().all(|(_, other)| other == rack);
-        is_confined(own) && places.iter().filter(|copies| is_confined(copies)).count() > code.parity.into()
+        let is_confined = |copies: &Vec<ShardLocation<'_>>| copies.iter().all(|(_, other)| other == rack);
+        is_confined(own) && locations.iter().filter(|copies| is_confined(copies)).count() > code.parity.into()
     })
 }

@@ -18,32 +18,32 @@ pub(super) fn receivers(code: Code, chunks: usize, others: &[usize]) -> Option<V
     let gap = |other: usize| usize::from(code.data).saturating_sub(others[other]);
     let mut widest_gap_first: Vec<usize> = (0..others.len()).filter(|other| gap(*other) > 0).collect();
     widest_gap_first.sort_by_key(|other| Reverse(gap(*other)));
-    let (mut left, mut chosen) = (chunks, Vec::new());
+    let (mut leftover, mut chosen) = (chunks, Vec::new());
     for other in widest_gap_first {
-        if gap(other) <= left {
-            left -= gap(other);
+        if gap(other) <= leftover {
+            leftover -= gap(other);
             chosen.push(other);
         }
     }
-    (!chosen.is_empty() && 2 * left < code.parity.into()).then_some(chosen)
+    (!chosen.is_empty() && 2 * leftover < code.parity.into()).then_some(chosen)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn code((data, parity): (u8, u8)) -> Code {
-        Code { data, parity }
+    fn code(shards: [u8; 2]) -> Code {
+        Code { data: shards[0], parity: shards[1] }
     }
 
     #[test]
     fn a_stripe_is_narrow_only_if_the_clusters_code_takes_less_space() {
         for (stripe, cluster, narrow) in [
-            ((3, 2), (4, 2), true),
-            ((5, 3), (6, 3), true),
-            ((4, 2), (6, 3), false),
-            ((4, 3), (4, 2), false),
-            ((2, 2), (0, 0), false),
+            ([3, 2], [4, 2], true),
+            ([5, 3], [6, 3], true),
+            ([4, 2], [6, 3], false),
+            ([4, 3], [4, 2], false),
+            ([2, 2], [0, 0], false),
         ] {
             assert_eq!(is_narrow(code(stripe), code(cluster)), narrow, "{stripe:?} in {cluster:?}");
         }
@@ -52,11 +52,11 @@ mod tests {
     #[test]
     fn a_stripe_is_dissolved_only_if_its_chunks_fill_others() {
         let filled = |cluster, chunks, others: &[usize]| receivers(code(cluster), chunks, others);
-        assert_eq!(filled((4, 2), 3, &[3, 3]), None);
-        assert_eq!(filled((4, 2), 3, &[3, 3, 3, 3]), Some(Vec::from([0, 1, 2])));
-        assert_eq!(filled((4, 2), 3, &[3, 2]), Some(Vec::from([1, 0])));
-        assert_eq!(filled((6, 3), 2, &[3]), None);
-        assert_eq!(filled((6, 3), 4, &[4, 4]), Some(Vec::from([0, 1])));
-        assert_eq!(filled((6, 3), 5, &[4, 4, 4]), Some(Vec::from([0, 1])));
+        assert_eq!(filled([4, 2], 3, &[3, 3]), None);
+        assert_eq!(filled([4, 2], 3, &[3, 3, 3, 3]), Some(Vec::from([0, 1, 2])));
+        assert_eq!(filled([4, 2], 3, &[3, 2]), Some(Vec::from([1, 0])));
+        assert_eq!(filled([6, 3], 2, &[3]), None);
+        assert_eq!(filled([6, 3], 4, &[4, 4]), Some(Vec::from([0, 1])));
+        assert_eq!(filled([6, 3], 5, &[4, 4, 4]), Some(Vec::from([0, 1])));
     }
 }

@@ -7,6 +7,7 @@
 pub(super) mod assessment;
 pub(super) mod copy_places;
 mod encode;
+pub(super) mod env;
 mod health;
 mod merge;
 pub(super) mod placement;
@@ -31,23 +32,23 @@ use cairn_core_types::message::SealedChunk;
 #[derive(Clone, Copy, Debug, Hash)]
 struct StripeShard {
     sealed: SealedChunk,
-    goal: StorageTarget,
+    target: StorageTarget,
     /// Whether files or snapshots may refer to it.
     is_live_data: bool,
     /// Whether it is live and protected by parity instead of replicas.
     is_encoded: bool,
     /// Whether its stripe is dissolved, so that it returns to replicas.
-    is_leaving: bool,
+    is_dissolved: bool,
 }
 
 impl StripeShard {
     fn of(id: ChunkId, chunk: &Chunk) -> Option<StripeShard> {
         Some(StripeShard {
             sealed: chunk.sealed(id)?,
-            goal: StorageTarget::of(chunk),
+            target: StorageTarget::of(chunk),
             is_live_data: chunk.is_live_data(),
             is_encoded: chunk.is_encoded(),
-            is_leaving: matches!(chunk.group, Some((_, ShardRole::Leaving))),
+            is_dissolved: matches!(chunk.group, Some((_, ShardRole::Leaving))),
         })
     }
 
@@ -58,14 +59,14 @@ impl StripeShard {
 
 /// Which replicas of a shard to count. Each variant is a subset of the previous one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Counting {
+enum ReplicaFilter {
     /// Good replicas on durable media.
-    There,
+    Durable,
     /// Only those that are not on a draining server or a read-only disk.
-    Staying,
+    NotDraining,
     /// Only those that their server has confirmed in its current session. Only these can justify dropping
     /// another replica.
-    Sure,
+    Confirmed,
 }
 
 /// Erasure coding: the stripes that are being encoded, and the health of all others.
@@ -92,7 +93,7 @@ impl Stripes {
 
     /// Whether a chunk is being encoded into a new stripe. Its replicas must not move meanwhile.
     pub(crate) fn is_encoding(&self, chunk: ChunkId) -> bool {
-        self.encoder.has(chunk)
+        self.encoder.contains_chunk(chunk)
     }
 
     /// Whether the search for new stripes has nothing left to find.
@@ -133,7 +134,7 @@ impl Stripes {
 
     pub(crate) fn count_reconstruction(&mut self, has_succeeded: bool) {
         if has_succeeded {
-            self.encoder.derived += 1;
+            self.encoder.reconstructed += 1;
         } else {
             self.encoder.errors += 1;
         }

@@ -18,7 +18,7 @@ const CODES: [Code; 4] = [
 pub(super) const MIN_SERVERS: usize = 5;
 
 /// A server and its rack.
-pub(super) type Place<'a> = (ServerId, &'a str);
+pub(super) type ShardLocation<'a> = (ServerId, &'a str);
 
 /// Returns the best code for racks with these server counts. One server is left spare for repairs.
 pub fn code_for(racks: &[usize]) -> Option<Code> {
@@ -32,27 +32,34 @@ pub fn fits_racks(code: Code, racks: &[usize]) -> bool {
         || racks.iter().map(|servers| *servers.min(&code.parity.into())).sum::<usize>() >= code.width()
 }
 
-/// Assigns as many shards as possible to distinct servers, with at most `per_rack` in a rack. `places` lists
+/// Assigns as many shards as possible to distinct servers, with at most `per_rack` in a rack. `candidates` lists
 /// each shard's candidates in order of preference. This is a maximum matching by augmenting paths.
-pub(super) fn homes<'a>(places: &[Vec<Place<'a>>], per_rack: usize) -> Vec<Option<Place<'a>>> {
-    let mut search =
-        Search { places, per_rack, homes: alloc::vec![None; places.len()], seen: BTreeSet::new() };
-    for member in 0..places.len() {
+pub(super) fn assign_servers<'a>(
+    candidates: &[Vec<ShardLocation<'a>>],
+    per_rack: usize,
+) -> Vec<Option<ShardLocation<'a>>> {
+    let mut search = Search {
+        candidates,
+        per_rack,
+        placement: alloc::vec![None; candidates.len()],
+        seen: BTreeSet::new(),
+    };
+    for shard_index in 0..candidates.len() {
         search.seen.clear();
-        search.settle(member);
+        search.try_assign(shard_index);
     }
-    search.homes
+    search.placement
 }
 
 /// Returns whether every shard is assigned.
-pub(super) fn is_complete(homes: &[Option<Place<'_>>]) -> bool {
-    homes.iter().all(Option::is_some)
+pub(super) fn is_complete(placement: &[Option<ShardLocation<'_>>]) -> bool {
+    placement.iter().all(Option::is_some)
 }
 
 struct Search<'p, 'a> {
-    places: &'p [Vec<Place<'a>>],
+    candidates: &'p [Vec<ShardLocation<'a>>],
     per_rack: usize,
-    homes: Vec<Option<Place<'a>>>,
+    placement: Vec<Option<ShardLocation<'a>>>,
     /// The servers already tried for the shard that is being added.
     seen: BTreeSet<ServerId>,
 }
@@ -60,33 +67,39 @@ struct Search<'p, 'a> {
 impl<'a> Search<'_, 'a> {
     /// Returns the shards of which one must move to free a place: the shard on that server, or else all
     /// shards of a full rack.
-    fn blocking_shards(&self, (server, rack): Place<'a>) -> Vec<usize> {
-        let at = |is: &dyn Fn(Place<'a>) -> bool| -> Vec<usize> {
-            (0..self.homes.len()).filter(|member| self.homes[*member].is_some_and(is)).collect()
+    fn blocking_shards(&self, location: ShardLocation<'a>) -> Vec<usize> {
+        let (server, rack) = location;
+        let shards_where = |matches: &dyn Fn(ShardLocation<'a>) -> bool| -> Vec<usize> {
+            (0..self.placement.len())
+                .filter(|shard_index| self.placement[*shard_index].is_some_and(matches))
+                .collect()
         };
-        let (there, near) = (at(&|home| home.0 == server), at(&|home| home.1 == rack));
-        if there.is_empty() && near.len() >= self.per_rack { near } else { there }
+        let on_server = shards_where(&|location| location.0 == server);
+        let in_rack = shards_where(&|location| location.1 == rack);
+        if on_server.is_empty() && in_rack.len() >= self.per_rack { in_rack } else { on_server }
     }
 
     /// Assigns a shard, displacing another one that can be reassigned if necessary. The assignment is valid
     /// after every step.
-    fn settle(&mut self, member: usize) -> bool {
-        let places = self.places;
-        if let Some(free) = places[member].iter().find(|place| self.blocking_shards(**place).is_empty()) {
-            self.homes[member] = Some(*free);
+    fn try_assign(&mut self, shard_index: usize) -> bool {
+        let candidates = self.candidates;
+        if let Some(free) =
+            candidates[shard_index].iter().find(|location| self.blocking_shards(**location).is_empty())
+        {
+            self.placement[shard_index] = Some(*free);
             return true;
         }
-        for place in &places[member] {
-            if !self.seen.insert(place.0) {
+        for location in &candidates[shard_index] {
+            if !self.seen.insert(location.0) {
                 continue;
             }
-            for other in self.blocking_shards(*place) {
-                let was = self.homes[other].take();
-                self.homes[member] = Some(*place);
-                if self.settle(other) {
+            for other in self.blocking_shards(*location) {
+                let previous = self.placement[other].take();
+                self.placement[shard_index] = Some(*location);
+                if self.try_assign(other) {
                     return true;
                 }
-                (self.homes[member], self.homes[other]) = (None, was);
+                (self.placement[shard_index], self.placement[other]) = (None, previous);
             }
         }
         false
@@ -120,19 +133,21 @@ mod tests {
         }
     }
 
-    fn is_valid_assignment(homes: &[Place<'_>], per_rack: usize) -> bool {
-        let count = |is: &dyn Fn(&Place<'_>) -> bool| homes.iter().filter(|home| is(home)).count();
-        homes
-            .iter()
-            .all(|one| count(&|home| home.0 == one.0) == 1 && count(&|home| home.1 == one.1) <= per_rack)
+    fn is_valid_assignment(placement: &[ShardLocation<'_>], per_rack: usize) -> bool {
+        let count = |matches: &dyn Fn(&ShardLocation<'_>) -> bool| {
+            placement.iter().filter(|location| matches(location)).count()
+        };
+        placement.iter().all(|one| {
+            count(&|location| location.0 == one.0) == 1 && count(&|location| location.1 == one.1) <= per_rack
+        })
     }
 
     /// Returns the size of the largest valid assignment, by brute force.
-    fn max<'a>(places: &[Vec<Place<'a>>], taken: &[Place<'a>], per_rack: usize) -> usize {
-        let Some((first, rest)) = places.split_first() else { return taken.len() };
+    fn max<'a>(candidates: &[Vec<ShardLocation<'a>>], taken: &[ShardLocation<'a>], per_rack: usize) -> usize {
+        let Some((first, rest)) = candidates.split_first() else { return taken.len() };
         let with = first
             .iter()
-            .map(|place| [taken, &[*place]].concat())
+            .map(|location| [taken, &[*location]].concat())
             .filter(|all| is_valid_assignment(all, per_rack));
         with.map(|all| max(rest, &all, per_rack)).fold(max(rest, taken, per_rack), usize::max)
     }
@@ -144,13 +159,13 @@ mod tests {
             racks in vec(0_usize..3, 9),
             per_rack in 2_usize..5,
         ) {
-            let place = |server: &u64| (ServerId(*server), ["a", "b", "c"][racks[*server as usize]]);
-            let places: Vec<Vec<Place<'_>>> = servers.iter().map(|of| of.iter().map(place).collect()).collect();
-            let found = homes(&places, per_rack);
-            prop_assert!(found.iter().zip(&places).all(|(home, of)| home.is_none_or(|home| of.contains(&home))));
-            let found: Vec<Place<'_>> = found.into_iter().flatten().collect();
+            let location = |server: &u64| (ServerId(*server), ["a", "b", "c"][racks[*server as usize]]);
+            let candidates: Vec<Vec<ShardLocation<'_>>> = servers.iter().map(|of| of.iter().map(location).collect()).collect();
+            let found = assign_servers(&candidates, per_rack);
+            prop_assert!(found.iter().zip(&candidates).all(|(location, of)| location.is_none_or(|location| of.contains(&location))));
+            let found: Vec<ShardLocation<'_>> = found.into_iter().flatten().collect();
             prop_assert!(is_valid_assignment(&found, per_rack));
-            prop_assert_eq!(found.len(), max(&places, &[], per_rack));
+            prop_assert_eq!(found.len(), max(&candidates, &[], per_rack));
         }
     }
 }

@@ -7,13 +7,13 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::env::{ReplicaView, StripeEnv};
 use super::health::StripeAssessment;
-use super::placement::Place;
+use super::placement::ShardLocation;
 use super::select::code;
 use super::tolerance::capacity;
-use super::{Counting, StripeShard, Stripes, shards};
+use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::cluster::Cluster;
-use crate::context::outbox::Outbox;
 use crate::context::{Context, Phase};
 use crate::repair::Repair;
 use crate::servers::Server;
@@ -43,9 +43,9 @@ pub(super) enum Remedy {
 }
 
 /// A chunk that is to get replicas.
-struct Demand<'a> {
+struct ReplicaDemand<'a> {
     bytes: u64,
-    holders: Vec<Place<'a>>,
+    holders: Vec<ShardLocation<'a>>,
     replicas: usize,
 }
 
@@ -54,44 +54,45 @@ impl Stripes {
     /// what will happen.
     pub(super) fn remedy(
         &self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &Repair,
-        state: &StripeAssessment,
+        view: ReplicaView<'_>,
+        assessment: &StripeAssessment,
         code: Code,
-        parts: &[StripeShard],
+        shards: &[StripeShard],
     ) -> Remedy {
-        if !parts.iter().any(|part| part.is_encoded) {
+        let ReplicaView { cx, cluster, repair } = view;
+        if !shards.iter().any(|shard| shard.is_encoded) {
             return Remedy::Repair;
         }
-        let (problems, racks) = (state.problems, eligible_by_rack(cx, cluster, repair, parts));
+        let problems = assessment.problems;
+        let racks = eligible_by_rack(cx, cluster, repair, shards);
         let is_broken = problems.lost > code.parity.into();
         let lacks_servers = is_broken || racks.iter().sum::<usize>() < code.width();
         let lacks_racks = racks.len() > 1 && capacity(&racks, code.parity.into()) < code.width();
         let is_evacuated = problems.misplaced > problems.shared || problems.needs_draining_server > 0;
-        let is_only_misplaced = !lacks_servers && problems.hurt == 0 && !is_evacuated;
+        let is_only_misplaced = !lacks_servers && problems.degraded == 0 && !is_evacuated;
         if is_only_misplaced && cx.config.background_bytes_per_second == 0 {
             return Remedy::Blocked(MOVES_DISABLED);
         }
         if !lacks_servers && !lacks_racks {
             return Remedy::Repair;
         }
-        if !has_room_for_replicas(cx, cluster, repair, parts, 1, !lacks_servers) {
+        if !has_room_for_replicas(view, shards, 1, !lacks_servers) {
             return Remedy::Blocked(NO_ROOM);
         }
         // While shards can still be reconstructed, that is the cheaper way to regain some tolerance.
-        let is_critical = state.tolerance.servers == 0 && (problems.lost == 0 || is_broken);
+        let is_critical = assessment.tolerance.servers == 0 && (problems.lost == 0 || is_broken);
         // When writers run out of space, the master frees the trash and snapshots for them. Dissolving
         // stripes would use up that space too.
-        let space = |of: fn(&Server) -> u64| shards::hosts(cluster).map(of).fold(0, u64::saturating_add);
+        let space =
+            |bytes_of: fn(&Server) -> u64| shards::hosts(cluster).map(bytes_of).fold(0, u64::saturating_add);
         let is_nearly_full = space(Server::free_bytes) < space(Server::total_bytes) / 10;
         if !is_critical && !is_evacuated && (cluster.is_space_needed() || is_nearly_full && !lacks_servers) {
             return Remedy::Blocked(NO_ROOM);
         }
         // Wait until the rack layout is stable: operators assign racks one server at a time.
         let settled = self.health.layout.changed_at + ms(cx.config.dead_after_ms);
-        let settling = Some(settled).filter(|at| !lacks_servers && cx.now < *at);
-        match awaits_servers_until(cx, cluster, state.since).max(settling) {
+        let settling = if !lacks_servers && cx.now < settled { Some(settled) } else { None };
+        match awaits_servers_until(cx, cluster, assessment.since).max(settling) {
             Some(at) if !is_evacuated && !is_critical => Remedy::DissolveAt(at),
             _ => Remedy::Dissolve,
         }
@@ -102,34 +103,35 @@ impl Stripes {
     /// Returns whether the stripe is being dissolved.
     pub(super) fn dissolve_paced(
         &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &mut Repair,
-        (name, parts): (ChunkId, &[StripeShard]),
+        env: &mut StripeEnv<'_>,
+        stripe_id: ChunkId,
+        shards: &[StripeShard],
         is_urgent: bool,
-        out: &mut Outbox,
     ) -> bool {
-        let data: Vec<StripeShard> = parts.iter().copied().filter(|part| part.is_encoded).collect();
+        let cx = env.cx;
+        let data: Vec<StripeShard> = shards.iter().copied().filter(|shard| shard.is_encoded).collect();
         let sources: Vec<(ServerId, u64)> = data
             .iter()
-            .filter_map(|part| Some((*shards::sources(cluster, part).first()?, part.sealed.length)))
+            .filter_map(|shard| Some((*shards::sources(env.cluster, shard).first()?, shard.sealed.length)))
             .collect();
         let encoder = &self.encoder;
         let in_transit = self.health.problems.dissolving as usize
             + encoder.ending.len()
-            + encoder.to_encode.len().div_ceil(data.len().max(1));
+            + encoder.awaiting_reencode.len().div_ceil(data.len().max(1));
         if in_transit >= cx.config.repair_streams as usize
-            || encoder.ending.contains(&name)
-            || data.iter().any(|part| encoder.has(part.id()))
-            || !is_urgent && sources.iter().any(|(server, _)| repair.is_throttled(cx, *server))
-            || !has_room_for_replicas(cx, cluster, repair, parts, in_transit + 1, false)
+            || encoder.ending.contains(&stripe_id)
+            || data.iter().any(|shard| encoder.contains_chunk(shard.id()))
+            || !is_urgent && sources.iter().any(|(server, _)| env.repair.is_throttled(cx, *server))
+            || !has_room_for_replicas(env.view(), shards, in_transit + 1, false)
         {
             return false;
         }
-        self.dissolve(cx, name, parts, out);
-        let is_dissolved = self.encoder.ending.contains(&name);
-        for (server, bytes) in sources.into_iter().filter(|_| is_dissolved) {
-            repair.charge_bandwidth(cx, server, 2 * bytes);
+        self.dissolve(cx, stripe_id, shards, env.out);
+        let is_dissolved = self.encoder.ending.contains(&stripe_id);
+        if is_dissolved {
+            for (server, bytes) in sources {
+                env.repair.charge_bandwidth(cx, server, 2 * bytes);
+            }
         }
         is_dissolved
     }
@@ -141,14 +143,17 @@ impl Stripes {
         cluster: &Cluster,
         repair: &Repair,
     ) -> Option<Time> {
-        let start = |(state, code, parts): (StripeAssessment, Code, Vec<StripeShard>)| {
-            let can_reconstruct = (1..=code.parity.into()).contains(&state.problems.lost)
-                && parts.first().is_some_and(|part| cluster.could_place(cx, part.sealed.length, 1));
-            let waits = awaits_servers_until(cx, cluster, state.since)
-                .filter(|_| state.tolerance.servers >= SAFE_TOLERANCE);
-            let reconstruction = can_reconstruct.then_some(waits.unwrap_or(cx.now));
-            let other = match self.remedy(cx, cluster, repair, &state, code, &parts) {
-                Remedy::Repair => (state.problems.lost == 0 || state.problems.shared > 0).then_some(cx.now),
+        let start = |(assessment, code, shards): (StripeAssessment, Code, Vec<StripeShard>)| {
+            let can_reconstruct = (1..=code.parity.into()).contains(&assessment.problems.lost)
+                && shards.first().is_some_and(|shard| cluster.could_place(cx, shard.sealed.length, 1));
+            let is_safe = assessment.tolerance.servers >= SAFE_TOLERANCE;
+            let delayed_until =
+                if is_safe { awaits_servers_until(cx, cluster, assessment.since) } else { None };
+            let reconstruction = can_reconstruct.then_some(delayed_until.unwrap_or(cx.now));
+            let other = match self.remedy(ReplicaView { cx, cluster, repair }, &assessment, code, &shards) {
+                Remedy::Repair => {
+                    (assessment.problems.lost == 0 || assessment.problems.shared > 0).then_some(cx.now)
+                }
                 Remedy::Dissolve => Some(cx.now),
                 Remedy::DissolveAt(at) => Some(at),
                 Remedy::Blocked(_) => None,
@@ -161,16 +166,20 @@ impl Stripes {
 
 /// Returns whether the `spare` bytes of the servers can hold all missing replicas of `chunks`. With
 /// `in_two_racks`, each chunk must also span at least two racks.
-fn replicas_fit<'a>(mut spare: Vec<(Place<'a>, u64)>, chunks: Vec<Demand<'a>>, in_two_racks: bool) -> bool {
-    chunks.into_iter().all(|Demand { bytes, mut holders, replicas }| {
+fn replicas_fit<'a>(
+    mut spare: Vec<(ShardLocation<'a>, u64)>,
+    chunks: Vec<ReplicaDemand<'a>>,
+    in_two_racks: bool,
+) -> bool {
+    chunks.into_iter().all(|ReplicaDemand { bytes, mut holders, replicas }| {
         while holders.len() < replicas {
             let target = spare
                 .iter_mut()
-                .filter(|(place, free)| *free >= bytes && !holders.contains(place))
-                .max_by_key(|(place, free)| (holders.iter().all(|holder| holder.1 != place.1), *free));
-            let Some((place, free)) = target else { return false };
+                .filter(|(location, free)| *free >= bytes && !holders.contains(location))
+                .max_by_key(|(location, free)| (holders.iter().all(|holder| holder.1 != location.1), *free));
+            let Some((location, free)) = target else { return false };
             *free -= bytes;
-            holders.push(*place);
+            holders.push(*location);
         }
         !in_two_racks || holders.iter().any(|holder| holder.1 != holders[0].1)
     })
@@ -180,20 +189,20 @@ fn replicas_fit<'a>(mut spare: Vec<(Place<'a>, u64)>, chunks: Vec<Demand<'a>>, i
 /// `None` if it does not wait.
 pub(super) fn awaits_servers_until(cx: &Context, cluster: &Cluster, since: Time) -> Option<Time> {
     let Phase::Ready { since: leader_since } = cx.phase else { return None };
-    let away_since = |(id, server): (ServerId, &Server)| match server.is_usable() {
+    let absent_since = |(id, server): (ServerId, &Server)| match server.is_usable() {
         true => (!cluster.locations.has_reported_all(id)).then_some(cx.now),
         false => Some(server.last_heard + ms(cx.config.dead_after_ms)),
     };
     let absent = cluster.absent(cx).next().map(|_| leader_since + ms(cx.config.startup_grace_ms));
     // A server that was lost long ago is no reason to wait.
-    let latest = cluster.servers.iter().filter_map(away_since).chain(absent).max()?;
+    let latest = cluster.servers.iter().filter_map(absent_since).chain(absent).max()?;
     Some(latest.min(since) + ms(cx.config.cold_repair_delay_ms)).filter(|until| cx.now < *until)
 }
 
 /// Per rack, the number of servers that hold a shard of this stripe or have room for one.
-fn eligible_by_rack(cx: &Context, cluster: &Cluster, repair: &Repair, parts: &[StripeShard]) -> Vec<usize> {
-    let holders = shards::places_of(cluster, repair, parts, Counting::Staying).concat();
-    let bytes = parts.iter().map(|part| part.sealed.length).max().unwrap_or(0);
+fn eligible_by_rack(cx: &Context, cluster: &Cluster, repair: &Repair, shards: &[StripeShard]) -> Vec<usize> {
+    let holders = shards::locations_of(cluster, repair, shards, ReplicaFilter::NotDraining).concat();
+    let bytes = shards.iter().map(|shard| shard.sealed.length).max().unwrap_or(0);
     let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
     for (id, server) in shards::hosts_with_ids(cluster) {
         let is_eligible = holders.iter().any(|holder| holder.0 == id)
@@ -205,14 +214,13 @@ fn eligible_by_rack(cx: &Context, cluster: &Cluster, repair: &Repair, parts: &[S
 
 /// Whether the data of `stripes` stripes like this one can return to replicas.
 fn has_room_for_replicas(
-    cx: &Context,
-    cluster: &Cluster,
-    repair: &Repair,
-    parts: &[StripeShard],
+    view: ReplicaView<'_>,
+    shards: &[StripeShard],
     stripes: usize,
     in_two_racks: bool,
 ) -> bool {
-    let longest = parts.iter().map(|part| part.sealed.length).max().unwrap_or(0);
+    let ReplicaView { cx, cluster, repair } = view;
+    let longest = shards.iter().map(|shard| shard.sealed.length).max().unwrap_or(0);
     // Encoding the data again needs room for parity before it frees any.
     let headroom = if code(cx, cluster).is_ok() { 2 * longest } else { 0 };
     let spare_on = |server: &Server| {
@@ -223,14 +231,17 @@ fn has_room_for_replicas(
     let spare: Vec<_> = shards::hosts_with_ids(cluster)
         .map(|(id, server)| ((id, server.rack.as_str()), spare_on(server)))
         .collect();
-    let demand = |(part, holders): (&StripeShard, _)| {
-        let goal = cx.catalog.chunk(part.id()).filter(|_| part.is_encoded)?.goal;
-        let replicas = usize::from(goal).min(spare.len()).max(2);
-        Some(Demand { bytes: part.sealed.length, holders, replicas })
+    let demand = |(shard, holders): (&StripeShard, _)| {
+        if !shard.is_encoded {
+            return None;
+        }
+        let target = cx.catalog.chunk(shard.id())?.goal;
+        let replicas = usize::from(target).min(spare.len()).max(2);
+        Some(ReplicaDemand { bytes: shard.sealed.length, holders, replicas })
     };
-    let chunks = parts
+    let chunks = shards
         .iter()
-        .zip(shards::places_of(cluster, repair, parts, Counting::Staying))
+        .zip(shards::locations_of(cluster, repair, shards, ReplicaFilter::NotDraining))
         .filter_map(demand)
         .collect();
     replicas_fit(spare, chunks, in_two_racks)
@@ -251,7 +262,7 @@ mod tests {
             ([0, 1, 1, 2], true, true),
         ] {
             let spare: Vec<_> = (0..).map(ServerId).zip(racks).zip(spare).collect();
-            let chunk = || Demand { bytes: 1, holders: Vec::from([(ServerId(0), "a")]), replicas: 3 };
+            let chunk = || ReplicaDemand { bytes: 1, holders: Vec::from([(ServerId(0), "a")]), replicas: 3 };
             assert_eq!(
                 replicas_fit(spare.clone(), Vec::from([chunk(), chunk()]), in_two_racks),
                 fits,

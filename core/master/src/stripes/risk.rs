@@ -4,9 +4,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::env::ReplicaView;
 use super::restore::Remedy;
 use super::tolerance::{guarantee, rack_limit};
-use super::{Counting, Stripes, shards};
+use super::{ReplicaFilter, Stripes, shards};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::locations::ChunkSet;
@@ -102,10 +103,10 @@ impl Stripes {
             .iter()
             .filter(|(id, server)| server.live && !server.is_usable() && cluster.locations.held_by(*id) > 0);
         let racks: Vec<&String> = disconnected.map(|(_, server)| &server.rack).collect();
-        let less = |count: u8, down: usize| usize::from(count).saturating_sub(down) as u8;
+        let minus = |count: u8, down: usize| usize::from(count).saturating_sub(down) as u8;
         (!self.is_assessing_stripes(cx, cluster)).then(|| FaultTolerance {
-            servers: less(tolerance.servers, racks.len()),
-            racks: less(tolerance.racks, racks.iter().collect::<BTreeSet<_>>().len()),
+            servers: minus(tolerance.servers, racks.len()),
+            racks: minus(tolerance.racks, racks.iter().collect::<BTreeSet<_>>().len()),
         })
     }
 
@@ -127,19 +128,25 @@ impl Stripes {
     /// The stripes that are below their guarantee, if there are any.
     pub(super) fn stripe_risk(&self, cx: &Context, cluster: &Cluster, repair: &Repair) -> Option<StripeRisk> {
         let health = &self.health;
-        let problems = Some(health.problems).filter(|problems| problems.at_risk > 0)?;
+        let problems = health.problems;
+        if problems.at_risk == 0 {
+            return None;
+        }
         let example = |matches: fn(&FaultTolerance) -> bool| {
-            let (code, parts) = shards::parts(cx, health.tolerances.weakest(matches)?)?;
-            Some(shards::fatal_failures(cluster, repair, code, &parts, Counting::There))
+            let (code, shards) = shards::load_stripe(cx, health.tolerances.weakest(matches)?)?;
+            Some(shards::fatal_failures(cluster, repair, code, &shards, ReplicaFilter::Durable))
         };
-        let servers = example(|_| true).filter(|_| problems.server_risk > 0).map(|fatal| fatal.servers);
-        let racks = example(|tolerance| tolerance.racks == 0).filter(|_| problems.rack_risk > 0);
+        let servers =
+            if problems.server_risk > 0 { example(|_| true).map(|fatal| fatal.servers) } else { None };
+        let racks = if problems.rack_risk > 0 { example(|tolerance| tolerance.racks == 0) } else { None };
         let address = |id: ServerId| Some(cluster.servers.by_id(id)?.address.clone());
         let (mut is_moving, mut obstacle) = (false, None);
-        for (state, code, parts) in self.endangered_stripes(cx) {
-            is_moving |= parts.iter().any(|part| repair.targets(part.id()).next().is_some());
-            if let Remedy::Blocked(why) = self.remedy(cx, cluster, repair, &state, code, &parts) {
-                obstacle.get_or_insert(why);
+        for (assessment, code, shards) in self.endangered_stripes(cx) {
+            is_moving |= shards.iter().any(|shard| repair.targets(shard.id()).next().is_some());
+            if let Remedy::Blocked(reason) =
+                self.remedy(ReplicaView { cx, cluster, repair }, &assessment, code, &shards)
+            {
+                obstacle.get_or_insert(reason);
             }
         }
         Some(StripeRisk {

@@ -11,9 +11,10 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::copy_places::has_repair_work;
+use super::env::{ReplicaView, StripeEnv};
 use super::merge::{is_narrow, receivers};
-use super::placement::{MIN_SERVERS, Place, code_for, homes, is_complete};
-use super::{Counting, StripeShard, Stripes, shards};
+use super::placement::{MIN_SERVERS, ShardLocation, assign_servers, code_for, is_complete};
+use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::cluster::{Cluster, placement};
 use crate::context::Context;
 use crate::context::outbox::Outbox;
@@ -23,20 +24,19 @@ use cairn_core_catalog::Chunk;
 use cairn_core_types::config::{MAX_CHUNK_BYTES, ms};
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::{ChunkId, ServerId, VolumeId};
-use cairn_core_types::levels;
 use cairn_core_types::message::StorageClass;
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{levels, reached};
 
 /// The maximum length of a data shard. A parity shard is slightly longer than the longest data shard and must
 /// also fit in a chunk.
 const MAX_SHARD_BYTES: u64 = MAX_CHUNK_BYTES / 2;
 /// The placeholder code of a cluster that cannot use erasure coding. No chunk fits it.
-const NONE: Code = Code { data: 0, parity: 0 };
+const NO_CODE: Code = Code { data: 0, parity: 0 };
 /// The pool's capacity: enough for all mutually incompatible lengths.
 const POOL_CAPACITY: usize = 256;
 /// The maximum number of pool entries that are tried as partners for one unit.
-const TRIES: usize = 24;
+const MAX_PARTNER_TRIES: usize = 24;
 /// The cost of a search for partners, in chunk table rows of the step budget.
 const PARTNER_SEARCH_COST: usize = 16;
 /// The interval between steps while the scan may find work.
@@ -46,8 +46,8 @@ const STEP_INTERVAL: Span = Span::from_ms(20);
 #[derive(Clone, Debug)]
 struct Unit {
     /// The id of the chunk, or of the stripe that the chunks are in now.
-    name: ChunkId,
-    parts: Vec<StripeShard>,
+    unit_id: ChunkId,
+    shards: Vec<StripeShard>,
     /// Whether that stripe holds so much dead data that even a narrow replacement is better.
     is_due: bool,
     /// Whether even plain replicas are better: they take no more space, or deleted data has been retained for
@@ -58,7 +58,7 @@ struct Unit {
 /// The summary of a unit in the pool, sufficient to decide which units are compatible.
 #[derive(Clone, Copy, Debug, Hash)]
 struct PoolEntry {
-    name: ChunkId,
+    unit_id: ChunkId,
     is_stripe: bool,
     count: usize,
     shortest: u64,
@@ -67,33 +67,35 @@ struct PoolEntry {
 
 impl PoolEntry {
     fn of(unit: &Unit) -> PoolEntry {
-        let lengths = || unit.parts.iter().map(|part| part.sealed.length);
-        let (shortest, longest) = (lengths().min().unwrap_or(0), lengths().max().unwrap_or(0));
-        let is_stripe = unit.parts.iter().any(|part| part.is_encoded);
-        PoolEntry { name: unit.name, is_stripe, count: unit.parts.len(), shortest, longest }
+        let lengths = || unit.shards.iter().map(|shard| shard.sealed.length);
+        let shortest = lengths().min().unwrap_or(0);
+        let longest = lengths().max().unwrap_or(0);
+        let is_stripe = unit.shards.iter().any(|shard| shard.is_encoded);
+        PoolEntry { unit_id: unit.unit_id, is_stripe, count: unit.shards.len(), shortest, longest }
     }
 
     /// Combines two entries if they fit in one stripe. The shortest chunk must be at least three quarters as
     /// long as the longest.
     fn with(self, other: PoolEntry, code: Code) -> Option<PoolEntry> {
-        let (shortest, longest) = (self.shortest.min(other.shortest), self.longest.max(other.longest));
-        let both = PoolEntry { count: self.count + other.count, shortest, longest, ..self };
-        (both.count <= code.data.into() && shortest * 4 >= longest * 3).then_some(both)
+        let shortest = self.shortest.min(other.shortest);
+        let longest = self.longest.max(other.longest);
+        let combined = PoolEntry { count: self.count + other.count, shortest, longest, ..self };
+        (combined.count <= code.data.into() && shortest * 4 >= longest * 3).then_some(combined)
     }
 }
 
 /// The state of one scan of the chunk table.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Round {
+pub(super) struct SelectionRound {
     /// The last chunk that was examined.
     cursor: ChunkId,
     pool: VecDeque<PoolEntry>,
     /// Whether the scan has reached the end of the table and is draining the pool.
-    is_ending: bool,
+    is_draining_pool: bool,
     /// Whether the last round started no stripe and nothing has changed since it began.
     is_idle: bool,
     /// Whether this round has started a stripe or seen a change.
-    found: bool,
+    has_progressed: bool,
     /// Whether this round began while space was short, and no chunk has died or changed its replication
     /// target since.
     is_last_resort: bool,
@@ -106,20 +108,22 @@ pub(super) struct Round {
     next_step: Time,
 }
 
-impl Round {
+impl SelectionRound {
     /// Notes that there may be new work.
     pub(super) fn mark_dirty(&mut self) {
-        (self.is_idle, self.found) = (false, true);
+        self.is_idle = false;
+        self.has_progressed = true;
     }
 
     /// Notes that chunks have died or changed their replication target.
     pub(super) fn on_change(&mut self) {
         self.mark_dirty();
-        (self.is_last_resort, self.rewrite_was_futile) = (false, false);
+        self.is_last_resort = false;
+        self.rewrite_was_futile = false;
     }
 
     fn add_to_pool(&mut self, unit: &Unit) {
-        if self.pool.len() <= POOL_CAPACITY && self.pool.iter().all(|met| met.name != unit.name) {
+        if self.pool.len() <= POOL_CAPACITY && self.pool.iter().all(|entry| entry.unit_id != unit.unit_id) {
             self.pool.push_back(PoolEntry::of(unit));
         }
     }
@@ -131,11 +135,11 @@ impl Round {
 }
 
 /// The plan for a new stripe.
-pub(super) struct Choice {
+pub(super) struct StripePlan {
     pub(super) code: Code,
     pub(super) data: Vec<StripeShard>,
     /// The server of each shard, and the target volume if the shard is not there yet.
-    pub(super) homes: Vec<(ServerId, Option<VolumeId>)>,
+    pub(super) placement: Vec<(ServerId, Option<VolumeId>)>,
 }
 
 impl Stripes {
@@ -161,6 +165,7 @@ impl Stripes {
         is_trusted: bool,
         out: &mut Outbox,
     ) {
+        let env = &mut StripeEnv { cx, cluster, repair, out };
         if !cx.catalog.has_cold() || cx.now < self.encoder.round.next_step {
             return;
         }
@@ -169,252 +174,215 @@ impl Stripes {
             return;
         }
         if cx.config.background_bytes_per_second == 0 {
-            self.encoder.round = Round { is_idle: true, rewrite_was_futile: true, ..Round::default() };
-            self.encoder.to_encode.clear();
+            self.encoder.round =
+                SelectionRound { is_idle: true, rewrite_was_futile: true, ..SelectionRound::default() };
+            self.encoder.awaiting_reencode.clear();
             return;
         }
         // Even without a code, stripes can still be dissolved.
-        let code = self::code(cx, cluster).unwrap_or(NONE);
-        if cluster.is_space_needed() && cx.catalog.stripe_bytes().dead > 0 {
+        let code = self::code(cx, env.cluster).unwrap_or(NO_CODE);
+        if env.cluster.is_space_needed() && cx.catalog.stripe_bytes().dead > 0 {
             self.encoder.round.is_idle = false;
         }
         // Wait for a server that is only briefly unreachable: stripes encoded without it would stay narrow.
-        if shards::hosts(cluster).any(|server| !server.is_usable()) || !cluster.locations.is_indexed() {
+        if shards::hosts(env.cluster).any(|server| !server.is_usable()) || !env.cluster.locations.is_indexed()
+        {
             return;
         }
-        self.reencode_dissolved(cx, cluster, repair, code, out);
-        if has_repair_work(cx, cluster, repair) {
+        self.reencode_dissolved(env, code);
+        if has_repair_work(cx, env.cluster, env.repair) {
             return;
         }
-        let mut looks = 0;
-        while looks < cx.config.step_budget as usize {
-            let Some(took) = self.scan_next(cx, cluster, repair, code, out) else { return };
-            looks += took;
+        let mut spent = 0;
+        while spent < cx.config.step_budget as usize {
+            let Some(cost) = self.scan_next(env, code) else { return };
+            spent += cost;
         }
         self.encoder.round.next_step = cx.now + STEP_INTERVAL;
     }
 
     /// Encodes the chunks of dissolved stripes again. This does not wait for repairs, because no further
     /// stripes are dissolved until these chunks have released the space of their replicas.
-    fn reencode_dissolved(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        code: Code,
-        out: &mut Outbox,
-    ) {
+    fn reencode_dissolved(&mut self, env: &mut StripeEnv<'_>, code: Code) {
+        let cx = env.cx;
         let waiting: Vec<ChunkId> =
-            self.encoder.to_encode.iter().copied().take(cx.config.step_budget as usize).collect();
+            self.encoder.awaiting_reencode.iter().copied().take(cx.config.step_budget as usize).collect();
         for chunk in waiting {
-            let stripe = shards::part(cx, chunk).and_then(|part| part.goal.group);
+            let stripe = shards::load_shard(cx, chunk).and_then(|shard| shard.target.group);
             if stripe.is_some_and(|stripe| self.encoder.ending.contains(&stripe)) {
                 continue;
             }
-            if let Some(unit) = self.current_unit(cx, cluster, repair, code, chunk) {
-                match self.choose(cx, cluster, repair, code, &unit, true) {
-                    Some(choice) if !self.has_capacity_for(cx, repair, &choice) => return,
-                    Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
+            if let Some(unit) = self.unit_by_id(env.view(), code, chunk) {
+                match self.choose(env, code, &unit, true) {
+                    Some(plan) if !self.has_capacity_for(cx, env.repair, &plan) => return,
+                    Some(plan) => self.start_chosen_stripe(env, plan),
                     None => self.encoder.round.add_to_pool(&unit),
                 }
             }
-            self.encoder.to_encode.remove(&chunk);
+            self.encoder.awaiting_reencode.remove(&chunk);
         }
     }
 
     /// Returns whether chunks of dissolved stripes are still waiting to join new ones.
     fn has_chunks_in_transit(&self) -> bool {
-        let (encoder, health) = (&self.encoder, &self.health);
+        let encoder = &self.encoder;
+        let health = &self.health;
         health.problems.dissolving > 0
             || !health.finished.is_empty()
-            || !encoder.to_encode.is_empty()
+            || !encoder.awaiting_reencode.is_empty()
             || !encoder.ending.is_empty()
     }
 
     /// Dissolves a narrow stripe if its chunks fill other narrow stripes of the pool. Returns whether it did.
-    fn merge(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &mut Repair,
-        code: Code,
-        unit: &Unit,
-        out: &mut Outbox,
-    ) -> bool {
-        let (donor, round) = (PoolEntry::of(unit), &self.encoder.round);
+    fn merge(&mut self, env: &mut StripeEnv<'_>, code: Code, unit: &Unit) -> bool {
+        let donor = PoolEntry::of(unit);
+        let round = &self.encoder.round;
         if !donor.is_stripe
             || donor.count >= code.data.into()
             || !round.may_merge
-            || cluster.is_space_needed()
+            || env.cluster.is_space_needed()
         {
             return false;
         }
-        let others = || round.pool.iter().filter(|met| met.name != donor.name);
+        let others = || round.pool.iter().filter(|entry| entry.unit_id != donor.unit_id);
         // Joining units that make a full stripe as they are takes less work.
-        let is_partner =
-            |met: &PoolEntry| donor.with(*met, code).is_some_and(|both| both.count == code.data.into());
-        let singles = others().filter(|met| met.count == 1 && donor.with(**met, code).is_some()).count();
+        let is_partner = |entry: &PoolEntry| {
+            donor.with(*entry, code).is_some_and(|combined| combined.count == code.data.into())
+        };
+        let singles =
+            others().filter(|entry| entry.count == 1 && donor.with(**entry, code).is_some()).count();
         if others().any(is_partner) || donor.count + singles >= code.data.into() {
             return false;
         }
-        let fits =
-            |met: &&PoolEntry| met.is_stripe && PoolEntry { count: 1, ..donor }.with(**met, code).is_some();
-        let (names, counts): (Vec<ChunkId>, Vec<usize>) =
-            others().filter(fits).map(|met| (met.name, met.count)).unzip();
+        let fits = |entry: &&PoolEntry| {
+            entry.is_stripe && PoolEntry { count: 1, ..donor }.with(**entry, code).is_some()
+        };
+        let (unit_ids, counts): (Vec<ChunkId>, Vec<usize>) =
+            others().filter(fits).map(|entry| (entry.unit_id, entry.count)).unzip();
         let Some(chosen) = receivers(code, donor.count, &counts) else { return false };
-        let Some((_, parts)) = shards::parts(cx, unit.name) else { return false };
-        if !self.dissolve_paced(cx, cluster, repair, (unit.name, &parts), false, out) {
+        let Some((_, shards)) = shards::load_stripe(env.cx, unit.unit_id) else { return false };
+        if !self.dissolve_paced(env, unit.unit_id, &shards, false) {
             return false;
         }
         self.encoder.round.mark_dirty();
         // No other stripe may count on the same gaps.
-        self.encoder.round.pool.retain(|met| chosen.iter().all(|index| names[*index] != met.name));
+        self.encoder.round.pool.retain(|entry| chosen.iter().all(|index| unit_ids[*index] != entry.unit_id));
         true
     }
 
     /// Examines the next chunk, or gives the oldest pool entry its last chance. Returns the budget used, or
     /// `None` to end this step.
-    fn scan_next(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        code: Code,
-        out: &mut Outbox,
-    ) -> Option<usize> {
+    fn scan_next(&mut self, env: &mut StripeEnv<'_>, code: Code) -> Option<usize> {
+        let cx = env.cx;
         let round = &mut self.encoder.round;
-        if round.is_ending || round.pool.len() > POOL_CAPACITY {
+        if round.is_draining_pool || round.pool.len() > POOL_CAPACITY {
             let Some(oldest) = round.pool.pop_front() else {
-                let (found, rewrite_was_futile) = (round.found, round.is_last_resort);
-                let (is_idle, is_last_resort) =
-                    (!found && self.encoder.encoding.is_empty(), cluster.is_space_needed());
+                let rewrite_was_futile = round.is_last_resort;
+                let is_idle = !round.has_progressed && self.encoder.encoding.is_empty();
+                let is_last_resort = env.cluster.is_space_needed();
                 let may_merge = self.encoder.encoding.is_empty() && !self.has_chunks_in_transit();
-                self.encoder.round = Round {
+                self.encoder.round = SelectionRound {
                     // A round that was not allowed to merge may have skipped work.
                     is_idle: is_idle && (self.encoder.round.may_merge || !may_merge),
                     may_merge,
                     is_last_resort,
                     rewrite_was_futile,
                     next_step: cx.now + cx.tick(),
-                    ..Round::default()
+                    ..SelectionRound::default()
                 };
                 return None;
             };
-            let Some(unit) = self.current_unit(cx, cluster, repair, code, oldest.name) else {
+            let Some(unit) = self.unit_by_id(env.view(), code, oldest.unit_id) else {
                 return Some(1);
             };
             // Do not rewrite the stripe with a narrower code if chunks in transit may soon fill it.
-            let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !cluster.is_space_needed();
-            if self.merge(cx, cluster, repair, code, &unit, out) || may_be_filled {
+            let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !env.cluster.is_space_needed();
+            if self.merge(env, code, &unit) || may_be_filled {
                 return Some(PARTNER_SEARCH_COST);
             }
-            match self.choose(cx, cluster, repair, code, &unit, true) {
-                Some(choice) if !self.has_capacity_for(cx, repair, &choice) => {
+            match self.choose(env, code, &unit, true) {
+                Some(plan) if !self.has_capacity_for(cx, env.repair, &plan) => {
                     self.encoder.round.pool.push_front(oldest);
                     return None;
                 }
-                Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
-                None if unit.may_dissolve && !cluster.is_space_needed() => {
-                    self.dissolve(cx, unit.name, &unit.parts, out)
+                Some(plan) => self.start_chosen_stripe(env, plan),
+                None if unit.may_dissolve && !env.cluster.is_space_needed() => {
+                    self.dissolve(cx, unit.unit_id, &unit.shards, env.out)
                 }
                 None => {}
             }
             return Some(PARTNER_SEARCH_COST);
         }
         let Some((id, chunk)) = cx.catalog.chunks_after(Some(round.cursor)).next() else {
-            round.is_ending = true;
+            round.is_draining_pool = true;
             return Some(1);
         };
-        let Some(unit) = self.unit(cx, cluster, repair, code, id, &chunk) else {
+        let Some(unit) = self.unit(env.view(), code, id, &chunk) else {
             self.encoder.round.cursor = id;
-            return Some(if chunk.group.is_some_and(|(name, _)| name == id) {
+            return Some(if chunk.group.is_some_and(|(stripe_id, _)| stripe_id == id) {
                 Code::MOST.width()
             } else {
                 1
             });
         };
-        match self.choose(cx, cluster, repair, code, &unit, false) {
-            Some(choice) if !self.has_capacity_for(cx, repair, &choice) => return None,
-            Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
+        match self.choose(env, code, &unit, false) {
+            Some(plan) if !self.has_capacity_for(cx, env.repair, &plan) => return None,
+            Some(plan) => self.start_chosen_stripe(env, plan),
             None => self.encoder.round.add_to_pool(&unit),
         }
         self.encoder.round.cursor = id;
         Some(PARTNER_SEARCH_COST)
     }
 
-    fn has_capacity_for(&self, cx: &Context, repair: &Repair, choice: &Choice) -> bool {
+    fn has_capacity_for(&self, cx: &Context, repair: &Repair, plan: &StripePlan) -> bool {
         self.encoder.in_flight() < cx.config.repair_streams as usize
-            && !choice.homes.iter().any(|(server, _)| repair.is_throttled(cx, *server))
+            && !plan.placement.iter().any(|(server, _)| repair.is_throttled(cx, *server))
     }
 
-    fn start_chosen_stripe(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        choice: Choice,
-        out: &mut Outbox,
-    ) {
-        let is_taken =
-            |name: ChunkId| choice.data.iter().any(|part| part.goal.group.unwrap_or(part.id()) == name);
-        self.encoder.round.pool.retain(|met| !is_taken(met.name));
+    fn start_chosen_stripe(&mut self, env: &mut StripeEnv<'_>, plan: StripePlan) {
+        let is_taken = |unit_id: ChunkId| {
+            plan.data.iter().any(|shard| shard.target.group.unwrap_or(shard.id()) == unit_id)
+        };
+        self.encoder.round.pool.retain(|entry| !is_taken(entry.unit_id));
         self.encoder.round.mark_dirty();
-        self.begin_stripe(cx, cluster, repair, choice, out);
+        self.begin_stripe(env, plan);
     }
 
-    fn current_unit(
-        &self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &Repair,
-        code: Code,
-        name: ChunkId,
-    ) -> Option<Unit> {
-        self.unit(cx, cluster, repair, code, name, &cx.catalog.chunk(name)?)
+    fn unit_by_id(&self, view: ReplicaView<'_>, code: Code, unit_id: ChunkId) -> Option<Unit> {
+        self.unit(view, code, unit_id, &view.cx.catalog.chunk(unit_id)?)
     }
 
     /// Returns what a row of the chunk table offers to a new stripe. A cold chunk offers itself. The first
     /// parity chunk of a stripe offers that stripe's encoded data shards.
-    fn unit(
-        &self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &Repair,
-        code: Code,
-        id: ChunkId,
-        chunk: &Chunk,
-    ) -> Option<Unit> {
+    fn unit(&self, view: ReplicaView<'_>, code: Code, id: ChunkId, chunk: &Chunk) -> Option<Unit> {
+        let ReplicaView { cx, cluster, repair } = view;
         let unit = match chunk.group {
-            None if chunk.class == StorageClass::Cold && chunk.goal > 1 && code != NONE => {
-                let fits = |part: &StripeShard| {
-                    (cx.config.cold_least_bytes..=MAX_SHARD_BYTES).contains(&part.sealed.length)
+            None if chunk.class == StorageClass::Cold && chunk.goal > 1 && code != NO_CODE => {
+                let fits = |shard: &StripeShard| {
+                    (cx.config.cold_least_bytes..=MAX_SHARD_BYTES).contains(&shard.sealed.length)
                 };
-                let part = StripeShard::of(id, chunk)
-                    .filter(|part| fits(part) && shards::is_fully_replicated(cluster, repair, part))?;
-                Unit { name: id, parts: Vec::from([part]), is_due: false, may_dissolve: false }
+                let shard = StripeShard::of(id, chunk)
+                    .filter(|shard| fits(shard) && shards::is_fully_replicated(cluster, repair, shard))?;
+                Unit { unit_id: id, shards: Vec::from([shard]), is_due: false, may_dissolve: false }
             }
-            Some((name, _)) if name == id => self.replaceable(cx, cluster, repair, code, name)?,
+            Some((stripe_id, _)) if stripe_id == id => self.replaceable_stripe(view, code, stripe_id)?,
             _ => return None,
         };
-        let is_free =
-            |part: &StripeShard| !self.encoder.has(part.id()) && repair.targets(part.id()).next().is_none();
-        unit.parts.iter().all(is_free).then_some(unit)
+        let is_free = |shard: &StripeShard| {
+            !self.encoder.contains_chunk(shard.id()) && repair.targets(shard.id()).next().is_none()
+        };
+        unit.shards.iter().all(is_free).then_some(unit)
     }
 
     /// Returns the encoded data shards of a stripe that should be replaced. That is the case if a third of
     /// its data shards are dead, if any has been dead for long or space is short, or if the stripe is
     /// narrower than the cluster allows.
-    fn replaceable(
-        &self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &Repair,
-        code: Code,
-        name: ChunkId,
-    ) -> Option<Unit> {
-        let (dead_since, (old, parts)) = (cx.catalog.group(name)?.dead_since, shards::parts(cx, name)?);
+    fn replaceable_stripe(&self, view: ReplicaView<'_>, code: Code, stripe_id: ChunkId) -> Option<Unit> {
+        let ReplicaView { cx, cluster, repair } = view;
+        let dead_since = cx.catalog.group(stripe_id)?.dead_since;
+        let (old_code, shards) = shards::load_stripe(cx, stripe_id)?;
         let (encoded, others): (Vec<StripeShard>, Vec<StripeShard>) =
-            parts[..old.data.into()].iter().copied().partition(|part| part.is_encoded);
+            shards[..old_code.data.into()].iter().copied().partition(|shard| shard.is_encoded);
         // Use the absolute difference, so that a timestamp from a clock that ran ahead does not pin the
         // stripe forever.
         let dead_for = dead_since.map(|since| cx.wall.at(cx.now).0.abs_diff(since.0));
@@ -422,110 +390,118 @@ impl Stripes {
         let has_settled = dead_for.is_none_or(|time| ms(time) >= ms(cx.config.heartbeat_ms));
         let is_overdue = dead_for.is_some_and(|time| time >= cx.config.cold_dead_ms);
         let is_due = is_overdue
-            || others.len() * 3 >= old.data.into() && has_settled
+            || others.len() * 3 >= old_code.data.into() && has_settled
             || dead_for.is_some() && cluster.is_space_needed();
         let replicas: usize = encoded
             .iter()
-            .filter_map(|part| cx.catalog.chunk(part.id()))
+            .filter_map(|shard| cx.catalog.chunk(shard.id()))
             .map(|chunk| usize::from(chunk.goal))
             .sum();
-        let may_dissolve = is_overdue || is_due && replicas <= old.width();
-        let can = !encoded.is_empty()
-            && !self.encoder.ending.contains(&name)
-            && encoded.iter().all(|part| !shards::sources(cluster, part).is_empty())
+        let may_dissolve = is_overdue || is_due && replicas <= old_code.width();
+        let is_replaceable = !encoded.is_empty()
+            && !self.encoder.ending.contains(&stripe_id)
+            && encoded.iter().all(|shard| !shards::sources(cluster, shard).is_empty())
             && others
                 .iter()
-                .all(|part| !part.is_live_data || shards::is_fully_replicated(cluster, repair, part));
-        (can && (is_due || is_narrow(old, code) && others.is_empty())).then_some(Unit {
-            name,
-            parts: encoded,
+                .all(|shard| !shard.is_live_data || shards::is_fully_replicated(cluster, repair, shard));
+        (is_replaceable && (is_due || is_narrow(old_code, code) && others.is_empty())).then_some(Unit {
+            unit_id: stripe_id,
+            shards: encoded,
             is_due,
             may_dissolve,
         })
     }
 
-    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`is_last`), chunks
+    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`is_last_chance`), chunks
     /// may be copied to other servers, and a unit that is due may get a narrower code.
     fn choose(
         &self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &Repair,
+        env: &mut StripeEnv<'_>,
         code: Code,
         unit: &Unit,
-        is_last: bool,
-    ) -> Option<Choice> {
-        let min = if is_last && unit.is_due { 2 } else { code.data.into() };
-        let (mut all, reserved) = (PoolEntry::of(unit), &self.encoder.reserved);
-        let mut fitting: Vec<PoolEntry> = self
+        is_last_chance: bool,
+    ) -> Option<StripePlan> {
+        let min_shards = if is_last_chance && unit.is_due { 2 } else { code.data.into() };
+        let mut summary = PoolEntry::of(unit);
+        let reserved = &self.encoder.reserved;
+        let mut partners: Vec<PoolEntry> = self
             .encoder
             .round
             .pool
             .iter()
             .copied()
-            .filter(|met| met.name != unit.name && all.with(*met, code).is_some())
-            .filter(|met| reserved.contains(&met.name) == reserved.contains(&unit.name))
+            .filter(|entry| entry.unit_id != unit.unit_id && summary.with(*entry, code).is_some())
+            .filter(|entry| reserved.contains(&entry.unit_id) == reserved.contains(&unit.unit_id))
             .collect();
-        if all.count > code.data.into()
-            || all.count + fitting.iter().map(|met| met.count).sum::<usize>() < min
+        if summary.count > code.data.into()
+            || summary.count + partners.iter().map(|entry| entry.count).sum::<usize>() < min_shards
         {
             return None;
         }
-        if !is_last {
-            fitting.reverse();
+        if !is_last_chance {
+            partners.reverse();
         }
         // Single chunks fill any gap, so whole stripes go first.
-        fitting.sort_by_key(|met| Reverse(met.count));
+        partners.sort_by_key(|entry| Reverse(entry.count));
         // Encoding frees space, so it may use the reserve when space is short.
-        let floor = if cluster.is_space_needed() { 0 } else { cx.config.min_free_bytes };
-        let longest = fitting.iter().map(|met| met.longest).fold(all.longest, u64::max);
-        let candidates =
-            cluster.candidates_with(floor.saturating_add(longest * 2), StorageClass::Standard, &[], |_| true);
-        let targets = placement::choose(&candidates, 2 * code.width(), &[], &mut cluster.rng);
-        let places: Vec<Place<'_>> =
+        let min_free = if env.cluster.is_space_needed() { 0 } else { env.cx.config.min_free_bytes };
+        let longest = partners.iter().map(|entry| entry.longest).fold(summary.longest, u64::max);
+        let candidates = env.cluster.candidates_with(
+            min_free.saturating_add(longest * 2),
+            StorageClass::Standard,
+            &[],
+            |_| true,
+        );
+        let targets = placement::choose(&candidates, 2 * code.width(), &[], &mut env.cluster.rng);
+        let locations: Vec<ShardLocation<'_>> =
             targets.iter().map(|target| (target.server, target.rack.as_str())).collect();
-        let mut data = unit.parts.clone();
-        let mut tries = 0..TRIES;
-        for met in fitting {
-            let Some(both) = all.with(met, code) else { continue };
-            if tries.next().is_none() {
+        let mut data = unit.shards.clone();
+        let mut tries = 0;
+        for entry in partners {
+            let Some(combined) = summary.with(entry, code) else { continue };
+            if tries == MAX_PARTNER_TRIES {
                 break;
             }
-            let Some(other) = self.current_unit(cx, cluster, repair, code, met.name) else { continue };
-            let more = [&data[..], &other.parts[..]].concat();
-            if other.parts.len() == met.count
-                && place_stripe(cluster, repair, code, &more, &places, is_last).is_some()
+            tries += 1;
+            let Some(other) = self.unit_by_id(env.view(), code, entry.unit_id) else { continue };
+            let extended = [&data[..], &other.shards[..]].concat();
+            if other.shards.len() == entry.count
+                && place_stripe(env.view(), code, &extended, &locations, is_last_chance).is_some()
             {
-                (all, data) = (both, more);
+                summary = combined;
+                data = extended;
             }
         }
         let code = Code { data: data.len() as u8, parity: code.parity.min(data.len() as u8) };
         sort_few(&mut data, StripeShard::id);
-        let homes =
-            place_stripe(cluster, repair, code, &data, &places, is_last).filter(|_| data.len() >= min)?;
-        if data.iter().any(|part| part.goal.group.is_some()) {
+        if data.len() < min_shards {
+            return None;
+        }
+        let placement = place_stripe(env.view(), code, &data, &locations, is_last_chance)?;
+        if data.iter().any(|shard| shard.target.group.is_some()) {
             reached!("groups.replaced");
         }
-        let home = |(member, server): (usize, ServerId)| {
-            let is_there =
-                data.get(member).is_some_and(|part| shards::sources(cluster, part).contains(&server));
+        let location = |(shard_index, server): (usize, ServerId)| {
+            let has_replica = data
+                .get(shard_index)
+                .is_some_and(|shard| shards::sources(env.cluster, shard).contains(&server));
             (
                 server,
                 targets
                     .iter()
-                    .find(|target| target.server == server && !is_there)
+                    .find(|target| target.server == server && !has_replica)
                     .map(|target| target.volume),
             )
         };
-        let homes = homes.into_iter().enumerate().map(home).collect();
-        Some(Choice { code, data, homes })
+        let placement = placement.into_iter().enumerate().map(location).collect();
+        Some(StripePlan { code, data, placement })
     }
 }
 
 /// Returns the code for new stripes, or the reason why erasure coding is unavailable.
 pub(crate) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, String> {
-    let (racks, old) =
-        (shards::hosts_by_rack(cluster), shards::hosts(cluster).filter(|server| !server.derives).count());
+    let racks = shards::hosts_by_rack(cluster);
+    let outdated = shards::hosts(cluster).filter(|server| !server.derives).count();
     let servers: usize = racks.iter().sum();
     match code_for(&racks) {
         _ if cx.catalog.rules().level < levels::JOINED => Err("not all masters run this release".into()),
@@ -535,7 +511,9 @@ pub(crate) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, String> {
         None => Err("no code would survive the loss of the largest rack: the other racks have too few \
             chunkservers"
             .into()),
-        Some(_) if old > 0 => Err(format!("{old} chunkservers run a release without erasure coding")),
+        Some(_) if outdated > 0 => {
+            Err(format!("{outdated} chunkservers run a release without erasure coding"))
+        }
         Some(_) if cx.config.background_bytes_per_second == 0 => {
             Err("`background_bytes_per_second` is 0".into())
         }
@@ -546,21 +524,23 @@ pub(crate) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, String> {
 /// Chooses a server for each data shard and then for each parity shard. Data shards stay where they are,
 /// unless they must move and `may_move` is set.
 fn place_stripe(
-    cluster: &Cluster,
-    repair: &Repair,
+    view: ReplicaView<'_>,
     code: Code,
     data: &[StripeShard],
-    targets: &[Place<'_>],
+    targets: &[ShardLocation<'_>],
     may_move: bool,
 ) -> Option<Vec<ServerId>> {
+    let ReplicaView { cluster, repair, .. } = view;
     let per_rack = shards::per_rack(cluster, code);
-    let mut places = shards::places_of(cluster, repair, data, Counting::Sure);
+    let mut locations = shards::locations_of(cluster, repair, data, ReplicaFilter::Confirmed);
     if may_move {
-        for (member, home) in homes(&places, per_rack).into_iter().enumerate() {
-            places[member].extend(targets.iter().filter(|_| home.is_none()));
+        for (shard_index, location) in assign_servers(&locations, per_rack).into_iter().enumerate() {
+            if location.is_none() {
+                locations[shard_index].extend(targets);
+            }
         }
     }
-    places.extend((0..code.parity).map(|_| targets.to_vec()));
-    let homes = homes(&places, per_rack);
-    is_complete(&homes).then(|| homes.into_iter().flatten().map(|(server, _)| server).collect())
+    locations.extend((0..code.parity).map(|_| targets.to_vec()));
+    let placement = assign_servers(&locations, per_rack);
+    is_complete(&placement).then(|| placement.into_iter().flatten().map(|(server, _)| server).collect())
 }

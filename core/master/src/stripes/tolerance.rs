@@ -2,14 +2,14 @@
 
 use alloc::vec::Vec;
 
-use super::placement::{Place, homes};
+use super::placement::{ShardLocation, assign_servers};
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::ServerId;
 use cairn_core_types::message::FaultTolerance;
 
 /// A shard and all of its intact copies.
 pub(super) struct Shard<'a> {
-    pub(super) copies: Vec<Place<'a>>,
+    pub(super) copies: Vec<ShardLocation<'a>>,
     /// Files or snapshots may refer to it. Losing only parity and deleted chunks loses no data.
     pub(super) holds_data: bool,
 }
@@ -39,11 +39,11 @@ impl<'a> FatalFailures<'a> {
 fn smallest_fatal_set<'a, D: Copy + PartialEq>(
     code: Code,
     shards: &[Shard<'a>],
-    domain_of: impl Fn(Place<'a>) -> D,
+    domain_of: impl Fn(ShardLocation<'a>) -> D,
 ) -> Vec<D> {
     let mut domains: Vec<D> = Vec::new();
-    let mut bit_of = |place: &Place<'a>| {
-        let domain = domain_of(*place);
+    let mut bit_of = |location: &ShardLocation<'a>| {
+        let domain = domain_of(*location);
         let index = domains.iter().position(|known| *known == domain).unwrap_or_else(|| {
             domains.push(domain);
             domains.len() - 1
@@ -69,8 +69,9 @@ fn smallest_fatal_set<'a, D: Copy + PartialEq>(
 }
 
 /// Whether the stripe survives the loss of any one rack, counting all copies of its shards.
-pub(super) fn survives_any_rack(code: Code, copies: &[Vec<Place<'_>>]) -> bool {
-    let lost_with = |rack| copies.iter().filter(|shard| shard.iter().all(|(_, its)| *its == rack)).count();
+pub(super) fn survives_any_rack(code: Code, copies: &[Vec<ShardLocation<'_>>]) -> bool {
+    let lost_with =
+        |rack| copies.iter().filter(|shard| shard.iter().all(|(_, shard_rack)| *shard_rack == rack)).count();
     copies.iter().flatten().all(|(_, rack)| lost_with(*rack) <= code.parity.into())
 }
 
@@ -96,29 +97,31 @@ pub(super) fn rack_limit(code: Code, racks: &[usize]) -> usize {
 
 /// Completes `assigned` so that every shard with a copy counts on one server, and shards that must share servers share them evenly.
 pub(super) fn spread_evenly<'a>(
-    copies: &[Vec<Place<'a>>],
-    mut assigned: Vec<Option<Place<'a>>>,
-) -> Vec<Option<Place<'a>>> {
+    copies: &[Vec<ShardLocation<'a>>],
+    mut assigned: Vec<Option<ShardLocation<'a>>>,
+) -> Vec<Option<ShardLocation<'a>>> {
     // Each change either assigns a shard or narrows the gap between two servers, so the loop ends.
     loop {
-        let load = |place: &Place<'a>| assigned.iter().flatten().filter(|other| other.0 == place.0).count();
+        let load = |location: &ShardLocation<'a>| {
+            assigned.iter().flatten().filter(|other| other.0 == location.0).count()
+        };
         let improvement = (0..copies.len()).find_map(|shard| {
             let best = copies[shard].iter().copied().min_by_key(load)?;
             assigned[shard].is_none_or(|current| load(&best) + 1 < load(&current)).then_some((shard, best))
         });
         match improvement {
-            Some((shard, place)) => assigned[shard] = Some(place),
+            Some((shard, location)) => assigned[shard] = Some(location),
             None => return assigned,
         }
     }
 }
 
 /// The shards to copy elsewhere so that the fullest server holds fewer, and how many that server holds.
-pub(super) fn on_fullest_server(copies: &[Vec<Place<'_>>]) -> (Vec<usize>, usize) {
-    let assigned = spread_evenly(copies, homes(copies, usize::MAX));
+pub(super) fn on_fullest_server(copies: &[Vec<ShardLocation<'_>>]) -> (Vec<usize>, usize) {
+    let assigned = spread_evenly(copies, assign_servers(copies, usize::MAX));
     let load = |shard: &usize| {
         assigned[*shard]
-            .map_or(0, |place| assigned.iter().flatten().filter(|other| other.0 == place.0).count())
+            .map_or(0, |location| assigned.iter().flatten().filter(|other| other.0 == location.0).count())
     };
     let max_load = (0..copies.len()).map(|shard| load(&shard)).max().unwrap_or(0);
     ((0..copies.len()).filter(|shard| load(shard) == max_load).collect(), max_load)
@@ -132,13 +135,13 @@ mod tests {
     const RACKS: [&str; 4] = ["a", "b", "c", "d"];
 
     /// Shards are separated by spaces and copies by `+`. `b2` is server 2 of rack b, and `-` is a lost shard.
-    fn copies(layout: &str) -> Vec<Vec<Place<'_>>> {
-        fn place(name: &str) -> Place<'_> {
+    fn copies(layout: &str) -> Vec<Vec<ShardLocation<'_>>> {
+        fn location(name: &str) -> ShardLocation<'_> {
             (ServerId(u64::from_str_radix(name, 16).unwrap()), &name[..1])
         }
         layout
             .split(' ')
-            .map(|shard| shard.split('+').filter(|name| *name != "-").map(place).collect())
+            .map(|shard| shard.split('+').filter(|name| *name != "-").map(location).collect())
             .collect()
     }
 
@@ -174,7 +177,7 @@ mod tests {
         for _ in 0..500 {
             let (data, parity) = *rng.pick(&[(2, 2), (3, 2), (4, 2), (3, 3), (6, 3)]).unwrap();
             let (code, count) = (Code { data, parity }, 2 + rng.below(8));
-            let servers: Vec<Place<'_>> =
+            let servers: Vec<ShardLocation<'_>> =
                 (0..count).map(|id| (ServerId(id), *rng.pick(&RACKS).unwrap())).collect();
             let shard = |index: usize| Shard {
                 copies: (0..*rng.pick(&[0, 1, 1, 1, 1, 1, 2, 3]).unwrap())
@@ -183,11 +186,11 @@ mod tests {
                 holds_data: index == 0 || index < data.into() && rng.chance(2, 3),
             };
             let shards: Vec<Shard<'_>> = (0..code.width()).map(shard).collect();
-            let loses_data = |is_down: &dyn Fn(&Place<'_>) -> bool| {
-                let mut gone = shards.iter().filter(|shard| shard.copies.iter().all(is_down));
-                gone.clone().count() > parity.into() && gone.any(|shard| shard.holds_data)
+            let loses_data = |is_down: &dyn Fn(&ShardLocation<'_>) -> bool| {
+                let mut lost_shards = shards.iter().filter(|shard| shard.copies.iter().all(is_down));
+                lost_shards.clone().count() > parity.into() && lost_shards.any(|shard| shard.holds_data)
             };
-            let fewest = |domains: u64, index_of: &dyn Fn(&Place<'_>) -> u64| {
+            let fewest = |domains: u64, index_of: &dyn Fn(&ShardLocation<'_>) -> u64| {
                 let fatal =
                     (0..1_u64 << domains).filter(|set| loses_data(&|at| set >> index_of(at) & 1 == 1));
                 fatal.map(|set| set.count_ones() as usize).min()

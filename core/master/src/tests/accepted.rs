@@ -6,16 +6,16 @@ use super::packs::{begin_pack, fsck, make};
 use super::*;
 
 /// Accepts the log of a stopped master as a backup and starts it. `servers` reconnect and report the position
-/// `obeyed` of the lost log.
-fn accepted(backup: &Rig, obeyed: Option<LogPosition>, servers: &[u64]) -> Rig {
-    started(&backup.adopting(7), obeyed, servers)
+/// `followed` of the lost log.
+fn accepted(backup: &Rig, followed: Option<LogPosition>, servers: &[u64]) -> Rig {
+    started(&backup.adopting(7), followed, servers)
 }
 
-fn started(copy: &Rig, obeyed: Option<LogPosition>, servers: &[u64]) -> Rig {
+fn started(copy: &Rig, followed: Option<LogPosition>, servers: &[u64]) -> Rig {
     let mut rig = copy.copied(Time(9_000_000_000));
     rig.settle();
     for n in servers {
-        rig.comes_back(*n, obeyed);
+        rig.comes_back(*n, followed);
     }
     rig
 }
@@ -90,8 +90,8 @@ fn older_copy_of_an_accepted_log_is_detected_as_outdated() {
     send_block_reports(&mut restored);
     let copy = restored.copied(Time(31_000_000_000));
     let (tail, _) = restored.open_tail(file);
-    let obeyed = position(&restored);
-    let mut outdated = started(&copy, obeyed, &[1, 2, 3]);
+    let followed = position(&restored);
+    let mut outdated = started(&copy, followed, &[1, 2, 3]);
     assert!(matches!(outdated.mkdir("/d"), Err(MasterError::Outdated(_))));
     // Servers that report no log position reveal the outdated log through their replicas.
     let mut outdated = started(&copy, None, &[1, 2, 3]);
@@ -103,8 +103,9 @@ fn older_copy_of_an_accepted_log_is_detected_as_outdated() {
 #[test]
 fn a_backup_can_be_accepted_after_the_clock_was_set_back() {
     let rig = Rig::with_servers(3);
-    let obeyed = position(&rig).map(|it| LogPosition { began: UnixMs(31_536_000_000), index: 99, ..it });
-    let mut restored = accepted(&rig, obeyed, &[1, 2, 3]);
+    let followed =
+        position(&rig).map(|current| LogPosition { began: UnixMs(31_536_000_000), index: 99, ..current });
+    let mut restored = accepted(&rig, followed, &[1, 2, 3]);
     assert!(restored.mkdir("/d").is_ok(), "{:?}", restored.mkdir("/e"));
 }
 
@@ -112,7 +113,7 @@ fn a_backup_can_be_accepted_after_the_clock_was_set_back() {
 fn acceptance_overrides_earlier_histories_but_not_later_ones() {
     let rig = Rig::with_servers(3);
     // As if the clock had been a little ahead.
-    let before = position(&rig).map(|it| LogPosition { began: UnixMs(1_009_500), index: 99, ..it });
+    let before = position(&rig).map(|current| LogPosition { began: UnixMs(1_009_500), index: 99, ..current });
     let mut restored = accepted(&rig, before, &[1, 2, 3]);
     let mut later = SealedChunk { chunk: ChunkId(1 << 46), version: ChunkVersion(2), length: 3, crc: 4 };
     restored.report(1, 1, &[later]);
@@ -120,8 +121,11 @@ fn acceptance_overrides_earlier_histories_but_not_later_ones() {
     assert!(restored.master.catalog().next_chunk() > later.chunk);
     send_block_reports(&mut restored);
     later.chunk = ChunkId(restored.master.catalog().next_chunk().0 + (1 << 46));
-    let mut again =
-        started(&restored, before.map(|it| LogPosition { began: UnixMs(1_200_000), ..it }), &[1, 2, 3]);
+    let mut again = started(
+        &restored,
+        before.map(|current| LogPosition { began: UnixMs(1_200_000), ..current }),
+        &[1, 2, 3],
+    );
     assert!(matches!(again.mkdir("/f"), Err(MasterError::Outdated(_))));
     let mut again = started(&restored, None, &[1, 2, 3]);
     again.three_report(&[later]);
@@ -241,18 +245,18 @@ fn referenced_pack_chunk_stays_open_until_its_replicas_report() {
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     restored.three_report(&[]);
     // The master seals the ended pack.
-    let mut asked = BTreeSet::new();
+    let mut fenced = BTreeSet::new();
     for _ in 0..60 {
         restored.pass(1_000, &[1, 2, 3]);
         for server in 1..=3 {
             let orders = restored.orders(server);
             if orders.iter().any(|order| matches!(order, ToServer::Fence { .. })) {
-                asked.insert(server);
+                fenced.insert(server);
                 restored.vote(&tail, server, Vote::Absent);
             }
         }
     }
-    assert_eq!(asked.len(), 3);
+    assert_eq!(fenced.len(), 3);
     let lacking = ["/a", "/b"].map(|path| (tail.chunk, path.into(), Problem::Missing));
     assert_eq!(fsck(&mut restored, 500)[1..], lacking);
     assert_eq!(restored.status().missing, 1);

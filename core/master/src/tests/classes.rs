@@ -8,7 +8,7 @@ use super::space::file;
 use super::*;
 
 /// Returns a volume's status. Its id is ten times the server's number, plus one for the second volume.
-fn on(server: u64, second: bool, medium: Medium, used_percent: u64) -> VolumeStatus {
+fn volume_status(server: u64, second: bool, medium: Medium, used_percent: u64) -> VolumeStatus {
     let total_bytes = 1 << 40;
     VolumeStatus {
         volume: VolumeId(server * 10 + u64::from(second)),
@@ -20,15 +20,15 @@ fn on(server: u64, second: bool, medium: Medium, used_percent: u64) -> VolumeSta
 }
 
 /// A server with its volumes.
-type Disks = (u64, Vec<VolumeStatus>);
+type ServerVolumes = (u64, Vec<VolumeStatus>);
 
 /// Returns servers numbered from 1, each with one volume that is `used` percent full.
-fn one_each(medium: Medium, used: &[u64]) -> Vec<Disks> {
-    (1..).zip(used).map(|(n, used)| (n, Vec::from([on(n, false, medium, *used)]))).collect()
+fn one_each(medium: Medium, used: &[u64]) -> Vec<ServerVolumes> {
+    (1..).zip(used).map(|(n, used)| (n, Vec::from([volume_status(n, false, medium, *used)]))).collect()
 }
 
 /// Lets time pass while the servers report these volumes.
-fn pass(rig: &mut Rig, seconds: u64, servers: &[Disks]) {
+fn pass(rig: &mut Rig, seconds: u64, servers: &[ServerVolumes]) {
     for second in 0..seconds {
         for (server, volumes) in servers {
             rig.message(conn(*server), heartbeat(1_000 + second, 0, volumes.clone()));
@@ -57,7 +57,7 @@ fn memory_replicas_count_only_while_the_cluster_has_no_disk() {
     rig.open_chunk("/in-memory", 2);
 
     rig.register(4, 4);
-    servers.push((4, Vec::from([on(4, false, Medium::Hdd, 1)])));
+    servers.push((4, Vec::from([volume_status(4, false, Medium::Hdd, 1)])));
     pass(&mut rig, 6, &servers);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 0);
     assert_eq!(copies(&mut rig, 4, sealed), [(VolumeId(40), false)]);
@@ -65,13 +65,13 @@ fn memory_replicas_count_only_while_the_cluster_has_no_disk() {
     assert_eq!(rig.master.good_replicas(sealed.chunk), 1);
 
     // A server that has both memory and a disk moves its replica to the disk.
-    servers[0].1.push(on(1, true, Medium::Hdd, 1));
+    servers[0].1.push(volume_status(1, true, Medium::Hdd, 1));
     rig.orders(1);
     pass(&mut rig, 3, &servers);
     assert_eq!(copies(&mut rig, 1, sealed), [(VolumeId(11), true)]);
     let (_, grant) = rig.open_chunk("/on-disks", 2);
-    let on: Vec<VolumeId> = grant.members.iter().map(|member| member.volume).collect();
-    assert!(on.len() == 2 && on.contains(&VolumeId(11)) && on.contains(&VolumeId(40)), "{on:?}");
+    let used: Vec<VolumeId> = grant.members.iter().map(|member| member.volume).collect();
+    assert!(used.len() == 2 && used.contains(&VolumeId(11)) && used.contains(&VolumeId(40)), "{used:?}");
 }
 
 #[test]
@@ -95,20 +95,20 @@ fn storage_class_sets_the_replication_target() {
     let drops = all.into_iter().flat_map(|n| rig.drops(n));
     assert_eq!(drops.filter(|(_, reason)| *reason == DropReason::Excess).count(), 2);
 
-    let shown =
+    let class_of =
         |rig: &mut Rig, path: &str| match rig.call(MasterRequest::ListClasses { path: Some(path.into()) }) {
             Ok(MasterReply::Classes { classes }) => (classes[0].from.clone(), classes[0].keeping),
             other => panic!("{other:?}"),
         };
     let two = Keeping { class: StorageClass::Standard, replicas: 2 };
-    assert_eq!(shown(&mut rig, "/d/f"), ("/d".into(), two));
+    assert_eq!(class_of(&mut rig, "/d/f"), ("/d".into(), two));
     let (_, grant) = rig.open_chunk("/d/new", 2);
     assert_eq!((grant.replication, grant.members.len()), (2, 2));
     rig.restart();
     rig.register(1, 1);
-    assert_eq!(shown(&mut rig, "/d/f"), ("/d".into(), two));
+    assert_eq!(class_of(&mut rig, "/d/f"), ("/d".into(), two));
     rig.set_class("/d", None, 0);
-    assert_eq!(shown(&mut rig, "/d/f"), (String::new(), Keeping { replicas: 3, ..two }));
+    assert_eq!(class_of(&mut rig, "/d/f"), (String::new(), Keeping { replicas: 3, ..two }));
     rig.pass(4_000, &[1]);
     assert_eq!(
         (rig.stat("/d/f").replication, rig.master.catalog().chunk(sealed.chunk).unwrap().goal),
@@ -152,7 +152,7 @@ fn memory_only_cluster_accepts_writes_after_restart_with_a_server_missing() {
     rig.restart_with(&[1, 2]);
     pass(&mut rig, 4, &servers[..2]);
     assert_eq!(rig.open_chunk("/f", 2).1.members.len(), 2);
-    pass(&mut rig, 2, &[servers[0].clone(), (2, Vec::from([on(2, false, Medium::Hdd, 1)]))]);
+    pass(&mut rig, 2, &[servers[0].clone(), (2, Vec::from([volume_status(2, false, Medium::Hdd, 1)]))]);
     assert!(!rig.master.catalog().is_memory_only());
 }
 
@@ -168,9 +168,10 @@ fn chunks_go_to_racks_that_were_added() {
     for left in [2, 1] {
         rig.pass(3_000, &all);
         assert_eq!((lacks(&mut rig), rig.status().few_racks), (Vec::from([left]), 1));
-        let asked: Vec<u64> = all.into_iter().filter(|n| !copies(&mut rig, *n, sealed).is_empty()).collect();
-        assert!(matches!(asked[..], [4 | 5]), "{asked:?}");
-        rig.copied_to(asked[0], sealed);
+        let targets: Vec<u64> =
+            all.into_iter().filter(|n| !copies(&mut rig, *n, sealed).is_empty()).collect();
+        assert!(matches!(targets[..], [4 | 5]), "{targets:?}");
+        rig.copied_to(targets[0], sealed);
     }
     rig.pass(3_000, &all);
     let racks: Vec<&str> = rig.master.good_places(sealed.chunk).into_iter().map(|(_, rack)| rack).collect();
@@ -183,7 +184,7 @@ fn move_to_an_ssd_is_not_blocked_by_servers_without_one() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
     let mut servers = one_each(Medium::Hdd, &[1; 3]);
-    servers[2].1.push(on(3, true, Medium::Ssd, 1));
+    servers[2].1.push(volume_status(3, true, Medium::Ssd, 1));
     pass(&mut rig, 2, &servers);
     rig.set_class("/f", Some(StorageClass::Hot), 0);
     pass(&mut rig, 3, &servers);
@@ -225,10 +226,10 @@ fn balancing_waits_for_repairs() {
 
 /// Returns four servers, each with a disk and a memory volume, a file stored only in memory, and the servers
 /// that hold it.
-fn scratch_file() -> (Rig, Vec<Disks>, SealedChunk, Vec<u64>) {
+fn scratch_file() -> (Rig, Vec<ServerVolumes>, SealedChunk, Vec<u64>) {
     let mut rig = Rig::with_servers(4);
     let mut servers = one_each(Medium::Hdd, &[1; 4]);
-    servers.iter_mut().for_each(|(n, volumes)| volumes.push(on(*n, true, Medium::Ram, 1)));
+    servers.iter_mut().for_each(|(n, volumes)| volumes.push(volume_status(*n, true, Medium::Ram, 1)));
     rig.mkdir("/scratch").unwrap();
     rig.set_class("/scratch", Some(StorageClass::Scratch), 0);
     pass(&mut rig, 1, &servers);

@@ -9,7 +9,7 @@ fn drain(rig: &mut Rig, n: u64, draining: bool) -> Answer {
     rig.call(MasterRequest::Drain { server: ServerId(n), draining })
 }
 
-fn shown(rig: &mut Rig, n: u64) -> ServerStatus {
+fn server_status(rig: &mut Rig, n: u64) -> ServerStatus {
     let status = rig.status();
     assert_eq!(status.under_replicated, 0, "no chunk is under-replicated");
     status.servers.into_iter().find(|server| server.server == ServerId(n)).expect("the server")
@@ -29,7 +29,7 @@ fn with_drained_server() -> (Rig, SealedChunk) {
     }
     rig.pass(1_000, &ALL);
     rig.copied_to(4, sealed);
-    assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
+    assert_eq!(server_status(&mut rig, 1).needed_for, Some(0));
     (rig, sealed)
 }
 
@@ -38,16 +38,16 @@ fn draining_server_is_released_once_its_chunks_are_copied() {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(6_000, &ALL);
     assert_eq!(drain(&mut rig, 1, true), Ok(MasterReply::Done));
-    assert_eq!((shown(&mut rig, 1).needed_for, shown(&mut rig, 2).draining), (None, false));
+    assert_eq!((server_status(&mut rig, 1).needed_for, server_status(&mut rig, 2).draining), (None, false));
     for n in ALL {
-        assert_eq!(shown(&mut rig, 1).needed_for, None, "{n} has not sent its block report");
+        assert_eq!(server_status(&mut rig, 1).needed_for, None, "{n} has not sent its block report");
         rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
-    assert_eq!(shown(&mut rig, 1).needed_for, Some(1));
+    assert_eq!(server_status(&mut rig, 1).needed_for, Some(1));
     rig.pass(1_000, &ALL);
     assert!(rig.orders(4).iter().any(|order| matches!(order, ToServer::Copy { .. })));
     rig.copied_to(4, sealed);
-    assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
+    assert_eq!(server_status(&mut rig, 1).needed_for, Some(0));
     rig.pass(30_000, &ALL);
     assert_eq!(
         (drops(&mut rig), rig.master.good_replicas(sealed.chunk)),
@@ -77,9 +77,9 @@ fn drained_server_is_forgotten_once_dead_unless_a_chunk_needs_it() {
     drain(&mut rig, member.0, true).unwrap();
     rig.pass(20_000, &[2]);
     let status = rig.status();
-    let shown: Vec<(ServerId, bool)> = status.servers.iter().map(|s| (s.server, s.live)).collect();
+    let listed: Vec<(ServerId, bool)> = status.servers.iter().map(|s| (s.server, s.live)).collect();
     assert_eq!(
-        shown,
+        listed,
         [(ServerId(2), true), (ServerId(3), false), (ServerId(4), false)],
         "a chunk may need them"
     );
@@ -132,7 +132,7 @@ fn draining_server_is_not_released_while_a_chunk_is_missing() {
 fn drain_progress_is_unknown_while_the_server_is_disconnected() {
     let (mut rig, _) = with_drained_server();
     rig.lose(1);
-    assert_eq!(shown(&mut rig, 1).needed_for, None);
+    assert_eq!(server_status(&mut rig, 1).needed_for, None);
 }
 
 #[test]
@@ -144,9 +144,9 @@ fn drain_survives_a_master_restart() {
         rig.register(n, n);
         rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
-    assert_eq!(shown(&mut rig, 1).needed_for, None, "other servers may still register");
+    assert_eq!(server_status(&mut rig, 1).needed_for, None, "other servers may still register");
     rig.pass(3_000, &ALL);
-    assert_eq!(shown(&mut rig, 1).needed_for, Some(1));
+    assert_eq!(server_status(&mut rig, 1).needed_for, Some(1));
 }
 
 #[test]
@@ -156,9 +156,9 @@ fn draining_server_gets_no_new_chunks() {
     let (upload, grant) = rig.open_chunk("/f", 2);
     assert!(grant.members.iter().all(|member| member.server != ServerId(1)));
     // A chunk is placed while the drain command is still being written to the log.
-    let leaver = grant.members[0].server;
+    let draining_server = grant.members[0].server;
     rig.disk_held = true;
-    let drained = rig.ask(MasterRequest::Drain { server: leaver, draining: true });
+    let drained = rig.ask(MasterRequest::Drain { server: draining_server, draining: true });
     let opened = rig.ask(chunk_of(upload, 1));
     rig.release_disk();
     assert_eq!(rig.answer(drained), Some(Ok(MasterReply::Done)));

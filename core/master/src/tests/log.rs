@@ -14,7 +14,7 @@ use cairn_core_types::log::{BatchWriter, HEADER_BYTES, Scan};
 const FIRST_SEGMENT: &str = "master-00000000000000000001.log";
 
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     Mkdir,
     Disk(u8),
     Pass(u16),
@@ -22,37 +22,37 @@ enum Act {
     PowerLoss(u8),
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        6 => Just(Act::Mkdir),
-        6 => (1_u8..6).prop_map(Act::Disk),
-        1 => (0_u16..1_500).prop_map(Act::Pass),
-        1 => (0_u8..2).prop_map(Act::Crash),
-        1 => any::<u8>().prop_map(Act::PowerLoss),
+        6 => Just(Action::Mkdir),
+        6 => (1_u8..6).prop_map(Action::Disk),
+        1 => (0_u16..1_500).prop_map(Action::Pass),
+        1 => (0_u8..2).prop_map(Action::Crash),
+        1 => any::<u8>().prop_map(Action::PowerLoss),
     ]
 }
 
 proptest! {
     /// Every acknowledged change survives any crash, and the log can always be reopened.
     #[test]
-    fn acknowledged_changes_survive_crashes(acts in proptest::collection::vec(act(), 0..80)) {
+    fn acknowledged_changes_survive_crashes(actions in proptest::collection::vec(action(), 0..80)) {
         let config =
             MasterConfig { log_segment_bytes: 500, checkpoint_bytes: 700, ..MasterConfig::default() };
         let mut rig = Rig::started(MemoryDisk::new(), config);
-        let (mut asked, mut acknowledged) = (Vec::new(), Vec::new());
-        for (n, act) in acts.into_iter().enumerate() {
+        let (mut pending, mut acknowledged) = (Vec::new(), Vec::new());
+        for (n, action) in actions.into_iter().enumerate() {
             rig.disk_held = true;
-            match act {
-                Act::Mkdir => {
+            match action {
+                Action::Mkdir => {
                     let path = format!("/{n}");
-                    asked.push((rig.ask(mkdir(&path)), path));
+                    pending.push((rig.ask(mkdir(&path)), path));
                 }
-                Act::Disk(steps) => (0..steps).for_each(|_| rig.step_disk()),
-                Act::Pass(ms) => rig.pass(ms.into(), &[]),
-                Act::Crash(completed) => rig.crash(completed.into()),
-                Act::PowerLoss(kept) => rig.power_loss(kept.into()),
+                Action::Disk(steps) => (0..steps).for_each(|_| rig.step_disk()),
+                Action::Pass(ms) => rig.pass(ms.into(), &[]),
+                Action::Crash(completed) => rig.crash(completed.into()),
+                Action::PowerLoss(surviving) => rig.power_loss(surviving.into()),
             }
-            asked.retain(|(request, path)| {
+            pending.retain(|(request, path)| {
                 let answer = rig.answer(*request);
                 if answer == Some(Ok(MasterReply::Done)) {
                     acknowledged.push(path.clone());
@@ -160,13 +160,13 @@ fn torn_tail_is_truncated_and_acknowledged_changes_survive() {
     for cut in durable..whole {
         let mut disk = rig.disk.clone();
         disk.edit(FIRST_SEGMENT).truncate(cut);
-        let mut again = Rig::started(disk, rig.config.clone());
-        assert!(again.master.is_ready(), "cut at {cut}: {:?}", again.halted);
-        assert!(again.exists("/kept"));
-        assert!(!again.exists("/torn"));
-        again.mkdir("/later").unwrap();
-        again.restart();
-        assert!(again.exists("/later"));
+        let mut restarted = Rig::started(disk, rig.config.clone());
+        assert!(restarted.master.is_ready(), "cut at {cut}: {:?}", restarted.halted);
+        assert!(restarted.exists("/kept"));
+        assert!(!restarted.exists("/torn"));
+        restarted.mkdir("/later").unwrap();
+        restarted.restart();
+        assert!(restarted.exists("/later"));
     }
 }
 
@@ -183,10 +183,10 @@ fn flipped_bit_before_the_end_marker_halts_and_names_the_file() {
     for at in (0..mark).step_by(7) {
         let mut disk = rig.disk.clone();
         disk.edit(FIRST_SEGMENT)[at] ^= 0x10;
-        let again = Rig::started(disk.clone(), rig.config.clone());
-        let (reason, failed) = again.halted.clone().expect("a refusal to start");
+        let restarted = Rig::started(disk.clone(), rig.config.clone());
+        let (reason, failed) = restarted.halted.clone().expect("a refusal to start");
         assert!(failed && reason.contains(FIRST_SEGMENT), "{reason}");
-        assert_eq!(all_files(&again.disk), all_files(&disk), "nothing may be changed");
+        assert_eq!(all_files(&restarted.disk), all_files(&disk), "nothing may be changed");
     }
 }
 
@@ -201,49 +201,49 @@ fn missing_damaged_or_foreign_log_files_prevent_startup() {
     assert!(segments.len() >= 3, "{segments:?}");
     rig.restart();
     assert!(rig.master.is_ready() && rig.exists("/11"));
-    let refused = |disk: MemoryDisk| {
-        let again = Rig::started(disk, config.clone());
-        assert!(again.halted.as_ref().is_some_and(|(_, failed)| *failed), "must refuse");
+    let assert_startup_fails = |disk: MemoryDisk| {
+        let restarted = Rig::started(disk, config.clone());
+        assert!(restarted.halted.as_ref().is_some_and(|(_, failed)| *failed), "must refuse");
     };
     for missing in segments[..segments.len() - 1].iter().chain([&"cairn-master".into()]) {
         let mut disk = rig.disk.clone();
         disk.delete(&DiskPath::new(0, missing));
-        refused(disk);
+        assert_startup_fails(disk);
     }
     let mut cut = rig.disk.clone();
     let first = cut.edit(FIRST_SEGMENT).len();
     cut.edit(FIRST_SEGMENT).truncate(first - 1);
-    refused(cut);
+    assert_startup_fails(cut);
     let mut foreign = rig.disk.clone();
     foreign.edit(FIRST_SEGMENT)[8] = 9;
-    refused(foreign);
+    assert_startup_fails(foreign);
     let mut mixed = rig.disk.clone();
     *mixed.edit("cairn-master") = identity::encode(ClusterId(4_711));
-    refused(mixed);
+    assert_startup_fails(mixed);
     let index = rig.master.applied_index();
     let last = &segments[segments.len() - 1];
-    let mut rotten = rig.disk.clone();
-    rotten.edit(last)[3] ^= 1;
-    refused(rotten);
+    let mut corrupt = rig.disk.clone();
+    corrupt.edit(last)[3] ^= 1;
+    assert_startup_fails(corrupt);
     let mut newer = rig.disk.clone();
     let log = newer.edit(last);
-    let mut group = BatchWriter::new(log.len() as u64, log.len() as u64, index + 1);
-    group.push(250, b"of a later release");
-    log.extend_from_slice(&group.finish());
-    refused(newer);
+    let mut batch = BatchWriter::new(log.len() as u64, log.len() as u64, index + 1);
+    batch.push(250, b"of a later release");
+    log.extend_from_slice(&batch.finish());
+    assert_startup_fails(newer);
     let mut volume = MemoryDisk::new();
     volume.write(&DiskPath::new(0, "cairn-volume"), 0, &[]);
-    refused(volume);
+    assert_startup_fails(volume);
     let mut torn = rig.disk.clone();
     torn.write(&DiskPath::new(0, &format!("master-{:020}.log", index + 1)), 0, &[b'C'; 5]);
     assert!(torn.edit(last).len() as u64 > HEADER_BYTES);
-    let mut again = Rig::on(torn, config.clone());
-    again.requests = 1_000;
-    again.settle();
-    assert!(again.master.is_ready() && again.exists("/11"), "{:?}", again.halted);
-    again.mkdir("/after").unwrap();
-    again.restart();
-    assert!(again.exists("/after"), "{:?}", again.halted);
+    let mut restarted = Rig::on(torn, config.clone());
+    restarted.requests = 1_000;
+    restarted.settle();
+    assert!(restarted.master.is_ready() && restarted.exists("/11"), "{:?}", restarted.halted);
+    restarted.mkdir("/after").unwrap();
+    restarted.restart();
+    assert!(restarted.exists("/after"), "{:?}", restarted.halted);
 }
 
 #[test]
@@ -265,9 +265,9 @@ fn full_disk_blocks_changes_but_not_reads() {
     rig.disk_held = true;
     for round in 0..8 {
         let path = format!("/{round}");
-        let waits = rig.ask(mkdir(&path));
+        let blocked = rig.ask(mkdir(&path));
         rig.fail_disk(DiskError::NoSpace);
-        assert_eq!(rig.answer(waits), None);
+        assert_eq!(rig.answer(blocked), None);
         let refused = rig.ask(mkdir("/refused"));
         assert!(matches!(rig.answer(refused), Some(Err(MasterError::Busy(_)))));
         let read = rig.ask(stat("/before"));
@@ -275,7 +275,7 @@ fn full_disk_blocks_changes_but_not_reads() {
         rig.pass(1_100, &[]);
         rig.fail_disk(DiskError::NoSpace);
         rig.pass(1_100, &[]);
-        while rig.answer(waits).is_none() {
+        while rig.answer(blocked).is_none() {
             rig.step_disk();
         }
         rig.pass(1_100, &[]);
@@ -330,10 +330,10 @@ fn start_on_a_full_disk(disk: MemoryDisk) -> (Rig, usize) {
         }
         (full, tried) = (full + 1, true);
         rig.fail_disk(DiskError::NoSpace);
-        let asked = rig.ask(stat("/kept"));
-        let answer = rig.answer(asked);
+        let request = rig.ask(stat("/kept"));
+        let answer = rig.answer(request);
         assert!(
-            matches!(&answer, Some(Err(MasterError::Unavailable(why))) if why.contains("no space"))
+            matches!(&answer, Some(Err(MasterError::Unavailable(reason))) if reason.contains("no space"))
                 || rig.halted.is_some(),
             "{answer:?}"
         );
@@ -351,15 +351,15 @@ fn a_master_that_starts_on_a_full_disk_waits_for_space() {
     let index = rig.master.applied_index();
     torn.write(&DiskPath::new(0, &format!("master-{:020}.log", index + 1)), 0, &[b'C'; 5]);
     for disk in [rig.disk.clone(), torn] {
-        let (mut again, full) = start_on_a_full_disk(disk);
+        let (mut restarted, full) = start_on_a_full_disk(disk);
         assert!(full >= 2, "the end of the log is rewritten, and the start record is appended");
-        assert!(again.exists("/kept"), "{:?}", again.halted);
-        again.mkdir("/after").unwrap();
-        again.restart();
-        assert!(again.exists("/kept") && again.exists("/after"), "{:?}", again.halted);
+        assert!(restarted.exists("/kept"), "{:?}", restarted.halted);
+        restarted.mkdir("/after").unwrap();
+        restarted.restart();
+        assert!(restarted.exists("/kept") && restarted.exists("/after"), "{:?}", restarted.halted);
     }
     let (blank, _) = start_on_a_full_disk(MemoryDisk::new());
-    assert!(blank.halted.is_some_and(|(why, failed)| failed && why.contains("no space")));
+    assert!(blank.halted.is_some_and(|(reason, failed)| failed && reason.contains("no space")));
 }
 
 #[test]

@@ -27,17 +27,17 @@ impl Rig {
     pub(super) fn told(&mut self, connection: u64, user: &str, body: MasterRequest) -> Answer {
         self.requests += 1;
         let request = RequestId(self.requests);
-        self.told_as((ClientId(connection), request), connection, user, body)
+        self.call_with_key((ClientId(connection), request), connection, user, body)
     }
 
-    fn told_as(
+    fn call_with_key(
         &mut self,
-        asked: (ClientId, RequestId),
+        request_key: (ClientId, RequestId),
         connection: u64,
         user: &str,
         body: MasterRequest,
     ) -> Answer {
-        self.send(connection, asked, named(user), body);
+        self.send(connection, request_key, named(user), body);
         self.last_answer(connection)
     }
 
@@ -51,25 +51,25 @@ impl Rig {
 }
 
 /// Root is on connection 1.
-fn founded(closed: bool) -> Rig {
+fn with_root(closed: bool) -> Rig {
     let mut rig = Rig::guarded(MemoryDisk::new(), closed, fast_start_config());
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     assert_eq!(rig.joins(1, 1, 1, None).name, "root");
     rig
 }
 
-fn text(answer: Answer) -> String {
+fn error_text(answer: Answer) -> String {
     answer.expect_err("a refusal").to_string()
 }
 
 #[test]
 fn secure_cluster_tells_unauthenticated_clients_to_join() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     for body in [mkdir("/d"), MasterRequest::ClusterStatus, invite(2, Role::User, "eve", &[])] {
         let refused = rig.told(9, "root", body);
         // Releases without authentication can decode this error, and do not retry it.
         assert!(matches!(refused, Err(MasterError::PermissionDenied { .. })), "{refused:?}");
-        assert!(text(refused).contains("`cairn join`"));
+        assert!(error_text(refused).contains("`cairn join`"));
     }
     assert_eq!(rig.told(1, "", mkdir("/d")), Ok(MasterReply::Done));
     assert_eq!(rig.audit.len(), 4, "{:?}", rig.audit);
@@ -80,13 +80,13 @@ fn secure_cluster_tells_unauthenticated_clients_to_join() {
 #[test]
 fn root_invitation_admits_only_one_key() {
     let mut rig = Rig::guarded(MemoryDisk::new(), true, fast_start_config());
-    assert!(text(rig.told(1, "", join(1, 1, None))).contains("cairn invite"));
+    assert!(error_text(rig.told(1, "", join(1, 1, None))).contains("cairn invite"));
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     let first = rig.joins(1, 1, 1, None);
     for _ in 0..2 {
         // The response may have been lost, so a retry with the same key gets it again. Another key does not.
         assert_eq!(rig.joins(2, 1, 1, None), first);
-        assert!(text(rig.told(3, "", join(1, 3, None))).contains("used already"));
+        assert!(error_text(rig.told(3, "", join(1, 3, None))).contains("used already"));
         rig.restart();
         rig.invite_root(hash(1), UnixMs(u64::MAX));
     }
@@ -94,7 +94,7 @@ fn root_invitation_admits_only_one_key() {
 
 #[test]
 fn only_root_can_act_as_another_user() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     rig.told(1, "", invite(2, Role::User, "ann", &["staff"])).unwrap();
     rig.joins(2, 2, 2, None);
     rig.told(1, "", MasterRequest::Chmod { path: "/".into(), mode: 0o777 }).unwrap();
@@ -106,7 +106,7 @@ fn only_root_can_act_as_another_user() {
         assert_eq!((&*status.owner, &*status.group), ("ann", "staff"), "{path}");
     }
     for other in ["root", "bob"] {
-        assert!(text(rig.told(2, other, mkdir("/no"))).contains("only root can act as another user"));
+        assert!(error_text(rig.told(2, other, mkdir("/no"))).contains("only root can act as another user"));
     }
     // Only root may manage principals, finish a restore, or make requests that reveal all users' files.
     for body in [
@@ -116,7 +116,7 @@ fn only_root_can_act_as_another_user() {
         invite(3, Role::User, "eve", &[]),
         MasterRequest::Revoke { name: "root".into() },
     ] {
-        assert!(text(rig.told(2, "", body)).contains("root"));
+        assert!(error_text(rig.told(2, "", body)).contains("root"));
     }
     let list = MasterRequest::ListMembers { after: None, limit: 9 };
     let names = |answer: Answer| match answer {
@@ -131,36 +131,36 @@ fn only_root_can_act_as_another_user() {
 
 #[test]
 fn revocation_is_immediate_and_old_keys_stay_invalid() {
-    let mut rig = founded(false);
+    let mut rig = with_root(false);
     rig.told(1, "", invite(2, Role::User, "ann", &[])).unwrap();
     let old = rig.joins(2, 2, 2, None);
     rig.told(2, "", stat("/")).unwrap();
     rig.told(1, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
-    assert!(text(rig.told(2, "", stat("/"))).contains("was revoked"));
-    assert!(text(rig.told(2, "", join(2, 2, None))).contains("used already"));
+    assert!(error_text(rig.told(2, "", stat("/"))).contains("was revoked"));
+    assert!(error_text(rig.told(2, "", join(2, 2, None))).contains("used already"));
     rig.told(1, "", invite(3, Role::User, "ann", &[])).unwrap();
     rig.joins(3, 3, 3, None);
     rig.restart();
     rig.prove(2, old);
-    assert!(text(rig.told(2, "", stat("/"))).contains("was revoked"));
+    assert!(error_text(rig.told(2, "", stat("/"))).contains("was revoked"));
 }
 
 #[test]
 fn last_key_of_root_cannot_be_revoked() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     let revoke = || MasterRequest::Revoke { name: "root".into() };
-    assert!(text(rig.told(1, "", revoke())).contains("last key of root"));
+    assert!(error_text(rig.told(1, "", revoke())).contains("last key of root"));
     // The laptop with the old key was lost.
     rig.invite_root(hash(2), UnixMs(u64::MAX));
     rig.joins(2, 2, 2, None);
     rig.told(2, "", revoke()).unwrap();
-    assert!(text(rig.told(1, "", MasterRequest::ClusterStatus)).contains("was revoked"));
+    assert!(error_text(rig.told(1, "", MasterRequest::ClusterStatus)).contains("was revoked"));
     rig.told(2, "", MasterRequest::ClusterStatus).unwrap();
 }
 
 #[test]
 fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     rig.told(1, "", invite(2, Role::Server, "", &[])).unwrap();
     let declined = |rig: &mut Rig, n: u64| match rig.orders(n).pop() {
         Some(ToServer::Declined { reason }) => reason,
@@ -175,7 +175,7 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
     assert!(declined(&mut rig, 12).contains("can't register as server-11"));
     rig.register(11, 1);
     assert!(matches!(rig.orders(11)[..], [ToServer::Registered { .. }, ToServer::Keys { .. }]));
-    assert!(text(rig.told(11, "root", mkdir("/d"))).contains("is not a user"));
+    assert!(error_text(rig.told(11, "root", mkdir("/d"))).contains("is not a user"));
     // A chunkserver needs the cluster status for its readiness probe.
     rig.told(11, "root", MasterRequest::ClusterStatus).unwrap();
 
@@ -186,14 +186,14 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
     rig.register_on(13, 11, 1, None);
     assert!(declined(&mut rig, 13).contains("revoked"));
     assert!(
-        text(rig.told(14, "", join(2, 11, Some(11)))).contains("no invitation"),
+        error_text(rig.told(14, "", join(2, 11, Some(11)))).contains("no invitation"),
         "the revoked server knew this secret"
     );
 }
 
 #[test]
 fn insecure_cluster_lists_the_peers_that_have_not_joined() {
-    let mut rig = founded(false);
+    let mut rig = with_root(false);
     rig.told(9, "bob", MasterRequest::ClusterStatus).unwrap();
     rig.register(11, 1);
     assert!(matches!(rig.orders(11)[..], [ToServer::Registered { .. }]));
@@ -209,38 +209,40 @@ fn insecure_cluster_lists_the_peers_that_have_not_joined() {
     names.sort();
     assert_eq!(names, ["bob", "cs11"]);
     // Changes that stay in effect once the cluster is secure require authentication.
-    assert!(text(rig.told(9, "root", invite(3, Role::User, "eve", &[]))).contains("run `cairn join` first"));
+    assert!(
+        error_text(rig.told(9, "root", invite(3, Role::User, "eve", &[]))).contains("run `cairn join` first")
+    );
     let mut open = Rig::new();
-    assert!(text(open.told(1, "root", invite(3, Role::User, "eve", &[]))).contains("has no members"));
+    assert!(error_text(open.told(1, "root", invite(3, Role::User, "eve", &[]))).contains("has no members"));
 }
 
 #[test]
 fn stolen_client_id_does_not_affect_another_users_requests() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     for (n, name) in [(2, "ann"), (3, "eve")] {
         rig.told(1, "", invite(n, Role::User, name, &[])).unwrap();
         rig.joins(n.into(), n, n, None);
     }
     rig.told(1, "", MasterRequest::Chmod { path: "/".into(), mode: 0o777 }).unwrap();
     // Eve has learned the id of Ann's client, and uses its next request number first.
-    let asked = (ClientId(77), RequestId(1));
-    rig.told_as(asked, 3, "", mkdir("/eves")).unwrap();
-    rig.told_as(asked, 2, "", mkdir("/anns")).unwrap();
+    let request_key = (ClientId(77), RequestId(1));
+    rig.call_with_key(request_key, 3, "", mkdir("/eves")).unwrap();
+    rig.call_with_key(request_key, 2, "", mkdir("/anns")).unwrap();
     for path in ["/eves", "/anns"] {
         rig.told(1, "", stat(path)).unwrap();
     }
     // A retry is still executed only once.
-    rig.told_as(asked, 2, "", mkdir("/anns")).unwrap();
+    rig.call_with_key(request_key, 2, "", mkdir("/anns")).unwrap();
 }
 
 #[test]
 fn audit_log_records_when_root_acts_for_a_user() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     let options = StorageOptions::default();
     let create = |path: &str| MasterRequest::CreateFile { path: path.into(), mode: 0o600, options };
     rig.told(1, "", create("/roots")).unwrap();
     let locate = || MasterRequest::Locate { path: "/roots".into(), offset: 0, length: 1 };
-    assert!(text(rig.told(1, "ann", locate())).contains("read permission"));
+    assert!(error_text(rig.told(1, "ann", locate())).contains("read permission"));
     let expected =
         "user \"ann\" through root at conn-1 was refused: /roots: permission denied (needs read permission)";
     assert_eq!(rig.audit.pop().unwrap(), expected);
@@ -248,13 +250,13 @@ fn audit_log_records_when_root_acts_for_a_user() {
     let mut origins = Vec::new();
     for user in ["", "ann"] {
         rig.disk_held = true;
-        let asked = (ClientId(77), RequestId(1 + user.len() as u64));
+        let request_key = (ClientId(77), RequestId(1 + user.len() as u64));
         let body = create(&format!("/of-{user}"));
-        rig.send(1, asked, named(user), body.clone());
+        rig.send(1, request_key, named(user), body.clone());
         origins.push(rig.master.group.proposals.back().unwrap().2.command.origin);
         rig.release_disk();
         let before = rig.master.applied_index();
-        rig.send(1, asked, named(user), body);
+        rig.send(1, request_key, named(user), body);
         assert_eq!(rig.master.applied_index(), before);
         assert_eq!(rig.mail_of(1).len(), 2);
     }
@@ -265,8 +267,8 @@ fn audit_log_records_when_root_acts_for_a_user() {
 
 #[test]
 fn group_changes_apply_immediately_and_a_reinvited_name_is_a_new_principal() {
-    let mut rig = founded(true);
-    let standing = |rig: &mut Rig| {
+    let mut rig = with_root(true);
+    let entry_of_ann = |rig: &mut Rig| {
         let list = MasterRequest::ListMembers { after: None, limit: 9 };
         // Root acts as the user, and sees only that user's entry.
         match rig.told(1, "ann", list) {
@@ -275,9 +277,9 @@ fn group_changes_apply_immediately_and_a_reinvited_name_is_a_new_principal() {
         }
     };
     rig.told(1, "", invite(2, Role::User, "ann", &["staff"])).unwrap();
-    assert_eq!(standing(&mut rig), None);
+    assert_eq!(entry_of_ann(&mut rig), None);
     rig.joins(2, 2, 2, None);
-    let first = standing(&mut rig).unwrap();
+    let first = entry_of_ann(&mut rig).unwrap();
     rig.told(1, "", MasterRequest::Mkdir { path: "/d".into(), parents: false, mode: 0o750 }).unwrap();
     rig.told(1, "", MasterRequest::Chown { path: "/d".into(), owner: None, group: Some("audit".into()) })
         .unwrap();
@@ -285,18 +287,18 @@ fn group_changes_apply_immediately_and_a_reinvited_name_is_a_new_principal() {
     rig.told(2, "", list()).unwrap_err();
     rig.told(1, "", invite(3, Role::User, "ann", &["audit"])).unwrap();
     rig.told(2, "", list()).unwrap();
-    let second = standing(&mut rig).unwrap();
+    let second = entry_of_ann(&mut rig).unwrap();
     assert_eq!((&*second.groups, second.since), (&["audit".to_string()][..], first.since));
     rig.told(1, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
-    assert_eq!(standing(&mut rig), None);
+    assert_eq!(entry_of_ann(&mut rig), None);
     rig.told(1, "", invite(4, Role::User, "ann", &[])).unwrap();
     rig.joins(4, 4, 4, None);
-    assert_ne!(standing(&mut rig).unwrap().since, first.since);
+    assert_ne!(entry_of_ann(&mut rig).unwrap().since, first.since);
 }
 
 #[test]
 fn unauthenticated_peers_cannot_flood_the_audit_log() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     let before = rig.audit.len();
     for _ in 0..500 {
         rig.told(9, "x\nroot joined", mkdir("/a\nb")).unwrap_err();
@@ -311,7 +313,7 @@ fn unauthenticated_peers_cannot_flood_the_audit_log() {
 
 #[test]
 fn peer_messages_are_accepted_only_from_masters() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     rig.prove(8, Proof { role: Role::Master, name: "closed master".into(), joined: 0 });
     for connection in [8, 9, 1] {
         rig.message(conn(connection), Message::Masters(Bytes::new()));
@@ -324,23 +326,23 @@ fn peer_messages_are_accepted_only_from_masters() {
 
 #[test]
 fn join_rejects_a_public_key_that_does_not_match_its_hash() {
-    let mut rig = founded(true);
+    let mut rig = with_root(true);
     rig.told(1, "", invite(2, Role::User, "ann", &[])).unwrap();
     let public_key = Vec::from(*b"ann's");
-    let ask = |key| MasterRequest::Join {
+    let join_with = |key| MasterRequest::Join {
         secret: Secret([2; 32]),
         key,
         server: None,
         public_key: public_key.clone(),
     };
-    assert!(matches!(rig.told(2, "", ask([2; 32])), Err(MasterError::Protocol(_))));
-    let joined = rig.told(2, "", ask(Sha256::digest(b"ann's").into()));
+    assert!(matches!(rig.told(2, "", join_with([2; 32])), Err(MasterError::Protocol(_))));
+    let joined = rig.told(2, "", join_with(Sha256::digest(b"ann's").into()));
     assert!(matches!(joined, Ok(MasterReply::Joined { .. })), "{joined:?}");
 }
 
 #[test]
 fn bad_replica_reports_are_rate_limited() {
-    let mut rig = founded(false);
+    let mut rig = with_root(false);
     rig.register(11, 1);
     rig.orders(11);
     let report = || MasterRequest::ReportBadReplica {
@@ -348,14 +350,14 @@ fn bad_replica_reports_are_rate_limited() {
         version: ChunkVersion(2),
         server: ServerId(11),
     };
-    let asked_for = |rig: &mut Rig| {
+    let verification_orders = |rig: &mut Rig| {
         for _ in 0..5 {
             rig.told(1, "", report()).unwrap();
         }
         rig.orders(11).len()
     };
-    assert_eq!(asked_for(&mut rig), 1);
+    assert_eq!(verification_orders(&mut rig), 1);
     rig.pass(61_000, &[11]);
     rig.orders(11);
-    assert_eq!(asked_for(&mut rig), 1);
+    assert_eq!(verification_orders(&mut rig), 1);
 }

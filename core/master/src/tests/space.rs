@@ -28,7 +28,7 @@ fn set_clock(rig: &mut Rig, at_zero: u64) {
 }
 
 /// Sends heartbeats in which the servers report their volumes as not writable.
-fn say(rig: &mut Rig, servers: &[u64], condition: VolumeCondition) {
+fn report_condition(rig: &mut Rig, servers: &[u64], condition: VolumeCondition) {
     for n in servers {
         let volume =
             VolumeStatus { free_bytes: 0, writable: false, condition: Some(condition), ..volumes(*n)[0] };
@@ -37,7 +37,7 @@ fn say(rig: &mut Rig, servers: &[u64], condition: VolumeCondition) {
 }
 
 /// Sends heartbeats in which three servers report 1 GiB free.
-fn have_a_gibibyte(rig: &mut Rig) {
+fn report_one_gib_free(rig: &mut Rig) {
     for n in [1, 2, 3] {
         let volume =
             VolumeStatus { free_bytes: 1 << 30, condition: Some(VolumeCondition::Good), ..volumes(n)[0] };
@@ -68,7 +68,7 @@ fn many_small_files_at_once_are_not_taken_for_a_full_cluster() {
     file(&mut rig, "/deleted");
     rig.delete("/deleted", true);
     rig.pass(3_000, &[1, 2, 3]);
-    have_a_gibibyte(&mut rig);
+    report_one_gib_free(&mut rig);
     // Until the next heartbeat, each grant deducts a whole chunk of 64 MiB from a volume's free space.
     for i in 0..40 {
         rig.open_chunk(&format!("/small{i}"), 2);
@@ -81,7 +81,7 @@ fn many_small_files_at_once_are_not_taken_for_a_full_cluster() {
 fn writer_filling_chunks_between_heartbeats_leaves_the_reserve_free() {
     let mut rig = Rig::with_servers(3);
     rig.pass(3_000, &[1, 2, 3]);
-    have_a_gibibyte(&mut rig);
+    report_one_gib_free(&mut rig);
     let (upload, options) = rig.begin_upload("/large", false, StorageOptions::default());
     let mut written = 0;
     // No heartbeat comes meanwhile.
@@ -111,7 +111,7 @@ fn full_cluster_frees_unlinked_files_that_only_other_clients_may_have_open() {
     }
     let chunks = |rig: &Rig| rig.master.catalog().counts().chunks;
     let refused = |rig: &mut Rig| {
-        say(rig, &[1, 2, 3], VolumeCondition::Full);
+        report_condition(rig, &[1, 2, 3], VolumeCondition::Full);
         let (upload, _) = rig.begin_upload("/new", true, StorageOptions::default());
         let refused = rig.call(chunk_of(upload, 0));
         assert!(matches!(refused, Err(MasterError::NotEnoughServers { .. })), "{refused:?}");
@@ -175,16 +175,16 @@ fn restarted_master_reports_known_servers_that_do_not_return() {
     let mut next = rig.copied(Time(5_000_000_000));
     next.settle();
     next.register(1, 9);
-    let shown =
+    let server_states =
         |rig: &mut Rig| Vec::from_iter(rig.status().servers.iter().map(|s| (s.server, s.connected, s.live)));
     let server = ServerId;
     assert_eq!(
-        shown(&mut next),
+        server_states(&mut next),
         [(server(1), true, true), (server(2), false, true), (server(3), false, true)]
     );
     next.pass(60_000, &[1]);
     assert_eq!(
-        shown(&mut next),
+        server_states(&mut next),
         [(server(1), true, true), (server(2), false, false), (server(3), false, false)]
     );
 }
@@ -194,18 +194,20 @@ fn replica_on_a_read_only_disk_is_copied_elsewhere_and_kept() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
     rig.register(4, 4);
-    let (ailing, free) = (1, 4);
+    let (read_only_server, free) = (1, 4);
     rig.pass(3_000, &[1, 2, 3, 4]);
     rig.orders(free);
     for _ in 0..10 {
-        say(&mut rig, &[ailing], VolumeCondition::ReadOnly);
+        report_condition(&mut rig, &[read_only_server], VolumeCondition::ReadOnly);
         rig.pass(1_000, &[2, 3, 4]);
     }
     let copies =
         |order: &ToServer| matches!(order, ToServer::Copy { sealed: copied, .. } if *copied == sealed);
     assert!(rig.orders(free).iter().any(copies));
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3, "it can still be read there");
-    let listed = |rig: &mut Rig| Vec::from_iter(rig.fsck(None, 10).0.iter().map(|it| (it.good, it.goal)));
+    let listed = |rig: &mut Rig| {
+        Vec::from_iter(rig.fsck(None, 10).0.iter().map(|finding| (finding.good, finding.goal)))
+    };
     assert_eq!(
         (rig.status().under_replicated, listed(&mut rig)),
         (1, [(2, 3)].to_vec()),
@@ -220,7 +222,7 @@ fn tail_on_an_unusable_disk_is_sealed() {
     for condition in [VolumeCondition::Failed, VolumeCondition::Missing, VolumeCondition::ReadOnly] {
         let (mut rig, _, tail) = Rig::with_log(3);
         for _ in 0..5 {
-            say(&mut rig, &[3], condition);
+            report_condition(&mut rig, &[3], condition);
             rig.pass(1_000, &[1, 2]);
         }
         let fences =

@@ -8,42 +8,45 @@ fn positions(rig: &mut Rig, servers: &[u64]) -> Vec<Option<LogPosition>> {
         rig.report(*n, 1, &[]);
         rig.message(conn(*n), heartbeat(9, 0, Vec::new()));
     }
-    let told = |rig: &mut Rig, n: u64| {
+    let sent_position = |rig: &mut Rig, n: u64| {
         rig.mail_of(n).into_iter().rev().find_map(|message| match message {
             Message::ToServer(ToServer::HeartbeatAck { position, .. }) => position,
             _ => None,
         })
     };
-    servers.iter().map(|n| told(rig, *n)).collect()
+    servers.iter().map(|n| sent_position(rig, *n)).collect()
 }
 
-fn returns(rig: &mut Rig, n: u64, obeyed: Option<LogPosition>) -> bool {
-    rig.comes_back(n, obeyed);
+fn is_readmitted(rig: &mut Rig, n: u64, followed: Option<LogPosition>) -> bool {
+    rig.comes_back(n, followed);
     rig.orders(n).iter().any(|order| matches!(order, ToServer::Registered { .. }))
 }
 
 /// Returns a copy of a master from before its last `mkdir`, the master itself, and the log position that each
 /// of three servers was sent.
-fn yesterday_and_today() -> (Rig, Rig, Vec<Option<LogPosition>>) {
-    let mut today = Rig::with_servers(3);
-    today.mkdir("/old").unwrap();
-    let mut yesterday = today.copied(Time(5_000_000_000));
-    yesterday.settle();
-    today.mkdir("/new").unwrap();
-    let obeyed = positions(&mut today, &[1, 2, 3]);
-    (yesterday, today, obeyed)
+fn backup_and_current() -> (Rig, Rig, Vec<Option<LogPosition>>) {
+    let mut current = Rig::with_servers(3);
+    current.mkdir("/old").unwrap();
+    let mut backup = current.copied(Time(5_000_000_000));
+    backup.settle();
+    current.mkdir("/new").unwrap();
+    let followed = positions(&mut current, &[1, 2, 3]);
+    (backup, current, followed)
 }
 
 #[test]
 fn outdated_log_serves_only_status_requests() {
-    let (mut yesterday, _, obeyed) = yesterday_and_today();
-    let early = yesterday.mkdir("/before-anybody-came");
+    let (mut backup, _, followed) = backup_and_current();
+    let early = backup.mkdir("/before-anybody-came");
     assert!(matches!(early, Err(MasterError::Unavailable(_))), "the log is not confirmed yet: {early:?}");
-    assert!(!returns(&mut yesterday, 1, obeyed[0]), "the server followed a longer log");
-    let refused = yesterday.mkdir("/too-late");
-    assert!(matches!(&refused, Err(MasterError::Outdated(why)) if why.contains("older copy")), "{refused:?}");
-    assert!(matches!(yesterday.call(MasterRequest::ClusterStatus), Ok(MasterReply::Cluster(_))));
-    assert!(!returns(&mut yesterday, 2, obeyed[1]));
+    assert!(!is_readmitted(&mut backup, 1, followed[0]), "the server followed a longer log");
+    let refused = backup.mkdir("/too-late");
+    assert!(
+        matches!(&refused, Err(MasterError::Outdated(reason)) if reason.contains("older copy")),
+        "{refused:?}"
+    );
+    assert!(matches!(backup.call(MasterRequest::ClusterStatus), Ok(MasterReply::Cluster(_))));
+    assert!(!is_readmitted(&mut backup, 2, followed[1]));
 }
 
 #[test]
@@ -68,24 +71,24 @@ fn uploads_and_packs_expire_only_after_a_server_has_confirmed_the_log() {
 
 #[test]
 fn current_log_is_served_despite_a_server_from_a_cloned_cluster() {
-    let (_, mut today, obeyed) = yesterday_and_today();
-    today.restart();
+    let (_, mut current, followed) = backup_and_current();
+    current.restart();
     let foreign = LogPosition { run: 77, began: UnixMs(1), index: 99 };
-    assert!(!returns(&mut today, 4, Some(foreign)), "no server has confirmed this log yet");
-    assert!(today.mkdir("/d").is_err());
-    assert!(returns(&mut today, 1, obeyed[0]));
-    assert!(today.mkdir("/d").is_ok(), "one server for and one against: the master serves");
-    assert!(returns(&mut today, 2, obeyed[1]) && returns(&mut today, 3, obeyed[2]));
-    assert!(returns(&mut today, 4, Some(foreign)), "its replicas are compared with this log");
+    assert!(!is_readmitted(&mut current, 4, Some(foreign)), "no server has confirmed this log yet");
+    assert!(current.mkdir("/d").is_err());
+    assert!(is_readmitted(&mut current, 1, followed[0]));
+    assert!(current.mkdir("/d").is_ok(), "one server for and one against: the master serves");
+    assert!(is_readmitted(&mut current, 2, followed[1]) && is_readmitted(&mut current, 3, followed[2]));
+    assert!(is_readmitted(&mut current, 4, Some(foreign)), "its replicas are compared with this log");
 }
 
 #[test]
 fn accepted_backup_serves_and_reuses_no_id() {
-    let (yesterday, _, obeyed) = yesterday_and_today();
-    let mut restored = yesterday.adopting(7).copied(Time(9_000_000_000));
+    let (backup, _, followed) = backup_and_current();
+    let mut restored = backup.adopting(7).copied(Time(9_000_000_000));
     restored.settle();
     for n in [1, 2, 3] {
-        assert!(returns(&mut restored, n, obeyed[n as usize - 1]));
+        assert!(is_readmitted(&mut restored, n, followed[n as usize - 1]));
     }
     assert!(restored.exists("/old") && !restored.exists("/new"));
     let younger = SealedChunk { chunk: ChunkId(1), version: ChunkVersion(2), length: 3, crc: 4 };
@@ -103,8 +106,8 @@ fn accepted_backup_serves_and_reuses_no_id() {
 #[test]
 fn chunk_that_the_log_never_allocated_is_not_dropped() {
     let mut rig = Rig::with_servers(3);
-    let told = positions(&mut rig, &[2, 3]);
-    assert!(told.iter().all(Option::is_some), "{told:?}");
+    let sent = positions(&mut rig, &[2, 3]);
+    assert!(sent.iter().all(Option::is_some), "{sent:?}");
     let unknown = SealedChunk { chunk: ChunkId(4_711), version: ChunkVersion(2), length: 3, crc: 0 };
     rig.report(1, 1, &[unknown]);
     rig.pass(30_000, &[1, 2, 3]);
@@ -136,7 +139,7 @@ fn upload_aborted_on_an_outdated_master_keeps_its_chunk_after_the_acceptance() {
         restored.settle();
         let completed = SealedChunk { chunk: grant.chunk, version: ChunkVersion(2), length: 3, crc: 4 };
         for n in 1..=3 {
-            assert!(returns(&mut restored, n, None));
+            assert!(is_readmitted(&mut restored, n, None));
             restored.report(n, 1, &[completed]);
         }
         restored.pass(30_000, &[1, 2, 3]);

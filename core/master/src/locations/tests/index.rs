@@ -5,7 +5,7 @@ use super::*;
 const GOOD: ReplicaState = ReplicaState::Sealed;
 
 /// Every chunk is sealed, with a target of three replicas.
-fn of_three(chunk: ChunkId) -> Expected {
+fn expect_three_replicas(chunk: ChunkId) -> Expected {
     Some((
         SealedChunk { chunk, ..SEALED },
         StorageTarget { replicas: 3, class: StorageClass::Standard, group: None },
@@ -17,7 +17,11 @@ fn stored(holders: &[&[u64]]) -> Locations {
     let mut locations = Locations::default();
     for (chunk, servers) in (1..).zip(holders) {
         for server in *servers {
-            locations.set(ServerId(*server), replica(chunk, *server, 2, GOOD), of_three(ChunkId(chunk)));
+            locations.set(
+                ServerId(*server),
+                replica(chunk, *server, 2, GOOD),
+                expect_three_replicas(ChunkId(chunk)),
+            );
         }
     }
     locations
@@ -25,7 +29,7 @@ fn stored(holders: &[&[u64]]) -> Locations {
 
 fn reindex(locations: &mut Locations) {
     while !locations.is_indexed() {
-        locations.reindex_some(100, of_three);
+        locations.reindex_some(100, expect_three_replicas);
     }
 }
 
@@ -65,27 +69,35 @@ fn only_a_real_change_queues_a_reindex_and_only_a_possible_loss_counts_meanwhile
     const FIRST: ServerId = ServerId(1);
     // Whether a reindex is queued, the under-replicated chunks until then, and the chunks to copy afterwards.
     let rows: &[(&str, Event, _)] = &[
-        ("same volume", |it| it.set_volumes(FIRST, &[volume(1, Good, Hdd)]), (false, 0, 0)),
-        ("unreadable volume", |it| it.set_volumes(FIRST, &[volume(0, ReadOnly, Ram)]), (false, 0, 0)),
-        ("SSD", |it| it.set_volumes(FIRST, &[volume(1, Good, Ssd)]), (true, 0, 0)),
-        ("RAM", |it| it.set_volumes(FIRST, &[volume(1, Good, Ram), volume(8, Good, Ssd)]), (true, 1, 1)),
+        ("same volume", |locations| locations.set_volumes(FIRST, &[volume(1, Good, Hdd)]), (false, 0, 0)),
+        (
+            "unreadable volume",
+            |locations| locations.set_volumes(FIRST, &[volume(0, ReadOnly, Ram)]),
+            (false, 0, 0),
+        ),
+        ("SSD", |locations| locations.set_volumes(FIRST, &[volume(1, Good, Ssd)]), (true, 0, 0)),
+        (
+            "RAM",
+            |locations| locations.set_volumes(FIRST, &[volume(1, Good, Ram), volume(8, Good, Ssd)]),
+            (true, 1, 1),
+        ),
         (
             "read-only",
-            |it| it.set_volumes(FIRST, &[volume(1, ReadOnly, Hdd), volume(8, Good, Hdd)]),
+            |locations| locations.set_volumes(FIRST, &[volume(1, ReadOnly, Hdd), volume(8, Good, Hdd)]),
             (true, 0, 1),
         ),
-        ("not draining", |it| it.set_draining(FIRST, false), (false, 0, 0)),
-        ("draining", |it| it.set_draining(FIRST, true), (true, 0, 1)),
-        ("new session", |it| it.new_session(FIRST, |_| true), (false, 0, 0)),
-        ("new session without the volume", |it| it.new_session(FIRST, |_| false), (true, 1, 1)),
-        ("death of an empty server", |it| it.server_died(ServerId(9)), (false, 0, 0)),
-        ("memory is still not durable", |it| it.set_memory_durable(false), (false, 0, 0)),
-        ("memory becomes durable", |it| it.set_memory_durable(true), (true, 0, 0)),
+        ("not draining", |locations| locations.set_draining(FIRST, false), (false, 0, 0)),
+        ("draining", |locations| locations.set_draining(FIRST, true), (true, 0, 1)),
+        ("new session", |locations| locations.new_session(FIRST, |_| true), (false, 0, 0)),
+        ("new session without the volume", |locations| locations.new_session(FIRST, |_| false), (true, 1, 1)),
+        ("death of an empty server", |locations| locations.server_died(ServerId(9)), (false, 0, 0)),
+        ("memory is still not durable", |locations| locations.set_memory_durable(false), (false, 0, 0)),
+        ("memory becomes durable", |locations| locations.set_memory_durable(true), (true, 0, 0)),
         (
             "drain after a loss",
-            |it| {
-                it.new_session(FIRST, |_| false);
-                it.set_draining(FIRST, true);
+            |locations| {
+                locations.new_session(FIRST, |_| false);
+                locations.set_draining(FIRST, true);
             },
             (true, 1, 1),
         ),
@@ -101,11 +113,11 @@ fn only_a_real_change_queues_a_reindex_and_only_a_possible_loss_counts_meanwhile
 
 #[test]
 fn replica_counts_again_when_its_volume_is_a_writable_disk_again() {
-    for odd in
+    for unusable in
         [volume(1, VolumeCondition::ReadOnly, Medium::Hdd), volume(1, VolumeCondition::Good, Medium::Ram)]
     {
         let mut locations = stored(&[&[1, 2, 3]]);
-        let to_copy = [odd, volume(1, VolumeCondition::Good, Medium::Hdd)].map(|volume| {
+        let to_copy = [unusable, volume(1, VolumeCondition::Good, Medium::Hdd)].map(|volume| {
             locations.set_volumes(ServerId(1), &[volume]);
             reindex(&mut locations);
             locations.set_volumes(ServerId(1), &[volume]);
@@ -122,30 +134,39 @@ fn possible_losses_are_reindexed_before_other_changes() {
         let mut locations = stored(&[&[draining, 2, 3], &[dead, 2, 3]]);
         locations.set_draining(ServerId(draining), true);
         locations.server_died(ServerId(dead));
-        locations.reindex_some(1, of_three);
+        locations.reindex_some(1, expect_three_replicas);
         assert!(locations.index().endangered().eq([ChunkId(2)]));
     }
 }
 
 #[test]
 fn repeated_report_needs_action_only_for_unknown_chunks_and_bad_replicas() {
-    let known = |chunk: ChunkId| of_three(chunk).filter(|_| chunk != ChunkId(3));
+    let known = |chunk: ChunkId| expect_three_replicas(chunk).filter(|_| chunk != ChunkId(3));
     let mut locations = stored(&[&[2], &[2]]);
     let replicas = [replica(3, 1, 2, GOOD), replica(1, 1, 2, GOOD), replica(2, 1, 1, ReplicaState::Open)];
-    let concerns = [1, 2].map(|number| {
-        let concerns = locations.report_part(ServerId(1), number, &replicas, true, known);
-        concerns.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>()
+    let to_examine = [1, 2].map(|number| {
+        let to_examine = locations.report_part(ServerId(1), number, &replicas, true, known);
+        to_examine.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>()
     });
-    assert_eq!(concerns, [&[1, 2, 3][..], &[2, 3]]);
+    assert_eq!(to_examine, [&[1, 2, 3][..], &[2, 3]]);
 }
 
 #[test]
 fn report_replaces_a_replica_that_has_moved_to_another_volume() {
     let mut locations = stored(&[&[2]]);
     for (number, volume) in [(1, 7), (2, 8)] {
-        locations.report_part(ServerId(1), number, &[replica(1, volume, 2, GOOD)], true, of_three);
-        let replicas = locations.replicas(ChunkId(1), of_three(ChunkId(1)));
-        assert_eq!(replicas.iter().map(|(_, it)| it.report.volume.0).collect::<Vec<_>>(), [volume, 2]);
+        locations.report_part(
+            ServerId(1),
+            number,
+            &[replica(1, volume, 2, GOOD)],
+            true,
+            expect_three_replicas,
+        );
+        let replicas = locations.replicas(ChunkId(1), expect_three_replicas(ChunkId(1)));
+        assert_eq!(
+            replicas.iter().map(|(_, replica)| replica.report.volume.0).collect::<Vec<_>>(),
+            [volume, 2]
+        );
     }
 }
 
@@ -156,13 +177,13 @@ fn pending_drops_end_with_the_session_of_their_own_server() {
     locations.new_session(ServerId(1), |_| true);
     (1..=2).for_each(|server| locations.set(ServerId(server), replica(9, server, 2, GOOD), None));
     assert_eq!([1, 2].map(|server| locations.held_by(ServerId(server))), [2, 1]);
-    let replicas = locations.replicas(ChunkId(1), of_three(ChunkId(1)));
-    assert_eq!(replicas.iter().map(|(_, it)| it.is_confirmed()).collect::<Vec<_>>(), [false, true]);
+    let replicas = locations.replicas(ChunkId(1), expect_three_replicas(ChunkId(1)));
+    assert_eq!(replicas.iter().map(|(_, replica)| replica.is_confirmed()).collect::<Vec<_>>(), [false, true]);
 }
 
 #[test]
 fn only_a_replica_that_is_or_will_be_good_keeps_its_server_from_getting_a_copy() {
-    let goal = of_three(ChunkId(1)).unwrap().1;
+    let target = expect_three_replicas(ChunkId(1)).unwrap().1;
     let rows = [
         ((2, GOOD, Medium::Hdd), true),
         ((2, GOOD, Medium::Ram), false),
@@ -172,8 +193,8 @@ fn only_a_replica_that_is_or_will_be_good_keeps_its_server_from_getting_a_copy()
     for ((version, state, medium), expected) in rows {
         let mut locations = Locations::default();
         locations.set_volumes(ServerId(1), &[volume(1, VolumeCondition::Good, medium)]);
-        locations.set(ServerId(1), replica(1, 1, version, state), of_three(ChunkId(1)));
-        let found = locations.replicas(ChunkId(1), of_three(ChunkId(1)))[0];
-        assert_eq!(locations.blocks_copy(&found, goal), expected, "{state:?} {medium:?}");
+        locations.set(ServerId(1), replica(1, 1, version, state), expect_three_replicas(ChunkId(1)));
+        let found = locations.replicas(ChunkId(1), expect_three_replicas(ChunkId(1)))[0];
+        assert_eq!(locations.blocks_copy(&found, target), expected, "{state:?} {medium:?}");
     }
 }

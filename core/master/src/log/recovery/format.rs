@@ -41,14 +41,14 @@ impl Recovery {
             Format::SyncNew => DiskRequest::Sync(path(NEW_IDENTITY)),
             Format::RemoveSegment => DiskRequest::Remove(segment()),
             Format::WriteSegment => {
-                let mut group = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 1);
-                group.push(self.first.0, &self.first.1);
-                let group = Bytes::from(group.finish());
-                self.segment.end = HEADER_BYTES + group.len() as u64;
+                let mut batch = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 1);
+                batch.push(self.first.0, &self.first.1);
+                let batch = Bytes::from(batch.finish());
+                self.segment.end = HEADER_BYTES + batch.len() as u64;
                 self.segment.durable_end = self.segment.end;
-                self.segment.marked = false;
+                self.segment.has_end_marker = false;
                 self.bytes = self.segment.end;
-                let data = alloc::vec![segment_header(self.cluster, 1), group];
+                let data = alloc::vec![segment_header(self.cluster, 1), batch];
                 DiskRequest::Write { path: segment(), offset: 0, data, create: true }
             }
             Format::SyncSegment => DiskRequest::Sync(segment()),
@@ -57,7 +57,7 @@ impl Recovery {
                 DiskRequest::SyncDir(path(""))
             }
         };
-        self.go(State::Format(step), request)
+        self.request_disk(State::Format(step), request)
     }
 
     pub(super) fn on_format(&mut self, step: Format) -> Step {

@@ -4,6 +4,7 @@
 mod anchor;
 mod format;
 mod received;
+mod replay;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -14,19 +15,16 @@ use alloc::vec::Vec;
 use self::anchor::Anchor;
 use self::format::{Format, NEW_IDENTITY};
 use super::checkpoint::CheckpointReader;
-use super::oplog::{Segment, path, segment_header, segment_name};
+use super::oplog::{Segment, path, segment_name};
 use super::{checkpoint, identity};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
-use cairn_core_types::disk::VOLUME_IDENTITY;
-use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
+use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry, VOLUME_IDENTITY};
 use cairn_core_types::id::ClusterId;
 use cairn_core_types::levels::LATEST;
 use cairn_core_types::limits::LOG_PIECE;
-use cairn_core_types::log::{
-    COMMIT_INDEX_VERSION, FileHeader, HEADER_BYTES, HeaderError, LogKind, Scan, number_in,
-};
-use cairn_core_types::reached;
+use cairn_core_types::log::{FileHeader, HeaderError, LogKind, Scan, number_in};
+use cairn_core_types::{reached, violation};
 
 /// Names the cluster that a master's directory belongs to.
 pub(crate) const IDENTITY: &str = "cairn-master";
@@ -64,14 +62,13 @@ pub(crate) enum Step {
         bytes_read: u64,
         /// Bytes of records after the checkpoint.
         grown: u64,
-        /// The commit index recorded in the log.
-        decided: u64,
+        commit_index: u64,
     },
     /// The directory is empty, and waits for a checkpoint from another master.
     Blank,
     /// The log cannot be opened. The message names the file, the position and the remedy.
     Failed(String),
-    /// A write has failed. That does not show the log to be damaged, so the master keeps its vote, and the next
+    /// A write has failed, or recovery has a bug. That does not show the log to be damaged, so the master keeps its vote, and the next
     /// start continues as after a crash.
     WriteFailed(String),
 }
@@ -83,7 +80,7 @@ enum State {
     List,
     Format(Format),
     /// Reading the header of a received checkpoint, which is to replace the files `old`.
-    CopyHeader {
+    ReceivedHeader {
         index: u64,
         old: Vec<DiskPath>,
     },
@@ -93,7 +90,7 @@ enum State {
         steps: VecDeque<DiskRequest>,
     },
     /// Reading a received checkpoint, to compare it with the log.
-    Waiting {
+    ReadingReceived {
         index: u64,
         reader: Option<Box<CheckpointReader>>,
         offset: u64,
@@ -124,8 +121,8 @@ enum State {
 
 impl State {
     fn only_reads(&self) -> bool {
-        use State::{CopyHeader, Identity, List, Read, Reread};
-        matches!(self, List | CopyHeader { .. } | Identity | Read { .. } | Reread { .. })
+        use State::{Identity, List, Read, ReceivedHeader, Reread};
+        matches!(self, List | ReceivedHeader { .. } | Identity | Read { .. } | Reread { .. })
     }
 }
 
@@ -139,7 +136,7 @@ pub(crate) struct Recovery {
     /// Whether to install a received checkpoint in place of the log.
     replaces: bool,
     /// The last log index of a received checkpoint in the directory, if there is one.
-    waiting: Option<u64>,
+    received_index: Option<u64>,
     /// Whether the identity file has been read.
     is_identified: bool,
     state: State,
@@ -152,7 +149,7 @@ pub(crate) struct Recovery {
     /// Errors from the checkpoints that could not be loaded.
     unusable: Vec<String>,
     /// The last log index in the loaded checkpoint.
-    known: u64,
+    checkpoint_index: u64,
     anchor: Option<Anchor>,
     closed: Vec<(u64, u64)>,
     /// The offset in the last segment from which no later batch proves the data durable.
@@ -161,7 +158,7 @@ pub(crate) struct Recovery {
     bytes: u64,
     bytes_read: u64,
     grown: u64,
-    decided: u64,
+    commit_index: u64,
 }
 
 impl Recovery {
@@ -176,12 +173,12 @@ impl Recovery {
 
     /// Returns the first step.
     pub(crate) fn start(&mut self) -> Step {
-        self.go(State::List, DiskRequest::List(path("")))
+        self.request_disk(State::List, DiskRequest::List(path("")))
     }
 
     /// Returns whether the directory has a received checkpoint, which can replace an unreadable log.
     pub(crate) fn has_copy(&self) -> bool {
-        self.waiting.is_some()
+        self.received_index.is_some()
     }
 
     /// Returns whether the directory is being formatted for a new cluster.
@@ -198,12 +195,12 @@ impl Recovery {
     pub(crate) fn on_disk(&mut self, result: DiskResult) -> Step {
         let missing_is_fine = matches!(
             self.state,
-            State::Format(Format::RemoveSegment) | State::CopyHeader { .. } | State::Copy { .. }
+            State::Format(Format::RemoveSegment) | State::ReceivedHeader { .. } | State::Copy { .. }
         );
         let done = match result {
             Ok(done) => done,
             Err(DiskError::NotFound) if missing_is_fine => DiskOk::Done,
-            Err(_) if let State::Waiting { index, .. } = self.state => {
+            Err(_) if let State::ReadingReceived { index, .. } = self.state => {
                 return self.on_received_read(index, None);
             }
             // Fall back to the previous checkpoint and the log.
@@ -216,17 +213,17 @@ impl Recovery {
         match (core::mem::replace(&mut self.state, State::Start), done) {
             (State::List, DiskOk::Entries(entries)) => self.on_list(&entries),
             (State::Format(step), DiskOk::Done) => self.on_format(step),
-            (State::CopyHeader { index, old }, DiskOk::Data(data)) => {
-                self.on_copy_header(index, old, &data.bytes)
+            (State::ReceivedHeader { index, old }, DiskOk::Data(data)) => {
+                self.on_received_header(index, old, &data.bytes)
             }
-            (State::CopyHeader { .. }, DiskOk::Done) => self.start(),
-            (State::Copy { index, steps }, _) => self.next_of_copy(index, steps),
+            (State::ReceivedHeader { .. }, DiskOk::Done) => self.start(),
+            (State::Copy { index, steps }, _) => self.next_install_step(index, steps),
             (State::Identity, DiskOk::Data(data)) => self.on_identity(&data.bytes),
             (State::Checkpoint { index, reader, offset }, DiskOk::Data(data)) => {
                 self.on_checkpoint(reader, index, offset, &data.bytes)
             }
-            (State::Waiting { index, reader, offset }, DiskOk::Data(data)) => {
-                self.on_waiting(index, reader, offset, &data.bytes)
+            (State::ReadingReceived { index, reader, offset }, DiskOk::Data(data)) => {
+                self.on_received_piece(index, reader, offset, &data.bytes)
             }
             (State::Read { scan, offset }, DiskOk::Data(data)) => self.on_read(scan, offset, &data.bytes),
             (State::RemoveTornSegment | State::Truncate, DiskOk::Done) => self.sync(),
@@ -235,10 +232,10 @@ impl Recovery {
                 let path = self.segment.path.clone();
                 let data = alloc::vec![data.bytes];
                 let request = DiskRequest::Write { path, offset: from, data, create: false };
-                self.go(State::Rewrite { from: to }, request)
+                self.request_disk(State::Rewrite { from: to }, request)
             }
-            (State::Rewrite { from }, DiskOk::Done) => self.write_again(from),
-            (State::Sync, DiskOk::Done) => self.go(State::SyncDir, DiskRequest::SyncDir(path(""))),
+            (State::Rewrite { from }, DiskOk::Done) => self.rewrite_tail(from),
+            (State::Sync, DiskOk::Done) => self.request_disk(State::SyncDir, DiskRequest::SyncDir(path(""))),
             (State::SyncDir, DiskOk::Done) => self.end(),
             (state, done) => Step::Failed(format!("unexpected disk result {done:?} during {state:?}")),
         }
@@ -254,7 +251,9 @@ impl Recovery {
     fn activity(&self) -> String {
         match &self.state {
             State::Format(_) => "formatting".to_string(),
-            State::CopyHeader { index, .. } | State::Copy { index, .. } | State::Waiting { index, .. } => {
+            State::ReceivedHeader { index, .. }
+            | State::Copy { index, .. }
+            | State::ReadingReceived { index, .. } => {
                 format!("installing {}", checkpoint::received_name(*index))
             }
             State::Identity => format!("reading {IDENTITY}"),
@@ -270,7 +269,7 @@ impl Recovery {
         }
     }
 
-    fn go(&mut self, state: State, request: DiskRequest) -> Step {
+    fn request_disk(&mut self, state: State, request: DiskRequest) -> Step {
         self.state = state;
         Step::Disk { request, found: core::mem::take(&mut self.found) }
     }
@@ -281,7 +280,7 @@ impl Recovery {
             if self.replaces || !has(IDENTITY) {
                 return self.install_received(index, entries);
             }
-            self.waiting = Some(index);
+            self.received_index = Some(index);
         }
         let mut segments: Vec<(u64, u64)> =
             entries.iter().filter_map(|entry| Some((segment_index(&entry.name)?, entry.length))).collect();
@@ -304,7 +303,7 @@ impl Recovery {
                         offset: 0,
                         length: identity::BYTES as u32 * 2,
                     };
-                    self.go(State::Identity, request)
+                    self.request_disk(State::Identity, request)
                 }
                 first => Step::Failed(format!(
                     "the operation log begins with {} but {} is missing: put the missing segments back (from a \
@@ -329,7 +328,8 @@ impl Recovery {
     fn on_identity(&mut self, bytes: &[u8]) -> Step {
         match identity::decode(bytes) {
             Ok(cluster) => {
-                (self.cluster, self.is_identified) = (cluster, true);
+                self.cluster = cluster;
+                self.is_identified = true;
                 self.next_checkpoint()
             }
             Err(reason) => Step::Failed(format!(
@@ -352,7 +352,7 @@ impl Recovery {
     fn read_checkpoint(&mut self, reader: Box<CheckpointReader>, index: u64, offset: u64) -> Step {
         let path = path(&checkpoint::name(index));
         let request = DiskRequest::Read { path, offset, length: LOG_PIECE };
-        self.go(State::Checkpoint { index, reader, offset }, request)
+        self.request_disk(State::Checkpoint { index, reader, offset }, request)
     }
 
     fn on_checkpoint(
@@ -363,8 +363,8 @@ impl Recovery {
         bytes: &[u8],
     ) -> Step {
         self.bytes_read += bytes.len() as u64;
-        if let Err(why) = reader.feed(bytes) {
-            return self.bad_checkpoint(index, &why);
+        if let Err(reason) = reader.feed(bytes) {
+            return self.bad_checkpoint(index, &reason);
         }
         if bytes.len() as u64 == u64::from(LOG_PIECE) {
             return self.read_checkpoint(reader, index, offset + bytes.len() as u64);
@@ -374,191 +374,20 @@ impl Recovery {
                 reached!("checkpoint.loaded");
                 self.anchor = Anchor::of(&catalog);
                 self.found.catalog = Some(Box::new(catalog));
-                self.known = index;
+                self.checkpoint_index = index;
                 self.first_segment()
             }
-            Err(why) => self.bad_checkpoint(index, &why),
+            Err(reason) => self.bad_checkpoint(index, &reason),
         }
     }
 
-    fn bad_checkpoint(&mut self, index: u64, why: &str) -> Step {
+    fn bad_checkpoint(&mut self, index: u64, reason: &str) -> Step {
         reached!("checkpoint.unusable");
         let name = checkpoint::name(index);
-        let trouble = format!("{name} can't be used: {why}; starting without it");
+        let trouble = format!("{name} can't be used: {reason}; starting without it");
         self.unusable.push(trouble.clone());
         self.found.troubles.push(trouble);
         self.next_checkpoint()
-    }
-
-    /// Skips the segments that the checkpoint covers, and starts reading the next one.
-    fn first_segment(&mut self) -> Step {
-        while let Some((next, _)) = self.segments.get(1)
-            && *next <= self.known + 1
-        {
-            self.closed.extend(self.segments.pop_front());
-        }
-        match self.segments.front() {
-            Some((first, _)) if *first <= self.known + 1 => {
-                self.next_index = *first;
-                self.next_segment()
-            }
-            first => {
-                let first = first.map_or("nothing".to_string(), |(index, _)| segment_name(*index));
-                let troubles: String = self.unusable.iter().map(|text| format!(" {text}.")).collect();
-                self.damaged(format!(
-                    "the operation log begins with {first}, and record {} is needed first: put the missing files back (from a \
-                     backup or another disk); starting without them would lose files.{troubles}",
-                    self.known + 1
-                ))
-            }
-        }
-    }
-
-    fn next_segment(&mut self) -> Step {
-        let Some((first_index, _)) = self.segments.front() else { return self.sync() };
-        // In a log of release 0.1.0, a segment may start at an earlier index, to replace uncommitted records.
-        if *first_index > self.next_index {
-            return self.damaged(format!(
-                "the operation log ends at record {} but the next segment is {}: a segment between them is missing \
-                 or was cut short; put it back from a backup",
-                self.next_index - 1,
-                segment_name(*first_index)
-            ));
-        }
-        self.segment = Segment::blank(*first_index);
-        self.read(None, 0)
-    }
-
-    fn read(&mut self, scan: Option<Scan>, offset: u64) -> Step {
-        let request = DiskRequest::Read { path: self.segment.path.clone(), offset, length: LOG_PIECE };
-        self.go(State::Read { scan, offset }, request)
-    }
-
-    fn on_read(&mut self, scan: Option<Scan>, offset: u64, bytes: &[u8]) -> Step {
-        self.bytes_read += bytes.len() as u64;
-        let mut body = bytes;
-        let mut scan = match scan {
-            Some(scan) => scan,
-            None => match check_segment(bytes, self.cluster, self.segment.first_index) {
-                Ok(()) => {
-                    body = &bytes[HEADER_BYTES as usize..];
-                    self.segment.decides = FileHeader::version(bytes) == COMMIT_INDEX_VERSION;
-                    Scan::new(self.segment.first_index)
-                }
-                Err(error) => return self.bad_header(&error, bytes.len() as u64),
-            },
-        };
-        scan.feed(body);
-        self.take_records(&mut scan);
-        if bytes.len() as u64 == u64::from(LOG_PIECE) {
-            return self.read(Some(scan), offset + bytes.len() as u64);
-        }
-        self.end_of_segment(scan)
-    }
-
-    fn take_records(&mut self, scan: &mut Scan) {
-        while let Some(record) = scan.next_record() {
-            self.segment.continue_at(record.0, self.next_index);
-            if let Some(anchor) = self.anchor.as_mut().filter(|_| record.0 == self.known) {
-                anchor.compare(record.1, &record.2);
-            }
-            // A batch that overwrites records after the checkpoint may start at an index that the checkpoint
-            // covers.
-            let replaces = record.0 < self.next_index && self.next_index > self.known + 1;
-            self.next_index = record.0 + 1;
-            self.grown += if record.0 > self.known { record.2.len() as u64 } else { 0 };
-            if record.0 > self.known || replaces {
-                self.found.records.push(record);
-            }
-        }
-    }
-
-    /// Handles an invalid segment header. The newest segment may have been created just before a crash, and
-    /// then holds no records.
-    fn bad_header(&mut self, error: &SegmentError, length: u64) -> Step {
-        let torn = matches!(error, SegmentError::Unreadable(_));
-        if torn && self.segments.len() == 1 && self.segment.first_index > 1 && length <= HEADER_BYTES {
-            reached!("oplog.torn_segment_header");
-            let request = DiskRequest::Truncate { path: self.segment.path.clone(), length: 0 };
-            self.segment.end = 0;
-            return self.go(State::RemoveTornSegment, request);
-        }
-        Step::Failed(format!(
-            "operation log {} at byte 0: {error}; if it is damaged, put it back from a backup. Nothing was changed",
-            self.segment.path.name
-        ))
-    }
-
-    fn end_of_segment(&mut self, mut scan: Scan) -> Step {
-        let end = scan.finish();
-        self.take_records(&mut scan);
-        let name = self.segment.path.name.clone();
-        let read = self.segments.pop_front();
-        self.decided = self.decided.max(end.map_or(0, |end| end.decided));
-        let (valid_end, torn, marked, durable) = match end {
-            Ok(end) => (end.valid_end, end.torn, end.ends_with_end_marker, end.durable_end),
-            Err(damage) => {
-                return self.damaged(format!(
-                    "operation log {name} is {damage}. Starting would lose acknowledged changes: put the file \
-            back from a backup or another disk. Nothing was changed"
-                ));
-            }
-        };
-        if !self.segments.is_empty() {
-            if torn > 0 {
-                return self.damaged(format!(
-                    "operation log {name} is damaged at byte {valid_end}: later segments show that it was complete. \
-                     Put the file back from a backup. Nothing was changed"
-                ));
-            }
-            self.closed.extend(read);
-            return self.next_segment();
-        }
-        self.segment.end = valid_end;
-        self.segment.durable_end = valid_end;
-        self.segment.marked = marked || valid_end == HEADER_BYTES;
-        self.unconfirmed_from = Some(if durable <= HEADER_BYTES { 0 } else { durable });
-        if torn == 0 {
-            return self.sync();
-        }
-        reached!("oplog.torn_tail");
-        self.bytes = self.bytes.saturating_sub(torn);
-        let request = DiskRequest::Truncate { path: self.segment.path.clone(), length: valid_end };
-        self.go(State::Truncate, request)
-    }
-
-    /// Rewrites the end of the log, starting at `from`, with its current contents.
-    fn write_again(&mut self, from: u64) -> Step {
-        let left = self.segment.end.saturating_sub(from);
-        if left == 0 {
-            return self.sync();
-        }
-        reached!("oplog.written_again");
-        let path = self.segment.path.clone();
-        let length = left.min(u64::from(LOG_PIECE)) as u32;
-        self.go(State::Reread { from }, DiskRequest::Read { path, offset: from, length })
-    }
-
-    /// Makes the log's end and the newest file name durable before they are used, because both may be only in
-    /// the page cache. An earlier failed sync may have marked the last batch's pages clean, so that batch is
-    /// rewritten first.
-    fn sync(&mut self) -> Step {
-        if self.segment.end == 0 {
-            // The torn header was truncated, so write it again. Ordering does not matter, because the file
-            // holds nothing else.
-            self.segment.end = HEADER_BYTES;
-            self.segment.durable_end = HEADER_BYTES;
-            (self.segment.marked, self.segment.decides) = (true, false);
-            let data = alloc::vec![segment_header(self.cluster, self.segment.first_index)];
-            let request =
-                DiskRequest::Write { path: self.segment.path.clone(), offset: 0, data, create: false };
-            return self.go(State::Truncate, request);
-        }
-        if let Some(from) = self.unconfirmed_from.take() {
-            return self.write_again(from);
-        }
-        let request = DiskRequest::Sync(self.segment.path.clone());
-        self.go(State::Sync, request)
     }
 
     /// Fails recovery because the log has lost data, which may include acknowledged changes.
@@ -573,25 +402,28 @@ impl Recovery {
             return self.damaged(format!(
                 "record {} of the operation log is not the one at which {} was made: a segment is an older \
                  copy; put the current one back, or restore a backup",
-                self.known,
-                checkpoint::name(self.known)
+                self.checkpoint_index,
+                checkpoint::name(self.checkpoint_index)
             ));
         }
-        match self.waiting.take_if(|_| self.next_index > self.known) {
+        match self.received_index.take_if(|_| self.next_index > self.checkpoint_index) {
             Some(index) => self.read_received(index),
             None => self.opened(),
         }
     }
 
     fn opened(&mut self) -> Step {
-        if self.next_index <= self.known {
+        if self.next_index <= self.checkpoint_index {
             return self.damaged(format!(
                 "the operation log ends at record {}, and {} was made at record {}: later records are lost; \
             put the last segments back from a backup or another disk. Nothing was changed",
                 self.next_index - 1,
-                checkpoint::name(self.known),
-                self.known
+                checkpoint::name(self.checkpoint_index),
+                self.checkpoint_index
             ));
+        }
+        if self.unconfirmed_from.is_some() || self.segment.durable_end != self.segment.end {
+            return Step::WriteFailed(violation!("the log would be opened before its end is durable").0);
         }
         Step::Opened {
             cluster: self.cluster,
@@ -602,7 +434,7 @@ impl Recovery {
             bytes: self.bytes,
             bytes_read: self.bytes_read,
             grown: self.grown,
-            decided: self.decided.max(self.known),
+            commit_index: self.commit_index.max(self.checkpoint_index),
         }
     }
 }

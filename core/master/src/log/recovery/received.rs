@@ -23,16 +23,21 @@ use cairn_core_types::reached;
 impl Recovery {
     /// Reads the received checkpoint, so that the master can compare it with the log.
     pub(super) fn read_received(&mut self, index: u64) -> Step {
-        self.read_waiting(index, None, 0)
+        self.read_received_piece(index, None, 0)
     }
 
-    fn read_waiting(&mut self, index: u64, reader: Option<Box<CheckpointReader>>, offset: u64) -> Step {
+    fn read_received_piece(
+        &mut self,
+        index: u64,
+        reader: Option<Box<CheckpointReader>>,
+        offset: u64,
+    ) -> Step {
         let path = path(&checkpoint::received_name(index));
         let request = DiskRequest::Read { path, offset, length: LOG_PIECE };
-        self.go(State::Waiting { index, reader, offset }, request)
+        self.request_disk(State::ReadingReceived { index, reader, offset }, request)
     }
 
-    pub(super) fn on_waiting(
+    pub(super) fn on_received_piece(
         &mut self,
         index: u64,
         reader: Option<Box<CheckpointReader>>,
@@ -49,7 +54,7 @@ impl Recovery {
             return self.on_received_read(index, None);
         }
         if bytes.len() as u64 == u64::from(LOG_PIECE) {
-            return self.read_waiting(index, Some(reader), offset + bytes.len() as u64);
+            return self.read_received_piece(index, Some(reader), offset + bytes.len() as u64);
         }
         let catalog = reader.finish().ok();
         self.on_received_read(index, catalog)
@@ -69,11 +74,11 @@ impl Recovery {
             offset: 0,
             length: checkpoint::HEADER_BYTES as u32,
         };
-        self.go(State::CopyHeader { index, old }, request)
+        self.request_disk(State::ReceivedHeader { index, old }, request)
     }
 
     /// Plans the installation, unless the checkpoint's header is damaged.
-    pub(super) fn on_copy_header(&mut self, index: u64, old: Vec<DiskPath>, header: &[u8]) -> Step {
+    pub(super) fn on_received_header(&mut self, index: u64, old: Vec<DiskPath>, header: &[u8]) -> Step {
         let taken = path(&checkpoint::received_name(index));
         let sync_names = || DiskRequest::SyncDir(path(""));
         let Some(cluster) = checkpoint::owner(header, index) else {
@@ -85,7 +90,7 @@ impl Recovery {
                     taken.name
                 ));
             }
-            return self.next_of_copy(index, VecDeque::from([DiskRequest::Remove(taken), sync_names()]));
+            return self.next_install_step(index, VecDeque::from([DiskRequest::Remove(taken), sync_names()]));
         };
         reached!("recovery.takes_copy");
         let write = |name: &str, bytes: Bytes| {
@@ -102,12 +107,12 @@ impl Recovery {
         steps.push_back(sync_names());
         steps.push_back(DiskRequest::Rename { from: taken, to: path(&checkpoint::name(index)) });
         steps.push_back(sync_names());
-        self.next_of_copy(index, steps)
+        self.next_install_step(index, steps)
     }
 
-    pub(super) fn next_of_copy(&mut self, index: u64, mut steps: VecDeque<DiskRequest>) -> Step {
+    pub(super) fn next_install_step(&mut self, index: u64, mut steps: VecDeque<DiskRequest>) -> Step {
         match steps.pop_front() {
-            Some(request) => self.go(State::Copy { index, steps }, request),
+            Some(request) => self.request_disk(State::Copy { index, steps }, request),
             None => self.start(),
         }
     }
@@ -128,14 +133,14 @@ mod tests {
         let io = || DiskError::Io("bad sector".into());
         assert!(matches!(fail(last_step(), DiskError::NoSpace), Step::WriteFailed(_)));
         assert!(matches!(fail(last_step(), io()), Step::WriteFailed(_)));
-        let unreadable = fail(State::CopyHeader { index: 5, old: Vec::new() }, io());
+        let unreadable = fail(State::ReceivedHeader { index: 5, old: Vec::new() }, io());
         assert!(matches!(unreadable, Step::Failed(_)), "an unreadable checkpoint needs another copy");
     }
 
     #[test]
     fn damaged_checkpoint_is_removed_only_by_a_master_that_would_not_format() {
         let recover = |joins: bool| {
-            Recovery::new(ClusterId(1), (0, Vec::new()), joins).on_copy_header(5, Vec::new(), b"damaged")
+            Recovery::new(ClusterId(1), (0, Vec::new()), joins).on_received_header(5, Vec::new(), b"damaged")
         };
         assert!(matches!(recover(false), Step::Failed(_)));
         assert!(matches!(recover(true), Step::Disk { request: DiskRequest::Remove(_), .. }));

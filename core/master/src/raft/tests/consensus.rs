@@ -121,8 +121,8 @@ impl Consensus for Scripted {
         self.get().confirmed
     }
 
-    fn hand_over(&mut self, unable: &[u64]) {
-        self.log(format!("hand over, not to {unable:?}"));
+    fn hand_over(&mut self, unfit_masters: &[u64]) {
+        self.log(format!("hand over, not to {unfit_masters:?}"));
     }
 
     fn trust(&mut self, trust: Trust) {

@@ -29,7 +29,7 @@ fn assert_transfers(start: Setup, rows: &[(&str, Setup, Transfer)]) {
         start(&mut f);
         assert_eq!(
             next_transfer(&mut f, refresh),
-            expected.map(|(ms, unable)| (ms, unable.into())),
+            expected.map(|(ms, unfit_masters)| (ms, unfit_masters.into())),
             "{name}"
         );
     }

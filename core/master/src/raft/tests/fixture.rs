@@ -188,8 +188,8 @@ impl Fixture {
                 self.notes.push((level, text));
                 format!("{level:?}")
             }
-            Action::Answer(asked, result) => {
-                assert_eq!(asked, ASKED);
+            Action::Answer(request_key, result) => {
+                assert_eq!(request_key, REQUEST_KEY);
                 self.answers.push(result);
                 "respond".into()
             }
@@ -281,7 +281,7 @@ impl Fixture {
         let mut status = PeerStatus { answers: Some(self.now), ..self.status() };
         change(&mut status);
         self.contact(from, levels::LATEST);
-        self.group.startup.stands.hear(self.now, from, address(from), status);
+        self.group.startup.peer_statuses.record(self.now, from, address(from), status);
     }
 
     pub(super) fn all_report(&mut self) {

@@ -9,7 +9,7 @@ fn advance(f: &mut Fixture) -> Vec<Change> {
 }
 
 fn add(f: &mut Fixture, at: u64, votes: bool) -> Option<Result<MasterReply, MasterError>> {
-    f.run(|group, view, _| group.add_master(view, ASKED, &user("root"), (address(at), votes)))
+    f.run(|group, view, _| group.add_master(view, REQUEST_KEY, &user("root"), (address(at), votes)))
 }
 
 fn without_log() -> Fixture {
@@ -224,7 +224,9 @@ fn master_is_added_only_by_root_and_if_it_can_reach_the_leader() {
         let mut f = Fixture::single();
         f.group.membership.address = Address::new(own);
         match (
-            f.run(|group, view, _| group.add_master(view, ASKED, &user(name), (Address::new(other), true))),
+            f.run(|group, view, _| {
+                group.add_master(view, REQUEST_KEY, &user(name), (Address::new(other), true))
+            }),
             expected,
         ) {
             (None, None) => {}
@@ -325,14 +327,15 @@ fn feature_level_is_raised_once_when_all_masters_support_it() {
 #[test]
 fn leader_removes_other_masters_and_hands_over_instead_of_removing_itself() {
     let remove = |f: &mut Fixture, name: &str, at| {
-        let result = f.run(|group, view, _| group.remove_master(view, ASKED, &user(name), &address(at)));
+        let result =
+            f.run(|group, view, _| group.remove_master(view, REQUEST_KEY, &user(name), &address(at)));
         result.map(|result| result.map_or_else(|error| error.to_string(), |_| "done".into()))
     };
     let mut f = Fixture::leader();
     assert!(remove(&mut f, "ann", 3).unwrap().contains("permission denied"));
     assert_eq!(remove(&mut f, "root", 9).unwrap(), "done");
     assert_eq!(remove(&mut f, "root", 3), None);
-    assert_eq!(f.group.proposals[0].2.asked, Some(ASKED));
+    assert_eq!(f.group.proposals[0].2.asked, Some(REQUEST_KEY));
     f.report(3, |status| status.full = true);
     assert!(remove(&mut f, "root", ME).unwrap().contains("leadership is being transferred"));
     f.fill_disk();
@@ -375,9 +378,9 @@ fn own_changes_that_raft_rejects_are_proposed_again_in_order_within_the_term() {
         for change in [step(1), seat(4, 4, Role::Joins), step(2)] {
             f.run(|group, view, _| group.propose(view, change));
         }
-        f.group.propose_for(f.wall(), step(3), Some(ASKED), None);
+        f.group.propose_for(f.wall(), step(3), Some(REQUEST_KEY), None);
         f.run(RaftNode::tick);
-        assert_eq!((f.group.backlog(), &f.group.rejected_requests[..]), (2, &[ASKED][..]));
+        assert_eq!((f.group.backlog(), &f.group.rejected_requests[..]), (2, &[REQUEST_KEY][..]));
         assert!(f.group.proposes(|change| *change == step(2)));
         f.raft.get().rejects_proposals = false;
         f.standing(|standing| standing.term += u64::from(!is_same_term));
@@ -411,16 +414,16 @@ fn error_for_a_low_feature_level_names_the_master_that_holds_it_back() {
     let mut f = Fixture::starting_at(levels::MOUNTS);
     f.contact(1, levels::LATEST);
     let third = f.catalog.masters()[&3].address.clone();
-    let why = "this change is unavailable until all masters run this release";
+    let reason = "this change is unavailable until all masters run this release";
     assert_eq!(
         f.group.level_too_low(&f.catalog),
-        MasterError::Busy(alloc::format!("{why}; no response from {third}"))
+        MasterError::Busy(alloc::format!("{reason}; no response from {third}"))
     );
     f.contact(3, levels::JOINED);
     assert_eq!(
         f.group.level_too_low(&f.catalog),
-        MasterError::Protocol(alloc::format!("{why}; upgrade {third}"))
+        MasterError::Protocol(alloc::format!("{reason}; upgrade {third}"))
     );
     f.contact(3, levels::LATEST);
-    assert_eq!(f.group.level_too_low(&f.catalog), MasterError::Busy(why.into()));
+    assert_eq!(f.group.level_too_low(&f.catalog), MasterError::Busy(reason.into()));
 }

@@ -15,12 +15,15 @@ mod transfer;
 use alloc::string::ToString;
 use alloc::vec;
 
+use bytes::Bytes;
+
 use self::consensus::Scripted;
 use self::fixture::*;
 use super::fitness::Fitness;
 use super::messages::{Envelope, PeerMessage};
 use super::peers::PeerStatus;
 use super::*;
+use cairn_core_catalog::command::Role;
 use cairn_core_testkit::MemoryDisk;
 use cairn_core_types::consensus::{DivergedLeader, Standing, Trust};
 use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
@@ -32,7 +35,7 @@ use cairn_core_types::message::{Identity, LogPosition, MasterReply, Message};
 /// Prepares one case of a table.
 type Setup = fn(&mut Fixture);
 
-const ASKED: (ClientId, RequestId) = (ClientId(1), RequestId(1));
+const REQUEST_KEY: (ClientId, RequestId) = (ClientId(1), RequestId(1));
 const DIVERGED: Option<DivergedLeader> = Some(DivergedLeader { leader: 1, term: TERM, same: 4 });
 
 fn address(master: u64) -> Address {

@@ -10,10 +10,15 @@ fn replay(f: &mut Fixture, index: u64, change: Change) -> bool {
 #[test]
 fn replayed_record_overwrites_later_ones_and_has_the_term_of_its_leader() {
     let mut f = Fixture::starting();
-    let tell = || Change::Tell {};
-    for (index, change) in
-        [(11, tell()), (12, tell()), (13, tell()), (14, tell()), (13, Change::Lead { term: 7 }), (14, tell())]
-    {
+    let no_op = || Change::Tell {};
+    for (index, change) in [
+        (11, no_op()),
+        (12, no_op()),
+        (13, no_op()),
+        (14, no_op()),
+        (13, Change::Lead { term: 7 }),
+        (14, no_op()),
+    ] {
         assert!(!replay(&mut f, index, change));
     }
     assert!(replay(&mut f, 15, Change::Accept { drawn: 1 }) && replay(&mut f, 16, Change::Adopt {}));
@@ -106,7 +111,7 @@ fn leader_that_steps_down_forgets_its_pending_membership_work() {
     let mut f = Fixture::starting();
     f.elect();
     assert_eq!(advance(&mut f), [seat(ME, ME, Role::Votes)]);
-    f.run(|group, view, _| group.add_master(view, ASKED, &user("root"), (address(4), true)));
+    f.run(|group, view, _| group.add_master(view, REQUEST_KEY, &user("root"), (address(4), true)));
     let from_successor =
         |envelope: &mut Envelope| (envelope.cluster, envelope.address) = (ClusterId(0), address(3));
     f.deliver(9, PeerMessage::Moved { old_id: 3 }, from_successor);
@@ -129,7 +134,7 @@ fn accepted_master_contacts_its_former_group_for_the_hold_period() {
         f.apply(seat(ME, ME, Role::Votes));
         f.run(RaftNode::start_raft);
         f.elect();
-        f.group.membership.named = vec![address(1)];
+        f.group.membership.configured_addresses = vec![address(1)];
         f.pass(f.config.accept_backup_hold_ms - early);
         f.tick();
         assert_eq!(f.actions(), Vec::from_iter(expected.then_some("PeerStatus to 0 at m1")));

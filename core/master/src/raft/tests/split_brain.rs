@@ -46,10 +46,10 @@ fn group_that_served_since_the_acceptance_overrules_it_and_logs_that_once() {
 fn time_of_an_acceptance_is_corrected_for_the_clock_of_its_master() {
     let mut f = serving();
     let (clock, accepted) = (UnixMs(f.wall().0 - 60_000), UnixMs(f.wall().0 - 65_000));
-    let stand = PeerStatus { adopted: Some(accepted), decided: Some(f.position(1)), ..f.status() };
-    f.receive(9, PeerMessage::PeerStatus(stand.clone()));
+    let status = PeerStatus { adopted: Some(accepted), decided: Some(f.position(1)), ..f.status() };
+    f.receive(9, PeerMessage::PeerStatus(status.clone()));
     f.expect(&[]);
-    f.receive(9, PeerMessage::AcceptedStatus { stand, clock });
+    f.receive(9, PeerMessage::AcceptedStatus { stand: status, clock });
     f.expect(&["Overruled to 9 at m9", "Alarm"]);
 }
 
@@ -60,7 +60,7 @@ fn later_request_in_the_log_overrules_only_with_a_majority_present() {
     {
         let mut f = Fixture::starting();
         let (op, payload) =
-            Command { origin: Some(ASKED), at: f.wall(), change: Change::Tell {}, time: None }.encode();
+            Command { origin: Some(REQUEST_KEY), at: f.wall(), change: Change::Tell {}, time: None }.encode();
         f.group.startup.on_record(&Entry { index: APPLIED + 1, term: TERM, op, payload: payload.into() });
         f.start_write(APPLIED + 2, Change::Tell {});
         if has_majority {
@@ -80,10 +80,18 @@ fn only_a_serving_history_with_other_records_supersedes_this_one() {
         hear_accepted(&mut f, 9, 0, |status| {
             (status.serves, status.decided) = (serves, own.or(status.decided))
         });
-        let why = f.group.why_no_leader(f.view());
-        assert_eq!(why.starts_with("the master at m9 was started with --accept-backup"), expected, "{why}");
-        assert_eq!(f.group.may_lead(f.view()).err(), expected.then_some(MasterError::Unavailable(why)));
-        assert_eq!(f.group.startup.stands.heard(f.now).count(), 0, "another history has no influence");
+        let reason = f.group.why_no_leader(f.view());
+        assert_eq!(
+            reason.starts_with("the master at m9 was started with --accept-backup"),
+            expected,
+            "{reason}"
+        );
+        assert_eq!(f.group.may_lead(f.view()).err(), expected.then_some(MasterError::Unavailable(reason)));
+        assert_eq!(
+            f.group.startup.peer_statuses.recent(f.now).count(),
+            0,
+            "another history has no influence"
+        );
     }
 }
 

@@ -84,13 +84,13 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
             &[],
         ),
     ];
-    for (name, setup, stands, votes_for, expected) in rows {
+    for (name, setup, may_campaign, votes_for, expected) in rows {
         let mut f = Fixture::starting();
         setup(&mut f);
         f.tick();
         f.tick();
         let trust = f.raft.get().trust.take().unwrap();
-        assert_eq!((trust.stands, &trust.votes_for[..]), (*stands, *votes_for), "{name}");
+        assert_eq!((trust.stands, &trust.votes_for[..]), (*may_campaign, *votes_for), "{name}");
         let calls = f.raft.calls();
         assert_eq!(
             calls.iter().filter_map(|call| call.split(' ').next()).collect::<Vec<_>>(),
@@ -249,7 +249,8 @@ fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases
     ];
     for (level, leader, expected) in rows {
         let mut f = Fixture::starting_at(level);
-        (f.group.membership.address, f.group.membership.named) = (address(8), [1, 7, 8].map(address).into());
+        (f.group.membership.address, f.group.membership.configured_addresses) =
+            (address(8), [1, 7, 8].map(address).into());
         f.standing(|standing| standing.leader = leader);
         f.contact(1, levels::GROUPS);
         f.tick();
@@ -260,14 +261,20 @@ fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases
 #[test]
 fn status_request_is_answered_with_the_current_state() {
     let mut f = Fixture::follower();
-    let (asked, own) = (Some(Time(7)), f.group.own_status(f.view()));
+    let (requested_at, own) = (Some(Time(7)), f.group.own_status(f.view()));
     let expected =
         PeerStatus { decided: Some(f.position(0)), has_leader: true, ahead: own.ahead, ..f.status() };
     f.receive(3, PeerMessage::PeerStatus(f.status()));
-    f.receive(3, PeerMessage::PeerStatus(PeerStatus { asks: asked, ..f.status() }));
+    f.receive(3, PeerMessage::PeerStatus(PeerStatus { asks: requested_at, ..f.status() }));
     f.expect(&["PeerStatus to 3 at m3"]);
-    assert_eq!(f.last_message(), PeerMessage::PeerStatus(PeerStatus { answers: asked, ..expected.clone() }));
-    f.receive(3, PeerMessage::PeerStatus(PeerStatus { asks: asked, term: (1 << 62) + 1, ..f.status() }));
+    assert_eq!(
+        f.last_message(),
+        PeerMessage::PeerStatus(PeerStatus { answers: requested_at, ..expected.clone() })
+    );
+    f.receive(
+        3,
+        PeerMessage::PeerStatus(PeerStatus { asks: requested_at, term: (1 << 62) + 1, ..f.status() }),
+    );
     f.expect(&["Warn"]);
     f.standing(|standing| (standing.leader, standing.parted) = (0, DIVERGED));
     f.servers_report(&[1]);
@@ -460,7 +467,9 @@ fn leader_does_not_serve_while_a_member_knows_of_records_that_it_lacks() {
         f.report(from, |status| (status.decided, status.lacks, status.parted) = (decided, lacks, parted));
         match (f.group.may_lead(f.view()), expected) {
             (Ok(()), None) => {}
-            (Err(MasterError::Outdated(why)), Some(expected)) => assert!(why.starts_with(expected), "{why}"),
+            (Err(MasterError::Outdated(reason)), Some(expected)) => {
+                assert!(reason.starts_with(expected), "{reason}")
+            }
             other => panic!("{other:?}"),
         }
     }

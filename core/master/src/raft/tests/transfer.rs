@@ -245,15 +245,15 @@ fn disk_error_ends_the_transfer_and_removes_a_file_that_may_have_been_renamed() 
 #[test]
 fn received_checkpoint_is_installed_only_if_the_log_is_behind_it() {
     // The checkpoint is `ahead` records ahead of the catalog, which the replayed records follow.
-    let tell = |index| record(index, Change::Tell {});
+    let no_op = |index| record(index, Change::Tell {});
     let other_run = record(12, Change::Start {});
     for (ahead, replayed, committed, is_installed) in [
         (None, vec![], 0, false),
         (Some(0), vec![], 0, false),
         (Some(1), vec![], 0, true),
-        (Some(1), vec![tell(12)], 0, false),
-        (Some(1), vec![Entry { term: TERM - 1, ..tell(12) }], 0, true),
-        (Some(1), vec![Entry { term: TERM - 1, ..tell(12) }, tell(13)], 13, false),
+        (Some(1), vec![no_op(12)], 0, false),
+        (Some(1), vec![Entry { term: TERM - 1, ..no_op(12) }], 0, true),
+        (Some(1), vec![Entry { term: TERM - 1, ..no_op(12) }, no_op(13)], 13, false),
         (Some(2), vec![other_run.clone()], 11, true),
         (Some(2), vec![other_run], 12, false),
     ] {

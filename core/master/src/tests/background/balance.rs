@@ -87,7 +87,7 @@ fn replica_moves_to_the_emptiest_suitable_disk() {
         ("memory", |f| f.change_volume(4, |disk| disk.medium = Some(Medium::Ram)), [20, 30]),
         (
             "too small",
-            |f| f.change_volume(4, |it| (it.total_bytes, it.free_bytes) = (19 * MIB, 19 * MIB)),
+            |f| f.change_volume(4, |disk| (disk.total_bytes, disk.free_bytes) = (19 * MIB, 19 * MIB)),
             [20, 30],
         ),
         ("a holder is emptiest", |f| f.fill(2, 10), [20, 40]),

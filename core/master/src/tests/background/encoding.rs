@@ -27,7 +27,7 @@ impl Fixture {
     /// The shards of each stripe, data first.
     pub(super) fn stripes(&self) -> Vec<Vec<ChunkId>> {
         let catalog = self.rig.master.catalog();
-        let shards = |name| Some(catalog.group(name)?.members(name).collect());
+        let shards = |stripe_id| Some(catalog.group(stripe_id)?.members(stripe_id).collect());
         catalog.stripes_after(ChunkId(0)).filter_map(shards).collect()
     }
 
@@ -134,7 +134,7 @@ fn interrupted_encoding_is_abandoned_and_begun_again() {
             Fixture::cold("aaaaaa", &[1_000; 3], MasterConfig { repair_timeout_ms: 1_000, ..config() });
         f.held.push(kind);
         let order = f.take_next(kind).remove(0);
-        let name = *f.rig.master.catalog().pending_stripes().keys().next().unwrap();
+        let stripe_id = *f.rig.master.catalog().pending_stripes().keys().next().unwrap();
         f.held.clear();
         match cause {
             "error" => f.fail(&order),
@@ -143,9 +143,10 @@ fn interrupted_encoding_is_abandoned_and_begun_again() {
             "master restart" => f.restart_master(),
             _ => {}
         }
-        let time = f.time_until(|f| !f.rig.master.catalog().pending_stripes().contains_key(&name)).unwrap();
+        let time =
+            f.time_until(|f| !f.rig.master.catalog().pending_stripes().contains_key(&stripe_id)).unwrap();
         f.run(STARTUP_GRACE + 3 * STEP);
-        assert_eq!((f.stripes().len(), f.holders(name)), (1, Vec::new()), "{cause}");
+        assert_eq!((f.stripes().len(), f.holders(stripe_id)), (1, Vec::new()), "{cause}");
         (time, f.rig.master.stripes.errors())
     });
 }

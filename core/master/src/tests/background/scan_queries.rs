@@ -61,7 +61,7 @@ impl Fixture {
         }
     }
 
-    fn ask_as(&mut self, client: u64, request: u64, body: MasterRequest) {
+    fn send_as(&mut self, client: u64, request: u64, body: MasterRequest) {
         self.rig.send(CLIENT, (ClientId(client), RequestId(request)), root(), body);
     }
 
@@ -149,9 +149,9 @@ fn only_root_may_list_extents_and_may_then_write_into_the_reserve_for_three_minu
     let list = || MasterRequest::ListParts { after: None, limit: 1, dead_percent: 30 };
     f.rig.send(CLIENT, (ClientId(2), RequestId(900)), named("ann"), list());
     assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
-    f.ask_as(3, 901, list());
+    f.send_as(3, 901, list());
     f.skip(180_000 - STEP);
-    f.ask_as(4, 902, list());
+    f.send_as(4, 902, list());
     assert_eq!([2, 3, 4].map(|client| uses_reserve(&f, client)), [false, true, true]);
     f.run(STEP);
     assert_eq!([3, 4].map(|client| uses_reserve(&f, client)), [false, true]);
@@ -163,7 +163,7 @@ fn queries_are_answered_in_order_one_every_10_ms_and_a_retry_takes_the_place_of_
     f.run(STEP);
     // The second and the third are one query. The others differ from it in their client or their chunk.
     for (request, (client, chunk)) in (900..).zip([(5, a), (6, a), (6, a), (6, b)]) {
-        f.ask_as(client, request, MasterRequest::FindUsers { chunk });
+        f.send_as(client, request, MasterRequest::FindUsers { chunk });
     }
     assert_eq!(f.table(QUERIES), 3);
     for (request, files) in [(900, 7), (902, 7), (903, 4)] {
@@ -179,7 +179,7 @@ fn queries_are_answered_in_order_one_every_10_ms_and_a_retry_takes_the_place_of_
 #[test]
 fn at_most_100_queries_wait() {
     let (mut f, [chunk, _]) = sparse_packs();
-    (0..101).for_each(|n| f.ask_as(10 + n, 900 + n, MasterRequest::FindUsers { chunk }));
+    (0..101).for_each(|n| f.send_as(10 + n, 900 + n, MasterRequest::FindUsers { chunk }));
     assert!(matches!(f.rig.answer(1_000), Some(Err(MasterError::Busy(_)))));
     assert_eq!((f.rig.answer(999), f.table(QUERIES)), (None, 100));
 }

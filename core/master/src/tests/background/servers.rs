@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn shown(f: &mut Fixture, server: u64) -> Option<ServerStatus> {
+fn server_status(f: &mut Fixture, server: u64) -> Option<ServerStatus> {
     f.rig.status().servers.into_iter().find(|status| status.server == ServerId(server))
 }
 
@@ -12,7 +12,7 @@ fn revived_server_counts_only_after_a_report_that_began_after_its_death() {
     let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
     f.rig.message(conn(3), FromServer::BlockReport { report: 2, replicas: Vec::new(), last: false });
     f.node(3).is_running = false;
-    assert_eq!(f.time_until(|f| !shown(f, 3).unwrap().live), Some(DEAD_AFTER));
+    assert_eq!(f.time_until(|f| !server_status(f, 3).unwrap().live), Some(DEAD_AFTER));
     f.rig.report(3, 2, &[]);
     assert_eq!(f.rig.orders(3), [ToServer::RequestReport]);
     let state = |f: &Fixture| {
@@ -21,7 +21,7 @@ fn revived_server_counts_only_after_a_report_that_began_after_its_death() {
     assert_eq!(state(&f), (false, 2));
     f.rig.report(3, 3, &[f.sealed(chunk)]);
     assert_eq!(state(&f), (true, 3));
-    assert_eq!(f.time_until(|f| !shown(f, 3).unwrap().live), Some(DEAD_AFTER));
+    assert_eq!(f.time_until(|f| !server_status(f, 3).unwrap().live), Some(DEAD_AFTER));
 }
 
 #[test]
@@ -74,15 +74,15 @@ fn server_is_slow_from_ten_times_the_median_latency() {
         ((5_000, 50_000), true),
         ((5_000, 49_999), false),
     ];
-    assert_table(&rows, |odd| {
+    assert_table(&rows, |outlier| {
         let mut f = Fixture::new("aaaaa", config());
         for (server, (answer_us, sync_us)) in
-            (1..).zip([odd, (5_000, 5_000), (1_000, 1_000), (9_000, 9_000), (0, 0)])
+            (1..).zip([outlier, (5_000, 5_000), (1_000, 1_000), (9_000, 9_000), (0, 0)])
         {
             f.node(server).pace = Some(Pace { answer_us, sync_us });
         }
         f.run(2 * STEP);
-        shown(&mut f, 1).unwrap().slow
+        server_status(&mut f, 1).unwrap().slow
     });
 }
 
@@ -116,7 +116,7 @@ fn slow_or_avoided_server_gets_new_chunks_only_if_needed_and_is_last_in_the_pipe
 #[test]
 fn grants_and_copies_reserve_space_until_the_next_heartbeat() {
     let mut f = Fixture::new("aaa", config());
-    let used = |f: &mut Fixture| 1_000 - shown(f, 3).unwrap().free_bytes / MIB;
+    let used = |f: &mut Fixture| 1_000 - server_status(f, 3).unwrap().free_bytes / MIB;
     let chunk = f.files(4 * MIB, &[&[1, 2, 3]])[0];
     let (upload, _) = f.rig.open_chunk("/f", 2);
     assert_eq!(used(&mut f), 4 + 16);
@@ -164,7 +164,7 @@ fn draining_server_is_needed_for_its_chunks_and_for_those_that_it_may_hold() {
         f.drain(1);
         event(&mut f);
         f.rig.pass(10, &[]);
-        shown(&mut f, 1).unwrap().needed_for
+        server_status(&mut f, 1).unwrap().needed_for
     });
 }
 
@@ -181,8 +181,8 @@ fn absent_draining_server_is_removed_once_its_chunks_are_repaired() {
         f.run(DEAD_AFTER);
         f.drain(1);
         let copy = f.take_after(3 * STEP, Kind::Copy).remove(0);
-        assert!(shown(&mut f, 1).is_some());
+        assert!(server_status(&mut f, 1).is_some());
         f.execute(&copy);
-        assert_eq!((f.time_until(|f| shown(f, 1).is_none()), f.table("servers")), (Some(STEP), 3));
+        assert_eq!((f.time_until(|f| server_status(f, 1).is_none()), f.table("servers")), (Some(STEP), 3));
     }
 }

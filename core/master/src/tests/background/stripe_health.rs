@@ -20,8 +20,9 @@ impl Fixture {
 
     /// Puts the shards of a stripe on these servers. Each word has one digit per copy of a shard, or is `-`.
     pub(super) fn set_layout(&mut self, stripe: usize, layout: &str) {
-        for (shard, word) in self.stripes().remove(stripe).into_iter().zip(layout.split(' ')) {
-            let wanted: Vec<u64> = word.chars().filter_map(|it| it.to_digit(16)).map(u64::from).collect();
+        for (shard, holders_text) in self.stripes().remove(stripe).into_iter().zip(layout.split(' ')) {
+            let wanted: Vec<u64> =
+                holders_text.chars().filter_map(|digit| digit.to_digit(16)).map(u64::from).collect();
             wanted.iter().for_each(|server| self.add_replica(*server, shard));
             for server in self.holders(shard).into_iter().filter(|server| !wanted.contains(server)) {
                 self.lose_replica(server, shard);
@@ -31,11 +32,11 @@ impl Fixture {
 
     /// The layout of the first stripe, in the notation of [`Fixture::set_layout`].
     pub(super) fn layout(&self) -> String {
-        let word = |shard: &ChunkId| match self.holders(*shard) {
+        let holders_text = |shard: &ChunkId| match self.holders(*shard) {
             holders if holders.is_empty() => "-".into(),
             holders => holders.iter().map(|server| format!("{server:x}")).collect::<String>(),
         };
-        Vec::from_iter(self.stripes()[0].iter().map(word)).join(" ")
+        Vec::from_iter(self.stripes()[0].iter().map(holders_text)).join(" ")
     }
 
     pub(super) fn make_unwritable(&mut self, servers: &[u64]) {
@@ -49,7 +50,7 @@ impl Fixture {
     /// One letter per shard: missing, lost but recoverable, sharing a server, in a crowded rack, or surplus.
     fn shard_findings(&mut self) -> String {
         let (findings, _) = self.rig.fsck(None, 500);
-        let letter = |shard: &ChunkId| match findings.iter().find(|finding| finding.chunk == *shard) {
+        let symbol = |shard: &ChunkId| match findings.iter().find(|finding| finding.chunk == *shard) {
             None => '.',
             Some(Finding { problem: Problem::Missing, .. }) => 'M',
             Some(Finding { in_group: Some(GroupProblem::Lost), .. }) => 'L',
@@ -58,7 +59,7 @@ impl Fixture {
             Some(Finding { problem: Problem::OverReplicated, .. }) => '+',
             Some(other) => panic!("{other:?}"),
         };
-        self.stripes()[0].iter().map(letter).collect()
+        self.stripes()[0].iter().map(symbol).collect()
     }
 }
 
@@ -84,7 +85,10 @@ fn lost_and_shared_shards_are_counted_and_listed_until_the_stripe_is_whole_again
         let actual = (status.under_replicated, status.missing, cold.hurt, tolerance.servers, status.wanted);
         assert_eq!((actual, f.shard_findings().as_str()), (counts, findings), "{layout}");
         assert_eq!((cold.risk.is_some(), status.few_racks), (tolerance.servers < 2, 0), "{layout}");
-        assert!(f.rig.fsck(None, 6).0.iter().take(1).all(|it| it.tolerance == Some(tolerance)), "{layout}");
+        assert!(
+            f.rig.fsck(None, 6).0.iter().take(1).all(|finding| finding.tolerance == Some(tolerance)),
+            "{layout}"
+        );
         f.set_layout(0, WHOLE);
         assert_eq!(f.rig.master.stripes.problems(), Default::default(), "{layout}");
         assert_eq!((f.table("stripes that need attention"), f.tolerance()), (0, Some((2, 0))), "{layout}");
@@ -133,12 +137,14 @@ fn status_sums_the_stripes_at_risk_and_describes_the_weakest_one() {
     let cold = f.cold_status();
     let code = Code { data: 4, parity: 2 };
     assert_eq!((cold.code, cold.codes, cold.groups, cold.hurt), (Some(code), [code].into(), 3, 1));
-    let parity: u64 = f.stripes().iter().flat_map(|it| &it[4..]).map(|shard| f.sealed(*shard).length).sum();
+    let parity: u64 =
+        f.stripes().iter().flat_map(|shards| &shards[4..]).map(|shard| f.sealed(*shard).length).sum();
     assert_eq!((cold.coded_bytes, cold.parity_bytes, cold.too_wide), (12_000, parity, 0));
     let risk = cold.risk.unwrap();
     assert_eq!((risk.stripes, risk.bytes, risk.by_servers, risk.by_rack), (2, 8_000, 1, 2));
     assert_eq!((risk.fatal_servers.len(), risk.is_moving, f.tolerance()), (2, false, Some((1, 0))));
-    let tolerance = |shards: &Vec<ChunkId>| f.rig.master.stripe_tolerance(shards[4]).map(|it| it.servers);
+    let tolerance =
+        |shards: &Vec<ChunkId>| f.rig.master.stripe_tolerance(shards[4]).map(|tolerance| tolerance.servers);
     assert_eq!(Vec::from_iter(f.stripes().iter().map(tolerance)), [Some(2), Some(2), Some(1)]);
 }
 
@@ -222,11 +228,14 @@ fn status_says_why_no_stripe_can_be_encoded() {
         ("aaaab", |_| {}, "the other racks have too few chunkservers"),
         ("aaaaa", |f| f.rig.master.cx.config.background_bytes_per_second = 0, "_per_second` is 0"),
     ];
-    for (racks, event, why) in rows {
+    for (racks, event, reason) in rows {
         let mut f = Fixture::new(racks, config());
         event(&mut f);
         let cold = f.cold_status();
-        assert!(cold.why_not.ends_with(why) && cold.code.is_some() == why.is_empty(), "{racks}: {cold:?}");
+        assert!(
+            cold.why_not.ends_with(reason) && cold.code.is_some() == reason.is_empty(),
+            "{racks}: {cold:?}"
+        );
         assert_eq!((cold.assessing, cold.tolerance, cold.guaranteed, cold.widest), (false, None, None, 0));
     }
 }
@@ -238,7 +247,7 @@ fn read_plan_lists_only_the_shards_on_connected_servers() {
     let answer = f.rig.call(MasterRequest::Locate { path: "/2".into(), offset: 0, length: 1 });
     let Ok(MasterReply::Located(mut plan)) = answer else { panic!("{answer:?}") };
     let stripe = plan.extents.remove(0).group.unwrap();
-    let servers = |shard: &GroupMember| Vec::from_iter(shard.replicas.iter().map(|it| it.server.0));
+    let servers = |shard: &GroupMember| Vec::from_iter(shard.replicas.iter().map(|replica| replica.server.0));
     assert_eq!(Vec::from_iter(stripe.members.iter().map(servers)), [&[1][..], &[], &[3], &[4], &[5], &[]]);
     assert_eq!((stripe.place, stripe.there, f.table("shards that readers wait for")), (2, 4, 0));
 }

@@ -61,7 +61,11 @@ fn stripe_is_made_whole_with_one_transfer_per_misplaced_or_lost_shard() {
         assert_eq!(servers.concat().len(), 6, "{layout} became {}", f.layout());
         let cold = f.cold_status();
         assert_eq!((f.transfers(), cold.risk, f.table("copies")), (Vec::new(), None, 0), "{layout}");
-        assert_eq!(cold.derived as usize, transfers.iter().filter(|it| it.0 == Derive).count(), "{layout}");
+        assert_eq!(
+            cold.derived as usize,
+            transfers.iter().filter(|transfer| transfer.0 == Derive).count(),
+            "{layout}"
+        );
     }
 }
 

@@ -7,6 +7,7 @@ use super::stripe_health::WHOLE;
 use super::stripe_repair::{SEVEN, TEN};
 use super::*;
 use crate::cluster::space_demand::Shortage;
+use crate::stripes::env::ReplicaView;
 
 const TWO_RACKS: &str = "abababa";
 
@@ -61,7 +62,7 @@ fn dissolving_charges_the_server_of_each_data_shard_for_two_copies() {
 #[test]
 fn stripe_is_dissolved_once_and_keeps_its_surplus_copies_while_the_record_is_in_the_log() {
     let mut f = Fixture::with_layout(SEVEN, WHOLE);
-    let (name, parity) = (f.stripes()[0][4], f.stripes()[0][5]);
+    let parity = f.stripes()[0][5];
     f.held.push(Kind::Copy);
     f.set_racks(TWO_RACKS);
     f.run(DEAD_AFTER - STEP);
@@ -69,7 +70,11 @@ fn stripe_is_dissolved_once_and_keeps_its_surplus_copies_while_the_record_is_in_
     let is_surplus = |f: &mut Fixture| {
         f.add_replica(7, parity);
         let m = &f.rig.master;
-        m.stripes.is_shard_copy_surplus(&m.cx, &m.cluster, &m.repair, name, parity, ServerId(7))
+        m.stripes.is_shard_copy_surplus(
+            ReplicaView { cx: &m.cx, cluster: &m.cluster, repair: &m.repair },
+            parity,
+            ServerId(7),
+        )
     };
     assert!(is_surplus(&mut f));
     f.lose_replica(7, parity);

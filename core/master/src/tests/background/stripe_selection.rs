@@ -147,12 +147,12 @@ fn responses_for_another_stripe_server_or_phase_are_ignored() {
         let (mut f, mut orders) = in_phase(kind);
         let last = orders.pop().unwrap();
         orders.iter().for_each(|order| f.execute(order));
-        let name = *f.rig.master.catalog().pending_stripes().keys().next().unwrap();
+        let stripe_id = *f.rig.master.catalog().pending_stripes().keys().next().unwrap();
         let (chunk, error) = (last.chunk, Some(String::from("late")));
         let checked = |group| FromServer::Checked { group, chunk, error: error.clone() };
         let target = SealedChunk { chunk, ..f.sealed(ChunkId(1)) };
         let other_phase = match kind {
-            Kind::Derive => checked(name),
+            Kind::Derive => checked(stripe_id),
             _ => FromServer::CopyDone { target, error: error.clone() },
         };
         f.rig.message(conn(last.server), other_phase);
@@ -162,7 +162,7 @@ fn responses_for_another_stripe_server_or_phase_are_ignored() {
         assert!(f.take_after(STEP, next).is_empty(), "{kind:?}");
         f.execute(&last);
         assert!(!f.take_after(STEP, next).is_empty(), "{kind:?}");
-        assert_eq!((f.stripes()[0][2], f.rig.master.stripes.errors()), (name, 0), "{kind:?}");
+        assert_eq!((f.stripes()[0][2], f.rig.master.stripes.errors()), (stripe_id, 0), "{kind:?}");
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::context::outbox::{ComponentEvent, Outbox};
+use crate::repair::MoveOrder;
 
 /// Without balancing, and with copies held.
-fn quiet(racks: &'static str, holders: &[&[u64]]) -> (Fixture, Vec<ChunkId>) {
+fn without_balancing(racks: &'static str, holders: &[&[u64]]) -> (Fixture, Vec<ChunkId>) {
     let mut f = Fixture::new(racks, MasterConfig { background_bytes_per_second: 0, ..config() });
     let chunks = f.files(1_000, holders);
     f.held.push(Kind::Copy);
@@ -18,7 +19,7 @@ fn report_unsealed(f: &mut Fixture, server: u64, chunk: ChunkId) {
 
 #[test]
 fn copy_in_flight_counts_for_its_rack_and_stops_counting_when_its_target_is_drained() {
-    let (mut f, chunks) = quiet("aaabbbbbc", &[&[1, 2, 3]]);
+    let (mut f, chunks) = without_balancing("aaabbbbbc", &[&[1, 2, 3]]);
     f.make_unwritable(&[2, 3, 9]);
     f.lose_replica(3, chunks[0]);
     let first = f.take_next(Kind::Copy).remove(0);
@@ -33,7 +34,7 @@ fn copy_in_flight_counts_for_its_rack_and_stops_counting_when_its_target_is_drai
 
 #[test]
 fn loss_of_one_target_fails_only_its_own_copies() {
-    let (mut f, chunks) = quiet("aaa", &[&[1, 2, 3]]);
+    let (mut f, chunks) = without_balancing("aaa", &[&[1, 2, 3]]);
     (2..=3).for_each(|server| f.lose_replica(server, chunks[0]));
     let copies = f.take_next(Kind::Copy);
     f.stop(2);
@@ -48,7 +49,7 @@ fn loss_of_one_target_fails_only_its_own_copies() {
 
 #[test]
 fn unsealed_replica_with_all_bytes_is_not_overwritten_by_a_copy() {
-    let (mut f, chunks) = quiet("aaa", &[&[1, 2, 3]]);
+    let (mut f, chunks) = without_balancing("aaa", &[&[1, 2, 3]]);
     f.held.push(Kind::Seal);
     report_unsealed(&mut f, 2, chunks[0]);
     f.lose_replica(3, chunks[0]);
@@ -86,10 +87,11 @@ fn places_for_a_copy_exclude_servers_that_have_it_or_cannot_take_it() {
         copy
     }
     for (name, event, expected) in rows {
-        let (mut f, chunks) = quiet("aaaa", &[&[1, 2], &[1, 2]]);
+        let (mut f, chunks) = without_balancing("aaaa", &[&[1, 2], &[1, 2]]);
         event(&mut f);
         let places = f.rig.master.copy_places(chunks[0]);
-        let [taken, free] = [places.taken, places.free].map(|it| Vec::from_iter(it.iter().map(|at| at.0.0)));
+        let [taken, free] =
+            [places.taken, places.free].map(|servers| Vec::from_iter(servers.iter().map(|at| at.0.0)));
         assert_eq!((&taken[..], &free[..]), *expected, "{name}");
     }
 }
@@ -106,7 +108,8 @@ fn move_reserves_its_space_and_reads_from_the_least_busy_connected_holder_other_
     f.add_volume(2, Medium::Hdd, 0);
     let sealed = f.sealed(chunks[1]);
     let (m, mut out) = (&mut f.rig.master, Outbox::default());
-    assert!(m.repair.order_move(&m.cx, &mut m.cluster, sealed, (ServerId(2), VolumeId(21)), false, &mut out));
+    let order = MoveOrder::new(sealed, ServerId(2), VolumeId(21));
+    assert!(m.repair.order_move(&m.cx, &mut m.cluster, order, &mut out));
     let sent = out.into_events().pop();
     let Some(ComponentEvent::Send(to, Message::ToServer(order))) = sent else { panic!("{sent:?}") };
     let ToServer::Copy { sources, moves: true, volume: VolumeId(21), .. } = order else {
@@ -152,9 +155,17 @@ fn balancing_passes_over_throttled_servers_and_also_levels_ssds_and_full_disks()
         ("no change", |_| {}, (1, 4)),
         ("fullest throttled", |f| f.throttle(1, 1_000), (2, 4)),
         ("emptiest throttled", |f| f.throttle(4, 1_000), (1, 3)),
-        ("SSDs", |f| (1..=4).for_each(|n| f.change_volume(n, |it| it.medium = Some(Medium::Ssd))), (1, 4)),
+        (
+            "SSDs",
+            |f| (1..=4).for_each(|n| f.change_volume(n, |disk| disk.medium = Some(Medium::Ssd))),
+            (1, 4),
+        ),
         ("full", |f| f.change_volume(1, |disk| disk.condition = Some(VolumeCondition::Full)), (1, 4)),
-        ("no inodes", |f| f.change_volume(1, |it| it.condition = Some(VolumeCondition::NoInodes)), (1, 4)),
+        (
+            "no inodes",
+            |f| f.change_volume(1, |disk| disk.condition = Some(VolumeCondition::NoInodes)),
+            (1, 4),
+        ),
     ];
     assert_events(rows, |event| {
         let mut f = Fixture::new("aaaa", MasterConfig { background_bytes_per_second: 1_000, ..config() });
@@ -202,7 +213,7 @@ fn chunk_lacks_a_rack_only_while_a_server_there_could_take_it() {
         ("deleted", |f| f.purge("/0"), 0),
     ];
     assert_events(rows, |event| {
-        let (mut f, _) = quiet("aab", &[&[1, 2]]);
+        let (mut f, _) = without_balancing("aab", &[&[1, 2]]);
         assert_eq!(f.rig.status().few_racks, 1);
         event(&mut f);
         f.run(2 * STEP);
@@ -212,7 +223,7 @@ fn chunk_lacks_a_rack_only_while_a_server_there_could_take_it() {
 
 #[test]
 fn unsealed_surplus_replica_gets_the_seal_each_step_and_is_dropped_if_that_keeps_failing() {
-    let (mut f, chunks) = quiet("aaa", &[&[1, 2]]);
+    let (mut f, chunks) = without_balancing("aaa", &[&[1, 2]]);
     f.held.push(Kind::Seal);
     report_unsealed(&mut f, 3, chunks[0]);
     f.take(Kind::Seal);
@@ -231,7 +242,7 @@ fn no_replica_is_dropped_while_a_copy_could_change_which_one_is_surplus() {
         ("corrupt on the target", |f| f.rig.changed(3, f.sealed(ChunkId(1)), ReplicaState::Damaged), 0),
     ];
     assert_events(rows, |event| {
-        let (mut f, chunks) = quiet("aaaa", &[&[1, 2]]);
+        let (mut f, chunks) = without_balancing("aaaa", &[&[1, 2]]);
         f.make_unwritable(&[2, 4]);
         f.lose_replica(2, chunks[0]);
         f.take_next(Kind::Copy);
@@ -243,7 +254,7 @@ fn no_replica_is_dropped_while_a_copy_could_change_which_one_is_surplus() {
 
 #[test]
 fn logged_drop_is_withdrawn_if_its_replica_has_become_the_only_one_of_its_rack() {
-    let (mut f, chunks) = quiet("aaa", &[&[1, 2]]);
+    let (mut f, chunks) = without_balancing("aaa", &[&[1, 2]]);
     f.add_replica(3, chunks[0]);
     f.fill(3, 50);
     f.run(DEAD_AFTER);
@@ -259,7 +270,7 @@ fn logged_drop_is_withdrawn_if_its_replica_has_become_the_only_one_of_its_rack()
 
 #[test]
 fn deleted_chunk_is_dropped_from_a_disconnected_server_after_its_next_report() {
-    let (mut f, chunks) = quiet("aa", &[&[1, 2]]);
+    let (mut f, chunks) = without_balancing("aa", &[&[1, 2]]);
     let version = f.sealed(chunks[0]).version;
     f.stop(2);
     f.rig.master.cx.config.undelete_ms = 0;

@@ -25,7 +25,7 @@ fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
 
 /// For `seconds`, servers execute every order successfully, except those for which `fails` is true. Returns
 /// the orders.
-fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
+fn execute_orders(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
     let (mut all, servers) =
         (Vec::new(), Vec::from_iter(1..=rig.master.cluster.servers.iter().count() as u64));
     for _ in 0..seconds {
@@ -75,7 +75,7 @@ fn no_replica_is_dropped_until_data_is_synced_and_parity_is_verified() {
     ];
     for fails in steps {
         let (mut rig, chunks) = cold(false, RECONSTRUCTS);
-        let orders = serve(&mut rig, 30, fails);
+        let orders = execute_orders(&mut rig, 30, fails);
         assert!(orders.iter().any(fails), "{orders:?}");
         assert_eq!(
             (chunks.map(|chunk| rig.master.good_replicas(chunk.chunk)), status(&mut rig).1.groups),
@@ -83,7 +83,7 @@ fn no_replica_is_dropped_until_data_is_synced_and_parity_is_verified() {
         );
         assert!(dropped(&orders).iter().all(|parity| *parity > chunks[1].chunk));
 
-        let orders = serve(&mut rig, 30, |_| false);
+        let orders = execute_orders(&mut rig, 30, |_| false);
         let Some(ToServer::Try { terms, group, .. }) = orders.iter().rfind(|order| steps[2](order)) else {
             panic!("{orders:?}")
         };
@@ -100,7 +100,7 @@ fn no_replica_is_dropped_until_data_is_synced_and_parity_is_verified() {
 #[test]
 fn chunkservers_of_earlier_releases_get_no_new_order() {
     let (mut rig, _) = cold(false, 0);
-    let orders = serve(&mut rig, 20, |_| false);
+    let orders = execute_orders(&mut rig, 20, |_| false);
     assert!(
         orders.iter().all(|order| matches!(
             order,
@@ -114,7 +114,7 @@ fn chunkservers_of_earlier_releases_get_no_new_order() {
 #[test]
 fn chunk_is_missing_only_when_fewer_than_k_shards_are_left() {
     let (mut rig, _) = cold(false, RECONSTRUCTS);
-    serve(&mut rig, 30, |_| false);
+    execute_orders(&mut rig, 30, |_| false);
     let holders: Vec<u64> = status(&mut rig)
         .0
         .servers
@@ -137,7 +137,7 @@ fn chunk_is_missing_only_when_fewer_than_k_shards_are_left() {
 fn with_authentication_only_root_sees_the_other_shards_of_a_stripe() {
     for (is_guarded, user, members) in [(false, "ann", 4), (true, "root", 4), (true, "ann", 0)] {
         let (mut rig, _) = cold(is_guarded, RECONSTRUCTS);
-        serve(&mut rig, 30, |_| false);
+        execute_orders(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
         rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
@@ -152,7 +152,7 @@ fn only_chunkservers_that_support_decoding_are_offered_as_decoders() {
         [(RECONSTRUCTS, "ann", 0), (RECONSTRUCTS | DECODES, "ann", 3), (RECONSTRUCTS | DECODES, "root", 0)]
     {
         let (mut rig, _) = cold(true, knows);
-        serve(&mut rig, 30, |_| false);
+        execute_orders(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
         rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
@@ -169,6 +169,6 @@ fn stripe_is_not_abandoned_while_its_chunks_move_off_busy_servers() {
     (0..12).for_each(|n| _ = file(&mut rig, &format!("/{n}")));
     (4..=10).for_each(|n| rig.register(n, n));
     rig.set_class("/", Some(StorageClass::Cold), 0);
-    serve(&mut rig, 30, |_| false);
+    execute_orders(&mut rig, 30, |_| false);
     assert_eq!((status(&mut rig).1.groups, rig.master.stripes.errors()), (2, 0));
 }

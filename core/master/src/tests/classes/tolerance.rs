@@ -94,13 +94,13 @@ impl Fleet {
             }
             self.rig.pass(500, &[]);
             for &server in &servers {
-                self.rig.orders(server).into_iter().for_each(|order| self.obey(server, order));
+                self.rig.orders(server).into_iter().for_each(|order| self.execute(server, order));
             }
             self.peak = self.peak.max(self.stored());
         }
     }
 
-    fn obey(&mut self, server: u64, order: ToServer) {
+    fn execute(&mut self, server: u64, order: ToServer) {
         let disk = self.disks.get_mut(&server).expect("a running server");
         match order {
             ToServer::Confirm { group, sealed } | ToServer::Try { group, sealed, .. } => {
@@ -143,13 +143,14 @@ impl Fleet {
     /// Whether the disks have enough to read every file without these servers.
     fn survives(&self, failed: &[u64]) -> bool {
         let catalog = self.rig.master.catalog();
-        let is_there = |chunk: &ChunkId| self.holders(*chunk).iter().any(|server| !failed.contains(server));
+        let is_available =
+            |chunk: &ChunkId| self.holders(*chunk).iter().any(|server| !failed.contains(server));
         self.files.iter().all(|file| {
             let stripe = catalog.chunk(file.chunk).and_then(|chunk| chunk.group);
-            let stripe = stripe.and_then(|(name, _)| Some((name, catalog.group(name)?)));
-            is_there(&file.chunk)
-                || stripe.is_some_and(|(name, stripe)| {
-                    stripe.members(name).filter(is_there).count() >= stripe.data.len()
+            let stripe = stripe.and_then(|(stripe_id, _)| Some((stripe_id, catalog.group(stripe_id)?)));
+            is_available(&file.chunk)
+                || stripe.is_some_and(|(stripe_id, stripe)| {
+                    stripe.members(stripe_id).filter(is_available).count() >= stripe.data.len()
                 })
         })
     }
@@ -312,7 +313,7 @@ fn stripes_that_lost_data_shards_are_merged_into_full_width_ones() {
         );
         let (catalog, codes) =
             (fleet.rig.master.catalog(), fleet.rig.master.catalog().stripe_codes().clone());
-        let all = catalog.stripes_after(ChunkId(0)).filter_map(|name| catalog.group(name));
+        let all = catalog.stripes_after(ChunkId(0)).filter_map(|stripe_id| catalog.group(stripe_id));
         let paths: Vec<String> = all
             .flat_map(|stripe| stripe.data.into_iter().take(deleted))
             .filter_map(|chunk| catalog.chunk_path(chunk))
@@ -382,5 +383,8 @@ fn surplus_copies_stay_while_only_they_survive_the_loss_of_a_rack() {
     fleet.assert_copying_ends();
     assert_eq!((fleet.codes().as_str(), fleet.tolerance()), ("4+2", Some((2, 1))));
     let progress = fleet.rig.call(MasterRequest::CheckClass { path: "/".into(), after: None });
-    assert!(matches!(&progress, Ok(MasterReply::ClassProgress(it)) if it.pending == 0), "{progress:?}");
+    assert!(
+        matches!(&progress, Ok(MasterReply::ClassProgress(progress)) if progress.pending == 0),
+        "{progress:?}"
+    );
 }

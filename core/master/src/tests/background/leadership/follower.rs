@@ -18,7 +18,7 @@ fn demote(f: &mut Fixture, leader: u64) {
     f.rig.closed.clear();
 }
 
-fn ask_stale(f: &mut Fixture, stale_ms: u64, body: MasterRequest) -> Answer {
+fn call_stale(f: &mut Fixture, stale_ms: u64, body: MasterRequest) -> Answer {
     f.rig.requests += 1;
     let (client, request) = (ClientId(1), RequestId(f.rig.requests));
     let message =
@@ -42,10 +42,10 @@ fn follower_that_never_heard_from_a_leader_serves_only_reads_that_accept_any_age
     f.file("/f", 1_000, &[1, 2]);
     demote(&mut f, 0);
     f.rig.pass(300, &[]);
-    assert_eq!(status_in(ask_stale(&mut f, UNBOUNDED_STALENESS, stat("/f"))).length, 1_000);
-    assert_eq!(ask_stale(&mut f, 60_000, stat("/f")), Err(MasterError::Behind(300)));
+    assert_eq!(status_in(call_stale(&mut f, UNBOUNDED_STALENESS, stat("/f"))).length, 1_000);
+    assert_eq!(call_stale(&mut f, 60_000, stat("/f")), Err(MasterError::Behind(300)));
     for (stale_ms, body) in [(0, stat("/f")), (UNBOUNDED_STALENESS, mkdir("/d"))] {
-        assert!(matches!(ask_stale(&mut f, stale_ms, body), Err(MasterError::Unavailable(_))));
+        assert!(matches!(call_stale(&mut f, stale_ms, body), Err(MasterError::Unavailable(_))));
     }
 }
 
@@ -56,9 +56,12 @@ fn stale_plan_names_every_chunkserver_for_the_requested_range() {
     let file = plan_in(f.rig.call(locate("/f"))).file;
     demote(&mut f, 0);
     for body in [locate("/f"), MasterRequest::LocateFile { file, offset: 0, length: 1_000 }] {
-        let plan = plan_in(ask_stale(&mut f, UNBOUNDED_STALENESS, body));
+        let plan = plan_in(call_stale(&mut f, UNBOUNDED_STALENESS, body));
         let [extent] = &plan.extents[..] else { panic!("one extent, not {plan:?}") };
-        let places = extent.replicas.iter().map(|it| (it.server.0, server_at(&it.address), it.rack.as_str()));
+        let places = extent
+            .replicas
+            .iter()
+            .map(|replica| (replica.server.0, server_at(&replica.address), replica.rack.as_str()));
         assert_eq!(Vec::from_iter(places), [(1, 1, "a"), (2, 2, "b"), (3, 3, "c")]);
         assert_eq!((extent.chunk, plan.length), (f.sealed(chunk), 1_000));
     }
@@ -73,12 +76,12 @@ fn without_a_leader_only_the_sealed_part_of_a_growing_file_can_be_read() {
     f.take(Kind::Seal);
     let (tail, _) = f.rig.open_tail(file);
     demote(&mut f, 0);
-    let plan = plan_in(ask_stale(&mut f, UNBOUNDED_STALENESS, locate("/log")));
+    let plan = plan_in(call_stale(&mut f, UNBOUNDED_STALENESS, locate("/log")));
     assert_eq!(Vec::from_iter(plan.extents.iter().map(|extent| extent.chunk.chunk)), [first.chunk]);
     // A reader must not take the end of the sealed part for the end of the file.
     assert_eq!(plan.length, 9 + tail.capacity);
-    assert!(matches!(ask_stale(&mut f, UNBOUNDED_STALENESS, locate("/new")), Err(MasterError::Outdated(_))));
-    let status = status_in(ask_stale(&mut f, UNBOUNDED_STALENESS, stat("/log")));
+    assert!(matches!(call_stale(&mut f, UNBOUNDED_STALENESS, locate("/new")), Err(MasterError::Outdated(_))));
+    let status = status_in(call_stale(&mut f, UNBOUNDED_STALENESS, stat("/log")));
     assert_eq!((status.length, status.growing), (9, true));
 }
 

@@ -124,7 +124,9 @@ fn full_cluster_keeps_its_trash_during_the_hold() {
         f.rig.delete("/old", false);
         reject_write(&mut f);
         // One more byte would make room.
-        f.servers().into_iter().for_each(|server| f.change_volume(server, |it| it.free_bytes = 26 * MIB - 1));
+        f.servers()
+            .into_iter()
+            .for_each(|server| f.change_volume(server, |disk| disk.free_bytes = 26 * MIB - 1));
         f.run(8 * HEARTBEAT);
         f.rig.status().trash
     });

@@ -7,7 +7,8 @@ type Reach = (u32, Option<u32>);
 
 /// Asserts what the master reports to its Raft group after `ms` without heartbeats.
 #[track_caller]
-fn assert_reach(f: &mut Fixture, ms: u64, (connected, needed): Reach, case: &str) {
+fn assert_reach(f: &mut Fixture, ms: u64, reach: Reach, case: &str) {
+    let (connected, needed) = reach;
     let master = &mut f.rig.master;
     master.cx.now = f.rig.now + Span::from_ms(ms);
     let mut expected = master.group.callers.clone();

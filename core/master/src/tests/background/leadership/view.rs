@@ -29,8 +29,10 @@ fn view_lists_the_live_servers() {
     f.run(DEAD_AFTER);
     f.stop(2);
     f.drain(3);
-    let servers =
-        view(&f).servers().into_iter().map(|it| (it.id.0, it.rack, it.is_connected, it.is_draining));
+    let servers = view(&f)
+        .servers()
+        .into_iter()
+        .map(|server| (server.id.0, server.rack, server.is_connected, server.is_draining));
     assert_eq!(
         Vec::from_iter(servers),
         [(1, "a", true, false), (2, "b", false, false), (3, "c", true, true)]
@@ -54,8 +56,9 @@ fn view_rates_each_replica() {
         let mut f = Fixture::new("aaaa", config());
         let chunk = f.file("/f", 1_000, &[1, 2, 3]);
         event(&mut f);
-        let it = view(&f).replicas(chunk).into_iter().find(|it| it.server == ServerId(1)).unwrap();
-        [it.is_readable, it.counts, it.is_confirmed, it.is_good]
+        let replica =
+            view(&f).replicas(chunk).into_iter().find(|replica| replica.server == ServerId(1)).unwrap();
+        [replica.is_readable, replica.counts, replica.is_confirmed, replica.is_good]
     });
 }
 

@@ -52,7 +52,7 @@ fn the_log_must_reach_its_checkpoint() {
         fixture.run();
         let Outcome { opened, unreadable, .. } = fixture.outcome();
         assert_eq!(
-            (*opened, unreadable.as_ref().is_some_and(|why| why.contains("ends at record 3"))),
+            (*opened, unreadable.as_ref().is_some_and(|reason| reason.contains("ends at record 3"))),
             (opens, !opens)
         );
     }
@@ -93,7 +93,7 @@ fn a_failed_read_condemns_the_log_but_a_failed_write_does_not() {
         let Outcome { unreadable, failed, has_copy, .. } = fixture.outcome();
         assert_eq!((unreadable.is_some(), failed.is_some(), *has_copy), (is_read, !is_read, false), "{step}");
         assert!(
-            unreadable.iter().chain(failed).all(|why| why.contains(activity)),
+            unreadable.iter().chain(failed).all(|reason| reason.contains(activity)),
             "{unreadable:?} {failed:?}"
         );
         assert_eq!(fixture.log.owner(), is_identified.then_some(CLUSTER), "{step}");
@@ -204,7 +204,10 @@ fn an_interrupted_installation_is_resumed_at_startup() {
         fixture.log.reopen(true);
         fixture.fault = Some((step, io_error()));
         fixture.run();
-        assert!(fixture.outcome().failed.as_ref().is_some_and(|why| why.contains("installing")), "{step}");
+        assert!(
+            fixture.outcome().failed.as_ref().is_some_and(|reason| reason.contains("installing")),
+            "{step}"
+        );
         let mut fixture = fixture.restarted();
         fixture.run();
         assert_eq!((fixture.outcome().opened, fixture.log.last()), (true, 9), "{step}");

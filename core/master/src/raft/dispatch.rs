@@ -1,0 +1,276 @@
+//! Sends peer messages, and decides for each one that arrives whether its sender may be heard and what handles it.
+
+use alloc::string::ToString;
+
+use super::actions::{Action, Actions};
+use super::members::Contact;
+use super::messages::{Envelope, PeerMessage, Sender};
+use super::transfer::{CheckpointId, PieceId};
+use super::{RaftNode, View};
+use cairn_core_catalog::{Catalog, Counts, Seat};
+use cairn_core_types::id::{Address, ClusterId, Peer};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::Message;
+use cairn_core_types::{levels, reached};
+
+impl RaftNode {
+    /// Sends a message to a master of the Raft group.
+    pub(super) fn send_to(&self, view: View<'_>, master: u64, peer_message: PeerMessage, out: &mut Actions) {
+        let seat = view.catalog.masters().get(&master).map(|seat| &seat.address);
+        let contact = self.membership.contacts.get(&master).map(|contact| &contact.address);
+        if let Some(address) = contact.or(seat) {
+            out.send_at(address, self.enclose(view, master, peer_message));
+        }
+    }
+
+    pub(super) fn reply(
+        &self,
+        view: View<'_>,
+        sender: Sender<'_>,
+        peer_message: PeerMessage,
+        out: &mut Actions,
+    ) {
+        out.send_at(sender.address, self.enclose(view, sender.id, peer_message));
+    }
+
+    /// Puts a message in an envelope for `master`. Id 0 means any master at the address that it is sent to.
+    pub(super) fn enclose(&self, view: View<'_>, master: u64, peer_message: PeerMessage) -> Message {
+        let has_log = self.membership.awaits.is_none() && !view.log.is_recovering();
+        let envelope = Envelope {
+            cluster: if has_log { view.catalog.cluster() } else { ClusterId(0) },
+            from: self.membership.me,
+            address: self.membership.address.clone(),
+            level: levels::LATEST,
+            to: master,
+            peer_message,
+        };
+        Message::Masters(envelope.write())
+    }
+
+    /// Handles a message from another master. `has_waiting_client` is set while a client waits for a response.
+    pub(crate) fn on_peer_message(
+        &mut self,
+        view: View<'_>,
+        bytes: &[u8],
+        has_waiting_client: bool,
+        out: &mut Actions,
+    ) {
+        let Some(envelope) = Envelope::read(bytes) else {
+            return out.note(Level::Warn, "ignored a malformed message from another master");
+        };
+        let Envelope { cluster, from, address, level, to, peer_message } = envelope;
+        let sender = Sender { id: from, address: &address, level };
+        let me = self.membership.me;
+        if self.membership.awaits.is_some() {
+            let is_foreign = view.log.owner().is_some_and(|own| own != cluster);
+            return match peer_message {
+                // A damaged log may still be of use to the cluster that it belongs to.
+                PeerMessage::Invite if is_foreign => self.reply(view, sender, PeerMessage::Taken, out),
+                _ if is_foreign => {}
+                PeerMessage::Invite => self.reply(view, sender, PeerMessage::Free, out),
+                PeerMessage::Offer { index, term } if to == me => {
+                    self.on_offer(view, sender, CheckpointId { index, term }, out);
+                }
+                PeerMessage::Piece { index, offset, bytes } if to == me => {
+                    self.on_piece(view.now, PieceId { index, offset }, bytes, out)
+                }
+                PeerMessage::Agree(_) => self.respond_without_log(view, sender, to, out),
+                _ => {}
+            };
+        }
+        // The master's id is read last. A response before that would carry an id that never existed.
+        let runs_raft = self.membership.runs_raft || self.membership.accept_deadline.is_some();
+        let lacks_id = self.membership.unreadable.is_some() || view.catalog.has_masters() && !runs_raft;
+        if view.log.is_recovering() || lacks_id {
+            return;
+        }
+        if cluster != view.catalog.cluster() && !has_waiting_client && is_unused(view.catalog) {
+            // A disk was replaced, or an operator is moving this master. Its own cluster was never used, so
+            // nothing is lost.
+            match peer_message {
+                PeerMessage::Invite => return self.reply(view, sender, PeerMessage::Free, out),
+                PeerMessage::Agree(_) => return self.respond_without_log(view, sender, to, out),
+                PeerMessage::Offer { index, term } if to == me => {
+                    self.give_up_cluster(out);
+                    return self.on_offer(view, sender, CheckpointId { index, term }, out);
+                }
+                _ => {}
+            }
+        }
+        let is_own = cluster == view.catalog.cluster() && from != me;
+        let is_non_member = is_own && !view.catalog.masters().contains_key(&from);
+        let peer_message = match peer_message {
+            PeerMessage::AcceptedStatus { stand: status, clock } => {
+                if is_own && status.adopted > view.catalog.adopted() {
+                    self.split_brain_state.localize_acceptance(status.adopted, clock, view.at);
+                }
+                PeerMessage::PeerStatus(status)
+            }
+            peer_message => peer_message,
+        };
+        if is_own && self.is_clone(view, from, &address) {
+            return self.on_clone(view, sender, out);
+        }
+        if is_own
+            && view.catalog.masters().contains_key(&from)
+            && matches!(peer_message, PeerMessage::Free | PeerMessage::PeerStatus(_))
+        {
+            self.record_contact(view, from, level, &address);
+        }
+        match peer_message {
+            // A master that is serving is not dismissed, even if this one was accepted in its place.
+            PeerMessage::PeerStatus(ref status)
+                if is_own
+                    && !status.serves
+                    && status.adopted == view.catalog.adopted()
+                    && self.is_foreign(view, from) =>
+            {
+                // The receiver may not know this leader, and trusts it only if both have the same history.
+                if status.asks.is_some() {
+                    self.reply(view, sender, PeerMessage::PeerStatus(self.own_status(view)), out);
+                }
+                return self.dismiss(view, sender, out);
+            }
+            PeerMessage::PeerStatus(status) if is_own => {
+                return self.on_peer_status(view, sender, status, out);
+            }
+            PeerMessage::PeerStatus(_) => return,
+            PeerMessage::Overruled(their_position) if is_own && to == me => {
+                return self.on_acceptance_overruled(view, &address, their_position, out);
+            }
+            PeerMessage::Agree(_) if is_own && !view.catalog.has_masters() => {
+                return self.respond_to_former_peer(view, sender, out);
+            }
+            // The group that this master left still writes to its old id. It must not take this master in as a successor.
+            PeerMessage::Agree(_) if is_non_member && to != me && view.catalog.adopted().is_some() => {
+                return self.respond_to_former_peer(view, sender, out);
+            }
+            // A successor starts without a log. Adding one that has its own log would mix two histories.
+            PeerMessage::Moved { .. } if is_non_member => return,
+            PeerMessage::Gone | PeerMessage::Succeeded
+                if is_non_member && !self.has_same_history(view, from) =>
+            {
+                return;
+            }
+            PeerMessage::Free | PeerMessage::Taken if to != me => return,
+            PeerMessage::Free => return self.on_invited(view, sender, true, out),
+            PeerMessage::Taken => return self.on_invited(view, sender, false, out),
+            PeerMessage::Invite => {
+                // The operator may have used another address for a master that is already in the group.
+                let is_member = cluster == view.catalog.cluster() && view.catalog.has_masters();
+                let is_member = is_member && (!is_non_member || self.has_same_history(view, from));
+                let peer_message = if is_member { PeerMessage::Free } else { PeerMessage::Taken };
+                return self.reply(view, sender, peer_message, out);
+            }
+            // These may come from another cluster: the sender has no log yet, or has an unused cluster that
+            // it will abandon.
+            PeerMessage::Moved { .. } | PeerMessage::Lacks => {}
+            _ if cluster != view.catalog.cluster() && cluster != ClusterId(0) => return,
+            PeerMessage::Agree(_) if to != me => {
+                return self.reply(view, sender, PeerMessage::Moved { old_id: to }, out);
+            }
+            _ if to != me && to != 0 => return,
+            _ => {}
+        }
+        // A master that was offline may not know yet that the leader has joined the group, but must still
+        // respond to it.
+        let may_lead = self.leader_term.is_none() && matches!(peer_message, PeerMessage::Agree(_));
+        if may_lead || view.catalog.masters().contains_key(&from) {
+            self.record_contact(view, from, level, &address);
+        }
+        match peer_message {
+            PeerMessage::Agree(body) if self.membership.runs_raft => {
+                if self.is_foreign(view, from) {
+                    // Only the leader dismisses: a follower may not know the newest members yet.
+                    return self.dismiss(view, sender, out);
+                }
+                self.receive_raft_message(view, from, &address, &body);
+            }
+            PeerMessage::Moved { old_id } if self.leader_term.is_some() => {
+                self.membership.successors.remove(&from);
+                self.membership.successors.insert(old_id, (from, address));
+            }
+            PeerMessage::Succeeded if self.is_served(view) || self.adopts => {}
+            PeerMessage::Succeeded => {
+                reached!("group.succeeded");
+                self.leave(out);
+                let reason = "this directory is an older copy: another master has since replaced the one at this address";
+                out.push(Action::AwaitCopy(reason.into()));
+            }
+            // The sender does not know that this Raft group is serving clients.
+            PeerMessage::Gone if self.is_served(view) => {}
+            PeerMessage::Gone => {
+                let text = super::accept_backup::removed_message();
+                out.note(Level::Info, text.clone());
+                out.halt(text, false);
+            }
+            PeerMessage::Offer { index, term } => {
+                self.on_offer(view, sender, CheckpointId { index, term }, out)
+            }
+            PeerMessage::Piece { index, offset, bytes } => {
+                self.on_piece(view.now, PieceId { index, offset }, bytes, out)
+            }
+            PeerMessage::Lacks if self.leader_term.is_some() && !self.transfer.is_sending_to(from) => {
+                self.offer_checkpoint(view, from, out);
+            }
+            PeerMessage::Next { index, offset } => self.on_next(view, from, PieceId { index, offset }, out),
+            PeerMessage::Supplied { index } => self.on_transfer_done(from, index),
+            PeerMessage::Fitness(fitness) => {
+                self.callers.record_fitness(view.now, from, fitness);
+                self.split_brain_state.merge_served(view.now, fitness.served_ms);
+            }
+            PeerMessage::Electable => self.callers.disk.on_electable(view.now),
+            PeerMessage::Signs(key) if from == self.consensus.standing().leader => {
+                self.leaders_key = Some(key)
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether this master leads a Raft group that does not include `master`.
+    fn is_foreign(&self, view: View<'_>, master: u64) -> bool {
+        self.leader_term.is_some()
+            && view.catalog.has_masters()
+            && !view.catalog.masters().contains_key(&master)
+    }
+
+    /// Tells a master that it was removed from the cluster. If a successor has taken over its address, it is
+    /// running on a restored disk, and is told to fetch a checkpoint instead, provided that its feature level
+    /// allows.
+    pub(super) fn dismiss(&mut self, view: View<'_>, sender: Sender<'_>, out: &mut Actions) {
+        let Sender { id: master, address, level } = sender;
+        let is_member = view.catalog.masters().contains_key(&master);
+        let has_its_address = |seat: &Seat| seat.address == *address;
+        let is_old_disk =
+            level >= levels::JOINED && !is_member && view.catalog.masters().values().any(has_its_address);
+        let peer_message = if is_old_disk { PeerMessage::Succeeded } else { PeerMessage::Gone };
+        let dismissal = self.enclose(view, master, peer_message);
+        if let Some((to, dismissal)) = self.hold(Peer::Dial(address.clone()), dismissal) {
+            out.send(to, dismissal);
+        }
+    }
+
+    fn record_contact(&mut self, view: View<'_>, master: u64, level: u32, address: &Address) {
+        self.membership.contacts.insert(master, Contact { at: view.now, level, address: address.clone() });
+        self.log_changed_address(view, master, address);
+    }
+
+    /// Responds to a Raft message while this master has no log. The sender assumes that this master, or its
+    /// predecessor at this address, has one.
+    fn respond_without_log(&self, view: View<'_>, sender: Sender<'_>, to: u64, out: &mut Actions) {
+        let peer_message =
+            if to == self.membership.me { PeerMessage::Lacks } else { PeerMessage::Moved { old_id: to } };
+        self.reply(view, sender, peer_message, out);
+    }
+
+    fn give_up_cluster(&mut self, out: &mut Actions) {
+        reached!("group.gives_up_cluster");
+        self.leave(out);
+        self.membership.awaits = Some("this master is joining a cluster".to_string());
+    }
+}
+
+/// Returns whether the cluster has never been used.
+fn is_unused(catalog: &Catalog) -> bool {
+    !catalog.has_masters() && catalog.places().next().is_none() && catalog.counts() == Counts::default()
+}
