@@ -7,11 +7,13 @@ use core::hash::{Hash, Hasher};
 
 use super::ChunkserverSetup;
 use super::event::Event;
-use super::out::Out;
+use super::out::Outbox;
 use cairn_core_types::disk::DiskError;
 use cairn_core_types::erasure::GfKernel;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId, SessionId};
+use cairn_core_types::invariant::Violation;
+use cairn_core_types::machine::Level;
 use cairn_core_types::message::{AppendMessage, FromServer, Medium, Traffic};
 use cairn_core_types::rng::Rng;
 use cairn_core_types::time::Time;
@@ -31,12 +33,12 @@ pub(super) struct Counters {
 pub(super) struct Context {
     pub(super) setup: ChunkserverSetup,
     pub(super) rng: Rng,
-    pub(super) adder: GfKernel,
+    pub(super) gf_kernel: GfKernel,
     /// The time of the input being handled.
     pub(super) now: Time,
     /// Whether a shutdown was requested.
     pub(super) stopping: bool,
-    pub(super) out: Out,
+    pub(super) out: Outbox,
     /// 0 until the volumes' identities are read.
     pub(super) server: ServerId,
     /// 0 until learned from a volume or from the master.
@@ -59,10 +61,10 @@ impl Context {
         Context {
             setup,
             rng,
-            adder: GfKernel::PLAIN,
+            gf_kernel: GfKernel::PLAIN,
             now: Time::ZERO,
             stopping: false,
-            out: Out::default(),
+            out: Outbox::default(),
             server: ServerId(0),
             cluster: ClusterId(0),
             counters: Counters::default(),
@@ -79,13 +81,22 @@ impl Context {
         self.events.push(event);
     }
 
+    pub(super) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     pub(super) fn take_events(&mut self) -> Vec<Event> {
         core::mem::take(&mut self.events)
     }
 
+    /// Raises the alarm for a violated invariant. The caller must abandon its operation.
+    pub(super) fn report_violation(&mut self, violation: Violation) {
+        self.out.note(Level::Alarm, violation.0);
+    }
+
     /// Emits [`Event::VolumeFailed`].
-    pub(super) fn fail_volume(&mut self, volume: u16, what: &'static str, error: &DiskError) {
-        self.emit(Event::VolumeFailed { volume, what, error: error.clone() });
+    pub(super) fn fail_volume(&mut self, volume: u16, operation: &'static str, error: &DiskError) {
+        self.emit(Event::VolumeFailed { volume, operation, error: error.clone() });
     }
 
     /// Allocates a key for a local read, a degraded read or a directory scan.
@@ -153,7 +164,7 @@ impl Hash for Context {
         let Context {
             setup,
             rng: _,
-            adder: _,
+            gf_kernel: _,
             now,
             stopping,
             out,
@@ -167,6 +178,6 @@ impl Hash for Context {
             last_read: _,
         } = self;
         (setup.boot, setup.process, now, stopping, server, cluster, session, lease).hash(state);
-        out.in_flight().for_each(|then| then.hash(state));
+        out.in_flight().for_each(|continuation| continuation.hash(state));
     }
 }

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::out::StreamId;
 use cairn_core_types::disk::DiskError;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, SessionId};
@@ -16,8 +17,8 @@ use cairn_core_types::payload::Payload;
 /// A component emits events as its last action, because their handlers run only after it returns.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
-    /// A disk error makes a volume unusable or read-only. `what` names the operation that failed.
-    VolumeFailed { volume: u16, what: &'static str, error: DiskError },
+    /// A disk error makes a volume unusable or read-only.
+    VolumeFailed { volume: u16, operation: &'static str, error: DiskError },
     /// A journal batch was written or synced, so these waiters can continue.
     JournalAdvanced { volume: u16, waiters: Vec<Waiter> },
     /// A journal rewrite has ended, so queued records can be written.
@@ -29,7 +30,7 @@ pub(super) enum Event {
     /// The read of a local shard for a degraded read has ended.
     ShardRead { read: u64, result: Result<Payload, ChunkError> },
     /// A read failed because the replica is corrupt or unreadable.
-    ReadFoundDamage { chunk: ChunkId, why: String },
+    ReadFoundDamage { chunk: ChunkId, reason: String },
     /// Recovery read a file with the masters' addresses or the last known log position.
     MasterFileRead(Bytes),
     /// Recovery has ended on all volumes, and at least one of them is usable.
@@ -54,8 +55,7 @@ pub(super) enum Waiter {
     None,
     /// Report READY for the bytes below `end`.
     Ready {
-        chunk: ChunkId,
-        generation: u64,
+        stream: StreamId,
         end: u64,
     },
     /// Resume the chunk's job.

@@ -17,6 +17,7 @@ impl Hash for Chunkserver {
             quarantine,
             pipelines,
             jobs,
+            pulls,
             decodes,
             scrubs,
             reports,
@@ -25,7 +26,7 @@ impl Hash for Chunkserver {
             recoveries,
         } = self;
         (cx, started, next_housekeeping, store, reads, quarantine, pipelines).hash(state);
-        (jobs, decodes, scrubs, guard, session, recoveries).hash(state);
+        (jobs, pulls, decodes, scrubs, guard, session, recoveries).hash(state);
         reports.fingerprint(&store.changes, state);
     }
 }

@@ -52,7 +52,7 @@ pub fn volume_files(input: &[u8]) {
             let body = bytes[12..bytes.len() - 4].to_vec();
             if let Ok(sidecar) = codec::decode::<Sidecar, 65_536>(&body) {
                 let unsynced = (mode >= 128).then_some(BootId(u64::from(mode)));
-                bytes = Sidecar { unsynced, ..sound(sidecar) }.encode();
+                bytes = Sidecar { unsynced, ..consistent(sidecar) }.encode();
                 assert!(Sidecar::decode(&bytes).is_ok(), "a consistent sidecar must be accepted");
             }
         }
@@ -82,12 +82,12 @@ fn fix_header_and_crc(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
 }
 
 /// Adjusts the sidecar's length and checksum to match its blocks.
-fn sound(sidecar: Sidecar) -> Sidecar {
-    let mut sound = sidecar;
-    let blocks: Vec<u32> = sound.blocks.iter().copied().take(64).collect();
-    let last = if blocks.is_empty() { 0 } else { sound.sealed.length % BLOCK_BYTES + 1 };
-    sound.sealed.length = (blocks.len() as u64).saturating_sub(1) * BLOCK_BYTES + last;
-    sound.sealed.crc = whole_crc(&blocks, sound.sealed.length).unwrap_or(0);
-    sound.blocks = blocks;
-    sound
+fn consistent(sidecar: Sidecar) -> Sidecar {
+    let mut consistent = sidecar;
+    let blocks: Vec<u32> = consistent.blocks.iter().copied().take(64).collect();
+    let last = if blocks.is_empty() { 0 } else { consistent.sealed.length % BLOCK_BYTES + 1 };
+    consistent.sealed.length = (blocks.len() as u64).saturating_sub(1) * BLOCK_BYTES + last;
+    consistent.sealed.crc = whole_crc(&blocks, consistent.sealed.length).unwrap_or(0);
+    consistent.blocks = blocks;
+    consistent
 }

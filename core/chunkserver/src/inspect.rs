@@ -114,39 +114,47 @@ impl Chunkserver {
             let replica = self.store.replicas.get(chunk)?;
             let stream = replica.unsealed.as_ref().and_then(|unsealed| unsealed.stream.as_ref());
             let committed = stream.map_or(0, |stream| stream.committed);
-            Some(OpenReplica { chunk: *chunk, version: replica.version, state: replica.state, committed })
+            Some(OpenReplica { chunk: *chunk, version: replica.version, state: replica.state(), committed })
         })
     }
 
-    fn view(&self, chunk: ChunkId, r: &Replica) -> ReplicaView {
-        let stream = r.unsealed.as_ref().and_then(|u| u.stream.as_ref());
-        let committed = if r.unsealed.is_none() { r.length } else { stream.map_or(0, |s| s.committed) };
-        let fence = r.unsealed.as_ref().filter(|u| u.fence_logged).and_then(|u| u.fence);
+    fn view(&self, chunk: ChunkId, replica: &Replica) -> ReplicaView {
+        let stream = replica.unsealed.as_ref().and_then(|unsealed| unsealed.stream.as_ref());
+        let committed = if replica.unsealed.is_none() {
+            replica.length
+        } else {
+            stream.map_or(0, |stream| stream.committed)
+        };
+        let fence = replica
+            .unsealed
+            .as_ref()
+            .filter(|unsealed| unsealed.fence_logged)
+            .and_then(|unsealed| unsealed.fence);
         // While a job is running, the latest bytes that it added may not be acknowledged yet.
-        let settling = r.unsealed.is_some() && self.jobs.is_running(chunk);
-        let promised = match (stream, &r.unsealed) {
-            (Some(stream), Some(unsealed)) => stream.ends[usize::from(unsealed.position)],
-            _ if settling => 0,
-            _ => r.length,
+        let has_job = replica.unsealed.is_some() && self.jobs.is_running(chunk);
+        let promised = match (stream, &replica.unsealed) {
+            (Some(stream), Some(unsealed)) => stream.ready_lengths[usize::from(unsealed.position)],
+            _ if has_job => 0,
+            _ => replica.length,
         };
         ReplicaView {
             chunk,
-            version: r.version,
-            state: r.state,
-            staged: r.staged(),
-            ready: r.length,
+            version: replica.version,
+            state: replica.state(),
+            staged: replica.staged(),
+            ready: replica.length,
             committed,
             promised,
             fence,
-            is_durable: match &r.unsealed {
+            is_durable: match &replica.unsealed {
                 Some(unsealed) => unsealed.grant.durability == Durability::Sync,
-                None => !r.stored.is_at_risk(),
+                None => !replica.stored().is_at_risk(),
             },
             is_moving: self.jobs.is_moving(chunk),
-            is_unread: r.unread,
-            crc: r.crc,
-            volume: self.store.volumes[r.volume].identity().volume,
-            volume_index: r.volume,
+            is_unread: replica.damage_is_transient,
+            crc: replica.crc,
+            volume: self.store.volumes[replica.volume].identity().volume,
+            volume_index: replica.volume,
         }
     }
 
@@ -190,12 +198,12 @@ impl Chunkserver {
             ("tails", self.pipelines.tail_count()),
             ("upload chunks", self.pipelines.upload_count()),
             ("orders", self.jobs.len()),
-            ("reads of other servers", self.jobs.pull_count()),
+            ("reads of other servers", self.pulls.len()),
             ("reads", self.reads.len()),
             ("readers", self.reads.readers()),
-            ("block checksums", self.store.tables.len()),
+            ("block checksums", self.store.checksum_cache.len()),
             ("checks", self.scrubs.checks()),
-            ("scrubs that have ended", self.scrubs.ended_scrubs()),
+            ("scrubs that have ended", self.scrubs.stalled_scrubbers()),
             ("changes", self.store.changes.len()),
             ("quarantine", self.quarantine.len()),
             ("lesser replicas", self.quarantine.duplicates_left()),
@@ -250,11 +258,11 @@ impl Chunkserver {
             return Err("recovering its volumes".into());
         }
         let fault = self.store.volumes.iter().find_map(|volume| match volume.state() {
-            VolumeState::Failed(why) | VolumeState::ReadOnly(why) => Some(why.clone()),
+            VolumeState::Failed(reason) | VolumeState::ReadOnly(reason) => Some(reason.clone()),
             VolumeState::Starting | VolumeState::Ready => None,
         });
-        if let Some(why) = fault {
-            return Err(why);
+        if let Some(reason) = fault {
+            return Err(reason);
         }
         match self.session.declined() {
             Some(reason) => Err(format!("not taking orders from the master: {reason}")),

@@ -27,6 +27,7 @@ mod fingerprint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod inspect;
+mod invariants;
 mod journal;
 mod machine;
 mod maintenance;
@@ -39,6 +40,7 @@ mod quarantine;
 mod read;
 mod recovery;
 mod replica;
+mod request;
 mod routing;
 mod store;
 mod stream;
@@ -61,7 +63,7 @@ use self::maintenance::report::Reports;
 use self::maintenance::scrub::Scrubs;
 use self::master::guard::Guard;
 use self::master::session::Session;
-use self::orders::Jobs;
+use self::orders::{Jobs, Pulls};
 use self::pipeline::Pipelines;
 use self::quarantine::Quarantine;
 use self::read::Reads;
@@ -131,6 +133,7 @@ pub struct Chunkserver {
     quarantine: Quarantine,
     pipelines: Pipelines,
     jobs: Jobs,
+    pulls: Pulls,
     decodes: Decodes,
     scrubs: Scrubs,
     reports: Reports,
@@ -150,6 +153,7 @@ impl Chunkserver {
             quarantine: Quarantine::default(),
             pipelines: Pipelines::default(),
             jobs: Jobs::default(),
+            pulls: Pulls::default(),
             decodes: Decodes::default(),
             scrubs: Scrubs::new(setup.volumes),
             reports: Reports::default(),
@@ -161,8 +165,8 @@ impl Chunkserver {
     }
 
     /// Uses a faster Galois field kernel for degraded reads.
-    pub fn with_gf_kernel(mut self, adder: GfKernel) -> Chunkserver {
-        self.cx.adder = adder;
+    pub fn with_gf_kernel(mut self, gf_kernel: GfKernel) -> Chunkserver {
+        self.cx.gf_kernel = gf_kernel;
         self
     }
 }

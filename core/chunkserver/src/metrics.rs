@@ -11,19 +11,21 @@ use cairn_core_types::stats::{Metric, MetricKind, Metrics, put};
 impl Chunkserver {
     pub(super) fn metrics(&self) -> Metrics {
         let mut all = Metrics::new();
-        let of = |state| self.store.replicas.values().filter(|r| r.state == state).count() as u64;
+        let count = |state| self.store.replicas.values().filter(|r| r.state() == state).count() as u64;
         let bytes: u64 = self.store.replicas.values().map(|r| r.length).sum();
-        let (gauge, counter) = (MetricKind::Gauge, MetricKind::Counter);
-        let (jobs, purges) = (self.jobs.len() as u64, self.quarantine.len() as u64);
+        let gauge = MetricKind::Gauge;
+        let counter = MetricKind::Counter;
+        let jobs = self.jobs.len() as u64;
+        let purges = self.quarantine.len() as u64;
         let Counters { damage_found, damaged_journals, flushed, traffic } = self.cx.counters;
         let scrubs = &self.scrubs;
         let Pace { answer_us, sync_us } = self.session.pace();
         let Traffic { read_bytes, written_bytes, copied_bytes } = traffic;
         for (kind, name, help, value) in [
-            (gauge, "cairn_chunkserver_replicas_open", "Replicas open for appends.", of(Open)),
-            (gauge, "cairn_chunkserver_replicas_fenced", "Replicas waiting for their seal.", of(Fenced)),
-            (gauge, "cairn_chunkserver_replicas_sealed", "Sealed replicas.", of(Sealed)),
-            (gauge, "cairn_chunkserver_replicas_damaged", "Replicas known to be damaged.", of(Damaged)),
+            (gauge, "cairn_chunkserver_replicas_open", "Replicas open for appends.", count(Open)),
+            (gauge, "cairn_chunkserver_replicas_fenced", "Replicas waiting for their seal.", count(Fenced)),
+            (gauge, "cairn_chunkserver_replicas_sealed", "Sealed replicas.", count(Sealed)),
+            (gauge, "cairn_chunkserver_replicas_damaged", "Replicas known to be damaged.", count(Damaged)),
             (gauge, "cairn_chunkserver_chunk_bytes", "Bytes of all replicas.", bytes),
             (gauge, "cairn_chunkserver_reads", "Reads in flight.", self.reads.len() as u64),
             (
@@ -95,35 +97,36 @@ impl Chunkserver {
             put(&mut all, kind, name, help, value);
         }
         for (index, volume) in (0..).zip(self.store.volumes.iter()) {
-            let (journal, flusher) = (&self.store.journals[index], &self.store.flushers[index]);
+            let journal = &self.store.journals[index];
+            let flusher = &self.store.flushers[index];
             let (total, free) = volume.space().unwrap_or((0, 0));
             let condition = self.store.condition(&self.cx, index);
-            let is = |wanted| u64::from(condition == wanted);
+            let has_condition = |wanted| u64::from(condition == wanted);
             for (name, kind, help, value) in [
                 ("cairn_volume_ready", gauge, "1 if the volume is in service.", u64::from(volume.is_ready())),
                 (
                     "cairn_volume_full",
                     gauge,
                     "1 if only the reserved space is left.",
-                    is(VolumeCondition::Full),
+                    has_condition(VolumeCondition::Full),
                 ),
                 (
                     "cairn_volume_no_inodes",
                     gauge,
                     "1 if the file system is out of inodes.",
-                    is(VolumeCondition::NoInodes),
+                    has_condition(VolumeCondition::NoInodes),
                 ),
                 (
                     "cairn_volume_read_only",
                     gauge,
                     "1 if the file system is read-only.",
-                    is(VolumeCondition::ReadOnly),
+                    has_condition(VolumeCondition::ReadOnly),
                 ),
                 (
                     "cairn_volume_missing",
                     gauge,
                     "1 if the volume's directory is missing.",
-                    is(VolumeCondition::Missing),
+                    has_condition(VolumeCondition::Missing),
                 ),
                 ("cairn_volume_quarantine_bytes", gauge, "Bytes waiting to be purged.", volume.quarantined()),
                 ("cairn_volume_total_bytes", gauge, "Capacity.", total),

@@ -13,7 +13,7 @@ use cairn_core_types::time::{Span, Time};
 
 /// The continuation to run when a disk operation completes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Then {
+pub(super) enum Continuation {
     /// A step of a volume's recovery. The meaning of `tag` depends on the step.
     Recovery {
         volume: u16,
@@ -38,23 +38,20 @@ pub(super) enum Then {
         volume: u16,
     },
     /// The result is ignored, as for the removal of an old journal.
-    Nothing,
+    Ignore,
     /// A step of creating an open chunk's file.
     Created {
-        chunk: ChunkId,
-        generation: u64,
-        step: u8,
+        stream: StreamId,
+        step: CreateStep,
     },
     /// A record's bytes were written.
     Appended {
-        chunk: ChunkId,
-        generation: u64,
+        stream: StreamId,
         record: u64,
     },
     /// The chunk file was synced up to `end`.
     AppendSynced {
-        chunk: ChunkId,
-        generation: u64,
+        stream: StreamId,
         end: u64,
     },
     /// A step of a job.
@@ -65,35 +62,21 @@ pub(super) enum Then {
     /// A step of moving a duplicate replica to the quarantine.
     DuplicateMoved,
     /// A file in the quarantine was removed.
-    Purged {
-        path: DiskPath,
-        bytes: u64,
-    },
-    ReadTable {
+    Purged(PurgedFile),
+    ReadSidecar {
         key: u64,
     },
-    ReadPart {
-        key: u64,
-        part: u8,
-    },
-    ScrubTable {
+    ReadPart(PartId),
+    ScrubSidecar {
         chunk: ChunkId,
     },
     ScrubData {
         chunk: ChunkId,
     },
     /// A directory's change stamp, which determines whether a block report must list it.
-    ReportStamp {
-        scan: u64,
-        volume: u16,
-        dir: u8,
-    },
-    /// A directory listing for a block report.
-    Report {
-        scan: u64,
-        volume: u16,
-        dir: Option<u8>,
-    },
+    ReportStamp(ScanTarget<u8>),
+    /// A directory listing for a block report. Without a `dir`, it lists the chunk directories themselves.
+    Report(ScanTarget<Option<u8>>),
     Space {
         volume: u16,
     },
@@ -106,46 +89,83 @@ pub(super) enum Then {
     },
 }
 
+/// Identifies a write stream by the generation of its replica, so that results for an earlier stream are recognized.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct StreamId {
+    pub(super) chunk: ChunkId,
+    pub(super) generation: u64,
+}
+
+/// The steps of creating a chunk file, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum CreateStep {
+    MakeDir,
+    SyncParent,
+    CreateFile,
+    SyncDir,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct PurgedFile {
+    pub(super) path: DiskPath,
+    pub(super) bytes: u64,
+}
+
+/// Identifies one of the disk reads that serve the read request `key`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct PartId {
+    pub(super) key: u64,
+    pub(super) part: u8,
+}
+
+/// A directory that a block report's scan examines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ScanTarget<Dir> {
+    pub(super) scan: u64,
+    pub(super) volume: u16,
+    pub(super) dir: Dir,
+}
+
 /// Pending effects and in-flight disk operations.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Out {
+pub(super) struct Outbox {
     effects: Vec<Effect<ChunkserverCallReply>>,
     next_op: u64,
-    in_flight: BTreeMap<OpId, Then>,
+    in_flight: BTreeMap<OpId, Continuation>,
     /// The volume and start time of each in-flight journal sync.
     syncs: BTreeMap<OpId, (u16, Time)>,
     /// When the last write to each volume's journal started.
     journal_writes: BTreeMap<u16, Time>,
 }
 
-impl Out {
+impl Outbox {
     pub(super) fn send(&mut self, to: Peer, message: impl Into<Message>) {
         self.effects.push(Effect::Send { to, message: message.into() });
     }
 
     /// Starts a write to a volume's journal.
     pub(super) fn write_journal(&mut self, request: DiskRequest, volume: u16, now: Time) {
-        self.disk(request, Then::JournalWritten { volume });
+        self.disk(request, Continuation::JournalWritten { volume });
         self.journal_writes.insert(volume, now);
     }
 
     /// Starts a timed sync of a volume's journal. The time includes the preceding write, because a runtime may
     /// sync the file before it reports that write.
     pub(super) fn sync_journal(&mut self, path: DiskPath, volume: u16, now: Time) {
-        self.disk(DiskRequest::Sync(path), Then::JournalSynced { volume });
-        let began = self.journal_writes.remove(&volume).unwrap_or(now);
-        self.syncs.insert(OpId(self.next_op), (volume, began));
+        self.disk(DiskRequest::Sync(path), Continuation::JournalSynced { volume });
+        let started_at = self.journal_writes.remove(&volume).unwrap_or(now);
+        self.syncs.insert(OpId(self.next_op), (volume, started_at));
     }
 
     /// Returns the volume and the duration if `op` was a journal sync.
-    pub(super) fn took(&mut self, op: OpId, now: Time) -> Option<(u16, Span)> {
-        self.syncs.remove(&op).map(|(volume, began)| (volume, now.since(began)))
+    pub(super) fn take_sync_duration(&mut self, op: OpId, now: Time) -> Option<(u16, Span)> {
+        self.syncs.remove(&op).map(|(volume, started_at)| (volume, now.since(started_at)))
     }
 
-    pub(super) fn disk(&mut self, request: DiskRequest, then: Then) {
+    pub(super) fn disk(&mut self, request: DiskRequest, continuation: Continuation) {
         self.next_op += 1;
         let op = OpId(self.next_op);
-        self.in_flight.insert(op, then);
+        self.in_flight.insert(op, continuation);
         self.effects.push(Effect::Disk { op, request });
     }
 
@@ -162,17 +182,17 @@ impl Out {
     }
 
     /// Returns the continuations of the in-flight operations, oldest first.
-    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Then> {
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Continuation> {
         self.in_flight.values()
     }
 
     /// Returns the continuation of an in-flight operation.
-    pub(super) fn continuation(&self, op: OpId) -> Option<&Then> {
+    pub(super) fn continuation(&self, op: OpId) -> Option<&Continuation> {
         self.in_flight.get(&op)
     }
 
     /// Removes and returns the continuation of a completed operation.
-    pub(super) fn ended(&mut self, op: OpId) -> Option<Then> {
+    pub(super) fn take_continuation(&mut self, op: OpId) -> Option<Continuation> {
         self.in_flight.remove(&op)
     }
 

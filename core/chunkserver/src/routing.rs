@@ -5,9 +5,12 @@
 
 use alloc::vec::Vec;
 
+use super::decode::Decodes;
 use super::event::{Event, Waiter};
-use super::orders::job::JobEvent;
-use super::recovery::RecoveryEnd;
+use super::orders::Jobs;
+use super::orders::job::{JobContext, JobEvent};
+use super::read::ReadContext;
+use super::recovery::{Recoveries, RecoveryContext, RecoveryEnd};
 use super::{Chunkserver, pipeline};
 use cairn_core_types::disk::{DiskError, DiskResult};
 use cairn_core_types::message::ToServer;
@@ -23,7 +26,9 @@ impl Chunkserver {
 
     fn route(&mut self, event: Event) {
         match event {
-            Event::VolumeFailed { volume, what, error } => self.on_volume_failed(volume, what, &error),
+            Event::VolumeFailed { volume, operation, error } => {
+                self.on_volume_failed(volume, operation, &error)
+            }
             Event::JournalAdvanced { volume, waiters } => {
                 self.wake_waiters(volume, waiters);
                 self.store.pump_journal(&mut self.cx, volume);
@@ -31,16 +36,14 @@ impl Chunkserver {
             Event::JournalIdle { volume } => self.store.pump_journal(&mut self.cx, volume),
             Event::StreamAdvanced { chunk } => {
                 if self.jobs.is_catching_up(chunk) {
-                    self.jobs.on_quiet(&mut self.cx, &mut self.store, &mut self.quarantine, chunk);
+                    self.with_jobs(|jobs, env| jobs.on_stream_idle(env, chunk));
                 }
             }
-            Event::StreamQuiesced { chunk } => {
-                self.jobs.on_quiet(&mut self.cx, &mut self.store, &mut self.quarantine, chunk)
-            }
+            Event::StreamQuiesced { chunk } => self.with_jobs(|jobs, env| jobs.on_stream_idle(env, chunk)),
             Event::ShardRead { read, result } => {
-                self.decodes.on_shard(&mut self.cx, &mut self.store, &mut self.reads, None, read, result)
+                self.with_decodes(|decodes, env| decodes.on_shard(env, None, read, result))
             }
-            Event::ReadFoundDamage { chunk, why } => self.store.mark_damaged(&mut self.cx, chunk, &why),
+            Event::ReadFoundDamage { chunk, reason } => self.store.mark_damaged(&mut self.cx, chunk, &reason),
             Event::MasterFileRead(bytes) => self.session.restore(&bytes),
             Event::Recovered => self.session.open_session(&mut self.cx, &self.store, &mut self.guard),
             Event::Registered { session } => {
@@ -69,8 +72,27 @@ impl Chunkserver {
             ToServer::Measure { chunk, version, question } => {
                 pipeline::on_measure(cx, store, chunk, version, question)
             }
-            order => self.jobs.on_order(cx, store, quarantine, order),
+            order => self.with_jobs(|jobs, env| jobs.on_order(env, order)),
         }
+    }
+
+    pub(super) fn read_context(&mut self) -> ReadContext<'_> {
+        ReadContext { cx: &mut self.cx, store: &mut self.store, reads: &mut self.reads }
+    }
+
+    pub(super) fn with_decodes(&mut self, call: impl FnOnce(&mut Decodes, &mut ReadContext)) {
+        let Chunkserver { cx, store, reads, decodes, .. } = self;
+        call(decodes, &mut ReadContext { cx, store, reads });
+    }
+
+    pub(super) fn with_jobs(&mut self, call: impl FnOnce(&mut Jobs, &mut JobContext)) {
+        let Chunkserver { cx, store, quarantine, pulls, jobs, .. } = self;
+        call(jobs, &mut JobContext { cx, store, quarantine, pulls });
+    }
+
+    fn with_recoveries<T>(&mut self, call: impl FnOnce(&mut Recoveries, &mut RecoveryContext) -> T) -> T {
+        let Chunkserver { cx, store, quarantine, recoveries, .. } = self;
+        call(recoveries, &mut RecoveryContext { cx, store, quarantine })
     }
 
     fn heartbeat(&mut self) {
@@ -79,37 +101,28 @@ impl Chunkserver {
     }
 
     /// Takes a volume out of service in every component.
-    fn on_volume_failed(&mut self, index: u16, what: &str, error: &DiskError) {
-        let Some(lost) = self.store.close_volume(&mut self.cx, index, what, error) else { return };
+    fn on_volume_failed(&mut self, index: u16, operation: &str, error: &DiskError) {
+        let Some(lost) = self.store.close_volume(&mut self.cx, index, operation, error) else { return };
         for chunk in lost {
             self.store.lose_replica(&mut self.cx, chunk, error);
-            self.jobs.abort_job_on(&mut self.cx, &mut self.store, &mut self.quarantine, chunk, index);
+            self.with_jobs(|jobs, env| jobs.abort_job_on(env, chunk, index));
         }
-        self.jobs.abort_jobs_of_volume(&mut self.cx, &mut self.store, &mut self.quarantine, index);
+        self.with_jobs(|jobs, env| jobs.abort_jobs_of_volume(env, index));
         self.quarantine.abandon_duplicates(&mut self.cx, &mut self.store, index);
-        self.end_if_closed();
+        self.halt_if_closed();
     }
 
     /// Continues a volume's recovery, and starts what depends on it when it ends.
     pub(super) fn advance_recovery(&mut self, volume: u16, tag: u64, result: DiskResult) {
-        let end = self.recoveries.on_recovery(
-            &mut self.cx,
-            &mut self.store,
-            &mut self.quarantine,
-            volume,
-            tag,
-            result,
-        );
+        let end = self.with_recoveries(|recoveries, env| recoveries.on_recovery(env, volume, tag, result));
         self.route_events();
         match end {
             None => return,
             Some(RecoveryEnd::Ready) => self.scrubs.start_scrubbing(&mut self.cx, volume),
             Some(RecoveryEnd::ReadOnly(recovery)) => {
-                recovery.install_read_only(&mut self.cx, &mut self.store, &mut self.quarantine, volume)
+                self.with_recoveries(|_, env| recovery.install_read_only(env, volume))
             }
-            Some(RecoveryEnd::Failed) => {
-                self.recoveries.pass_barrier(&mut self.cx, &mut self.store, &mut self.quarantine)
-            }
+            Some(RecoveryEnd::Failed) => self.with_recoveries(Recoveries::pass_barrier),
         }
         self.recoveries.check_recovered(&mut self.cx, &self.store);
     }
@@ -121,25 +134,13 @@ impl Chunkserver {
         for waiter in waiters {
             match waiter {
                 Waiter::None => {}
-                Waiter::Ready { chunk, generation, end } => {
-                    pipeline::on_ready(
-                        &mut self.cx,
-                        &mut self.store,
-                        &mut self.reads,
-                        chunk,
-                        generation,
-                        end,
-                    );
+                Waiter::Ready { stream, end } => {
+                    pipeline::on_ready(&mut self.read_context(), stream, end);
                     self.route_events();
                 }
-                Waiter::Job { chunk, job } => self.jobs.on_job_event(
-                    &mut self.cx,
-                    &mut self.store,
-                    &mut self.quarantine,
-                    chunk,
-                    job,
-                    JobEvent::Journalled,
-                ),
+                Waiter::Job { chunk, job } => {
+                    self.with_jobs(|jobs, env| jobs.on_job_event(env, chunk, job, JobEvent::Journaled))
+                }
                 Waiter::Duplicate => self.quarantine.on_duplicate_forgotten(&mut self.cx, &mut self.store),
             }
         }

@@ -15,12 +15,13 @@ use alloc::vec::Vec;
 use self::peers::Peers;
 use self::shards::{Decode, Fetch};
 use super::context::Context;
-use super::read::Reads;
-use super::store::Store;
-use cairn_core_types::access::Ticket;
+use super::read::ReadContext;
+use super::request::{DecodeRequest, ReadRequest};
+use cairn_core_types::access::TicketShard;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::Peer;
+use cairn_core_types::invariant_violated;
 use cairn_core_types::message::ReadMessage;
 use cairn_core_types::payload::{MAX_PAYLOAD, Payload};
 use cairn_core_types::reached;
@@ -88,113 +89,98 @@ impl Decodes {
     }
 
     /// [`ReadMessage::Decode`], after its token was checked and its ticket decrypted.
-    pub(super) fn on_decode(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        reads: &mut Reads,
-        (from, read): (Peer, u64),
-        ticket: Ticket,
-        (offset, length): (u64, u32),
-    ) {
-        let wanted = ticket.wanted_shard();
+    pub(super) fn on_decode(&mut self, env: &mut ReadContext, from: Peer, request: DecodeRequest) {
+        let DecodeRequest { read, offset, length, .. } = request;
+        let wanted = request.ticket.wanted_shard();
         let same_client = self.active.values().chain(&self.queue).filter(|other| other.client == from);
         let error = if length > MAX_PAYLOAD || offset.saturating_add(length.into()) > wanted.length {
             ChunkError::BeyondEnd { chunk: wanted.chunk, length: wanted.length }
-        } else if same_client.count() >= cx.setup.config.reads_per_connection as usize {
+        } else if same_client.count() >= env.cx.setup.config.reads_per_connection as usize {
             ChunkError::Busy("too many degraded reads on this connection".into())
         } else if self.queue.len() >= MAX_QUEUED {
             ChunkError::Busy("too many degraded reads are waiting".into())
         } else {
-            self.queue.push_back(Decode::new((from, read), ticket, (offset, length), cx.now));
-            return self.start_decodes(cx, store, reads);
+            self.queue.push_back(Decode::new(from, request, env.cx.now));
+            return self.start_decodes(env);
         };
-        cx.out.send(from, ReadMessage::Reply { read, result: Err(error) });
+        env.cx.out.send(from, ReadMessage::Reply { read, result: Err(error) });
     }
 
     /// The result of a shard read. `from` is `None` for a shard on this chunkserver's own disks.
     pub(super) fn on_shard(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        reads: &mut Reads,
+        env: &mut ReadContext,
         from: Option<&Peer>,
         read: u64,
         result: Result<Payload, ChunkError>,
     ) {
         let Some(key) = self.owners.get(&read).copied() else { return };
-        let Some(decode) = self.active.get_mut(&key) else { return };
+        let Some(decode) = self.active.get_mut(&key) else {
+            return invariant_violated!(env.cx.out, "shard read {read} outlived its degraded read");
+        };
         let is_reply = |fetch: &Fetch| fetch.read == read && fetch.peer.as_ref() == from;
         let Some(index) = decode.fetches.iter().position(is_reply) else { return };
         let fetch = decode.fetches.swap_remove(index);
         self.owners.remove(&read);
-        self.peers.replied(cx.now, fetch.server);
+        self.peers.record_reply(env.cx.now, fetch.server);
         let chunk = decode.ticket.shards[fetch.shard].chunk;
         if decode.accept(fetch.shard, result) {
-            self.peers.served(cx.now.since(fetch.began));
+            self.peers.record_read_time(env.cx.now.since(fetch.started_at));
             if !decode.ticket.is_located {
-                self.peers.found(cx.now, chunk, fetch.server);
+                self.peers.record_holder(env.cx.now, chunk, fetch.server);
             }
         }
-        self.advance_decode(cx, store, reads, key);
-        self.start_decodes(cx, store, reads);
+        self.advance_decode(env, key);
+        self.start_decodes(env);
     }
 
     /// Reads further shards in place of those that are late.
-    pub(super) fn decodes_due(&mut self, cx: &mut Context, store: &mut Store, reads: &mut Reads) {
-        let now = cx.now;
+    pub(super) fn decodes_due(&mut self, env: &mut ReadContext) {
+        let now = env.cx.now;
         let keys: Vec<u64> = self.active.keys().copied().collect();
         for key in keys {
-            let fetches = self.active.get_mut(&key).into_iter().flat_map(|it| &mut it.fetches);
+            let fetches = self.active.get_mut(&key).into_iter().flat_map(|decode| &mut decode.fetches);
             if fetches.filter_map(|fetch| fetch.late_at.take_if(|at| *at <= now)).count() > 0 {
-                self.advance_decode(cx, store, reads, key);
+                self.advance_decode(env, key);
             }
         }
-        self.start_decodes(cx, store, reads);
+        self.start_decodes(env);
     }
 
     /// Housekeeping: ends what has waited too long, and forgets old observations.
-    pub(super) fn expire_decodes(&mut self, cx: &mut Context, store: &mut Store, reads: &mut Reads) {
-        let (now, timeout) = (cx.now, shard_timeout(cx));
+    pub(super) fn expire_decodes(&mut self, env: &mut ReadContext) {
+        let now = env.cx.now;
+        let timeout = shard_timeout(env.cx);
         while let Some(decode) = self.queue.pop_front_if(|decode| now >= decode.arrived + timeout) {
             self.reply_decoded(
-                cx,
+                env.cx,
                 decode,
                 Err(ChunkError::Busy("too many degraded reads are waiting".into())),
             );
         }
         // Requests that depend on hung chunkservers must not keep others waiting for the whole timeout.
-        let silence = if self.queue.is_empty() { timeout } else { Span(timeout.0 / 10) };
-        self.fail_fetches(cx, store, reads, "a chunkserver did not reply", |fetch, peers| {
-            now >= fetch.began + timeout || now >= fetch.began.max(peers.last_reply(fetch.server)) + silence
+        let max_silence = if self.queue.is_empty() { timeout } else { Span(timeout.0 / 10) };
+        self.fail_fetches(env, "a chunkserver did not reply", |fetch, peers| {
+            now >= fetch.started_at + timeout
+                || now >= fetch.started_at.max(peers.last_reply(fetch.server)) + max_silence
         });
         self.peers.forget_older_than(now, timeout);
     }
 
     /// A connection ended, to a client or to a source.
-    pub(super) fn on_decode_peer_lost(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        reads: &mut Reads,
-        peer: &Peer,
-    ) {
+    pub(super) fn on_decode_peer_lost(&mut self, env: &mut ReadContext, peer: &Peer) {
         self.queue.retain(|decode| decode.client != *peer);
         let abandoned = self.active.iter().filter(|(_, decode)| decode.client == *peer);
         for key in abandoned.map(|(key, _)| *key).collect::<Vec<u64>>() {
             self.remove(key);
         }
-        self.fail_fetches(cx, store, reads, "a connection was lost", |fetch, _| {
-            fetch.peer.as_ref() == Some(peer)
-        });
+        self.fail_fetches(env, "a connection was lost", |fetch, _| fetch.peer.as_ref() == Some(peer));
     }
 
     fn fail_fetches(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        reads: &mut Reads,
-        why: &str,
+        env: &mut ReadContext,
+        reason: &str,
         has_failed: impl Fn(&Fetch, &Peers) -> bool,
     ) {
         let Decodes { active, owners, peers, .. } = self;
@@ -204,34 +190,34 @@ impl Decodes {
                 decode.fetches.extract_if(.., |fetch| has_failed(fetch, peers)).collect();
             for fetch in &failed {
                 owners.remove(&fetch.read);
-                peers.suspect(cx.now, fetch.server);
+                peers.suspect(env.cx.now, fetch.server);
             }
             if !failed.is_empty() {
-                decode.last_error = Some(why.to_string());
+                decode.last_error = Some(reason.to_string());
                 affected.push(*key);
             }
         }
-        affected.into_iter().for_each(|key| self.advance_decode(cx, store, reads, key));
-        self.start_decodes(cx, store, reads);
+        affected.into_iter().for_each(|key| self.advance_decode(env, key));
+        self.start_decodes(env);
     }
 
-    fn start_decodes(&mut self, cx: &mut Context, store: &mut Store, reads: &mut Reads) {
+    fn start_decodes(&mut self, env: &mut ReadContext) {
         while self.active.len() < MAX_ACTIVE
             && let Some(mut decode) = self.queue.pop_front()
         {
-            decode.shuffle(&mut cx.rng);
-            let key = cx.next_key();
+            decode.shuffle(&mut env.cx.rng);
+            let key = env.cx.next_key();
             self.active.insert(key, decode);
-            self.advance_decode(cx, store, reads, key);
+            self.advance_decode(env, key);
         }
     }
 
     /// Completes a request if k shards have arrived. Otherwise reads more shards, or fails it if too few are left.
-    fn advance_decode(&mut self, cx: &mut Context, store: &mut Store, reads: &mut Reads, key: u64) {
+    fn advance_decode(&mut self, env: &mut ReadContext, key: u64) {
         let Some(mut decode) = self.active.remove(&key) else { return };
-        let result = match decode.decode(cx.adder) {
+        let result = match decode.decode(env.cx.gf_kernel) {
             Some(payload) => Some(Ok(payload)),
-            None => self.fetch_shards(cx, store, reads, key, &mut decode).err().map(Err),
+            None => self.fetch_shards(env, key, &mut decode).err().map(Err),
         };
         let Some(result) = result else {
             self.active.insert(key, decode);
@@ -240,46 +226,50 @@ impl Decodes {
         for fetch in &decode.fetches {
             self.owners.remove(&fetch.read);
             if fetch.late_at.is_none() {
-                self.peers.suspect(cx.now, fetch.server);
+                self.peers.suspect(env.cx.now, fetch.server);
             }
         }
-        self.reply_decoded(cx, decode, result);
+        self.reply_decoded(env.cx, decode, result);
     }
 
     fn fetch_shards(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        reads: &mut Reads,
+        env: &mut ReadContext,
         key: u64,
         decode: &mut Decode,
     ) -> Result<(), ChunkError> {
         while decode.is_possible() {
-            let is_local = |chunk| store.replicas.get(&chunk).is_some();
-            let Some((shard, sources)) = decode.next_sources(&self.peers, cx.server, is_local) else {
+            let is_local = |chunk| env.store.replicas.get(&chunk).is_some();
+            let Some((shard, sources)) = decode.next_sources(&self.peers, env.cx.server, is_local) else {
                 return Ok(());
             };
-            let (chunk, version) = (decode.ticket.shards[shard].chunk, decode.ticket.shards[shard].version);
-            let (offset, length) = (decode.offset, decode.length_in(shard));
-            let late_at = Some(cx.now + self.peers.late_after(shard_timeout(cx)));
+            let TicketShard { chunk, version, .. } = decode.ticket.shards[shard];
+            let offset = decode.offset;
+            let length = decode.length_in(shard);
+            let late_at = Some(env.cx.now + self.peers.late_after(shard_timeout(env.cx)));
             for source in sources {
                 let (server, address) = decode.ticket.server(&source).clone();
-                let read = cx.next_read();
-                let peer = (server != cx.server).then_some(Peer::Dial(address));
+                let read = env.cx.next_read();
+                let peer = (server != env.cx.server).then_some(Peer::Dial(address));
                 if let Some(peer) = peer.clone() {
                     let token = source.token;
-                    cx.out.send(peer, ReadMessage::Request { read, chunk, version, offset, length, token });
-                } else if let Err(error) =
-                    reads.read_own_shard(cx, store, read, (chunk, version), (offset, length))
-                {
+                    env.cx
+                        .out
+                        .send(peer, ReadMessage::Request { read, chunk, version, offset, length, token });
+                } else if let Err(error) = env.reads.read_own_shard(
+                    env.cx,
+                    env.store,
+                    ReadRequest { read, chunk, version, offset, length },
+                ) {
                     decode.accept(shard, Err(error));
                     continue;
                 }
                 self.owners.insert(read, key);
-                decode.fetches.push(Fetch { read, shard, server, peer, began: cx.now, late_at });
+                decode.fetches.push(Fetch { read, shard, server, peer, started_at: env.cx.now, late_at });
             }
         }
-        let (chunk, needed) = (decode.ticket.wanted_shard().chunk, decode.ticket.code.data);
+        let chunk = decode.ticket.wanted_shard().chunk;
+        let needed = decode.ticket.code.data;
         let cause = decode.last_error.as_deref().unwrap_or("their chunkservers are down");
         Err(ChunkError::NotReady(format!(
             "cannot decode {chunk}: fewer than {needed} other shards of its stripe are readable ({cause})"

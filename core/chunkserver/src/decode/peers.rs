@@ -18,7 +18,7 @@ pub(super) struct Peers {
     /// Where a search found each shard, and when.
     holders: BTreeMap<ChunkId, (ServerId, Time)>,
     /// The moving average of the duration of a shard read.
-    usual: Option<Span>,
+    average_read_time: Option<Span>,
 }
 
 impl Peers {
@@ -27,7 +27,7 @@ impl Peers {
         (self.replies.len().max(self.suspects.len()), self.holders.len())
     }
 
-    pub(super) fn replied(&mut self, now: Time, server: ServerId) {
+    pub(super) fn record_reply(&mut self, now: Time, server: ServerId) {
         insert_bounded(&mut self.replies, server, now);
         self.suspects.remove(&server);
     }
@@ -44,7 +44,7 @@ impl Peers {
         self.suspects.contains_key(&server)
     }
 
-    pub(super) fn found(&mut self, now: Time, chunk: ChunkId, server: ServerId) {
+    pub(super) fn record_holder(&mut self, now: Time, chunk: ChunkId, server: ServerId) {
         insert_bounded(&mut self.holders, chunk, (server, now));
     }
 
@@ -53,13 +53,15 @@ impl Peers {
     }
 
     /// A shard read succeeded after this time.
-    pub(super) fn served(&mut self, took: Span) {
-        self.usual = Some(Span(self.usual.map_or(took.0, |usual| usual.0 - usual.0 / 8 + took.0 / 8)));
+    pub(super) fn record_read_time(&mut self, duration: Span) {
+        self.average_read_time = Some(Span(
+            self.average_read_time.map_or(duration.0, |average| average.0 - average.0 / 8 + duration.0 / 8),
+        ));
     }
 
     /// When a shard read is late. With the default timeouts, this equals the time after which a client tries a second replica.
     pub(super) fn late_after(&self, timeout: Span) -> Span {
-        let late = self.usual.map_or(timeout.0 / 200, |usual| usual.0 * 4);
+        let late = self.average_read_time.map_or(timeout.0 / 200, |average| average.0 * 4);
         Span(late.clamp(timeout.0 / 2_000, timeout.0 / 40))
     }
 

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::peers::Peers;
+use crate::request::DecodeRequest;
 use cairn_core_types::access::{ShardSource, Ticket, TicketShard};
 use cairn_core_types::erasure::GfKernel;
 use cairn_core_types::error::ChunkError;
@@ -39,24 +40,30 @@ pub(super) struct Fetch {
     pub(super) server: ServerId,
     /// `None` for a read from this chunkserver's own disks.
     pub(super) peer: Option<Peer>,
-    pub(super) began: Time,
+    pub(super) started_at: Time,
     /// When another shard is read in its place; `None` once it is late.
     pub(super) late_at: Option<Time>,
 }
 
 impl Decode {
-    pub(super) fn new(
-        (client, read): (Peer, u64),
-        ticket: Ticket,
-        (offset, length): (u64, u32),
-        arrived: Time,
-    ) -> Decode {
+    pub(super) fn new(client: Peer, request: DecodeRequest, arrived: Time) -> Decode {
+        let DecodeRequest { read, offset, length, ticket, .. } = request;
         let order = (0..ticket.shards.len()).filter(|shard| *shard != usize::from(ticket.wanted)).collect();
         // The code pads short shards with zeros, so a shard that has no bytes in the range need not be read.
         let is_empty = |shard: &TicketShard| shard.length <= offset || length == 0;
         let bytes = ticket.shards.iter().map(|shard| is_empty(shard).then(Bytes::new)).collect();
-        let (fetches, last_error) = (Vec::new(), None);
-        Decode { client, read, arrived, ticket, offset, length, bytes, order, fetches, last_error }
+        Decode {
+            client,
+            read,
+            arrived,
+            ticket: *ticket,
+            offset,
+            length,
+            bytes,
+            order,
+            fetches: Vec::new(),
+            last_error: None,
+        }
     }
 
     /// Spreads the load of many requests over all shards.
@@ -132,11 +139,11 @@ impl Decode {
     }
 
     /// The requested bytes, once k shards have arrived.
-    pub(super) fn decode(&self, adder: GfKernel) -> Option<Payload> {
+    pub(super) fn decode(&self, gf_kernel: GfKernel) -> Option<Payload> {
         let arrived = self.order.iter().filter_map(|shard| Some((*shard, &self.bytes[*shard].as_ref()?[..])));
         let (shards, bytes): (Vec<usize>, Vec<&[u8]>) = arrived.take(self.needed()).unzip();
         let factors = self.ticket.code.factors(self.ticket.wanted.into(), &shards)?;
         let terms: Vec<(u8, &[u8])> = factors.into_iter().zip(bytes).collect();
-        Some(Payload::new(self.offset, adder.sum(&terms, self.length as usize).into()))
+        Some(Payload::new(self.offset, gf_kernel.sum(&terms, self.length as usize).into()))
     }
 }

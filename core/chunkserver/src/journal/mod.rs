@@ -5,24 +5,29 @@
 //! snapshot together with records that it already contains. Records of many chunks share one batch, which
 //! takes one write and one sync.
 
+mod replay;
 pub(super) mod write_back;
 mod writer;
 
-use alloc::collections::{BTreeMap, VecDeque};
+pub(super) use self::replay::{Replay, Replayed};
+
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::event::Waiter;
-use super::stream::dedup::Marks;
+use super::stream::dedup::WriterSequences;
 use super::volume::script::Script;
 use super::volume::{PerVolume, names};
 use cairn_core_types::codec::{self, DecodeError};
 use cairn_core_types::disk::{DiskPath, DiskRequest};
 use cairn_core_types::id::{BootId, ChunkId, ChunkVersion, SessionId, VolumeId, WriterId};
+use cairn_core_types::invariant::Violation;
 use cairn_core_types::limits::JOURNAL_BATCH_BYTES;
 use cairn_core_types::log::{BatchWriter, FileHeader, HEADER_BYTES, LogKind, MAX_RECORD};
 use cairn_core_types::message::{Grant, SealedChunk, WriterMark};
+use cairn_core_types::violation;
 
 /// The journals of all volumes.
 pub(super) type Journals = PerVolume<Journal>;
@@ -38,7 +43,7 @@ enum Closing {
 }
 
 /// The number and append position of a rewritten journal.
-type Successor = (u64, End);
+type Successor = (u64, AppendPosition);
 
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub(super) enum Record {
@@ -119,11 +124,11 @@ struct InFlightBatch {
 
 /// The append position of a journal file. Everything before it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct End {
+pub(super) struct AppendPosition {
     pub(super) offset: u64,
     pub(super) next_index: u64,
     /// Whether the file ends with an end marker, which states that everything before it is durable.
-    pub(super) marked: bool,
+    pub(super) has_end_marker: bool,
 }
 
 /// The write side of a journal. At most one batch is in flight, while records accumulate for the next one.
@@ -139,7 +144,7 @@ pub(super) struct Journal {
     /// The write of the in-flight batch failed because the disk is full.
     blocked: bool,
     /// Whether the file ends with an end marker, which states that everything before it is durable.
-    marked: bool,
+    has_end_marker: bool,
     /// A replacement file is being written, so no batch may start.
     rewriting: bool,
     /// A batch has completed but not all of its waiters have been resumed, so the in-memory state lags behind
@@ -159,19 +164,19 @@ pub(super) struct Journal {
 impl Journal {
     /// The journal of a volume that is not recovered yet.
     pub(super) fn starting() -> Journal {
-        Journal { marked: true, ..Journal::default() }
+        Journal { has_end_marker: true, ..Journal::default() }
     }
 
     /// Continues the file that recovery left. A shutdown that was requested meanwhile stays requested.
-    pub(super) fn resume(&mut self, number: u64, end: End, rewrite_at: u64) {
-        let End { offset: end, next_index, marked } = end;
+    pub(super) fn resume(&mut self, number: u64, end: AppendPosition, rewrite_at: u64) {
+        let AppendPosition { offset: end, next_index, has_end_marker } = end;
         let closing = self.closing;
         *self = Journal {
             number,
             end,
             durable_end: end,
             next_index,
-            marked,
+            has_end_marker,
             rewrite_at,
             closing,
             ..Journal::default()
@@ -230,7 +235,7 @@ impl Journal {
 
     /// Returns whether every record logged so far is durable.
     pub(super) fn is_durable(&self) -> bool {
-        self.is_quiet() && (self.durable_end == self.end || self.marked)
+        self.is_quiet() && (self.durable_end == self.end || self.has_end_marker)
     }
 
     /// Makes a rewrite due, whatever the size of the file.
@@ -254,37 +259,38 @@ impl Journal {
         if !self.is_idle() || self.pending.is_empty() {
             return None;
         }
-        let mut group = BatchWriter::new(self.end, self.durable_end, self.next_index);
-        let (mut waiters, mut sync) = (Vec::new(), false);
-        while group.len() < JOURNAL_BATCH_BYTES {
+        let mut batch = BatchWriter::new(self.end, self.durable_end, self.next_index);
+        let mut waiters = Vec::new();
+        let mut sync = false;
+        while batch.len() < JOURNAL_BATCH_BYTES {
             let Some(pending) = self.pending.pop_front() else { break };
             let (op, payload) = pending.record.encode();
-            group.push(op, &payload);
+            batch.push(op, &payload);
             sync |= pending.sync;
             if pending.waiter != Waiter::None {
                 waiters.push((pending.waiter, pending.sync));
             }
         }
-        Some(self.start_batch(group, waiters, sync))
+        Some(self.start_batch(batch, waiters, sync))
     }
 
     /// Starts an end marker, an empty batch written when the journal is idle. It lets recovery distinguish
     /// corruption in the preceding batch from a torn write.
-    fn mark(&mut self) -> Option<(u64, Bytes)> {
-        if self.marked || !self.is_idle() || self.durable_end != self.end {
+    fn start_end_marker(&mut self) -> Option<(u64, Bytes)> {
+        if self.has_end_marker || !self.is_idle() || self.durable_end != self.end {
             return None;
         }
-        let group = BatchWriter::new(self.end, self.durable_end, self.next_index);
-        let launched = self.start_batch(group, Vec::new(), false);
-        self.marked = true;
-        Some(launched)
+        let batch = BatchWriter::new(self.end, self.durable_end, self.next_index);
+        let write = self.start_batch(batch, Vec::new(), false);
+        self.has_end_marker = true;
+        Some(write)
     }
 
-    fn start_batch(&mut self, group: BatchWriter, waiters: Vec<(Waiter, bool)>, sync: bool) -> (u64, Bytes) {
-        let start = group.start();
-        let records = group.records();
-        let bytes = Bytes::from(group.finish());
-        self.marked = false;
+    fn start_batch(&mut self, batch: BatchWriter, waiters: Vec<(Waiter, bool)>, sync: bool) -> (u64, Bytes) {
+        let start = batch.start();
+        let records = batch.records();
+        let bytes = Bytes::from(batch.finish());
+        self.has_end_marker = false;
         let end = start + bytes.len() as u64;
         self.in_flight = Some(InFlightBatch { start, end, bytes: bytes.clone(), records, waiters, sync });
         (start, bytes)
@@ -298,20 +304,21 @@ impl Journal {
 
     /// Returns the batch that failed for lack of space, to be retried.
     fn unblock(&mut self) -> Option<(u64, Bytes)> {
-        let blocked = core::mem::take(&mut self.blocked);
-        self.in_flight
-            .as_ref()
-            .filter(|_| blocked)
-            .map(|in_flight| (in_flight.start, in_flight.bytes.clone()))
+        if !core::mem::take(&mut self.blocked) {
+            return None;
+        }
+        self.in_flight.as_ref().map(|batch| (batch.start, batch.bytes.clone()))
     }
 
     /// Completes the write of the batch. Returns the waiters to resume, and whether a sync must follow.
-    fn on_written(&mut self) -> (Vec<Waiter>, bool) {
-        let Some(in_flight) = self.in_flight.as_mut() else { return (Vec::new(), false) };
-        let mut told = Vec::new();
+    fn on_written(&mut self) -> Result<(Vec<Waiter>, bool), Violation> {
+        let Some(in_flight) = self.in_flight.as_mut() else {
+            return Err(violation!("a journal write completed without a batch in flight"));
+        };
+        let mut resumable = Vec::new();
         in_flight.waiters.retain(|(waiter, sync)| {
             if !sync {
-                told.push(*waiter);
+                resumable.push(*waiter);
             }
             *sync
         });
@@ -319,15 +326,17 @@ impl Journal {
         if !sync {
             self.complete_batch();
         }
-        (told, sync)
+        Ok((resumable, sync))
     }
 
     /// Completes the sync of the batch and returns the waiters to resume.
-    fn on_synced(&mut self) -> Vec<Waiter> {
+    fn on_synced(&mut self) -> Result<Vec<Waiter>, Violation> {
         self.syncs += 1;
-        let Some(in_flight) = self.complete_batch() else { return Vec::new() };
+        let Some(in_flight) = self.complete_batch() else {
+            return Err(violation!("a journal sync completed without a batch in flight"));
+        };
         self.durable_end = self.end;
-        in_flight.waiters.into_iter().map(|(waiter, _)| waiter).collect()
+        Ok(in_flight.waiters.into_iter().map(|(waiter, _)| waiter).collect())
     }
 
     fn complete_batch(&mut self) -> Option<InFlightBatch> {
@@ -338,27 +347,35 @@ impl Journal {
     }
 
     /// Switches to the rewritten file.
-    fn switch(&mut self, number: u64, end: End, journal_bytes: u64) {
+    fn switch(&mut self, number: u64, end: AppendPosition, journal_bytes: u64) {
         self.number = number;
         self.end = end.offset;
         self.durable_end = end.offset;
         self.next_index = end.next_index;
         self.rewriting = false;
-        self.marked = end.marked;
+        self.has_end_marker = end.has_end_marker;
         self.rewrite_at = journal_bytes.max(end.offset * 2);
         self.compacted_size = end.offset;
     }
 
     /// Continues with the current file after a failed rewrite. The next attempt is made once the file has
     /// grown further.
-    fn keep(&mut self, journal_bytes: u64) {
+    fn abandon_rewrite(&mut self, journal_bytes: u64) {
         self.rewriting = false;
         self.rewrite_at = self.end.saturating_add(journal_bytes.max(1));
         self.compacted_size = self.end;
     }
 
-    fn next_index(&self) -> u64 {
-        self.next_index
+    pub(super) fn check_invariants(&self) {
+        assert!(self.durable_end <= self.end, "a journal is durable beyond its end");
+        assert!(!self.waking, "a journal's waiters were not all resumed");
+        assert_eq!(self.rewriting, self.switch.is_some(), "a journal rewrite has no steps");
+        match &self.in_flight {
+            Some(batch) => {
+                assert!(batch.start == self.end && !self.rewriting, "a batch is not at the journal's end")
+            }
+            None => assert!(!self.blocked, "a journal without a batch waits for space"),
+        }
     }
 }
 
@@ -368,28 +385,29 @@ pub(super) fn encode_journal_file(
     boot: BootId,
     first_index: u64,
     records: &[Record],
-) -> (Vec<Bytes>, End) {
+) -> (Vec<Bytes>, AppendPosition) {
     let header = FileHeader { kind: LogKind::Journal, owner: owner.0, first_index };
     let mut pieces = alloc::vec![Bytes::copy_from_slice(&header.encode())];
-    let (mut end, mut index) = (HEADER_BYTES, first_index);
+    let mut end = HEADER_BYTES;
+    let mut index = first_index;
     let begun = Record::Begun { boot };
     let mut records = core::iter::once(&begun).chain(records).peekable();
     while records.peek().is_some() {
-        let mut group = BatchWriter::new(end, end, index);
-        while group.len() < JOURNAL_BATCH_BYTES {
+        let mut batch = BatchWriter::new(end, end, index);
+        while batch.len() < JOURNAL_BATCH_BYTES {
             let Some(record) = records.next() else { break };
             let (op, payload) = record.encode();
-            index = group.push(op, &payload) + 1;
+            index = batch.push(op, &payload) + 1;
         }
-        let bytes = group.finish();
+        let bytes = batch.finish();
         end += bytes.len() as u64;
         pieces.push(Bytes::from(bytes));
     }
     // The end marker lets recovery distinguish corruption in the last batch from a torn write.
-    let mark = BatchWriter::new(end, end, index).finish();
-    end += mark.len() as u64;
-    pieces.push(Bytes::from(mark));
-    (pieces, End { offset: end, next_index: index, marked: true })
+    let end_marker = BatchWriter::new(end, end, index).finish();
+    end += end_marker.len() as u64;
+    pieces.push(Bytes::from(end_marker));
+    (pieces, AppendPosition { offset: end, next_index: index, has_end_marker: true })
 }
 
 /// Returns the steps that write a journal file under a temporary name and then install it as the volume's
@@ -412,145 +430,7 @@ pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
 }
 
 /// Returns the record of a replica's writer sequence numbers. Only a file's tail has any.
-pub(super) fn writer_sequences_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
+pub(super) fn writer_sequences_record(chunk: ChunkId, marks: &WriterSequences) -> Option<Record> {
     let marks = marks.all();
     (!marks.is_empty()).then_some(Record::Marks { chunk, marks })
-}
-
-/// The replayed state of one unsealed replica.
-#[derive(Clone, Debug, Hash)]
-pub(super) struct Replayed {
-    pub(super) grant: Grant,
-    pub(super) position: u8,
-    pub(super) writer: WriterId,
-    pub(super) length: u64,
-    pub(super) record: u64,
-    pub(super) crcs: Vec<u32>,
-    pub(super) fence: Option<ChunkVersion>,
-    pub(super) marks: Marks,
-    /// Journaled data that the chunk file may lack, by offset.
-    pub(super) pieces: Vec<(u64, Bytes)>,
-    /// The seal, if the journal recorded one.
-    pub(super) sealed: Option<SealedChunk>,
-}
-
-impl Replayed {
-    /// Returns records that reproduce this state when replayed.
-    pub(super) fn records(&self) -> Vec<Record> {
-        let (chunk, version) = (self.grant.chunk, self.grant.version);
-        let (grant, position, writer) = (self.grant.clone(), self.position, self.writer);
-        let mut records = alloc::vec![Record::Opened { grant, position, writer }];
-        records.extend(writer_sequences_record(chunk, &self.marks));
-        records.extend(self.pieces.iter().map(|(offset, bytes)| {
-            let (offset, bytes) = (*offset, bytes.clone());
-            Record::Bytes { chunk, version, offset, bytes }
-        }));
-        let (length, record, crcs) = (self.length, self.record, self.crcs.clone());
-        records.push(Record::Ready { chunk, version, length, record, first_block: 0, crcs });
-        records.extend(self.fence.map(|fence| Record::Fenced { chunk, fence }));
-        records.extend(self.sealed.map(|sealed| Record::Sealed { sealed }));
-        records
-    }
-
-    /// Returns whether writing the journaled data into a file of `length` bytes leaves no hole.
-    pub(super) fn joins(&self, length: u64) -> bool {
-        let mut end = length;
-        self.pieces.iter().all(|(offset, bytes)| {
-            let joins = *offset <= end;
-            end = end.max(offset + bytes.len() as u64);
-            joins
-        })
-    }
-}
-
-/// The state that results from replaying a journal.
-#[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Replay {
-    pub(super) replicas: BTreeMap<ChunkId, Replayed>,
-    pub(super) tombstones: BTreeMap<ChunkId, (ChunkVersion, SessionId)>,
-    pub(super) damaged: BTreeMap<ChunkId, ChunkVersion>,
-    /// The machine boot during which the journal file was created.
-    pub(super) begun: Option<BootId>,
-}
-
-impl Replay {
-    /// Returns records that reproduce this state when replayed.
-    pub(super) fn records(&self) -> Vec<Record> {
-        let mut records: Vec<Record> = self.replicas.values().flat_map(Replayed::records).collect();
-        for (chunk, (version, session)) in &self.tombstones {
-            records.push(Record::Tombstone { chunk: *chunk, version: *version, session: *session });
-        }
-        for (chunk, version) in &self.damaged {
-            records.push(Record::Damaged { chunk: *chunk, version: *version });
-        }
-        records
-    }
-
-    pub(super) fn apply(&mut self, record: Record) {
-        match record {
-            Record::Opened { grant, position, writer } => {
-                let known = self.replicas.get(&grant.chunk).is_some_and(|r| r.grant.version == grant.version);
-                if !known {
-                    let (length, record, crcs, fence) = (0, 0, Vec::new(), None);
-                    let (marks, pieces, sealed) = (Marks::default(), Vec::new(), None);
-                    let replayed = Replayed {
-                        grant,
-                        position,
-                        writer,
-                        length,
-                        record,
-                        crcs,
-                        fence,
-                        marks,
-                        pieces,
-                        sealed,
-                    };
-                    self.replicas.insert(replayed.grant.chunk, replayed);
-                }
-            }
-            Record::Ready { chunk, version, length, record, first_block, crcs } => {
-                let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.grant.version == version)
-                else {
-                    return;
-                };
-                if length >= replica.length && first_block as usize <= replica.crcs.len() {
-                    replica.crcs.truncate(first_block as usize);
-                    replica.crcs.extend(crcs);
-                    replica.length = length;
-                    replica.record = record;
-                }
-            }
-            Record::Fenced { chunk, fence } => {
-                if let Some(replica) = self.replicas.get_mut(&chunk) {
-                    replica.fence = replica.fence.max(Some(fence));
-                }
-            }
-            Record::Tombstone { chunk, version, session } => {
-                self.tombstones.insert(chunk, (version, session));
-            }
-            Record::Damaged { chunk, version } => {
-                self.damaged.insert(chunk, version);
-            }
-            Record::Begun { boot } => self.begun = Some(boot),
-            Record::Marks { chunk, marks } => {
-                if let Some(replica) = self.replicas.get_mut(&chunk) {
-                    replica.marks.take(&marks);
-                }
-            }
-            Record::Bytes { chunk, version, offset, bytes } => {
-                if let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.grant.version == version) {
-                    replica.pieces.push((offset, bytes));
-                }
-            }
-            Record::Sealed { sealed } => {
-                if let Some(replica) = self.replicas.get_mut(&sealed.chunk) {
-                    replica.sealed = Some(sealed).filter(|sealed| sealed.length == replica.length);
-                }
-            }
-            Record::Forget { chunk } => {
-                self.replicas.remove(&chunk);
-                self.damaged.remove(&chunk);
-            }
-        }
-    }
 }

@@ -45,7 +45,7 @@ pub(crate) struct WriteBack {
 impl WriteBack {
     /// Returns when the next volume sync may start.
     pub(crate) fn wake(&self) -> Option<Time> {
-        self.due.filter(|_| self.in_flight.is_none())
+        if self.in_flight.is_some() { None } else { self.due }
     }
 
     /// The bytes that only the journal has durably, including those that the sync in flight covers.
@@ -55,12 +55,10 @@ impl WriteBack {
 
     /// Adds a replica to the next sync of the volume, which is due at once if many bytes wait.
     pub(crate) fn schedule(&mut self, cx: &Context, chunk: ChunkId, bytes: u64, journal_limit: u64) {
-        let (config, now) = (&cx.setup.config, cx.now);
-        let (many, later) = (journal_limit / 4, now + ms(config.lazy_sync_ms));
-
         self.chunks.insert(chunk);
         self.bytes += bytes;
-        let due = if self.bytes > many { now } else { later };
+        let due =
+            if self.bytes > journal_limit / 4 { cx.now } else { cx.now + ms(cx.setup.config.lazy_sync_ms) };
         self.due = Some(self.due.map_or(due, |at| at.min(due)));
     }
 

@@ -11,13 +11,14 @@ use core::hash::{Hash, Hasher};
 
 use crate::context::Context;
 use crate::event::Event;
-use crate::out::Then;
+use crate::out::{Continuation, ScanTarget};
 use crate::replica::changes::Changes;
 use crate::store::Store;
 use crate::store::status::describe;
 use crate::volume::names;
 use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::invariant_violated;
 use cairn_core_types::limits::REPLICAS_PER_REPORT_PAGE;
 use cairn_core_types::message::{FromServer, ReplicaReport, ReplicaState};
 use cairn_core_types::reached;
@@ -30,7 +31,7 @@ struct Scan {
     started: u64,
     in_flight: u32,
     /// Volumes that could not be listed. Their replicas are reported unchecked.
-    blind: BTreeSet<u16>,
+    unlisted: BTreeSet<u16>,
     /// Length of the data file, and whether there is a sidecar.
     found: BTreeMap<(u16, ChunkId), (Option<u64>, bool)>,
     /// Directories that are unchanged since a scan found them complete.
@@ -54,7 +55,7 @@ pub(crate) struct Reports {
     number: u64,
 
     /// The change stamp of each directory that a scan found complete.
-    whole: BTreeMap<(u16, u8), u64>,
+    complete_dirs: BTreeMap<(u16, u8), u64>,
 }
 
 impl Reports {
@@ -71,7 +72,7 @@ impl Reports {
     /// Hashes only whether each change precedes the running scan, because the counter values do not affect
     /// behavior.
     pub(crate) fn fingerprint<H: Hasher>(&self, changes: &Changes, state: &mut H) {
-        (self.number, &self.scan, &self.whole).hash(state);
+        (self.number, &self.scan, &self.complete_dirs).hash(state);
         if let Some(scan) = &self.scan {
             changes.iter().for_each(|(chunk, at)| (chunk, scan.is_before(at)).hash(state));
         }
@@ -87,10 +88,10 @@ impl Reports {
         for volume in 0..cx.setup.volumes {
             if store.volumes[volume].is_ready() {
                 scan.in_flight += 1;
-                let then = Then::Report { scan: id, volume, dir: None };
-                cx.out.disk(DiskRequest::List(DiskPath::new(volume, "chunks")), then);
+                let continuation = Continuation::Report(ScanTarget { scan: id, volume, dir: None });
+                cx.out.disk(DiskRequest::List(DiskPath::new(volume, "chunks")), continuation);
             } else {
-                scan.blind.insert(volume);
+                scan.unlisted.insert(volume);
             }
         }
         let empty = scan.in_flight == 0;
@@ -104,23 +105,21 @@ impl Reports {
         &mut self,
         cx: &mut Context,
         store: &mut Store,
-        id: u64,
-        volume: u16,
-        dir: Option<u8>,
+        target: ScanTarget<Option<u8>>,
         result: DiskResult,
     ) {
-        let Some(scan) = self.scan.as_mut().filter(|s| s.id == id) else { return };
+        let ScanTarget { scan: id, volume, dir } = target;
+        let Some(scan) = self.scan.as_mut().filter(|scan| scan.id == id) else {
+            return invariant_violated!(cx.out, "scan {id} ended before its disk operations");
+        };
         scan.in_flight -= 1;
         match (result, dir) {
             (Ok(DiskOk::Entries(entries)), None) => {
-                for entry in entries {
-                    let Some(dir) = u8::from_str_radix(&entry.name, 16).ok().filter(|_| entry.directory)
-                    else {
-                        continue;
-                    };
+                for entry in entries.iter().filter(|entry| entry.directory) {
+                    let Ok(dir) = u8::from_str_radix(&entry.name, 16) else { continue };
                     scan.in_flight += 1;
-                    let then = Then::ReportStamp { scan: id, volume, dir };
-                    cx.out.disk(DiskRequest::Stamp(directory(volume, dir)), then);
+                    let continuation = Continuation::ReportStamp(ScanTarget { scan: id, volume, dir });
+                    cx.out.disk(DiskRequest::Stamp(directory(volume, dir)), continuation);
                 }
             }
             (Ok(DiskOk::Entries(entries)), Some(_)) => {
@@ -139,7 +138,7 @@ impl Reports {
             // A missing directory counts as empty.
             (Err(DiskError::NotFound), _) => {}
             _ => {
-                scan.blind.insert(volume);
+                scan.unlisted.insert(volume);
             }
         }
         if scan.in_flight == 0 {
@@ -151,26 +150,27 @@ impl Reports {
         &mut self,
         cx: &mut Context,
         store: &mut Store,
-        id: u64,
-        volume: u16,
-        dir: u8,
+        target: ScanTarget<u8>,
         result: DiskResult,
     ) {
-        let Some(scan) = self.scan.as_mut().filter(|s| s.id == id) else { return };
-        let place = (volume, dir);
+        let ScanTarget { scan: id, volume, dir } = target;
+        let Some(scan) = self.scan.as_mut().filter(|scan| scan.id == id) else {
+            return invariant_violated!(cx.out, "scan {id} ended before its disk operations");
+        };
+        let dir_key = (volume, dir);
         if let Ok(DiskOk::Stamp(Some(stamp))) = result {
-            if self.whole.get(&place) == Some(&stamp) {
-                scan.unchanged.insert(place);
+            if self.complete_dirs.get(&dir_key) == Some(&stamp) {
+                scan.unchanged.insert(dir_key);
                 scan.in_flight -= 1;
                 if scan.in_flight == 0 {
                     self.finish_report(cx, store);
                 }
                 return;
             }
-            scan.stamps.insert(place, stamp);
+            scan.stamps.insert(dir_key, stamp);
         }
-        let then = Then::Report { scan: id, volume, dir: Some(dir) };
-        cx.out.disk(DiskRequest::List(directory(volume, dir)), then);
+        let continuation = Continuation::Report(ScanTarget { scan: id, volume, dir: Some(dir) });
+        cx.out.disk(DiskRequest::List(directory(volume, dir)), continuation);
     }
 
     fn finish_report(&mut self, cx: &mut Context, store: &mut Store) {
@@ -203,24 +203,24 @@ impl Reports {
 
     /// Marks the replicas whose files are missing or have the wrong length as damaged.
     fn check_scanned_files(&mut self, cx: &mut Context, store: &mut Store, mut scan: Scan) {
-        let mut bad = Vec::new();
+        let mut damaged = Vec::new();
         for (chunk, r) in store.replicas.iter() {
-            let place = (r.volume, chunk.0 as u8);
+            let dir_key = (r.volume, chunk.0 as u8);
             let changed = store.changes.last_of(*chunk).is_some_and(|at| !scan.is_before(at));
-            if scan.unchanged.contains(&place) || scan.blind.contains(&r.volume) {
+            if scan.unchanged.contains(&dir_key) || scan.unlisted.contains(&r.volume) {
                 continue;
             }
             // A file that is still being written changes without changing its directory, and nothing else
             // checks it, so list the directory again next time.
             if changed || store.locks.is_locked(*chunk) || r.unsealed.is_some() {
-                scan.stamps.remove(&place);
+                scan.stamps.remove(&dir_key);
             }
             // The next report checks this replica.
             if changed || store.locks.is_locked(*chunk) {
                 continue;
             }
             let found = scan.found.get(&(r.volume, *chunk)).copied().unwrap_or_default();
-            let why = match (r.state, found) {
+            let reason = match (r.state(), found) {
                 (ReplicaState::Sealed, (None, _)) => Some("its file is gone"),
                 (ReplicaState::Sealed, (Some(length), _)) if length != r.length => {
                     Some("its file has the wrong length")
@@ -231,15 +231,16 @@ impl Reports {
                 }
                 _ => None,
             };
-            bad.extend(why.map(|why| (*chunk, why)));
+            damaged.extend(reason.map(|reason| (*chunk, reason)));
         }
-        for (chunk, why) in bad {
+        for (chunk, reason) in damaged {
             reached!("report.found_missing");
-            store.mark_damaged(cx, chunk, why);
+            store.mark_damaged(cx, chunk, reason);
         }
-        let whole = &mut self.whole;
-        whole.retain(|place, _| scan.unchanged.contains(place));
-        whole.extend(scan.stamps.into_iter().filter(|((volume, _), _)| !scan.blind.contains(volume)));
+        let complete_dirs = &mut self.complete_dirs;
+        complete_dirs.retain(|dir_key, _| scan.unchanged.contains(dir_key));
+        complete_dirs
+            .extend(scan.stamps.into_iter().filter(|((volume, _), _)| !scan.unlisted.contains(volume)));
     }
 
     /// Sends a heartbeat after the first block report of a session. The master's response names the run to

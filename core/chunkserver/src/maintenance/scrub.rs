@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 use crate::context::Context;
-use crate::out::Then;
+use crate::out::Continuation;
 use crate::replica::blocks::{first_bad_block, read_step};
 use crate::replica::sidecar::Sidecar;
 use crate::replica::{Replica, Stored};
@@ -44,7 +44,7 @@ struct Check {
     generation: u64,
     volume: u16,
     offset: u64,
-    table: Option<Arc<Vec<u32>>>,
+    checksums: Option<Arc<Vec<u32>>>,
     /// The master is waiting for the result, so the check is not throttled.
     ordered: bool,
 }
@@ -102,7 +102,7 @@ impl Scrubs {
 
     /// Returns the number of scrubbers that wait for a check that has ended. They would stall forever, so
     /// this must be 0.
-    pub(crate) fn ended_scrubs(&self) -> usize {
+    pub(crate) fn stalled_scrubbers(&self) -> usize {
         self.scrubbed().filter(|chunk| !self.checks.contains_key(chunk)).count()
     }
 
@@ -120,10 +120,8 @@ impl Scrubs {
         let next = store
             .replicas
             .range((core::ops::Bound::Excluded(cursor), core::ops::Bound::Unbounded))
-            .filter(|(_, r)| r.volume == index)
-            .take(1)
-            .map(|(chunk, r)| (*chunk, r.unsealed.is_none()))
-            .next();
+            .find(|(_, r)| r.volume == index)
+            .map(|(chunk, r)| (*chunk, r.unsealed.is_none()));
         let now = cx.now;
         let scrubber = &mut self.scrubbers[usize::from(index)];
         match next {
@@ -157,7 +155,7 @@ impl Scrubs {
             return store.report_replica_gone(cx, chunk, version, None);
         };
         let ready = store.volumes[replica.volume].is_ready();
-        if replica.version != version || replica.state == ReplicaState::Open || !ready {
+        if replica.version != version || replica.state() == ReplicaState::Open || !ready {
             return store.report_replica_state(cx, chunk);
         }
         match self.checks.get_mut(&chunk) {
@@ -170,26 +168,27 @@ impl Scrubs {
     }
 
     fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, ordered: bool) {
-        let Some(replica) = store.replicas.get(&chunk) else { return };
-        let (generation, volume) = (replica.generation, replica.volume);
+        let Some(replica) = store.replicas.require(cx, chunk) else { return };
+        let Replica { generation, volume, .. } = *replica;
         let unsealed = replica.unsealed.is_some();
         // Bypass the checksum cache for a sealed replica, so that the sidecar on disk is verified too.
-        let table = if unsealed { store.table_of(chunk) } else { None };
-        let known = table.is_some();
-        self.checks.insert(chunk, Check { generation, volume, offset: 0, table, ordered });
-        if known {
+        let checksums = if unsealed { store.checksums_of(chunk) } else { None };
+        let has_checksums = checksums.is_some();
+        self.checks.insert(chunk, Check { generation, volume, offset: 0, checksums, ordered });
+        if has_checksums {
             self.check_step(cx, store, chunk);
         } else {
-            store.read_sidecar(cx, chunk, Then::ScrubTable { chunk });
+            store.read_sidecar(cx, chunk, Continuation::ScrubSidecar { chunk });
         }
     }
 
     fn check_step(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId) {
         let step = read_step(cx.setup.config.copy_read_bytes);
         let Some(check) = self.checks.get(&chunk) else { return };
-        let (offset, volume) = (check.offset, check.volume);
-        let same = |r: &&Replica| r.generation == check.generation;
-        let Some(replica) = store.replicas.get(&chunk).filter(same) else {
+        let offset = check.offset;
+        let volume = check.volume;
+        let is_unchanged = |r: &&Replica| r.generation == check.generation;
+        let Some(replica) = store.replicas.get(&chunk).filter(is_unchanged) else {
             return self.end_check(cx, store, chunk, None);
         };
         // An empty chunk is read once too, to check that its file exists.
@@ -198,10 +197,10 @@ impl Scrubs {
         }
         let path = names::data(volume, cx.cluster, chunk);
         let length = step.min(replica.length - offset) as u32;
-        cx.out.disk(DiskRequest::Read { path, offset, length }, Then::ScrubData { chunk });
+        cx.out.disk(DiskRequest::Read { path, offset, length }, Continuation::ScrubData { chunk });
     }
 
-    pub(crate) fn on_scrub_table(
+    pub(crate) fn on_scrub_sidecar(
         &mut self,
         cx: &mut Context,
         store: &mut Store,
@@ -214,9 +213,9 @@ impl Scrubs {
         }
         learn_identity(cx, store, chunk, &result);
         match store.take_sidecar(chunk, result) {
-            Ok(table) => {
+            Ok(checksums) => {
                 if let Some(check) = self.checks.get_mut(&chunk) {
-                    check.table = Some(table);
+                    check.checksums = Some(checksums);
                 }
                 self.check_step(cx, store, chunk);
             }
@@ -241,15 +240,17 @@ impl Scrubs {
             Ok(payload) => payload,
             Err(error) => return self.end_check(cx, store, chunk, Some(Err(error))),
         };
-        let table = check.table.clone().unwrap_or_default();
-        if let Some(offset) = first_bad_block(&payload, expected, &table) {
+        let checksums = check.checksums.clone().unwrap_or_default();
+        if let Some(offset) = first_bad_block(&payload, expected, &checksums) {
             reached!("scrub.found_damage");
             let error = DiskError::Io(format!("block at offset {offset} fails its checksum"));
             return self.end_check(cx, store, chunk, Some(Err(error)));
         }
         self.bytes += expected;
         check.offset += expected;
-        let (ordered, volume, done) = (check.ordered, check.volume, check.offset >= replica.length);
+        let ordered = check.ordered;
+        let volume = check.volume;
+        let done = check.offset >= replica.length;
         if done {
             return self.end_check(cx, store, chunk, Some(Ok(())));
         }
@@ -308,17 +309,10 @@ impl Hash for Scrubs {
 fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &DiskResult) {
     let Ok(DiskOk::Data(payload)) = result else { return };
     let Ok(sidecar) = Sidecar::decode(&payload.bytes) else { return };
-    let stored = Stored::after_restart(cx.setup.boot, sidecar.cached_by());
     let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.is_unknown()) else { return };
     if sidecar.sealed.chunk == chunk && sidecar.cluster == cx.cluster {
         reached!("scrub.sidecar_readable_again");
-        let sealed = sidecar.sealed;
-        (replica.version, replica.length, replica.crc) = (sealed.version, sealed.length, sealed.crc);
-        // A replica that still has journal records may be only in the page cache, or only in the journal,
-        // from which the next startup restores it.
-        replica.logged = replica.logged.take().filter(|_| sidecar.unsynced.is_some());
-        replica.unread &= replica.logged.is_some();
-        replica.stored = if replica.logged.is_some() { Stored::Inherited } else { stored };
+        replica.adopt_sidecar(&sidecar, cx.setup.boot);
         store.changes.touch(chunk);
     }
 }
@@ -326,20 +320,22 @@ fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &Disk
 /// Handles a replica that verified in full. Returns true if it was marked as damaged by a transient error and
 /// is now reinstated.
 fn reinstate_if_damaged(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
-    let running = store.locks.is_locked(chunk);
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|_| !running) else { return false };
-    if replica.state != ReplicaState::Damaged || replica.unsealed.is_some() {
+    let Some(replica) = store.replicas.require_mut(cx, chunk) else { return false };
+    if store.locks.is_locked(chunk) {
+        return false;
+    }
+    if replica.state() != ReplicaState::Damaged || replica.unsealed.is_some() {
         return false;
     }
     if !store.volumes[replica.volume].is_ready() {
         // The volume failed during the check.
         return false;
     }
-    if replica.stored == Stored::Logged {
+    if replica.stored() == Stored::Logged {
         // Reinstating makes the journal forget the replica, so its files must be durable first.
-        replica.stored = Stored::Cached;
+        replica.mark_cached();
     }
-    if replica.stored.is_at_risk() {
+    if replica.stored().is_at_risk() {
         // A sync may have failed, so reading the page cache proves nothing about the disk. Rewrite the data
         // first.
         reached!("scrub.only_cached");

@@ -9,7 +9,7 @@
 use alloc::vec::Vec;
 
 use crate::context::Context;
-use crate::out::Then;
+use crate::out::Continuation;
 use crate::volume::Volumes;
 use crate::volume::script::Script;
 use cairn_core_types::disk::{DiskPath, DiskRequest, DiskResult};
@@ -36,7 +36,7 @@ pub(super) struct MasterAddresses {
     next_write: Time,
     /// The volumes still to be updated, last one first. `writing` has the remaining steps for the current
     /// volume.
-    left: Vec<u16>,
+    remaining_volumes: Vec<u16>,
     writing: Option<Script>,
 }
 
@@ -66,8 +66,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
     let number = head[12..].iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte));
     let lines = core::str::from_utf8(addresses).ok()?;
     let masters: Vec<Address> = lines.split_terminator('\n').map(Address::new).collect();
-    let is_sound = masters.len() <= MAX_MASTER_ADDRESSES && (lines.is_empty() || lines.ends_with('\n'));
-    is_sound.then_some((number, masters))
+    let is_valid = masters.len() <= MAX_MASTER_ADDRESSES && (lines.is_empty() || lines.ends_with('\n'));
+    is_valid.then_some((number, masters))
 }
 
 impl MasterAddresses {
@@ -99,18 +99,18 @@ impl MasterAddresses {
         self.next_write = cx.now + MIN_WRITE_INTERVAL;
         self.number += 1;
         self.written = list.told().to_vec();
-        self.left = (0..cx.setup.volumes).filter(|index| volumes[*index].is_ready()).collect();
+        self.remaining_volumes = (0..cx.setup.volumes).filter(|index| volumes[*index].is_ready()).collect();
         self.write_masters(cx);
     }
 
     /// Starts writing the file to the next volume. A volume that fails is skipped.
     fn write_masters(&mut self, cx: &mut Context) {
-        let Some(volume) = self.left.pop() else { return };
+        let Some(volume) = self.remaining_volumes.pop() else { return };
         let bytes = encode(self.number, &self.written);
         let mut script = Script::default();
         // A crash may have left a longer temporary file.
         script.attempt(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
-        script.replace(volume, (FILE_NEW, FILE), bytes);
+        script.replace(volume, FILE_NEW, FILE, bytes);
         self.writing = Some(script);
         self.step_address_write(cx, None);
     }
@@ -119,8 +119,8 @@ impl MasterAddresses {
     pub(super) fn step_address_write(&mut self, cx: &mut Context, result: Option<DiskResult>) {
         let Some(script) = &mut self.writing else { return };
         let failed = result.is_some_and(|result| script.check(&result).is_err());
-        if let Some(request) = script.next().filter(|_| !failed) {
-            return cx.out.disk(request, Then::Masters);
+        if !failed && let Some(request) = script.next() {
+            return cx.out.disk(request, Continuation::Masters);
         }
         self.writing = None;
         self.write_masters(cx);
@@ -149,8 +149,8 @@ mod tests {
         ) {
             let masters: Vec<Address> = names.iter().map(|name| Address::new(name)).collect();
             let mut bytes = encode(number, &masters);
-            let kept = masters[..masters.len().min(MAX_MASTER_ADDRESSES)].to_vec();
-            prop_assert_eq!(decode(&bytes), Some((number, kept)));
+            let stored = masters[..masters.len().min(MAX_MASTER_ADDRESSES)].to_vec();
+            prop_assert_eq!(decode(&bytes), Some((number, stored)));
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert_eq!(decode(&bytes), None);

@@ -11,10 +11,11 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::context::Context;
-use cairn_core_types::access::{Right, Secret, Ticket, Token, TokenKey};
+use crate::request::{DecodeRequest, ReadRequest};
+use cairn_core_types::access::{Right, Secret, Token, TokenKey};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::ChunkError;
-use cairn_core_types::id::{ChunkId, ChunkVersion, Peer};
+use cairn_core_types::id::{ChunkId, Peer};
 use cairn_core_types::message::{FromServer, Grant};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
@@ -35,22 +36,30 @@ pub(crate) struct Guard {
     is_closed: Option<bool>,
     /// Whether the current master understands rejection reports.
     master_accepts_reports: bool,
-    /// Authenticated connections. `known` holds the unauthenticated ones that presented a valid token.
+    /// Authenticated connections. `token_holders` holds the unauthenticated ones that presented a valid token.
     proven: BTreeSet<Peer>,
-    known: BTreeSet<Peer>,
+    token_holders: BTreeSet<Peer>,
     /// Connections to close once their response has been sent.
-    leaving: Vec<Peer>,
+    rejected: Vec<Peer>,
     /// The start of the current reporting interval, and the number of rejections reported in it.
-    round: (Time, u32),
+    interval: (Time, u32),
     /// The latest unreported rejection, and the number of unreported ones.
-    unreported: Option<(Refusal, u64)>,
+    unreported: Option<(Rejection, u64)>,
 }
 
 #[derive(Clone, Debug, Hash)]
-struct Refusal {
+struct Rejection {
     peer: String,
     chunk: ChunkId,
     reason: &'static str,
+}
+
+/// The right that a request needs on a chunk, and the token that it presents.
+#[derive(Clone, Copy)]
+struct Access<'a> {
+    token: Option<Token>,
+    chunk: ChunkId,
+    right: &'a Right,
 }
 
 impl Guard {
@@ -60,12 +69,12 @@ impl Guard {
 
     pub(crate) fn lost(&mut self, peer: &Peer) {
         self.proven.remove(peer);
-        self.known.remove(peer);
+        self.token_holders.remove(peer);
     }
 
     /// Removes and returns the peers whose connections are to be closed.
-    pub(crate) fn take_leaving(&mut self) -> Vec<Peer> {
-        core::mem::take(&mut self.leaving)
+    pub(crate) fn take_rejected(&mut self) -> Vec<Peer> {
+        core::mem::take(&mut self.rejected)
     }
 
     /// Suspends rejection reports when a session ends, because the next master may be an older release.
@@ -83,10 +92,11 @@ impl Guard {
     pub(super) fn on_keys(&mut self, keys: Vec<TokenKey>, closed: bool, since: Time) {
         for TokenKey { number, secret, left_ms } in keys {
             let until = since + ms(left_ms);
-            let until = self.keys.get(&number).map_or(until, |(_, known)| until.max(*known));
+            let until = self.keys.get(&number).map_or(until, |(_, expiry)| until.max(*expiry));
             self.keys.insert(number, (secret, until));
         }
-        (self.is_closed, self.master_accepts_reports) = (Some(closed), true);
+        self.is_closed = Some(closed);
+        self.master_accepts_reports = true;
     }
 
     /// Checks that this connection may read `length` bytes of the chunk at `offset`.
@@ -95,17 +105,18 @@ impl Guard {
         cx: &mut Context,
         from: &Peer,
         token: Option<Token>,
-        (chunk, version): (ChunkId, ChunkVersion),
-        (offset, length): (u64, u32),
+        request: ReadRequest,
     ) -> Result<(), ChunkError> {
+        let ReadRequest { chunk, version, offset, length, .. } = request;
         if !self.requires_tokens(cx) {
             return Ok(());
         }
         // For a read outside its byte range, the token is verified as a whole-chunk token, which fails.
-        let window = token_range_covering(token, (offset, length));
-        let right = window
-            .map_or_else(|| Right::read(chunk, version), |window| Right::read_within(chunk, version, window));
-        self.check_token(cx, from, token, chunk, &right)
+        let right = match token_range_covering(token, offset, length) {
+            Some(range) => Right::read_within(chunk, version, range),
+            None => Right::read(chunk, version),
+        };
+        self.check_token(cx, from, Access { token, chunk, right: &right })
     }
 
     /// Checks that the master issued exactly this ticket for these bytes, and decrypts the ticket's read tokens with `key`.
@@ -113,15 +124,14 @@ impl Guard {
         &mut self,
         cx: &mut Context,
         from: &Peer,
-        (token, key): (Option<Token>, &Secret),
-        ticket: &mut Ticket,
-        range: (u64, u32),
+        request: &mut DecodeRequest,
     ) -> Result<(), ChunkError> {
+        let DecodeRequest { token, offset, length, ref key, ref mut ticket, .. } = *request;
         let digest = ticket.digest();
         // The master signs no empty range, so a request outside the token's range fails the check.
-        let right = digest.right(key, token_range_covering(token, range).unwrap_or(0..0));
+        let right = digest.right(key, token_range_covering(token, offset, length).unwrap_or(0..0));
         if self.requires_tokens(cx) {
-            self.check_token(cx, from, token, ticket.wanted_shard().chunk, &right)?;
+            self.check_token(cx, from, Access { token, chunk: ticket.wanted_shard().chunk, right: &right })?;
         }
         // While authentication is being enabled, the sources may require tokens although this chunkserver does not.
         let mut secrets = self.keys.values().map(|(secret, _)| secret);
@@ -143,7 +153,7 @@ impl Guard {
             return Ok(());
         }
         let token = grant.tokens.at(usize::from(position));
-        self.check_token(cx, from, token, grant.chunk, &Right::write(grant))
+        self.check_token(cx, from, Access { token, chunk: grant.chunk, right: &Right::write(grant) })
     }
 
     fn requires_tokens(&self, cx: &Context) -> bool {
@@ -152,14 +162,8 @@ impl Guard {
         cx.setup.closed || is_closed
     }
 
-    fn check_token(
-        &mut self,
-        cx: &mut Context,
-        from: &Peer,
-        token: Option<Token>,
-        chunk: ChunkId,
-        right: &Right,
-    ) -> Result<(), ChunkError> {
+    fn check_token(&mut self, cx: &mut Context, from: &Peer, access: Access) -> Result<(), ChunkError> {
+        let Access { token, chunk, right } = access;
         if self.keys.values().all(|(_, until)| *until <= cx.now) {
             reached!("guard.no_keys");
             self.close_if_unauthenticated(from);
@@ -167,15 +171,15 @@ impl Guard {
         }
         let Err(reason) = self.verify_token(cx, from, token, right) else {
             if !self.proven.contains(from) {
-                self.known.insert(from.clone());
+                self.token_holders.insert(from.clone());
             }
             return Ok(());
         };
         reached!("guard.turned_away");
-        self.report_rejection(cx, Refusal { peer: from.to_string(), chunk, reason });
+        self.report_rejection(cx, Rejection { peer: from.to_string(), chunk, reason });
         if reason == PRIVATE_TOKEN_UNAUTHENTICATED {
             // The client connected before it had a private token. Its next connection will be encrypted.
-            self.known.remove(from);
+            self.token_holders.remove(from);
         }
         self.close_if_unauthenticated(from);
         // On `Busy`, clients of every release try other replicas and then query the master again.
@@ -187,8 +191,8 @@ impl Guard {
     /// Schedules a connection for closing if it has neither authenticated nor presented a valid token.
     /// Unauthenticated peers must not use up the connection limit.
     fn close_if_unauthenticated(&mut self, from: &Peer) {
-        if !self.proven.contains(from) && !self.known.contains(from) {
-            self.leaving.push(from.clone());
+        if !self.proven.contains(from) && !self.token_holders.contains(from) {
+            self.rejected.push(from.clone());
         }
     }
 
@@ -220,19 +224,19 @@ impl Guard {
 
     /// Reports a rejection to the master at once, or only counts it if this interval's limit is reached or no
     /// master can take the report.
-    fn report_rejection(&mut self, cx: &mut Context, refusal: Refusal) {
+    fn report_rejection(&mut self, cx: &mut Context, rejection: Rejection) {
         let others = self.unreported.take().map_or(0, |(_, others)| others);
-        let (began, told) = self.round;
-        let is_new = cx.now >= began + REPORT_INTERVAL;
-        if (told >= MAX_REPORTS_PER_INTERVAL && !is_new)
+        let (started_at, reported) = self.interval;
+        let is_new = cx.now >= started_at + REPORT_INTERVAL;
+        if (reported >= MAX_REPORTS_PER_INTERVAL && !is_new)
             || !self.master_accepts_reports
             || cx.session_id().is_none()
         {
-            self.unreported = Some((refusal, others + 1));
+            self.unreported = Some((rejection, others + 1));
             return;
         }
-        self.round = if is_new { (cx.now, 1) } else { (began, told + 1) };
-        let Refusal { peer, chunk, reason } = refusal;
+        self.interval = if is_new { (cx.now, 1) } else { (started_at, reported + 1) };
+        let Rejection { peer, chunk, reason } = rejection;
         cx.send_to_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
     }
 
@@ -241,17 +245,19 @@ impl Guard {
         let now = cx.now;
         self.keys.retain(|_, (_, until)| now < *until);
         if self.unreported.is_some()
-            && now >= self.round.0 + REPORT_INTERVAL
-            && let Some((refusal, others)) = self.unreported.take()
+            && now >= self.interval.0 + REPORT_INTERVAL
+            && let Some((rejection, others)) = self.unreported.take()
         {
-            self.unreported = (others > 1).then(|| (refusal.clone(), others - 1));
-            self.report_rejection(cx, refusal);
+            if others > 1 {
+                self.unreported = Some((rejection.clone(), others - 1));
+            }
+            self.report_rejection(cx, rejection);
         }
     }
 }
 
 /// The byte range that a token claims, if that contains the requested bytes.
-fn token_range_covering(token: Option<Token>, (offset, length): (u64, u32)) -> Option<Range<u32>> {
+fn token_range_covering(token: Option<Token>, offset: u64, length: u32) -> Option<Range<u32>> {
     let bytes = offset..offset.saturating_add(length.into());
     token?.window().filter(|window| {
         let is_within = u64::from(window.start) <= bytes.start && bytes.end <= u64::from(window.end);

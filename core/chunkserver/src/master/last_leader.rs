@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use crate::context::Context;
 use crate::event::Event;
-use crate::out::Then;
+use crate::out::Continuation;
 use crate::volume::Volumes;
 use crate::volume::script::Script;
 use cairn_core_types::disk::DiskResult;
@@ -61,17 +61,18 @@ impl LastKnownLeader {
     }
 
     /// Loads the file found on a volume at startup, if it is the most recent so far.
-    pub(crate) fn found(&mut self, bytes: &[u8]) {
+    pub(crate) fn load(&mut self, bytes: &[u8]) {
         let age = |position: LogPosition| (position.began, position.index);
         let Some((position, lineage)) = decode(bytes) else { return };
         if self.position.is_none_or(|known| age(known) < age(position)) {
-            (self.position, self.lineage) = (Some(position), lineage);
+            self.position = Some(position);
+            self.lineage = lineage;
         }
     }
 
     /// Returns the durably recorded position, or `None` if its volume has failed.
     fn written_position(&self, volumes: &Volumes) -> Option<LogPosition> {
-        let written = self.written.filter(|written| volumes[written.volume].serves())?;
+        let written = self.written.filter(|written| volumes[written.volume].serves_reads())?;
         Some(written.position)
     }
 
@@ -112,7 +113,7 @@ impl LastKnownLeader {
         let mut script = Script::default();
         // Always version 2: a shorter file would not overwrite all of one that a crash left behind.
         let lineage = self.lineage.unwrap_or(Lineage { accepted: None, changed: UnixMs(0) });
-        script.replace(volume, (FILE_NEW, FILE), encode(position, Some(lineage)));
+        script.replace(volume, FILE_NEW, FILE, encode(position, Some(lineage)));
         if is_new_run {
             // Until the last step completes, the disk may hold either run.
             self.written = None;
@@ -133,7 +134,7 @@ impl LastKnownLeader {
             return;
         }
         if let Some(request) = script.next() {
-            return cx.out.disk(request, Then::Position);
+            return cx.out.disk(request, Continuation::Position);
         }
         self.writing = None;
         let is_new_run = self.written.replace(written).is_none();
@@ -209,9 +210,9 @@ mod tests {
             let lineage = Some(Lineage { accepted, changed: UnixMs(5) });
             let bytes = encode(position, lineage);
             assert_eq!((bytes.len(), bytes[8], bytes[44]), (56, 2, 5));
-            let mut obeyed = LastKnownLeader::default();
-            obeyed.found(&bytes);
-            assert_eq!((obeyed.position(), obeyed.lineage()), (Some(position), lineage));
+            let mut last_leader = LastKnownLeader::default();
+            last_leader.load(&bytes);
+            assert_eq!((last_leader.position(), last_leader.lineage()), (Some(position), lineage));
             assert_eq!(decode(&bytes[..40]), None);
         }
     }
@@ -221,11 +222,11 @@ mod tests {
         let at = |run, began, index| LogPosition { run, began: UnixMs(began), index };
         let (old, young) = (at(90, 1_000, 95), at(50, 2_000, 60));
         for order in [[old, young], [young, old]] {
-            let mut obeyed = LastKnownLeader::default();
-            order.into_iter().for_each(|position| obeyed.found(&encode(position, None)));
-            obeyed.found(b"something else");
+            let mut last_leader = LastKnownLeader::default();
+            order.into_iter().for_each(|position| last_leader.load(&encode(position, None)));
+            last_leader.load(b"something else");
             assert_eq!(
-                obeyed.position(),
+                last_leader.position(),
                 Some(young),
                 "the most recent run wins, although a restored log may be shorter"
             );

@@ -17,7 +17,7 @@ struct Samples {
 }
 
 impl Samples {
-    fn note(&mut self, span: Span) {
+    fn record(&mut self, span: Span) {
         self.values[self.count % MAX_SAMPLES] = span.0 / 1_000;
         self.count += 1;
     }
@@ -33,48 +33,48 @@ impl Samples {
 
 /// Recent latency measurements.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pacing {
-    answers: Samples,
+pub(crate) struct Latencies {
+    round_trips: Samples,
     /// How late the last heartbeat was sent. This counts toward its round trip, because a starved process may
     /// still receive a response quickly.
     late: Span,
     syncs: Samples,
     /// The number and total duration of the syncs since the last heartbeat.
-    now: (u32, Span),
+    recent_syncs: (u32, Span),
     /// The number of consecutive heartbeats without a sync.
     idle: usize,
     /// The volume with the slowest recent journal sync, and the duration of that sync.
     slowest: (u16, Span),
 }
 
-impl Pacing {
+impl Latencies {
     /// Records the duration of a journal sync.
-    pub(crate) fn synced(&mut self, volume: u16, took: Span) {
-        if volume == self.slowest.0 || took > self.slowest.1 {
-            self.slowest = (volume, took);
+    pub(crate) fn record_sync(&mut self, volume: u16, duration: Span) {
+        if volume == self.slowest.0 || duration > self.slowest.1 {
+            self.slowest = (volume, duration);
         }
-        let (count, sum) = self.now;
-        self.now = (count + 1, sum + took);
+        let (count, sum) = self.recent_syncs;
+        self.recent_syncs = (count + 1, sum + duration);
     }
 
     /// Records the round trip of a heartbeat.
     pub(crate) fn answered(&mut self, after: Span) {
-        self.answers.note(self.late + after);
+        self.round_trips.record(self.late + after);
     }
 
     /// Returns the measurements for a heartbeat that is sent `late` after it was due, while an earlier one
-    /// has been unacknowledged for `owed`.
-    pub(crate) fn beat(&mut self, late: Span, owed: Span) -> Pace {
+    /// has been unacknowledged for `oldest_unacknowledged`.
+    pub(crate) fn measure_for_heartbeat(&mut self, late: Span, oldest_unacknowledged: Span) -> Pace {
         self.late = late;
-        if owed > Span::ZERO {
-            self.answers.note(owed);
+        if oldest_unacknowledged > Span::ZERO {
+            self.round_trips.record(oldest_unacknowledged);
         }
-        let (count, sum) = core::mem::take(&mut self.now);
+        let (count, sum) = core::mem::take(&mut self.recent_syncs);
         match u64::from(count) {
             0 => self.idle += 1,
             count => {
                 self.idle = 0;
-                self.syncs.note(Span(sum.0 / count));
+                self.syncs.record(Span(sum.0 / count));
             }
         }
         if self.idle >= MAX_SAMPLES {
@@ -87,16 +87,16 @@ impl Pacing {
     /// Returns a volume whose last sync took at least `min` and that has been idle since. The master avoids
     /// slow servers, so only a probe sync can show that it has recovered.
     pub(crate) fn volume_to_probe(&self, min: Span) -> Option<u16> {
-        let (volume, took) = self.slowest;
-        (self.idle > 0 && took >= min).then_some(volume)
+        let (volume, duration) = self.slowest;
+        (self.idle > 0 && duration >= min).then_some(volume)
     }
 
     pub(super) fn pace(&self) -> Pace {
-        Pace { answer_us: self.answers.median(), sync_us: self.syncs.median() }
+        Pace { answer_us: self.round_trips.median(), sync_us: self.syncs.median() }
     }
 }
 
-impl Hash for Pacing {
+impl Hash for Latencies {
     /// Hashes nothing, because the model checker does not model latency.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -109,20 +109,23 @@ mod tests {
 
     #[test]
     fn outliers_are_ignored_and_old_samples_expire() {
-        let mut pacing = Pacing::default();
+        let mut latencies = Latencies::default();
         let mut beats = Vec::new();
         for (answer, sync) in [(1, 4), (1, 4), (900, 700), (1, 4), (1, 0), (1, 0)] {
-            (sync > 0).then(|| pacing.synced(0, Span::from_ms(sync)));
-            let Pace { answer_us, sync_us } = pacing.beat(Span::ZERO, Span::ZERO);
+            (sync > 0).then(|| latencies.record_sync(0, Span::from_ms(sync)));
+            let Pace { answer_us, sync_us } = latencies.measure_for_heartbeat(Span::ZERO, Span::ZERO);
             beats.push((answer_us / 1_000, sync_us / 1_000));
-            pacing.answered(Span::from_ms(answer));
+            latencies.answered(Span::from_ms(answer));
         }
         assert_eq!(beats, [(0, 4), (1, 4), (1, 4), (1, 4), (1, 4), (1, 4)]);
         // From here on every heartbeat is late, and there are no writes.
         for _ in 0..3 {
-            pacing.beat(Span::from_ms(100), Span::ZERO);
-            pacing.answered(Span::from_ms(1));
+            latencies.measure_for_heartbeat(Span::from_ms(100), Span::ZERO);
+            latencies.answered(Span::from_ms(1));
         }
-        assert_eq!(pacing.beat(Span::ZERO, Span::ZERO), Pace { answer_us: 101_000, sync_us: 0 });
+        assert_eq!(
+            latencies.measure_for_heartbeat(Span::ZERO, Span::ZERO),
+            Pace { answer_us: 101_000, sync_us: 0 }
+        );
     }
 }

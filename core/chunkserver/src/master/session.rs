@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::addresses::MasterAddresses;
 use super::guard::Guard;
 use super::last_leader::LastKnownLeader;
-use super::latency::Pacing;
+use super::latency::Latencies;
 use crate::context::Context;
 use crate::event::{Event, Waiter};
 use crate::journal::Record;
@@ -21,6 +21,7 @@ use crate::store::Store;
 use cairn_core_types::config::ms;
 use cairn_core_types::disk::DiskResult;
 use cairn_core_types::id::{Address, ChunkId, ClusterId, Peer, SessionId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::{Effect, Level};
 use cairn_core_types::masters::Masters;
 use cairn_core_types::message::{
@@ -60,19 +61,28 @@ enum Phase {
     Open(SessionId),
 }
 
+/// The fields of [`ToServer::Registered`].
+#[derive(Clone, Copy)]
+struct Registration {
+    cluster: ClusterId,
+    session: SessionId,
+    heartbeat_ms: u64,
+    block_report_ms: u64,
+}
+
 /// Another master that is tried while the current one is silent.
 #[derive(Clone, Debug, Hash)]
 struct CandidateMaster {
     master: Address,
     /// When the registration was sent. `None` once it was rejected.
-    asked: Option<Time>,
+    registration_sent: Option<Time>,
     /// When to try the next master.
     until: Time,
 }
 
 impl CandidateMaster {
     fn is_at(&self, peer: &Peer) -> bool {
-        self.asked.is_some() && matches!(peer, Peer::Dial(address) if *address == self.master)
+        self.registration_sent.is_some() && matches!(peer, Peer::Dial(address) if *address == self.master)
     }
 }
 
@@ -91,16 +101,16 @@ pub(crate) struct Session {
     sequence: u64,
     /// The sequence number and send time of each unacknowledged heartbeat.
     sent: VecDeque<(u64, Time)>,
-    last_heard: Time,
+    last_received: Time,
     /// The send time of the latest message that the master responded to.
     answered: Time,
     /// Why the master declined the latest registration, if it did.
     declined: Option<String>,
     /// The number of rejected registrations since the last successful one.
-    refusals: u32,
-    known: MasterAddresses,
-    obeyed: LastKnownLeader,
-    pacing: Pacing,
+    rejections: u32,
+    stored_addresses: MasterAddresses,
+    last_leader: LastKnownLeader,
+    latencies: Latencies,
 }
 
 /// The chunkserver exits after this many rejected registrations without a successful one.
@@ -112,18 +122,21 @@ impl Session {
     }
 
     /// Returns the time since which a response is outstanding and the master has sent nothing.
-    fn quiet_since(&self) -> Option<Time> {
+    fn silent_since(&self) -> Option<Time> {
         match self.phase {
             Phase::Registering(at) => Some(at),
-            Phase::Open(_) => self.sent.front().map(|(_, sent)| self.last_heard.max(*sent)),
+            Phase::Open(_) => self.sent.front().map(|(_, sent)| self.last_received.max(*sent)),
             Phase::Closed | Phase::Idle(_) => None,
         }
     }
 
     /// Returns when to try another master if the current one stays silent.
-    fn next_candidate_at(&self, quiet: Span) -> Option<Time> {
-        let quiet = self.quiet_since().filter(|_| self.masters.len() > 1)? + quiet;
-        Some(self.candidate.as_ref().map_or(quiet, |candidate| candidate.until.max(quiet)))
+    fn next_candidate_at(&self, max_silence: Span) -> Option<Time> {
+        if self.masters.len() <= 1 {
+            return None;
+        }
+        let due = self.silent_since()? + max_silence;
+        Some(self.candidate.as_ref().map_or(due, |candidate| candidate.until.max(due)))
     }
 
     /// Why the master declined the latest registration.
@@ -133,28 +146,23 @@ impl Session {
 
     /// The recent latencies of heartbeats and journal syncs.
     pub(crate) fn pace(&self) -> Pace {
-        self.pacing.pace()
+        self.latencies.pace()
     }
 
     /// Records the duration of a journal sync for the next heartbeat.
-    pub(crate) fn record_sync(&mut self, volume: u16, took: Span) {
-        self.pacing.synced(volume, took);
+    pub(crate) fn record_sync(&mut self, volume: u16, duration: Span) {
+        self.latencies.record_sync(volume, duration);
     }
 
     /// Returns when the next session timer fires.
-    fn wake(&self, timeout: Span, quiet: Span) -> Option<Time> {
+    fn wake(&self, timeout: Span, max_silence: Span) -> Option<Time> {
         let due = match self.phase {
             Phase::Closed => None,
             Phase::Idle(at) => Some(at),
             Phase::Registering(at) => Some(at + timeout),
             Phase::Open(_) => Some(self.next_heartbeat.min(self.next_report)),
         };
-        due.into_iter().chain(self.next_candidate_at(quiet)).min()
-    }
-
-    /// Returns the send time of the latest message that the master responded to.
-    fn session_answered(&self) -> Time {
-        self.answered
+        due.into_iter().chain(self.next_candidate_at(max_silence)).min()
     }
 
     fn master_peer(&self) -> Option<Peer> {
@@ -175,23 +183,23 @@ impl Session {
     /// Restores what a file on a volume records about the masters.
     pub(crate) fn restore(&mut self, bytes: &[u8]) {
         // Each decoder recognizes its own file by the magic.
-        self.obeyed.found(bytes);
-        self.known.load_master_addresses(&mut self.masters, bytes);
+        self.last_leader.load(bytes);
+        self.stored_addresses.load_master_addresses(&mut self.masters, bytes);
     }
 
     /// Continues to store the masters' addresses.
     pub(crate) fn on_addresses_step(&mut self, cx: &mut Context, result: DiskResult) {
-        self.known.step_address_write(cx, Some(result));
+        self.stored_addresses.step_address_write(cx, Some(result));
     }
 
     /// Continues to store the leader's log position.
     pub(crate) fn on_position_step(&mut self, cx: &mut Context, result: DiskResult) {
-        self.obeyed.position_step(cx, Some(result));
+        self.last_leader.position_step(cx, Some(result));
     }
 
     /// Starts to store the leader's log position, if it has changed and a write is due.
     pub(crate) fn store_position(&mut self, cx: &mut Context, store: &Store) {
-        self.obeyed.write_position(cx, &store.volumes);
+        self.last_leader.write_position(cx, &store.volumes);
     }
 
     /// Starts registering with a master. Called when recovery has finished.
@@ -211,7 +219,7 @@ impl Session {
             Phase::Registering(at) if at + register_timeout(cx) <= now => self.hang_up(cx, guard),
             Phase::Open(_) => {
                 let timeout = Span(self.heartbeat.0.saturating_mul(MAX_MISSED_HEARTBEATS));
-                if now.since(self.last_heard) > timeout {
+                if now.since(self.last_received) > timeout {
                     reached!("session.master_silent");
                     return self.hang_up(cx, guard);
                 }
@@ -246,10 +254,10 @@ impl Session {
             address: cx.setup.address.clone(),
             rack: cx.setup.rack.clone(),
             volumes: store.volume_statuses(cx),
-            obeyed: self.obeyed.position(),
+            obeyed: self.last_leader.position(),
             knows: CONFIRMS_RUNS | CHECKS_BYTE_RANGES | RECONSTRUCTS | DECODES | flags,
             paths: cx.setup.paths.clone(),
-            lineage: self.obeyed.lineage(),
+            lineage: self.last_leader.lineage(),
         };
         cx.out.send(master, register);
     }
@@ -285,12 +293,12 @@ impl Session {
         if let Some(master) = next {
             reached!("session.asks_another_master");
             self.register_with(cx, store, Peer::Dial(master.clone()), 0);
-            self.candidate = Some(CandidateMaster { master, asked: Some(now), until });
+            self.candidate = Some(CandidateMaster { master, registration_sent: Some(now), until });
         }
     }
 
     fn close_candidate(&mut self, cx: &mut Context, guard: &mut Guard) {
-        if let Some(CandidateMaster { master, asked: Some(_), .. }) = self.candidate.take() {
+        if let Some(CandidateMaster { master, registration_sent: Some(_), .. }) = self.candidate.take() {
             close_master(cx, guard, Peer::Dial(master));
         }
     }
@@ -299,15 +307,20 @@ impl Session {
     fn on_candidate_rejected(&mut self, cx: &Context) {
         let next_turn = cx.now + timeout(cx, CANDIDATE_DELAY_PERCENT);
         if let Some(candidate) = &mut self.candidate {
-            (candidate.asked, candidate.until) = (None, next_turn);
+            candidate.registration_sent = None;
+            candidate.until = next_turn;
         }
     }
 
     /// Makes the candidate the current master.
     fn switch_to_candidate(&mut self, cx: &mut Context, guard: &mut Guard) {
-        let Some(CandidateMaster { master, asked: Some(asked), .. }) = self.candidate.take() else { return };
+        let Some(CandidateMaster { master, registration_sent: Some(registration_sent), .. }) =
+            self.candidate.take()
+        else {
+            return;
+        };
         self.master = Some(master);
-        self.set_phase(cx, Phase::Registering(asked));
+        self.set_phase(cx, Phase::Registering(registration_sent));
         self.sent.clear();
         guard.session_lost();
     }
@@ -324,7 +337,7 @@ impl Session {
         if matches!(self.phase, Phase::Closed) {
             return;
         }
-        if self.candidate.as_ref().is_some_and(|candidate| candidate.asked.is_some()) {
+        if self.candidate.as_ref().is_some_and(|candidate| candidate.registration_sent.is_some()) {
             return self.switch_to_candidate(cx, guard);
         }
         self.candidate = None;
@@ -337,8 +350,8 @@ impl Session {
         let jitter = Span(cx.rng.below(pause.0 / 2 + 1));
         // Keep the lease: it is time-based, and stays valid although the master is gone.
         self.set_phase(cx, Phase::Idle(cx.now + pause + jitter));
-        if let Some(Peer::Dial(left)) = self.master_peer() {
-            self.master = self.masters.after(&left).cloned();
+        if let Some(Peer::Dial(previous)) = self.master_peer() {
+            self.master = self.masters.after(&previous).cloned();
         }
         self.sent.clear();
         guard.session_lost();
@@ -348,27 +361,27 @@ impl Session {
         if self.candidate.as_ref().is_some_and(|candidate| candidate.is_at(peer)) {
             return self.on_candidate_rejected(cx);
         }
-        let talking = matches!(self.phase, Phase::Registering(_) | Phase::Open(_));
-        if talking && self.master_peer().as_ref() == Some(peer) {
+        let is_connected = matches!(self.phase, Phase::Registering(_) | Phase::Open(_));
+        if is_connected && self.master_peer().as_ref() == Some(peer) {
             self.session_lost(cx, guard);
         }
     }
 
-    /// Dispatches a message from the master. Messages from other peers are ignored.
-    pub(crate) fn on_to_server(
+    /// Returns whether a message is from the current master. A candidate that accepts the registration becomes that master.
+    pub(crate) fn admit_master(
         &mut self,
         cx: &mut Context,
-        store: &Store,
         guard: &mut Guard,
         from: &Peer,
-        message: ToServer,
-    ) {
+        message: &ToServer,
+    ) -> bool {
         if self.candidate.as_ref().is_some_and(|candidate| candidate.is_at(from)) {
-            let ours = |cluster: ClusterId| cx.cluster.0 == 0 || cx.cluster == cluster;
-            if !matches!(message, ToServer::Registered { cluster, .. } if ours(cluster)) {
+            let is_own_cluster = |cluster: ClusterId| cx.cluster.0 == 0 || cx.cluster == cluster;
+            if !matches!(message, ToServer::Registered { cluster, .. } if is_own_cluster(*cluster)) {
                 // Whatever the candidate's objection, the current master may still respond.
                 close_master(cx, guard, from.clone());
-                return self.on_candidate_rejected(cx);
+                self.on_candidate_rejected(cx);
+                return false;
             }
             reached!("session.another_master_answered");
             if let Some(silent) = self.master_peer() {
@@ -379,70 +392,84 @@ impl Session {
         if self.master_peer().as_ref() != Some(from) {
             cx.out
                 .note(Level::Warn, format!("ignored an order from {from}, which is not the current master"));
-            return;
+            return false;
         }
-        self.last_heard = cx.now;
+        self.last_received = cx.now;
         self.close_candidate(cx, guard);
+        true
+    }
+
+    /// Dispatches a message that [`Session::admit_master`] has admitted.
+    pub(crate) fn on_master_message(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        guard: &mut Guard,
+        message: ToServer,
+    ) {
         match message {
             ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms } => {
-                self.on_registered(cx, guard, cluster, session, heartbeat_ms, block_report_ms);
+                self.on_registered(
+                    cx,
+                    guard,
+                    Registration { cluster, session, heartbeat_ms, block_report_ms },
+                );
             }
-            ToServer::Refused { reason } => self.on_refused(cx, guard, from, reason),
-            ToServer::Declined { reason } => self.on_declined(cx, guard, from, reason),
+            ToServer::Refused { reason } => self.on_refused(cx, guard, reason),
+            ToServer::Declined { reason } => self.on_declined(cx, guard, reason),
             _ if cx.session_id().is_none() => {}
             ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe } => {
                 self.on_heartbeat_ack(cx, sequence, lease_ms);
-                self.known.on_master_addresses(cx, &store.volumes, &mut self.masters, masters);
+                self.stored_addresses.on_master_addresses(cx, &store.volumes, &mut self.masters, masters);
                 if let Some(position) = position {
-                    self.obeyed.on_position(cx, &store.volumes, position, lineage);
+                    self.last_leader.on_position(cx, &store.volumes, position, lineage);
                 }
                 if probe {
                     self.probe_other_masters(cx, store, guard);
                 }
             }
-            ToServer::Keys { keys, closed } => guard.on_keys(keys, closed, self.session_answered()),
+            ToServer::Keys { keys, closed } => guard.on_keys(keys, closed, self.answered),
             order => cx.emit(Event::Order(Box::new(order))),
         }
     }
 
     /// Handles a master's permanent rejection by exiting. One of several masters may be running on another
     /// cluster's directory, so the others are tried first.
-    fn on_refused(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
-        self.refusals += 1;
-        let has_others = self.masters.len() > 1 && self.refusals < MAX_REJECTIONS;
+    fn on_refused(&mut self, cx: &mut Context, guard: &mut Guard, reason: String) {
+        let Some(master) = self.master_peer() else {
+            return invariant_violated!(cx.out, "a rejection was admitted without a master");
+        };
+        self.rejections += 1;
+        let has_others = self.masters.len() > 1 && self.rejections < MAX_REJECTIONS;
         if has_others && matches!(self.phase, Phase::Registering(_)) {
-            return self.on_declined(cx, guard, from, reason);
+            return self.on_declined(cx, guard, reason);
         }
-        cx.out.halt(format!("the master at {from} refused this chunkserver: {reason}"), true);
+        cx.out.halt(format!("the master at {master} refused this chunkserver: {reason}"), true);
     }
 
     /// Handles a declined registration. The chunkserver takes no orders from this master and keeps all data,
     /// since this master or another one may accept it later.
-    fn on_declined(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
+    fn on_declined(&mut self, cx: &mut Context, guard: &mut Guard, reason: String) {
+        let Some(master) = self.master_peer() else {
+            return invariant_violated!(cx.out, "a rejection was admitted without a master");
+        };
         if !matches!(self.phase, Phase::Registering(_)) {
             return;
         }
         reached!("session.declined");
         if self.declined.as_ref() != Some(&reason) {
-            cx.out.note(Level::Alarm, format!("not taking orders from the master at {from}: {reason}"));
+            cx.out.note(Level::Alarm, format!("not taking orders from the master at {master}: {reason}"));
         }
         self.declined = Some(reason);
         self.hang_up(cx, guard);
     }
 
-    fn on_registered(
-        &mut self,
-        cx: &mut Context,
-        guard: &mut Guard,
-        cluster: ClusterId,
-        session: SessionId,
-        heartbeat_ms: u64,
-        report_ms: u64,
-    ) {
-        let asked = match self.phase {
-            Phase::Registering(asked) => {
+    fn on_registered(&mut self, cx: &mut Context, guard: &mut Guard, registration: Registration) {
+        let Registration { cluster, session, heartbeat_ms, block_report_ms } = registration;
+        let registration_sent = match self.phase {
+            Phase::Registering(registration_sent) => {
                 self.sequence = 0;
-                asked
+                registration_sent
             }
             // The registration was repeated before the first response arrived, so the later session wins.
             // Heartbeat numbering continues, because acknowledgements of earlier heartbeats are still to
@@ -454,25 +481,24 @@ impl Session {
             _ => return,
         };
         if cx.cluster.0 != 0 && cx.cluster != cluster {
-            let (ours, theirs) = (cx.cluster, cluster);
+            let own_cluster = cx.cluster;
             let text = format!(
-                "this chunkserver's volumes belong to {ours}, the master to {theirs}; configure the \
+                "this chunkserver's volumes belong to {own_cluster}, the master to {cluster}; configure the \
             right master, or use empty data directories"
             );
-            let Some(master) = self.master_peer() else { return };
-            return self.on_refused(cx, guard, &master, text);
+            return self.on_refused(cx, guard, text);
         }
         cx.cluster = cluster;
         let now = cx.now;
         self.set_phase(cx, Phase::Open(session));
         self.heartbeat = ms(heartbeat_ms.max(1));
-        self.block_report = ms(report_ms.max(1));
+        self.block_report = ms(block_report_ms.max(1));
         self.next_report = now + self.block_report;
-        self.last_heard = now;
-        self.answered = asked;
+        self.last_received = now;
+        self.answered = registration_sent;
         self.sent.clear();
         self.declined = None;
-        self.refusals = 0;
+        self.rejections = 0;
         cx.out.note(Level::Info, format!("registered with {cluster} as {}, {session}", cx.server));
         cx.emit(Event::Registered { session });
     }
@@ -493,13 +519,13 @@ impl Session {
         let sequence = self.sequence;
         let volumes = store.volume_statuses(cx);
         let traffic = Some(cx.counters.traffic);
-        let written = self.obeyed.written_run(&store.volumes);
-        let owed = self.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
-        let pace = Some(self.pacing.beat(late, owed));
+        let written = self.last_leader.written_run(&store.volumes);
+        let oldest_unacknowledged = self.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
+        let pace = Some(self.latencies.measure_for_heartbeat(late, oldest_unacknowledged));
         cx.send_to_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
         let min = Span(self.heartbeat.0 / 1_000 * MIN_SLOW_SYNC_PERMILLE);
         if let Some(volume) =
-            self.pacing.volume_to_probe(min).filter(|volume| store.volumes[*volume].is_ready())
+            self.latencies.volume_to_probe(min).filter(|volume| store.volumes[*volume].is_ready())
         {
             // Measure the volume's sync time with a no-op record. No chunk has id 0.
             store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::None, true);
@@ -509,7 +535,7 @@ impl Session {
     fn on_heartbeat_ack(&mut self, cx: &mut Context, sequence: u64, lease_ms: u64) {
         while let Some((number, sent)) = self.sent.pop_front_if(|(number, _)| *number <= sequence) {
             if number == sequence {
-                self.pacing.answered(cx.now.since(sent));
+                self.latencies.answered(cx.now.since(sent));
                 self.answered = sent;
                 let until = sent + Span(ms(lease_ms).0 / 10 * LEASE_TENTHS);
                 cx.extend_lease(until);
@@ -526,8 +552,8 @@ fn until_next(heartbeat: Span, number: u64) -> Span {
 }
 
 /// Returns the given percentage of `reconnect_ms`.
-fn timeout(cx: &Context, hundredths: u64) -> Span {
-    Span(ms(cx.setup.config.reconnect_ms).0 / 100 * hundredths)
+fn timeout(cx: &Context, percent: u64) -> Span {
+    Span(ms(cx.setup.config.reconnect_ms).0 / 100 * percent)
 }
 
 fn register_timeout(cx: &Context) -> Span {

@@ -8,31 +8,37 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::fence::Granted;
-use super::job::{Job, JobContext, JobEvent, Waits, Work};
-use super::pull::{Pull, Sink, drive_pull};
+use super::fence::VoteSubject;
+use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
+use super::pull::{Pull, RemoteChunk, Sink, drive_pull};
 use crate::journal::Record;
 use crate::replica::sidecar::whole_crc;
-use crate::replica::{Replica, Unsealed};
+use crate::replica::{Replica, Stored, Unsealed};
 use crate::volume::names;
 use cairn_core_types::access::Tokens;
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
-use cairn_core_types::id::{Address, ChunkId, ChunkVersion, Durability, WriterId};
+use cairn_core_types::id::{ChunkId, ChunkVersion, Durability, WriterId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::message::{Grant, Member, ReplicaState, Vote, WriterMark};
 use cairn_core_types::reached;
+
+/// The vote of a longer replica, and where to fetch its bytes.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct LongerPrefix {
+    pub(super) length: u64,
+    /// The checksum of the first `length` bytes.
+    pub(super) crc: u32,
+    pub(super) source: RemoteChunk,
+    /// For a file's tail: the writer sequence numbers at that length.
+    pub(super) marks: Vec<WriterMark>,
+}
 
 /// A job that extends a replica to the length of a longer one.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Completing {
     pub(super) job: Job,
-    granted: Granted,
-    /// The target length.
-    length: u64,
-    /// The checksum of the first `length` bytes.
-    crc: u32,
-    sources: (Vec<Address>, Tokens),
-    /// For a file's tail: the writer sequence numbers at the target length.
-    marks: Vec<WriterMark>,
+    subject: VoteSubject,
+    target: LongerPrefix,
     phase: Phase,
 }
 
@@ -48,13 +54,13 @@ enum Phase {
     Logging,
 }
 
-impl Work for Completing {
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+impl JobKind for Completing {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
         match (&mut self.phase, event) {
-            (Phase::Preparing, JobEvent::Disk { result }) => self.complete_step(env, Some(result)),
+            (Phase::Preparing, JobEvent::Disk { result }) => self.run_script(env, Some(result)),
             (Phase::Pulling(pull), event) => {
                 if let JobEvent::Disk { result } = event {
-                    pull.writing -= 1;
+                    pull.pending_writes -= 1;
                     if let Err(error) = result {
                         reached!("complete.write_failed");
                         pull.give_up();
@@ -71,18 +77,18 @@ impl Work for Completing {
                 drive_pull(env, self.job.chunk, pull);
                 if pull.is_over() {
                     reached!("complete.given_up");
-                    return self.granted.vote_current_prefix(env, self.job.volume);
+                    return self.subject.vote_current_prefix(env, self.job.volume);
                 }
                 if !pull.is_done() {
-                    return Some(Waits);
+                    return Some(Suspended);
                 }
-                let known = env.store.replicas.get(&self.job.chunk)?.unsealed.as_ref()?.crcs.clone();
-                let table = pull.join(known);
-                self.complete_pulled(env, table)
+                let own_checksums = env.store.replicas.require_unsealed(env.cx, self.job.chunk)?.crcs.clone();
+                let checksums = pull.extend_checksums(own_checksums);
+                self.verify_and_sync(env, checksums)
             }
-            (Phase::Syncing(table), JobEvent::Disk { result: Ok(_) }) => {
-                let table = core::mem::take(table);
-                self.log_completed(env, table)
+            (Phase::Syncing(checksums), JobEvent::Disk { result: Ok(_) }) => {
+                let checksums = core::mem::take(checksums);
+                self.log_completed(env, checksums)
             }
             (Phase::Syncing(_), JobEvent::Disk { result: Err(error) }) => {
                 reached!("complete.sync_failed");
@@ -92,13 +98,13 @@ impl Work for Completing {
                     self.job.log_job_error(env, "can't be completed", &error);
                 } else {
                     // The last block of the acknowledged prefix was rewritten, and its state is now unknown.
-                    let why = alloc::format!("its bytes can't be synced: {error}");
-                    env.store.mark_damaged(env.cx, self.job.chunk, &why);
+                    let reason = alloc::format!("its bytes can't be synced: {error}");
+                    env.store.mark_damaged(env.cx, self.job.chunk, &reason);
                 }
-                self.granted.vote_current_prefix(env, self.job.volume)
+                self.subject.vote_current_prefix(env, self.job.volume)
             }
-            (Phase::Logging, _) => self.granted.vote_current_prefix(env, self.job.volume),
-            _ => Some(Waits),
+            (Phase::Logging, _) => self.subject.vote_current_prefix(env, self.job.volume),
+            _ => Some(Suspended),
         }
     }
 
@@ -111,107 +117,114 @@ impl Completing {
     pub(super) fn start_complete(
         env: &mut JobContext,
         mut job: Job,
-        granted: Granted,
-        length: u64,
-        crc: u32,
-        (sources, marks): ((Vec<Address>, Tokens), Vec<WriterMark>),
+        subject: VoteSubject,
+        target: LongerPrefix,
     ) -> Option<Completing> {
-        let Granted { chunk, version, incarnation } = granted;
+        let VoteSubject { chunk, version, incarnation } = subject;
         let Some(volume) = env.store.volumes.volume_index(incarnation.volume) else {
             reached!("complete.other_incarnation");
-            return granted.vote(env, Vote::OtherIncarnation);
+            return subject.vote(env, Vote::OtherIncarnation);
         };
         job.volume = volume;
         if !env.store.replicas.contains_key(&chunk) {
-            let fenced =
-                env.store.tombstones.get(&chunk).is_some_and(|t| t.version == version && t.is_durable);
-            if !fenced || length > cairn_core_types::config::MAX_CHUNK_BYTES {
-                return granted.vote(env, Vote::OtherIncarnation);
+            let fenced = env
+                .store
+                .tombstones
+                .get(&chunk)
+                .is_some_and(|tombstone| tombstone.version == version && tombstone.is_durable);
+            if !fenced || target.length > cairn_core_types::config::MAX_CHUNK_BYTES {
+                return subject.vote(env, Vote::OtherIncarnation);
             }
             reached!("complete.absent_member");
-            adopt_absent(env, chunk, version, volume, length);
+            adopt_absent(env, chunk, version, volume, target.length);
         }
-        if let Some(vote) = granted.immediate_vote(env, volume) {
-            return granted.vote(env, vote);
+        if let Some(vote) = subject.immediate_vote(env, volume) {
+            return subject.vote(env, vote);
         }
-        let replica = env.store.replicas.get(&chunk)?;
-        let unsealed = replica.unsealed.as_ref()?;
-        if !unsealed.grant.members.iter().all(|m| m.server != env.cx.server)
+        let replica = env.store.replicas.require(env.cx, chunk)?;
+        let unsealed = env.store.replicas.require_unsealed(env.cx, chunk)?;
+        if unsealed.grant.members.iter().any(|member| member.server == env.cx.server)
             && !incarnation.stands(unsealed.grant.durability, env.store.volumes.incarnation(env.cx, volume))
         {
             reached!("complete.other_incarnation");
-            return granted.vote(env, Vote::OtherIncarnation);
+            return subject.vote(env, Vote::OtherIncarnation);
         }
         // Only a fenced replica can be completed. One that still accepts appends would mix data from two
         // sources.
-        if replica.state != ReplicaState::Fenced
+        if replica.state() != ReplicaState::Fenced
             || unsealed.fence != Some(version)
             || unsealed.stream.is_some()
         {
             reached!("complete.not_fenced");
             return None;
         }
-        if replica.length >= length {
+        if replica.length >= target.length {
             reached!("complete.long_enough");
-            return granted.vote_current_prefix(env, volume);
+            return subject.vote_current_prefix(env, volume);
         }
         if replica.length == 0 {
-            job.empty_file(env, true);
+            job.create_empty_file(env, true);
         }
         // The new length will be journaled without data, so the file must hold all of it durably.
         job.write_back_replica(env);
-        let mut completion =
-            Completing { job, granted, length, crc, sources, marks, phase: Phase::Preparing };
-        completion.complete_step(env, None)?;
+        let mut completion = Completing { job, subject, target, phase: Phase::Preparing };
+        completion.run_script(env, None)?;
         Some(completion)
     }
 
-    fn complete_step(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+    fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Suspended> {
         match self.job.run_script(env, result) {
-            Ok(false) => Some(Waits),
+            Ok(false) => Some(Suspended),
             Ok(true) => {
-                let Granted { chunk, version, .. } = self.granted;
-                let volume = self.job.volume;
+                let Job { chunk, volume, .. } = self.job;
                 env.store.volumes[volume].add_chunk_dir(chunk);
                 env.store.replicas.on_replica_written_back(chunk);
-                let range = (env.store.replicas.get(&chunk)?.length, self.length);
+                let range = env.store.replicas.require(env.cx, chunk)?.length..self.target.length;
                 let path = names::data(volume, env.cx.cluster, chunk);
-                let sources = core::mem::take(&mut self.sources);
-                let pull =
-                    Pull::new(&env.cx.setup.config, Sink::File(path), (chunk, version), range, sources);
+                let source = core::mem::take(&mut self.target.source);
+                let pull = Pull::new(&env.cx.setup.config, Sink::File(path), source, range);
                 self.phase = Phase::Pulling(pull);
                 self.on_event(env, JobEvent::Pull)
             }
             Err(error) => {
                 reached!("complete.no_file");
                 self.job.log_job_error(env, "can't be completed", &error);
-                self.granted.vote_current_prefix(env, self.job.volume)
+                self.subject.vote_current_prefix(env, self.job.volume)
             }
         }
     }
 
     /// Verifies the fetched data against the voted checksum, and then syncs it.
-    fn complete_pulled(&mut self, env: &mut JobContext, table: Vec<u32>) -> Option<Waits> {
-        let (chunk, volume) = (self.job.chunk, self.job.volume);
-        if whole_crc(&table, self.length) != Some(self.crc) {
+    fn verify_and_sync(&mut self, env: &mut JobContext, checksums: Vec<u32>) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
+        if whole_crc(&checksums, self.target.length) != Some(self.target.crc) {
             reached!("complete.other_bytes");
-            return self.granted.vote_current_prefix(env, volume);
+            return self.subject.vote_current_prefix(env, volume);
         }
-        self.phase = Phase::Syncing(table);
-        self.job.job_disk(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))
+        self.phase = Phase::Syncing(checksums);
+        self.job.start_disk_op(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))
     }
 
-    fn log_completed(&mut self, env: &mut JobContext, table: Vec<u32>) -> Option<Waits> {
-        let Granted { chunk, version, .. } = self.granted;
-        let marks = core::mem::take(&mut self.marks);
+    fn log_completed(&mut self, env: &mut JobContext, checksums: Vec<u32>) -> Option<Suspended> {
+        let VoteSubject { chunk, version, .. } = self.subject;
+        let marks = core::mem::take(&mut self.target.marks);
         // Invalidate in-flight reads, which would otherwise be verified against the new length.
-        env.store.renew(chunk);
-        let replica = env.store.replicas.get_mut(&chunk)?;
+        env.store.renew_generation(chunk);
+        let replica = env.store.replicas.require_mut(env.cx, chunk)?;
         let volume = replica.volume;
-        replica.length = self.length;
+        if replica.length >= self.target.length {
+            invariant_violated!(
+                env.cx.out,
+                "completing {chunk} would not extend its {} bytes",
+                replica.length
+            );
+            return None;
+        }
+        replica.length = self.target.length;
         if let Some(unsealed) = replica.unsealed.as_mut() {
-            unsealed.crcs = table;
-            unsealed.marks.take(&marks);
+            unsealed.crcs = checksums;
+            unsealed.marks.record(&marks);
         }
         let mut records = replica.opened_records();
         records.push(Record::Marks { chunk, marks });
@@ -219,20 +232,20 @@ impl Completing {
         records.push(Record::Fenced { chunk, fence: version });
         self.phase = Phase::Logging;
         env.store.log(env.cx, volume, records, self.job.waiter(), true);
-        Some(Waits)
+        Some(Suspended)
     }
 }
 
 /// Creates an empty, fenced replica on a server that voted "absent", so that it can be completed from the
 /// others.
 fn adopt_absent(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, volume: u16, capacity: u64) {
-    let now = env.store.volumes.incarnation(env.cx, volume);
+    let incarnation = env.store.volumes.incarnation(env.cx, volume);
     let member = Member {
         server: env.cx.server,
         session: env.cx.session_id().unwrap_or_default(),
-        volume: now.volume,
-        boot: now.boot,
-        process: now.process,
+        volume: incarnation.volume,
+        boot: incarnation.boot,
+        process: incarnation.process,
     };
     let grant = Grant {
         cluster: env.cx.cluster,
@@ -247,7 +260,7 @@ fn adopt_absent(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, vol
         tokens: Tokens::default(),
     };
     let unsealed = Unsealed { fence: Some(version), ..Unsealed::new(grant, 0, WriterId::default(), None) };
-    let replica = Replica::open(volume, env.store.replicas.next_generation(), unsealed);
-    env.store.replicas.insert(chunk, Replica { state: ReplicaState::Fenced, ..replica });
+    let generation = env.store.replicas.next_generation();
+    env.store.replicas.insert(chunk, Replica::fenced(volume, generation, unsealed, Stored::Durable));
     env.store.changes.touch(chunk);
 }

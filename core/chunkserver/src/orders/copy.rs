@@ -10,8 +10,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::job::{Job, JobContext, JobEvent, Waits, Work};
-use super::pull::{Pull, Sink, drive_pull};
+use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
+use super::pull::{Pull, RemoteChunk, Sink, drive_pull};
 use super::reconstruct::ShardComputation;
 use crate::quarantine::{quarantine_steps, sidecar_steps};
 use crate::replica::blocks::read_step;
@@ -19,11 +19,11 @@ use crate::replica::sidecar::{Sidecar, whole_crc};
 use crate::replica::{Replica, Stored};
 use crate::volume::script::Script;
 use crate::volume::{names, read_payload};
-use cairn_core_types::access::Tokens;
 use cairn_core_types::disk::{DiskPath, DiskRequest, DiskResult};
-use cairn_core_types::id::{Address, VolumeId};
+use cairn_core_types::id::VolumeId;
+use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::Level;
-use cairn_core_types::message::{FromServer, ReplicaState, SealedChunk};
+use cairn_core_types::message::{FromServer, SealedChunk};
 use cairn_core_types::payload::BLOCK_BYTES;
 use cairn_core_types::reached;
 
@@ -34,7 +34,7 @@ pub(super) struct Copying {
     sealed: SealedChunk,
     origin: Origin,
     /// The block checksums of the received data.
-    table: Vec<u32>,
+    checksums: Vec<u32>,
     phase: Phase,
     /// The order moves an existing replica to another volume of this server.
     moves: bool,
@@ -42,14 +42,24 @@ pub(super) struct Copying {
     keeps_old: bool,
 }
 
+/// The volume that an order names for a new replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Destination {
+    pub(super) volume: VolumeId,
+    /// See [`Copying::moves`]. No other volume may then be used instead.
+    pub(super) moves: bool,
+}
+
 /// The source of a new replica's data.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Origin {
-    /// The servers that hold the chunk, and the read tokens for them.
-    Replicas(Vec<Address>, Tokens),
+    Replicas(RemoteChunk),
     /// Computed from other shards of a stripe. With `is_new` (new parity) there is no expected checksum, and
     /// the computed one is reported.
-    ShardComputation { sum: ShardComputation, is_new: bool },
+    ShardComputation {
+        computation: ShardComputation,
+        is_new: bool,
+    },
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -65,15 +75,15 @@ enum Phase {
     /// Reading the staging file back to verify it.
     ReadingBack { offset: u64 },
     /// Writing the sidecar to staging.
-    Describing,
+    StagingSidecar,
     /// Waiting for the in-flight disk operations of the old replica's stream.
     AwaitingStreamIdle,
     /// Moving the stray sidecar of an old, unsealed replica, which is on volume `old`.
     MovingSidecar { old: u16 },
     /// Waiting for the journal of an old, unsealed replica to forget it.
-    Releasing,
+    ForgettingOld,
     /// Moving the old replica to the quarantine.
-    Clearing,
+    QuarantiningOld,
     /// Waiting for the target volume's journal to forget the chunk.
     Forgetting,
     /// Renaming the new files into place.
@@ -82,12 +92,12 @@ enum Phase {
     Cleaning,
 }
 
-impl Work for Copying {
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+impl JobKind for Copying {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
         match (&mut self.phase, event) {
             (Phase::Pulling(pull), event) => {
                 if let JobEvent::Disk { result } = event {
-                    pull.writing -= 1;
+                    pull.pending_writes -= 1;
                     if let Err(error) = result {
                         reached!("copy.write_failed");
                         pull.give_up();
@@ -96,12 +106,12 @@ impl Work for Copying {
                 }
                 drive_pull(env, self.job.chunk, pull);
                 if pull.is_done() {
-                    self.table = pull.join(Vec::new());
-                    self.copy_pulled(env)
+                    self.checksums = pull.extend_checksums(Vec::new());
+                    self.verify_and_sync(env)
                 } else if pull.is_over() {
                     self.copy_failed(env, "no source could be read".into())
                 } else {
-                    Some(Waits)
+                    Some(Suspended)
                 }
             }
             (Phase::Computing, event) => self.compute_copy(env, event),
@@ -109,12 +119,12 @@ impl Work for Copying {
                 let offset = *offset;
                 self.read_back(env, offset, result)
             }
-            (Phase::AwaitingStreamIdle, _) => self.adopt_copy(env),
-            (Phase::Releasing, JobEvent::Journalled) => self.clear_names(env),
-            (Phase::Forgetting, JobEvent::Journalled) => self.name_copy(env),
-            (Phase::Cleaning, _) => self.copy_script(env, None),
-            (_, JobEvent::Disk { result }) => self.copy_script(env, Some(result)),
-            _ => Some(Waits),
+            (Phase::AwaitingStreamIdle, _) => self.retire_old_replica(env),
+            (Phase::ForgettingOld, JobEvent::Journaled) => self.quarantine_old_replica(env),
+            (Phase::Forgetting, JobEvent::Journaled) => self.install_files(env),
+            (Phase::Cleaning, _) => self.run_script(env, None),
+            (_, JobEvent::Disk { result }) => self.run_script(env, Some(result)),
+            _ => Some(Suspended),
         }
     }
 
@@ -125,7 +135,7 @@ impl Work for Copying {
     fn pulls(&mut self) -> &mut [Pull] {
         match (&mut self.phase, &mut self.origin) {
             (Phase::Pulling(pull), _) => core::slice::from_mut(pull),
-            (Phase::Computing, Origin::ShardComputation { sum, .. }) => &mut sum.pulls,
+            (Phase::Computing, Origin::ShardComputation { computation, .. }) => &mut computation.pulls,
             _ => &mut [],
         }
     }
@@ -140,7 +150,7 @@ impl Work for Copying {
 
     fn is_forgotten(&self, is_unsealed: bool) -> bool {
         match self.phase {
-            Phase::Releasing | Phase::Clearing | Phase::Forgetting => is_unsealed,
+            Phase::ForgettingOld | Phase::QuarantiningOld | Phase::Forgetting => is_unsealed,
             // An intact replica that is being moved stays valid until the move completes.
             Phase::Finishing => !self.keeps_old,
             _ => false,
@@ -148,7 +158,7 @@ impl Work for Copying {
     }
 
     fn is_releasing(&self) -> bool {
-        matches!(self.phase, Phase::Releasing)
+        matches!(self.phase, Phase::ForgettingOld)
     }
 }
 
@@ -158,31 +168,32 @@ impl Copying {
         mut job: Job,
         sealed: SealedChunk,
         origin: Origin,
-        (volume, moves): (VolumeId, bool),
+        destination: Destination,
     ) -> Option<Copying> {
-        let here = env
+        let Destination { volume, moves } = destination;
+        let current_volume = env
             .store
             .replicas
             .get(&sealed.chunk)
             .map(|replica| env.store.volumes[replica.volume].identity().volume);
-        if env.store.replicas.has_good(&sealed) && (!moves || here == Some(volume)) {
+        if env.store.replicas.has_intact(&sealed) && (!moves || current_volume == Some(volume)) {
             // The master may not know which volume holds it.
             reached!("copy.here_already");
             env.store.report_replica_state(env.cx, sealed.chunk);
-            copy_done(env, &sealed, None);
+            report_copy(env, &sealed, None);
             return None;
         }
-        let is_synced = |r: &Replica| r.stored == Stored::Durable;
-        if env.store.replicas.has_good(&sealed)
+        let is_synced = |r: &Replica| r.stored() == Stored::Durable;
+        if env.store.replicas.has_intact(&sealed)
             && !env.store.replicas.get(&sealed.chunk).is_some_and(is_synced)
         {
-            copy_done(env, &sealed, Some("the replica here is still being synced".into()));
+            report_copy(env, &sealed, Some("the replica here is still being synced".into()));
             return None;
         }
         if env.quarantine.has_pending_duplicate(sealed.chunk) {
             // The duplicate may be on the target volume, and the new copy must not be quarantined with it.
             reached!("copy.refused");
-            copy_done(
+            report_copy(
                 env,
                 &sealed,
                 Some("a duplicate replica on this server is still being quarantined".into()),
@@ -190,16 +201,16 @@ impl Copying {
             return None;
         }
         if sealed.length > cairn_core_types::config::MAX_CHUNK_BYTES {
-            copy_done(env, &sealed, Some("the chunk exceeds the maximum chunk size".into()));
+            report_copy(env, &sealed, Some("the chunk exceeds the maximum chunk size".into()));
             return None;
         }
-        let newer = env.store.replicas.get(&sealed.chunk).is_some_and(|r| {
+        let has_newer = env.store.replicas.get(&sealed.chunk).is_some_and(|r| {
             r.version > sealed.version
                 || (env.store.replicas.is_open(sealed.chunk) && r.version.next() > sealed.version)
         });
-        if newer {
+        if has_newer {
             reached!("copy.refused");
-            copy_done(env, &sealed, Some("the replica on this server has a newer version".into()));
+            report_copy(env, &sealed, Some("the replica on this server has a newer version".into()));
             return None;
         }
         let chosen = volume_for_copy(env, volume, sealed.length);
@@ -207,7 +218,7 @@ impl Copying {
             chosen.filter(|index| !moves || env.store.volumes.volume_index(volume) == Some(*index))
         else {
             reached!("copy.no_room");
-            copy_done(env, &sealed, Some("no volume has enough free space".into()));
+            report_copy(env, &sealed, Some("no volume has enough free space".into()));
             return None;
         };
         job.volume = index;
@@ -215,27 +226,34 @@ impl Copying {
         let path = names::staged_data(index, env.cx.cluster, chunk);
         job.script.attempt(DiskRequest::Remove(path.clone()));
         job.script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
-        let (table, phase, keeps_old) = (Vec::new(), Phase::Preparing, false);
-        let mut copy = Copying { job, sealed, origin, table, phase, moves, keeps_old };
-        copy.copy_script(env, None)?;
+        let mut copy = Copying {
+            job,
+            sealed,
+            origin,
+            checksums: Vec::new(),
+            phase: Phase::Preparing,
+            moves,
+            keeps_old: false,
+        };
+        copy.run_script(env, None)?;
         Some(copy)
     }
 
-    fn copy_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+    fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Suspended> {
         match self.job.run_script(env, result) {
-            Ok(false) => Some(Waits),
+            Ok(false) => Some(Suspended),
             Ok(true) => match self.phase {
                 Phase::Preparing => self.pull_copy(env),
                 Phase::Syncing => self.next_read_back(env, 0),
-                Phase::Describing => self.copy_is_whole(env),
-                Phase::MovingSidecar { old } => self.release(env, old),
+                Phase::StagingSidecar => self.on_staged(env),
+                Phase::MovingSidecar { old } => self.forget_old_replica(env, old),
                 // The journal must forget the chunk exactly here. Any earlier, a crash would bring back a
                 // damaged replica as an intact one. Any later, the damage record would apply to the new
                 // replica. Such a record may exist without a replica, because dropping a sealed replica does
                 // not wait for the journal.
-                Phase::Clearing => {
+                Phase::QuarantiningOld => {
                     self.phase = Phase::Forgetting;
-                    self.job.forget_first(env, self.job.volume)
+                    self.job.log_forget(env, self.job.volume)
                 }
                 Phase::Cleaning => None,
                 _ => self.finish_copy(env),
@@ -244,40 +262,42 @@ impl Copying {
         }
     }
 
-    fn pull_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn pull_copy(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let sealed = self.sealed;
         let path = names::staged_data(self.job.volume, env.cx.cluster, sealed.chunk);
-        let (what, range) = ((sealed.chunk, sealed.version), (0, sealed.length));
         self.phase = match &mut self.origin {
-            Origin::Replicas(sources, tokens) => {
-                let sources = (core::mem::take(sources), core::mem::take(tokens));
-                Phase::Pulling(Pull::new(&env.cx.setup.config, Sink::File(path), what, range, sources))
+            Origin::Replicas(source) => {
+                let source = core::mem::take(source);
+                Phase::Pulling(Pull::new(&env.cx.setup.config, Sink::File(path), source, 0..sealed.length))
             }
             Origin::ShardComputation { .. } => Phase::Computing,
         };
         self.on_event(env, JobEvent::Pull)
     }
 
-    fn compute_copy(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
-        let Origin::ShardComputation { sum, is_new } = &mut self.origin else { return Some(Waits) };
+    fn compute_copy(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
+        let Origin::ShardComputation { computation, is_new } = &mut self.origin else {
+            invariant_violated!(env.cx.out, "the copy of {} has nothing to compute", self.job.chunk);
+            return None;
+        };
         let path = names::staged_data(self.job.volume, env.cx.cluster, self.job.chunk);
-        match sum.on_event(env, (&self.job, Some(&path)), event) {
-            None => Some(Waits),
+        match computation.on_event(env, &self.job, Some(&path), event) {
+            None => Some(Suspended),
             Some(Err(error)) => self.copy_failed(env, error),
-            Some(Ok(table)) => {
+            Some(Ok(checksums)) => {
                 if *is_new {
-                    self.sealed.crc = whole_crc(&table, self.sealed.length).unwrap_or(0);
+                    self.sealed.crc = whole_crc(&checksums, self.sealed.length).unwrap_or(0);
                 }
-                self.table = table;
-                self.copy_pulled(env)
+                self.checksums = checksums;
+                self.verify_and_sync(env)
             }
         }
     }
 
     /// Verifies the received data against the sealed checksum, and then syncs it.
-    fn copy_pulled(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn verify_and_sync(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let sealed = self.sealed;
-        if whole_crc(&self.table, sealed.length) != Some(sealed.crc) {
+        if whole_crc(&self.checksums, sealed.length) != Some(sealed.crc) {
             reached!("copy.other_bytes");
             return self
                 .copy_failed(env, "the data from the sources does not match the sealed checksum".into());
@@ -285,21 +305,21 @@ impl Copying {
         let path = names::staged_data(self.job.volume, env.cx.cluster, sealed.chunk);
         self.phase = Phase::Syncing;
         self.job.script.step(DiskRequest::Sync(path));
-        self.copy_script(env, None)
+        self.run_script(env, None)
     }
 
-    fn next_read_back(&mut self, env: &mut JobContext, offset: u64) -> Option<Waits> {
+    fn next_read_back(&mut self, env: &mut JobContext, offset: u64) -> Option<Suspended> {
         let sealed = self.sealed;
         if offset >= sealed.length {
-            return self.copy_verified(env);
+            return self.stage_sidecar(env);
         }
         self.phase = Phase::ReadingBack { offset };
         let path = names::staged_data(self.job.volume, env.cx.cluster, sealed.chunk);
         let length = read_step(env.cx.setup.config.copy_read_bytes).min(sealed.length - offset) as u32;
-        self.job.job_disk(env, DiskRequest::Read { path, offset, length })
+        self.job.start_disk_op(env, DiskRequest::Read { path, offset, length })
     }
 
-    fn read_back(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Waits> {
+    fn read_back(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Suspended> {
         let expected = read_step(env.cx.setup.config.copy_read_bytes).min(self.sealed.length - offset);
         let payload = match read_payload(result) {
             Ok(payload) => payload,
@@ -309,31 +329,34 @@ impl Copying {
             }
         };
         let first = (offset / BLOCK_BYTES) as usize;
-        let same = self.table.get(first..first + payload.crcs.len()) == Some(&payload.crcs[..]);
-        if payload.len() != expected || !same {
+        let has_same_checksums =
+            self.checksums.get(first..first + payload.crcs.len()) == Some(&payload.crcs[..]);
+        if payload.len() != expected || !has_same_checksums {
             reached!("copy.read_back_differs");
             return self.copy_failed(env, "the written data reads back differently".into());
         }
         self.next_read_back(env, offset + expected)
     }
 
-    fn copy_verified(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (cluster, sealed, script) = (env.cx.cluster, self.sealed, &mut self.job.script);
+    fn stage_sidecar(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let cluster = env.cx.cluster;
+        let sealed = self.sealed;
+        let script = &mut self.job.script;
         let sidecar =
-            Sidecar { cluster, sealed, blocks: self.table.clone(), unsynced: None, journaled: false };
+            Sidecar { cluster, sealed, blocks: self.checksums.clone(), unsynced: None, journaled: false };
         sidecar.stage(script, self.job.volume, true);
-        self.phase = Phase::Describing;
-        self.copy_script(env, None)
+        self.phase = Phase::StagingSidecar;
+        self.run_script(env, None)
     }
 
     /// Continues once the copy is complete in staging. An old replica's disk operations must finish before
     /// its files are replaced.
-    fn copy_is_whole(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn on_staged(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let chunk = self.job.chunk;
-        env.store.volumes.spend(self.job.volume, self.sealed.length);
-        let is_elsewhere = |r: &Replica| r.volume != self.job.volume && r.stored == Stored::Durable;
+        env.store.volumes.charge_bytes(self.job.volume, self.sealed.length);
+        let is_elsewhere = |r: &Replica| r.volume != self.job.volume && r.stored() == Stored::Durable;
         if self.moves
-            && env.store.replicas.has_good(&self.sealed)
+            && env.store.replicas.has_intact(&self.sealed)
             && env.store.replicas.get(&chunk).is_some_and(is_elsewhere)
         {
             // The new files go to another volume, so the old replica can stay in service until they are
@@ -343,49 +366,55 @@ impl Copying {
             if env.store.has_duplicate(self.job.volume, chunk) {
                 return self.clear_target(env);
             }
-            return self.name_copy(env);
+            return self.install_files(env);
         }
         let old = env.store.replicas.get(&chunk).map(|r| r.version);
         self.phase = Phase::AwaitingStreamIdle;
         match old {
-            Some(version) if !env.store.fence_in_memory(env.cx, chunk, version) => Some(Waits),
-            _ => self.adopt_copy(env),
+            Some(version) if !env.store.fence_in_memory(env.cx, chunk, version) => Some(Suspended),
+            _ => self.retire_old_replica(env),
         }
     }
 
-    fn adopt_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let old = env.store.replicas.get_mut(&self.job.chunk).map(|replica| {
-            // In-flight reads of the old files must not be mistaken for reads of the new ones. A journal
-            // rewrite must not record this as damage, because a crash may still undo the copy.
-            replica.unread |= replica.state != ReplicaState::Damaged;
-            replica.state = ReplicaState::Damaged;
-            (replica.volume, replica.unsealed.is_some(), replica.may_have_stray_sidecar())
-        });
-        match old.filter(|(old, ..)| env.store.volumes[*old].is_ready()) {
-            Some((old, _, true)) => {
-                self.phase = Phase::MovingSidecar { old };
-                self.job.script = sidecar_steps(env.cx, env.store, self.job.chunk, old);
-                self.copy_script(env, None)
-            }
-            Some((old, true, _)) => self.release(env, old),
-            _ => self.clear_names(env),
+    fn retire_old_replica(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let Some(replica) = env.store.replicas.get_mut(&chunk) else {
+            return self.quarantine_old_replica(env);
+        };
+        if !replica.is_quiesced() {
+            invariant_violated!(env.cx.out, "{chunk} would be replaced while it is being written");
+            return self.copy_failed(env, "the old replica is still being written".into());
         }
+        replica.mark_being_replaced();
+        let old = replica.volume;
+        if !env.store.volumes[old].is_ready() {
+            return self.quarantine_old_replica(env);
+        }
+        if replica.may_have_stray_sidecar() {
+            self.phase = Phase::MovingSidecar { old };
+            self.job.script = sidecar_steps(env.cx, env.store, chunk, old);
+            return self.run_script(env, None);
+        }
+        if replica.unsealed.is_some() {
+            return self.forget_old_replica(env, old);
+        }
+        self.quarantine_old_replica(env)
     }
 
     /// Has the journal forget an unsealed replica before its data file is moved. Recovery treats an
     /// acknowledged length without a file as damage, but simply quarantines a file without journal records.
-    fn release(&mut self, env: &mut JobContext, old: u16) -> Option<Waits> {
+    fn forget_old_replica(&mut self, env: &mut JobContext, old: u16) -> Option<Suspended> {
         if !env.store.volumes[old].is_ready() {
-            return self.clear_names(env);
+            return self.quarantine_old_replica(env);
         }
-        self.phase = Phase::Releasing;
-        self.job.forget_first(env, old)
+        self.phase = Phase::ForgettingOld;
+        self.job.log_forget(env, old)
     }
 
-    fn clear_names(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn quarantine_old_replica(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let chunk = self.job.chunk;
         if let Some(old) = env.store.replicas.get(&chunk).map(|replica| replica.volume) {
-            env.store.renew(chunk);
+            env.store.renew_generation(chunk);
             if env.store.volumes[old].is_ready() {
                 reached!("copy.replaces_replica");
                 self.job.script.append(quarantine_steps(env.cx, env.store, chunk, old));
@@ -395,42 +424,45 @@ impl Copying {
     }
 
     /// Runs the queued moves, and also quarantines a duplicate that was left on the target volume.
-    fn clear_target(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn clear_target(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let Job { chunk, volume, .. } = self.job;
         // The copy overwrites the file of a duplicate that the journal must forget first.
-        if env.store.duplicate_records.get(&(volume, chunk)).is_some_and(|left| !left.forgets_first) {
+        if env.store.duplicate_records.get(&(volume, chunk)).is_some_and(|duplicate| !duplicate.forgets_first)
+        {
             self.job.script.append(quarantine_steps(env.cx, env.store, chunk, volume));
         }
-        self.phase = Phase::Clearing;
-        self.copy_script(env, None)
+        self.phase = Phase::QuarantiningOld;
+        self.run_script(env, None)
     }
 
-    fn name_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn install_files(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let Job { chunk, volume, ref mut script, .. } = self.job;
         let cluster = env.cx.cluster;
         script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
         script.step(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
-        let (from, to) = (names::staged_data(volume, cluster, chunk), names::data(volume, cluster, chunk));
+        let from = names::staged_data(volume, cluster, chunk);
+        let to = names::data(volume, cluster, chunk);
         script.step(DiskRequest::Rename { from, to });
         script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
-        let (from, to) = (names::staged_meta(volume, cluster, chunk), names::meta(volume, cluster, chunk));
+        let from = names::staged_meta(volume, cluster, chunk);
+        let to = names::meta(volume, cluster, chunk);
         script.step(DiskRequest::Rename { from, to });
         script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         self.phase = Phase::Finishing;
-        self.copy_script(env, None)
+        self.run_script(env, None)
     }
 
-    fn finish_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (chunk, volume) = (self.job.chunk, self.job.volume);
+    fn finish_copy(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
         let old = env.store.replicas.get(&chunk).map(|r| r.volume).filter(|old| *old != volume);
         if let Some(old) = old.filter(|old| env.store.volumes[*old].is_ready()) {
-            match self.keeps_old {
+            if self.keeps_old {
                 // Treat the old replica like a duplicate found at startup.
-                true => {
-                    let duplicate = env.store.replicas.get(&chunk)?.clone();
-                    env.quarantine.add_duplicate(env.cx, env.store, chunk, &duplicate, false);
-                }
-                false => env.store.forget_in_journal(env.cx, old, chunk),
+                let duplicate = env.store.replicas.require(env.cx, chunk)?.clone();
+                env.quarantine.add_duplicate(env.cx, env.store, chunk, &duplicate);
+            } else {
+                env.store.forget_in_journal(env.cx, old, chunk);
             }
         }
         if self.keeps_old {
@@ -440,41 +472,43 @@ impl Copying {
             env.cx,
             volume,
             &self.sealed,
-            core::mem::take(&mut self.table),
+            core::mem::take(&mut self.checksums),
             Stored::Durable,
         );
         env.quarantine.release_duplicates(env.cx, env.store, chunk);
-        copy_done(env, &self.sealed, None);
+        report_copy(env, &self.sealed, None);
         None
     }
 
     /// Reports a failed copy. The job ends only after staging is cleaned up, because the chunk's next order
     /// may use the same file names.
-    fn copy_failed(&mut self, env: &mut JobContext, error: String) -> Option<Waits> {
+    fn copy_failed(&mut self, env: &mut JobContext, error: String) -> Option<Suspended> {
         let Job { chunk, volume, .. } = self.job;
         env.cx.out.note(Level::Warn, format!("{chunk} could not be copied: {error}"));
-        if matches!(self.phase, Phase::MovingSidecar { .. } | Phase::Clearing | Phase::Finishing) {
+        if matches!(self.phase, Phase::MovingSidecar { .. } | Phase::QuarantiningOld | Phase::Finishing) {
             reached!("copy.failed_late");
             env.store.report_replica_state(env.cx, chunk);
         }
-        copy_done(env, &self.sealed, Some(error));
+        report_copy(env, &self.sealed, Some(error));
         let mut script = Script::default();
         script.attempt(DiskRequest::Remove(names::staged_data(volume, env.cx.cluster, chunk)));
         script.attempt(DiskRequest::Remove(names::staged_meta(volume, env.cx.cluster, chunk)));
         self.job.script = script;
         self.phase = Phase::Cleaning;
-        self.copy_script(env, None)
+        self.run_script(env, None)
     }
 }
 
 fn volume_for_copy(env: &JobContext, wanted: VolumeId, length: u64) -> Option<u16> {
-    let fits = |index: &u16| env.store.volumes[*index].accepts() && env.store.room(env.cx, *index) > length;
+    let fits = |index: &u16| {
+        env.store.volumes[*index].accepts_chunks() && env.store.available_bytes(env.cx, *index) > length
+    };
     let wanted = env.store.volumes.volume_index(wanted).filter(fits);
     // Prefer disks: a memory volume is no substitute for the requested one.
-    let rank = |index: &u16| (!env.cx.is_memory(*index), env.store.room(env.cx, *index));
+    let rank = |index: &u16| (!env.cx.is_memory(*index), env.store.available_bytes(env.cx, *index));
     wanted.or_else(|| (0..env.cx.setup.volumes).filter(fits).max_by_key(rank))
 }
 
-fn copy_done(env: &mut JobContext, target: &SealedChunk, error: Option<String>) {
+fn report_copy(env: &mut JobContext, target: &SealedChunk, error: Option<String>) {
     env.cx.send_to_master(FromServer::CopyDone { target: *target, error });
 }

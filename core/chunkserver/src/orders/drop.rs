@@ -2,11 +2,12 @@
 
 use alloc::format;
 
-use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
 use crate::quarantine::{quarantine_steps, sidecar_steps};
 use crate::replica::Replica;
 use cairn_core_types::disk::DiskResult;
 use cairn_core_types::id::{ChunkId, ChunkVersion, VolumeId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{DropReason, FromServer};
 use cairn_core_types::reached;
@@ -33,16 +34,16 @@ enum Phase {
     Finishing,
 }
 
-impl Work for Dropping {
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+impl JobKind for Dropping {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
         match (self.phase, event) {
-            (Phase::AwaitingStreamIdle, _) => self.drop_quiet(env),
-            (Phase::Forgetting, JobEvent::Journalled) => {
+            (Phase::AwaitingStreamIdle, _) => self.drop_idle_replica(env),
+            (Phase::Forgetting, JobEvent::Journaled) => {
                 self.phase = Phase::Finishing;
-                self.drop_script(env, None)
+                self.run_script(env, None)
             }
-            (_, JobEvent::Disk { result }) => self.drop_script(env, Some(result)),
-            _ => Some(Waits),
+            (_, JobEvent::Disk { result }) => self.run_script(env, Some(result)),
+            _ => Some(Suspended),
         }
     }
 
@@ -75,70 +76,81 @@ impl Dropping {
         if reason == DropReason::Unknown {
             // Only masters of earlier releases send this reason, and they do so even when it is their own log
             // that is wrong.
-            return drop_done(env, chunk, version, false);
+            return report_drop(env, chunk, version, false);
         }
         let Some(replica) = env.store.replicas.get(&chunk) else {
             reached!("drop.absent");
-            return drop_done(env, chunk, version, true);
+            return report_drop(env, chunk, version, true);
         };
         job.volume = replica.volume;
         // Rule 14: the order names a version and a volume, and the replica may have advanced since.
-        let here = &env.store.volumes[job.volume];
-        let other = here.identity().volume != volume || replica.version > version;
-        if !here.is_ready() || other {
+        let current = &env.store.volumes[job.volume];
+        let is_other_replica = current.identity().volume != volume || replica.version > version;
+        if !current.is_ready() || is_other_replica {
             reached!("drop.refused");
-            return drop_done(env, chunk, version, false);
+            return report_drop(env, chunk, version, false);
         }
         let fence = replica.version;
         let mut drop = Dropping { job, version, reason, phase: Phase::AwaitingStreamIdle };
         if env.store.fence_in_memory(env.cx, chunk, fence) {
-            drop.on_event(env, JobEvent::Quiet)?;
+            drop.on_event(env, JobEvent::StreamIdle)?;
         } else {
             reached!("drop.waits_for_stream");
         }
         Some(drop)
     }
 
-    fn drop_quiet(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (chunk, volume) = (self.job.chunk, self.job.volume);
+    fn drop_idle_replica(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
+        let replica = env.store.replicas.require(env.cx, chunk)?;
+        if replica.version > self.version || replica.volume != volume || !replica.is_quiesced() {
+            invariant_violated!(
+                env.cx.out,
+                "{chunk} has advanced beyond its drop order, or is being written"
+            );
+            return report_drop(env, chunk, self.version, false);
+        }
         env.cx.out.note(Level::Info, format!("dropping {chunk}: {:?}", self.reason));
-        env.store.renew(chunk);
+        env.store.renew_generation(chunk);
         if env.store.replicas.get(&chunk).is_some_and(Replica::may_have_stray_sidecar) {
             self.phase = Phase::MovingSidecar;
             self.job.script = sidecar_steps(env.cx, env.store, chunk, volume);
-            return self.drop_script(env, None);
+            return self.run_script(env, None);
         }
         self.drop_files(env)
     }
 
-    fn drop_files(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (chunk, volume) = (self.job.chunk, self.job.volume);
+    fn drop_files(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
         self.job.script = quarantine_steps(env.cx, env.store, chunk, volume);
         if env.store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {
             // Forget first: recovery treats an acknowledged length without a file as damage.
             self.phase = Phase::Forgetting;
-            return self.job.forget_first(env, volume);
+            return self.job.log_forget(env, volume);
         }
         self.phase = Phase::Finishing;
-        self.drop_script(env, None)
+        self.run_script(env, None)
     }
 
-    fn drop_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
-        let (chunk, version) = (self.job.chunk, self.version);
+    fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let version = self.version;
         match self.job.run_script(env, result) {
-            Ok(false) => Some(Waits),
+            Ok(false) => Some(Suspended),
             Ok(true) if self.phase == Phase::MovingSidecar => self.drop_files(env),
             Ok(true) => {
                 env.store.replicas.remove(&chunk);
                 env.store.replicas.remove_open(chunk);
-                env.store.tables.forget(chunk);
+                env.store.checksum_cache.forget(chunk);
                 env.store.changes.touch(chunk);
                 env.store.forget_in_journal(env.cx, self.job.volume, chunk);
                 if self.reason == DropReason::SpaceNeeded {
                     env.quarantine.purge_now(env.cx, chunk);
                 }
                 env.quarantine.release_duplicates(env.cx, env.store, chunk);
-                drop_done(env, chunk, version, true)
+                report_drop(env, chunk, version, true)
             }
             Err(error) => {
                 reached!("drop.failed");
@@ -147,14 +159,14 @@ impl Dropping {
                     chunk,
                     &format!("it could not be moved to the quarantine: {error}"),
                 );
-                drop_done(env, chunk, version, false)
+                report_drop(env, chunk, version, false)
             }
         }
     }
 }
 
 /// Responds to the master and ends the job.
-fn drop_done<T>(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, dropped: bool) -> Option<T> {
+fn report_drop<T>(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, dropped: bool) -> Option<T> {
     env.cx.send_to_master(FromServer::DropDone { chunk, version, dropped });
     None
 }

@@ -19,13 +19,10 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::Jobs;
-use super::job::{Job, JobContext, JobEvent, Task, Waits, Work};
-use crate::context::Context;
-use crate::quarantine::Quarantine;
-use crate::replica::Stored;
+use super::job::{Job, JobContext, JobEvent, JobKind, Suspended, Task};
 use crate::replica::blocks::first_bad_block;
 use crate::replica::sidecar::Sidecar;
-use crate::store::Store;
+use crate::replica::{Replica, Stored};
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskRequest, DiskResult};
 use cairn_core_types::id::{ChunkId, ChunkVersion};
@@ -46,7 +43,7 @@ pub(super) struct Flushing {
     pub(super) job: Job,
     sealed: SealedChunk,
     /// Block checksums, from the provisional sidecar.
-    table: Vec<u32>,
+    checksums: Vec<u32>,
     /// Whether every byte was read, verified and rewritten.
     verified: bool,
     phase: Phase,
@@ -66,9 +63,9 @@ enum Phase {
     Finishing,
 }
 
-impl Work for Flushing {
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
-        let JobEvent::Disk { result } = event else { return Some(Waits) };
+impl JobKind for Flushing {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
+        let JobEvent::Disk { result } = event else { return Some(Suspended) };
         match self.phase {
             Phase::Reading => self.flush_data(env, result),
             Phase::ReadingAgain { offset } => self.verify_and_rewrite(env, offset, result),
@@ -89,58 +86,57 @@ impl Work for Flushing {
                     end_flush(env, &self.job, false)
                 }
             },
-            Phase::Finishing => self.flush_script(env, Some(result)),
+            Phase::Finishing => self.run_script(env, Some(result)),
         }
     }
 }
 
 impl Jobs {
     /// Starts the flushes that are due.
-    pub(crate) fn flush_due(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
-        let now = cx.now;
-        for index in 0..cx.setup.volumes {
-            while store.volumes[index].is_ready()
-                && let Some(chunk) = store.flushers[index].start(now)
+    pub(crate) fn flush_due(&mut self, env: &mut JobContext) {
+        let now = env.cx.now;
+        for index in 0..env.cx.setup.volumes {
+            while env.store.volumes[index].is_ready()
+                && let Some(chunk) = env.store.flushers[index].start(now)
             {
-                self.start_flush(cx, store, quarantine, index, chunk);
+                self.start_flush(env, index, chunk);
             }
         }
     }
 
-    fn start_flush(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-        chunk: ChunkId,
-    ) {
-        let replica = store.replicas.get(&chunk).filter(|r| r.volume == index && r.stored.needs_own_flush());
+    fn start_flush(&mut self, env: &mut JobContext, index: u16, chunk: ChunkId) {
+        let replica =
+            env.store.replicas.get(&chunk).filter(|r| r.volume == index && r.stored().needs_own_flush());
         let Some(replica) = replica.filter(|r| r.unsealed.is_none()) else {
             // The replica was dropped or replaced in the meantime.
-            return store.flushers[index].end(None);
+            return env.store.flushers[index].end(None);
         };
-        if store.locks.is_locked(chunk) {
-            let again = cx.now + RETRY_INTERVAL;
-            return store.flushers[index].end(Some(again));
+        if env.store.locks.is_locked(chunk) {
+            let retry = env.cx.now + RETRY_INTERVAL;
+            return env.store.flushers[index].end(Some(retry));
         }
-        let (version, length, crc) = (replica.version, replica.length, replica.crc);
+        let Replica { version, length, crc, .. } = *replica;
         let base = ChunkVersion(version.0.saturating_sub(1));
         // A flush is the second half of the master's seal order.
         let sealed = SealedChunk { chunk, version, length, crc };
-        let path = names::meta(index, cx.cluster, chunk);
-        self.start_job(cx, store, quarantine, chunk, ToServer::Seal { base, sealed }, |env, mut job| {
+        let path = names::meta(index, env.cx.cluster, chunk);
+        self.start_job(env, chunk, ToServer::Seal { base, sealed }, |env, mut job| {
             job.volume = index;
-            job.job_disk(env, DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD })?;
-            let (table, phase) = (Vec::new(), Phase::Reading);
-            Some(Task::Flushing(Flushing { job, sealed, table, verified: false, phase }))
+            job.start_disk_op(env, DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD })?;
+            Some(Task::Flushing(Flushing {
+                job,
+                sealed,
+                checksums: Vec::new(),
+                verified: false,
+                phase: Phase::Reading,
+            }))
         });
     }
 }
 
 impl Flushing {
     /// Takes the checksums from the provisional sidecar, then syncs the bytes.
-    fn flush_data(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Waits> {
+    fn flush_data(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Suspended> {
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
@@ -148,18 +144,18 @@ impl Flushing {
         let replica = env.store.replicas.get(&self.job.chunk);
         match Sidecar::decode(&payload.bytes) {
             Ok(sidecar) if replica.is_some_and(|r| r.is_described_by(&sidecar)) => {
-                self.table = sidecar.blocks
+                self.checksums = sidecar.blocks
             }
             _ => {
                 env.store.mark_damaged(env.cx, self.job.chunk, "its sidecar is damaged");
                 return end_flush(env, &self.job, false);
             }
         }
-        let inherited = replica.is_some_and(|r| r.stored == Stored::Inherited);
+        let inherited = replica.is_some_and(|r| r.stored() == Stored::Inherited);
         if inherited {
             reached!("flush.inherited");
         }
-        if inherited || replica.is_some_and(|r| r.state == ReplicaState::Damaged) {
+        if inherited || replica.is_some_and(|r| r.state() == ReplicaState::Damaged) {
             return self.read_for_rewrite(env, 0);
         }
         self.flush_sync(env)
@@ -167,14 +163,14 @@ impl Flushing {
 
     /// Reads the next piece of a replica that must be rewritten. After the last piece, truncates and syncs
     /// the file.
-    fn read_for_rewrite(&mut self, env: &mut JobContext, offset: u64) -> Option<Waits> {
+    fn read_for_rewrite(&mut self, env: &mut JobContext, offset: u64) -> Option<Suspended> {
         let Job { chunk, volume, .. } = self.job;
-        let length = env.store.replicas.get(&chunk)?.length;
+        let length = env.store.replicas.require(env.cx, chunk)?.length;
         let path = names::data(volume, env.cx.cluster, chunk);
         if offset < length {
             self.phase = Phase::ReadingAgain { offset };
             let length = SCAN_READ_BYTES.min((length - offset) as u32);
-            return self.job.job_disk(env, DiskRequest::Read { path, offset, length });
+            return self.job.start_disk_op(env, DiskRequest::Read { path, offset, length });
         }
         if self.verified {
             return self.flush_sync(env);
@@ -182,17 +178,23 @@ impl Flushing {
         // The truncation may have been lost like any other write.
         self.verified = true;
         self.phase = Phase::WritingAgain { offset };
-        self.job.job_disk(env, DiskRequest::Truncate { path, length })
+        self.job.start_disk_op(env, DiskRequest::Truncate { path, length })
     }
 
-    fn verify_and_rewrite(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Waits> {
+    fn verify_and_rewrite(
+        &mut self,
+        env: &mut JobContext,
+        offset: u64,
+        result: DiskResult,
+    ) -> Option<Suspended> {
         let Job { chunk, volume, .. } = self.job;
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
         };
-        let expected = u64::from(SCAN_READ_BYTES).min(env.store.replicas.get(&chunk)?.length - offset);
-        if first_bad_block(&payload, expected, &self.table).is_some() {
+        let expected =
+            u64::from(SCAN_READ_BYTES).min(env.store.replicas.require(env.cx, chunk)?.length - offset);
+        if first_bad_block(&payload, expected, &self.checksums).is_some() {
             // The replica is corrupt, whether or not it was marked as damaged before.
             env.store.mark_damaged(
                 env.cx,
@@ -204,36 +206,38 @@ impl Flushing {
         self.phase = Phase::WritingAgain { offset: offset + expected };
         let path = names::data(volume, env.cx.cluster, chunk);
         let data = alloc::vec![payload.bytes];
-        self.job.job_disk(env, DiskRequest::Write { path, offset, data, create: false })
+        self.job.start_disk_op(env, DiskRequest::Write { path, offset, data, create: false })
     }
 
-    fn flush_sync(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn flush_sync(&mut self, env: &mut JobContext) -> Option<Suspended> {
         self.phase = Phase::Syncing;
         let Job { chunk, volume, .. } = self.job;
-        self.job.job_disk(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))
+        self.job.start_disk_op(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))
     }
 
-    fn flush_sidecar(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn flush_sidecar(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let Flushing { job: Job { chunk, volume, ref mut script, .. }, sealed, .. } = *self;
-        let (cluster, blocks) = (env.cx.cluster, core::mem::take(&mut self.table));
-        let new =
+        let cluster = env.cx.cluster;
+        let blocks = core::mem::take(&mut self.checksums);
+        let staged =
             Sidecar { cluster, sealed, blocks, unsynced: None, journaled: false }.stage(script, volume, true);
-        script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, chunk) });
+        script.step(DiskRequest::Rename { from: staged, to: names::meta(volume, cluster, chunk) });
         script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         self.phase = Phase::Finishing;
-        self.flush_script(env, None)
+        self.run_script(env, None)
     }
 
-    fn flush_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+    fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Suspended> {
         let chunk = self.job.chunk;
         match self.job.run_script(env, result) {
-            Ok(false) => Some(Waits),
+            Ok(false) => Some(Suspended),
             Ok(true) => {
-                let (mut damaged, mut was_logged) = (false, false);
-                if let Some(replica) = env.store.replicas.get_mut(&chunk) {
-                    replica.stored = Stored::Durable;
-                    damaged = replica.state == ReplicaState::Damaged;
-                    was_logged = replica.logged.take().is_some();
+                let replica = env.store.replicas.require_mut(env.cx, chunk)?;
+                let damaged = replica.state() == ReplicaState::Damaged;
+                let was_logged = replica.logged.is_some();
+                if let Err(violation) = replica.mark_durable(chunk) {
+                    env.cx.report_violation(violation);
+                    return end_flush(env, &self.job, false);
                 }
                 if was_logged {
                     env.store.forget_journaled_data(env.cx, self.job.volume, chunk, false);
@@ -254,17 +258,17 @@ impl Flushing {
 }
 
 /// Postpones a flush after a disk error. Data that was synced stays durable.
-fn postpone_flush(env: &mut JobContext, job: &Job, why: &str) -> Option<Waits> {
+fn postpone_flush(env: &mut JobContext, job: &Job, reason: &str) -> Option<Suspended> {
     reached!("flush.put_off");
-    env.cx.out.note(Level::Warn, format!("{} can't be made durable yet: {why}", job.chunk));
+    env.cx.out.note(Level::Warn, format!("{} can't be made durable yet: {reason}", job.chunk));
     end_flush(env, job, true)
 }
 
-/// Ends the job, and queues a retry if `again` is set.
-fn end_flush(env: &mut JobContext, job: &Job, again: bool) -> Option<Waits> {
-    let sealed = env.store.replicas.get(&job.chunk).is_some_and(|r| r.state == ReplicaState::Sealed);
+/// Ends the job, and queues a retry if `retry` is set.
+fn end_flush(env: &mut JobContext, job: &Job, retry: bool) -> Option<Suspended> {
+    let sealed = env.store.replicas.get(&job.chunk).is_some_and(|r| r.state() == ReplicaState::Sealed);
     // A damaged replica is retried too, because it can return to service only once it is durable.
-    let again = again.then_some(env.cx.now + if sealed { RETRY_INTERVAL } else { DAMAGED_RETRY_INTERVAL });
-    env.store.flushers[job.volume].end(again);
+    let delay = if sealed { RETRY_INTERVAL } else { DAMAGED_RETRY_INTERVAL };
+    env.store.flushers[job.volume].end(retry.then_some(env.cx.now + delay));
     None
 }

@@ -19,9 +19,10 @@ use super::seal::Sealing;
 use crate::context::Context;
 use crate::event::Waiter;
 use crate::journal::Record;
-use crate::out::Then;
+use crate::out::Continuation;
 use crate::quarantine::Quarantine;
 use crate::replica::records::Logged;
+use crate::replica::replicas::StreamView;
 use crate::store::Store;
 use crate::volume::names;
 use crate::volume::script::Script;
@@ -51,9 +52,9 @@ impl Job {
     }
 
     /// Starts a disk operation, for which the job then waits.
-    pub(super) fn job_disk(&self, env: &mut JobContext, request: DiskRequest) -> Option<Waits> {
-        env.cx.out.disk(request, Then::Job { chunk: self.chunk, job: self.id });
-        Some(Waits)
+    pub(super) fn start_disk_op(&self, env: &mut JobContext, request: DiskRequest) -> Option<Suspended> {
+        env.cx.out.disk(request, Continuation::Job { chunk: self.chunk, job: self.id });
+        Some(Suspended)
     }
 
     /// Checks `result` and starts the next step of the job's script. Returns `Ok(true)` when the script is
@@ -71,34 +72,33 @@ impl Job {
         }
         let Some(request) = self.script.next() else { return Ok(true) };
         env.quarantine.schedule_purge(env.cx, env.store, &request);
-        self.job_disk(env, request);
+        self.start_disk_op(env, request);
         Ok(false)
     }
 
     /// Logs a job's disk error that is not reported in any other way.
-    pub(super) fn log_job_error(&self, env: &mut JobContext, what: &str, error: &DiskError) {
-        env.cx.out.note(Level::Warn, alloc::format!("{}: {what}: {error}", self.chunk));
+    pub(super) fn log_job_error(&self, env: &mut JobContext, operation: &str, error: &DiskError) {
+        env.cx.out.note(Level::Warn, alloc::format!("{}: {operation}: {error}", self.chunk));
     }
 
     /// Logs that a volume's journal forgets the job's chunk, and resumes the job once that is durable.
-    pub(super) fn forget_first(&self, env: &mut JobContext, volume: u16) -> Option<Waits> {
+    pub(super) fn log_forget(&self, env: &mut JobContext, volume: u16) -> Option<Suspended> {
         env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk: self.chunk }], self.waiter(), true);
-        Some(Waits)
+        Some(Suspended)
     }
 
     /// Adds the steps that make written but unacknowledged data durable in the chunk file. Returns false if
     /// none are needed.
     pub(super) fn sync_written_data(&mut self, env: &mut JobContext) -> bool {
-        let (chunk, cluster) = (self.chunk, env.cx.cluster);
-        let Some(replica) = env.store.replicas.get_mut(&chunk) else { return false };
-        let (volume, length) = (replica.volume, replica.length);
-        let Some(unsealed) = replica.unsealed.as_mut() else { return false };
-        let sync = unsealed.grant.durability == Durability::Sync;
-        let Some(stream) = unsealed.stream.as_mut().filter(|s| sync && s.written_end(length) > length) else {
+        let chunk = self.chunk;
+        let cluster = env.cx.cluster;
+        let Some(view) = env.store.replicas.stream_view(chunk) else { return false };
+        let StreamView { volume, acknowledged, grant, stream, .. } = view;
+        if grant.durability != Durability::Sync || stream.written_end(acknowledged) <= acknowledged {
             return false;
-        };
-        stream.secured = true;
-        if !stream.created {
+        }
+        stream.synced_after_stop = true;
+        if !stream.entry_is_durable {
             self.script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         }
         self.script.step(DiskRequest::Sync(names::data(volume, cluster, chunk)));
@@ -106,7 +106,7 @@ impl Job {
     }
 
     /// Adds the steps that create an empty chunk file.
-    pub(super) fn empty_file(&mut self, env: &JobContext, sync: bool) {
+    pub(super) fn create_empty_file(&mut self, env: &JobContext, sync: bool) {
         let Job { chunk, volume, ref mut script, .. } = *self;
         script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
         script.step(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
@@ -126,7 +126,9 @@ impl Job {
         reached!("write_back.alone");
         let path = names::data(volume, env.cx.cluster, chunk);
         for (offset, bytes) in pieces {
-            let (path, offset, data) = (path.clone(), *offset, alloc::vec![bytes.clone()]);
+            let path = path.clone();
+            let offset = *offset;
+            let data = alloc::vec![bytes.clone()];
             script.step(DiskRequest::Write { path, offset, data, create: false });
         }
         script.step(DiskRequest::Sync(path));
@@ -135,18 +137,18 @@ impl Job {
 }
 
 /// The components that a step of a job may use. It excludes the other jobs, so steps never nest.
-pub(super) struct JobContext<'a> {
-    pub(super) cx: &'a mut Context,
-    pub(super) store: &'a mut Store,
-    pub(super) quarantine: &'a mut Quarantine,
-    pub(super) pulls: &'a mut Pulls,
+pub(crate) struct JobContext<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) store: &'a mut Store,
+    pub(crate) quarantine: &'a mut Quarantine,
+    pub(crate) pulls: &'a mut Pulls,
 }
 
 /// An event that resumes a job.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum JobEvent {
-    Quiet,
-    Journalled,
+    StreamIdle,
+    Journaled,
     Disk {
         result: DiskResult,
     },
@@ -155,12 +157,12 @@ pub(crate) enum JobEvent {
 }
 
 /// Signals that a job is waiting for an event. A step returns `None` instead when the job ends.
-pub(super) struct Waits;
+pub(super) struct Suspended;
 
 /// The behavior of one kind of job.
-pub(super) trait Work {
+pub(super) trait JobKind {
     /// Runs the next step.
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits>;
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended>;
 
     /// Returns whether the job is waiting for the chunk's stream to become idle.
     fn awaits_stream_idle(&self) -> bool {
@@ -219,7 +221,7 @@ macro_rules! tasks {
             }
         }
         impl Deref for Task {
-            type Target = dyn Work;
+            type Target = dyn JobKind;
             fn deref(&self) -> &Self::Target {
                 match self {
                     $(Task::$task(task) => task),*

@@ -12,23 +12,22 @@ mod reconstruct;
 mod restore;
 mod seal;
 
+pub(super) use self::pull::Pulls;
+
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use self::complete::Completing;
-use self::copy::{Copying, Origin};
+use self::complete::{Completing, LongerPrefix};
+use self::copy::{Copying, Destination, Origin};
 use self::drop::Dropping;
-use self::fence::{Fencing, Granted};
-use self::job::{Job, JobContext, JobEvent, Task, Waits};
-use self::pull::Pulls;
+use self::fence::{Fencing, VoteSubject};
+use self::job::{Job, JobContext, JobEvent, Suspended, Task};
+use self::pull::RemoteChunk;
 use self::reconstruct::{ShardComputation, VerifyingParity};
 use self::restore::Restoring;
 use self::seal::Sealing;
-use super::context::Context;
-use super::quarantine::Quarantine;
 use super::replica::locks::{Lock, Locks};
-use super::store::Store;
 use super::volume::script::Script;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::{FromServer, ToServer};
@@ -45,14 +44,13 @@ pub(super) struct Jobs {
     running: BTreeMap<ChunkId, Option<Task>>,
     waiting: BTreeMap<ChunkId, VecDeque<ToServer>>,
     /// The id of the most recent job.
-    last: u64,
-    pulls: Pulls,
+    last_id: u64,
 }
 
 /// Omits the id counter, which does not affect behavior.
 impl Hash for Jobs {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.running, &self.waiting, &self.pulls).hash(state);
+        (&self.running, &self.waiting).hash(state);
     }
 }
 
@@ -84,7 +82,7 @@ impl Jobs {
     }
 
     /// Returns the chunks whose wait for committed data has timed out.
-    fn followers(&self, now: Time) -> Vec<ChunkId> {
+    fn expired_catch_ups(&self, now: Time) -> Vec<ChunkId> {
         let is_over = |task: &&Task| task.catch_up_deadline().is_some_and(|until| until <= now);
         self.iter().filter(is_over).map(|task| task.job().chunk).collect()
     }
@@ -94,16 +92,17 @@ impl Jobs {
         self.get(chunk).is_some_and(|task| task.is_moving())
     }
 
-    /// The number of reads from other chunkservers that are in flight.
-    pub(super) fn pull_count(&self) -> usize {
-        self.pulls.len()
+    pub(super) fn check_invariants(&self, locks: &Locks) {
+        assert_eq!(self.running.len(), locks.len(), "each job must hold one lock");
+        assert!(self.running.values().all(Option::is_some), "a job was not put back after its step");
+        assert!(self.waiting.keys().all(|chunk| self.is_running(*chunk)), "an order waits for no job");
     }
 
     /// Updates the chunk's lock, through which other components see its job. Every change of `running` or `waiting` is followed by this.
-    fn publish(&self, locks: &mut Locks, chunk: ChunkId) {
+    fn update_lock(&self, locks: &mut Locks, chunk: ChunkId) {
         let Some(task) = self.running.get(&chunk) else { return locks.unlock(chunk) };
-        let drops = |order: &ToServer| matches!(order, ToServer::Drop { .. });
-        let is_drop_queued = self.waiting.get(&chunk).is_some_and(|orders| orders.iter().any(drops));
+        let is_drop = |order: &ToServer| matches!(order, ToServer::Drop { .. });
+        let is_drop_queued = self.waiting.get(&chunk).is_some_and(|orders| orders.iter().any(is_drop));
         let task = task.as_ref();
         locks.lock(
             chunk,
@@ -117,22 +116,16 @@ impl Jobs {
     }
 
     /// Starts an order, or queues it if a job for its chunk is running.
-    pub(super) fn on_order(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        order: ToServer,
-    ) {
-        let Some(chunk) = subject(&order) else { return };
+    pub(super) fn on_order(&mut self, env: &mut JobContext, order: ToServer) {
+        let Some(chunk) = chunk_of(&order) else { return };
         if !self.is_running(chunk) {
-            return self.start_order(cx, store, quarantine, chunk, order);
+            return self.start_order(env, chunk, order);
         }
-        let same = self.get(chunk).is_some_and(|task| task.job().order == order);
+        let is_duplicate = self.get(chunk).is_some_and(|task| task.job().order == order);
         let kind = core::mem::discriminant(&order);
         let replaces = self.get(chunk).is_some_and(|task| core::mem::discriminant(&task.job().order) == kind);
         let waiting = self.waiting.entry(chunk).or_default();
-        if same || waiting.contains(&order) {
+        if is_duplicate || waiting.contains(&order) {
             return;
         }
         if matches!(
@@ -148,54 +141,44 @@ impl Jobs {
         }
         if waiting.len() < MAX_QUEUED_ORDERS {
             waiting.push_back(order);
-            self.publish(&mut store.locks, chunk);
+            self.update_lock(&mut env.store.locks, chunk);
             if replaces {
-                self.abandon_refused_pull(cx, store, quarantine, chunk);
+                self.abandon_refused_pull(env, chunk);
             }
         } else if let ToServer::Drop { chunk, version, .. } = order {
             // The master does not count the replica until it gets a response.
-            cx.send_to_master(FromServer::DropDone { chunk, version, dropped: false });
+            env.cx.send_to_master(FromServer::DropDone { chunk, version, dropped: false });
         }
     }
 
     /// Starts the job for an order.
-    fn start_order(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        chunk: ChunkId,
-        order: ToServer,
-    ) {
-        self.start_job(cx, store, quarantine, chunk, order.clone(), |env, job| match order {
+    fn start_order(&mut self, env: &mut JobContext, chunk: ChunkId, order: ToServer) {
+        self.start_job(env, chunk, order.clone(), |env, job| match order {
             ToServer::Fence { version, incarnation, durability, awaits, .. } => {
-                let granted = Granted { chunk, version, incarnation };
-                Fencing::start_fence(env, job, granted, durability, awaits).map(Task::Fencing)
+                let subject = VoteSubject { chunk, version, incarnation };
+                Fencing::start_fence(env, job, subject, durability, awaits).map(Task::Fencing)
             }
             ToServer::Complete { version, incarnation, length, crc, sources, tokens, marks, .. } => {
-                let granted = Granted { chunk, version, incarnation };
-                if let Some(volume) = restore::damaged_volume(env, granted) {
-                    return Restoring::start(env, Job { volume, ..job }, granted, length, (sources, tokens))
+                let subject = VoteSubject { chunk, version, incarnation };
+                let source = RemoteChunk { chunk, version, addresses: sources, tokens };
+                if let Some(volume) = restore::damaged_volume(env, subject) {
+                    return Restoring::start(env, Job { volume, ..job }, subject, length, source)
                         .map(Task::Restoring);
                 }
-                Completing::start_complete(env, job, granted, length, crc, ((sources, tokens), marks))
+                Completing::start_complete(env, job, subject, LongerPrefix { length, crc, source, marks })
                     .map(Task::Completing)
             }
             ToServer::Seal { base, sealed } => Sealing::start_seal(env, job, base, sealed).map(Task::Sealing),
             ToServer::Copy { sealed, sources, tokens, volume, moves } => {
-                Copying::start_copy(env, job, sealed, Origin::Replicas(sources, tokens), (volume, moves))
+                let source = RemoteChunk { chunk, version: sealed.version, addresses: sources, tokens };
+                Copying::start_copy(env, job, sealed, Origin::Replicas(source), Destination { volume, moves })
                     .map(Task::Copying)
             }
             ToServer::Derive { sealed, is_new, terms, trailer, volume } => {
-                let sum = ShardComputation::new(&env.cx.setup.config, terms, sealed.length, trailer);
-                Copying::start_copy(
-                    env,
-                    job,
-                    sealed,
-                    Origin::ShardComputation { sum, is_new },
-                    (volume, false),
-                )
-                .map(Task::Copying)
+                let computation = ShardComputation::new(&env.cx.setup.config, terms, sealed.length, trailer);
+                let origin = Origin::ShardComputation { computation, is_new };
+                Copying::start_copy(env, job, sealed, origin, Destination { volume, moves: false })
+                    .map(Task::Copying)
             }
             ToServer::Try { group, sealed, terms } => {
                 VerifyingParity::start_parity_verification(env, job, group, sealed, terms)
@@ -211,122 +194,79 @@ impl Jobs {
     /// Creates a job. `start` runs its first step.
     fn start_job(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
+        env: &mut JobContext,
         chunk: ChunkId,
         order: ToServer,
         start: impl FnOnce(&mut JobContext, Job) -> Option<Task>,
     ) {
-        self.last += 1;
-        let job = Job { id: self.last, chunk, order, volume: u16::MAX, script: Script::default() };
+        self.last_id += 1;
+        let job = Job { id: self.last_id, chunk, order, volume: u16::MAX, script: Script::default() };
         self.running.insert(chunk, None);
-        self.publish(&mut store.locks, chunk);
-        let mut env = JobContext { cx, store, quarantine, pulls: &mut self.pulls };
-        let task = start(&mut env, job);
-        self.put_back(cx, store, quarantine, chunk, task);
+        self.update_lock(&mut env.store.locks, chunk);
+        let task = start(env, job);
+        self.suspend_or_finish(env, chunk, task);
     }
 
     /// Resumes the chunk's job with an event. Events of earlier jobs are ignored.
-    pub(super) fn on_job_event(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        chunk: ChunkId,
-        id: u64,
-        event: JobEvent,
-    ) {
+    pub(super) fn on_job_event(&mut self, env: &mut JobContext, chunk: ChunkId, id: u64, event: JobEvent) {
         let Some(slot) = self.running.get_mut(&chunk) else { return };
         let Some(mut task) = slot.take_if(|task| task.job().id == id) else { return };
-        self.publish(&mut store.locks, chunk);
-        let mut env = JobContext { cx, store, quarantine, pulls: &mut self.pulls };
-        let waits = task.on_event(&mut env, event);
-        self.put_back(cx, store, quarantine, chunk, waits.map(|Waits| task));
+        self.update_lock(&mut env.store.locks, chunk);
+        let outcome = task.on_event(env, event);
+        self.suspend_or_finish(env, chunk, outcome.map(|Suspended| task));
     }
 
-    fn put_back(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        chunk: ChunkId,
-        task: Option<Task>,
-    ) {
+    fn suspend_or_finish(&mut self, env: &mut JobContext, chunk: ChunkId, task: Option<Task>) {
         if task.is_some() {
             self.running.insert(chunk, task);
-            return self.publish(&mut store.locks, chunk);
+            return self.update_lock(&mut env.store.locks, chunk);
         }
         self.running.remove(&chunk);
-        self.publish(&mut store.locks, chunk);
+        self.update_lock(&mut env.store.locks, chunk);
         let Some(waiting) = self.waiting.get_mut(&chunk) else { return };
         let next = waiting.pop_front();
         if waiting.is_empty() {
             self.waiting.remove(&chunk);
         }
         if let Some(order) = next {
-            self.start_order(cx, store, quarantine, chunk, order);
+            self.start_order(env, chunk, order);
         }
     }
 
     /// Resumes a job that was waiting for the chunk's stream to become idle.
-    pub(super) fn on_quiet(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        chunk: ChunkId,
-    ) {
+    pub(super) fn on_stream_idle(&mut self, env: &mut JobContext, chunk: ChunkId) {
         if let Some(task) = self.get(chunk).filter(|task| task.awaits_stream_idle()) {
-            self.on_job_event(cx, store, quarantine, chunk, task.job().id, JobEvent::Quiet);
+            self.on_job_event(env, chunk, task.job().id, JobEvent::StreamIdle);
         }
     }
 
     /// Restarts the chunk's order if its job depends on the failed `volume`.
-    pub(super) fn abort_job_on(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        chunk: ChunkId,
-        volume: u16,
-    ) {
-        let waits = |task: &&Task| task.job().volume == volume || task.is_releasing();
-        if let Some(task) = self.get(chunk).filter(waits) {
-            self.start_order(cx, store, quarantine, chunk, task.job().order.clone());
+    pub(super) fn abort_job_on(&mut self, env: &mut JobContext, chunk: ChunkId, volume: u16) {
+        let depends_on_volume = |task: &&Task| task.job().volume == volume || task.is_releasing();
+        if let Some(task) = self.get(chunk).filter(depends_on_volume) {
+            self.start_order(env, chunk, task.job().order.clone());
         }
     }
 
     /// Restarts all jobs on a failed volume, including those without a replica on it (copies, tombstones).
-    pub(super) fn abort_jobs_of_volume(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        volume: u16,
-    ) {
+    pub(super) fn abort_jobs_of_volume(&mut self, env: &mut JobContext, volume: u16) {
         let jobs = self.iter().map(Task::job).filter(|job| job.volume == volume);
         let chunks: Vec<ChunkId> = jobs.map(|job| job.chunk).collect();
         for chunk in chunks {
-            self.abort_job_on(cx, store, quarantine, chunk, volume);
+            self.abort_job_on(env, chunk, volume);
         }
     }
 
     /// Resumes the fence jobs whose wait for committed data has timed out.
-    pub(super) fn expire_catch_ups(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-    ) {
-        for chunk in self.followers(cx.now) {
-            self.on_quiet(cx, store, quarantine, chunk);
+    pub(super) fn expire_catch_ups(&mut self, env: &mut JobContext) {
+        for chunk in self.expired_catch_ups(env.cx.now) {
+            self.on_stream_idle(env, chunk);
         }
     }
 }
 
 /// Returns the chunk that an order applies to.
-fn subject(order: &ToServer) -> Option<ChunkId> {
+fn chunk_of(order: &ToServer) -> Option<ChunkId> {
     match order {
         ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. } => {
             Some(*chunk)

@@ -4,16 +4,15 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Range;
 
 use super::Jobs;
 use super::job::{JobContext, JobEvent, Task};
-use crate::context::Context;
-use crate::out::Then;
-use crate::quarantine::Quarantine;
+use crate::out::Continuation;
 use crate::replica::blocks::read_step;
-use crate::store::Store;
 use cairn_core_types::access::{Token, Tokens};
-use cairn_core_types::disk::DiskPath;
+use cairn_core_types::config::{ChunkserverConfig, ms};
+use cairn_core_types::disk::{DiskPath, DiskRequest};
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{Address, ChunkId, ChunkVersion, Peer};
 use cairn_core_types::message::ReadMessage;
@@ -32,6 +31,15 @@ pub(super) enum Sink {
     Memory(Option<Bytes>),
 }
 
+/// A chunk version, the servers that hold it, and a read token for each of them.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct RemoteChunk {
+    pub(super) chunk: ChunkId,
+    pub(super) version: ChunkVersion,
+    pub(super) addresses: Vec<Address>,
+    pub(super) tokens: Tokens,
+}
+
 /// The fetch of one byte range from other servers.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Pull {
@@ -41,18 +49,18 @@ pub(super) struct Pull {
     end: u64,
     next: u64,
     step: u64,
-    width: usize,
+    max_in_flight: usize,
     timeout: Span,
     /// The address of each source, with its read token.
     sources: Vec<(Address, Option<Token>)>,
     source: usize,
     failures: u32,
-    asked: BTreeMap<u64, PendingRead>,
-    again: Vec<(u64, u64)>,
+    in_flight: BTreeMap<u64, PendingRead>,
+    retries: Vec<(u64, u64)>,
     /// The source is busy, so no read is sent until the next housekeeping.
-    waits: bool,
+    is_paused: bool,
     /// The number of in-flight writes of fetched data, or 1 while a piece is held in memory.
-    pub(super) writing: u32,
+    pub(super) pending_writes: u32,
     /// The length and CRC32 of each piece, by offset.
     pieces: BTreeMap<u64, (u64, u32)>,
 }
@@ -67,40 +75,34 @@ struct PendingRead {
 
 impl Pull {
     /// Creates a pull of a chunk's first `end` bytes for a consumer that takes one piece at a time.
-    pub(super) fn sequential(
-        config: &cairn_core_types::config::ChunkserverConfig,
-        what: (ChunkId, ChunkVersion),
-        end: u64,
-        sources: (Vec<Address>, Tokens),
-    ) -> Pull {
-        Pull { width: 1, ..Pull::new(config, Sink::Memory(None), what, (0, end), sources) }
+    pub(super) fn sequential(config: &ChunkserverConfig, source: RemoteChunk, end: u64) -> Pull {
+        Pull { max_in_flight: 1, ..Pull::new(config, Sink::Memory(None), source, 0..end) }
     }
 
-    /// Pulls `from..end` of a chunk into `sink`.
     pub(super) fn new(
-        config: &cairn_core_types::config::ChunkserverConfig,
+        config: &ChunkserverConfig,
         sink: Sink,
-        (chunk, version): (ChunkId, ChunkVersion),
-        (from, end): (u64, u64),
-        (sources, tokens): (Vec<Address>, Tokens),
+        source: RemoteChunk,
+        range: Range<u64>,
     ) -> Pull {
-        let sources = sources.into_iter().enumerate().map(|(i, source)| (source, tokens.at(i)));
+        let RemoteChunk { chunk, version, addresses, tokens } = source;
+        let sources = addresses.into_iter().enumerate().map(|(i, address)| (address, tokens.at(i)));
         Pull {
             sink,
             chunk,
             version,
-            end,
-            next: from,
+            end: range.end,
+            next: range.start,
             step: read_step(config.copy_read_bytes),
-            width: config.copy_reads.max(1) as usize,
-            timeout: cairn_core_types::config::ms(config.copy_timeout_ms),
+            max_in_flight: config.copy_reads.max(1) as usize,
+            timeout: ms(config.copy_timeout_ms),
             sources: sources.collect(),
             source: 0,
             failures: 0,
-            asked: BTreeMap::new(),
-            again: Vec::new(),
-            waits: false,
-            writing: 0,
+            in_flight: BTreeMap::new(),
+            retries: Vec::new(),
+            is_paused: false,
+            pending_writes: 0,
             pieces: BTreeMap::new(),
         }
     }
@@ -119,23 +121,26 @@ impl Pull {
 
     /// Takes the piece held in memory. Returns no bytes if there is none.
     pub(super) fn take_piece(&mut self) -> Bytes {
-        self.writing = 0;
+        self.pending_writes = 0;
         if let Sink::Memory(piece) = &mut self.sink { piece.take().unwrap_or_default() } else { Bytes::new() }
     }
 
     /// Returns whether all data has arrived and has been written.
     pub(super) fn is_done(&self) -> bool {
-        self.next == self.end && self.asked.is_empty() && self.again.is_empty() && self.writing == 0
+        self.next == self.end
+            && self.in_flight.is_empty()
+            && self.retries.is_empty()
+            && self.pending_writes == 0
     }
 
     /// Returns whether the pull has failed and no in-flight write can still touch the file.
     pub(super) fn is_over(&self) -> bool {
-        self.has_failed() && self.writing == 0
+        self.has_failed() && self.pending_writes == 0
     }
 
     pub(super) fn give_up(&mut self) {
         self.sources.clear();
-        self.asked.clear();
+        self.in_flight.clear();
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -145,8 +150,11 @@ impl Pull {
     /// Returns the reads to send now.
     fn requests(&mut self, now: Time, mut next_read: impl FnMut() -> u64) -> Vec<(Peer, ReadMessage)> {
         let mut requests = Vec::new();
-        while !self.waits && !self.has_failed() && self.asked.len() + (self.writing as usize) < self.width {
-            let (offset, length) = match self.again.pop() {
+        while !self.is_paused
+            && !self.has_failed()
+            && self.in_flight.len() + (self.pending_writes as usize) < self.max_in_flight
+        {
+            let (offset, length) = match self.retries.pop() {
                 Some(range) => range,
                 None if self.next < self.end => {
                     // End reads on block boundaries, so that their checksums are block checksums.
@@ -158,9 +166,10 @@ impl Pull {
                 None => break,
             };
             let read = next_read();
-            let asked = PendingRead { offset, length, source: self.source, deadline: now + self.timeout };
-            self.asked.insert(read, asked);
-            let (chunk, version) = (self.chunk, self.version);
+            let pending = PendingRead { offset, length, source: self.source, deadline: now + self.timeout };
+            self.in_flight.insert(read, pending);
+            let chunk = self.chunk;
+            let version = self.version;
             let (address, token) = self.sources[self.source].clone();
             let length = length as u32;
             let request = ReadMessage::Request { read, chunk, version, offset, length, token };
@@ -171,22 +180,22 @@ impl Pull {
 
     /// Handles a response, and returns the data if it matches the request.
     fn on_reply(&mut self, read: u64, result: Result<Payload, ChunkError>) -> Option<Payload> {
-        let asked = self.asked.remove(&read)?;
+        let pending = self.in_flight.remove(&read)?;
         match result {
             Ok(payload)
-                if payload.offset == asked.offset
-                    && payload.len() == asked.length
-                    && payload.crcs.len() == pieces(asked.offset, asked.length).count() =>
+                if payload.offset == pending.offset
+                    && payload.len() == pending.length
+                    && payload.crcs.len() == pieces(pending.offset, pending.length).count() =>
             {
                 let parts = pieces(payload.offset, payload.len()).zip(&payload.crcs);
                 for ((start, length), crc) in parts {
                     self.pieces.insert(payload.offset + start, (length, *crc));
                 }
-                self.writing += 1;
+                self.pending_writes += 1;
                 Some(payload)
             }
             _ => {
-                self.fail(asked);
+                self.fail(pending);
                 None
             }
         }
@@ -195,78 +204,78 @@ impl Pull {
     /// Handles a `Busy` response by limiting concurrency to the number of reads that the source admitted. If
     /// it admitted none, the pull pauses. That counts as a failure, so that every pull terminates.
     fn on_busy(&mut self, read: u64) {
-        let Some(asked) = self.asked.remove(&read) else { return };
+        let Some(pending) = self.in_flight.remove(&read) else { return };
         reached!("pull.source_busy");
-        let admitted = self.asked.len() + self.writing as usize;
+        let admitted = self.in_flight.len() + self.pending_writes as usize;
         if admitted == 0 {
-            self.waits = true;
-            self.fail(asked);
+            self.is_paused = true;
+            self.fail(pending);
         } else {
-            self.width = admitted;
-            self.retry_range(asked);
+            self.max_in_flight = admitted;
+            self.retry_range(pending);
         }
     }
 
     /// Resumes a paused pull, and returns whether it was paused.
     fn resume(&mut self) -> bool {
-        core::mem::take(&mut self.waits)
+        core::mem::take(&mut self.is_paused)
     }
 
-    fn fail(&mut self, asked: PendingRead) {
+    fn fail(&mut self, pending: PendingRead) {
         reached!("pull.source_failed");
         self.failures += 1;
-        self.retry_range(asked);
+        self.retry_range(pending);
     }
 
     /// Queues the range for a retry at the next source.
-    fn retry_range(&mut self, asked: PendingRead) {
+    fn retry_range(&mut self, pending: PendingRead) {
         if self.sources.is_empty() {
             return;
         }
-        self.again.push((asked.offset, asked.length));
-        if asked.source == self.source {
+        self.retries.push((pending.offset, pending.length));
+        if pending.source == self.source {
             self.source = (self.source + 1) % self.sources.len();
         }
     }
 
-    fn fail_all(&mut self, which: impl Fn(&PendingRead, &Address) -> bool) -> bool {
+    fn fail_all(&mut self, should_fail: impl Fn(&PendingRead, &Address) -> bool) -> bool {
         let reads: Vec<u64> = self
-            .asked
+            .in_flight
             .iter()
-            .filter(|(_, asked)| {
-                self.sources.get(asked.source).is_some_and(|(source, _)| which(asked, source))
+            .filter(|(_, pending)| {
+                self.sources.get(pending.source).is_some_and(|(source, _)| should_fail(pending, source))
             })
             .map(|(read, _)| *read)
             .collect();
         for read in &reads {
-            if let Some(asked) = self.asked.remove(read) {
-                self.fail(asked);
+            if let Some(pending) = self.in_flight.remove(read) {
+                self.fail(pending);
             }
         }
         !reads.is_empty()
     }
 
-    /// Appends the checksums of the fetched range to `table`, the block checksums of the data before it.
-    pub(super) fn join(&self, mut table: Vec<u32>) -> Vec<u32> {
+    /// Appends the checksums of the fetched range to `checksums`, the block checksums of the data before it.
+    pub(super) fn extend_checksums(&self, mut checksums: Vec<u32>) -> Vec<u32> {
         for (offset, (length, crc)) in &self.pieces {
-            match table.last_mut() {
+            match checksums.last_mut() {
                 Some(last) if offset % BLOCK_BYTES != 0 => *last = combine(*last, *crc, *length),
-                _ => table.push(*crc),
+                _ => checksums.push(*crc),
             }
         }
-        table
+        checksums
     }
 }
 
 /// The reads that this server has sent to other servers.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Pulls {
+pub(crate) struct Pulls {
     /// The chunk whose job each read belongs to.
     in_flight: BTreeMap<u64, ChunkId>,
 }
 
 impl Pulls {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.in_flight.len()
     }
 }
@@ -286,106 +295,82 @@ impl Jobs {
     /// Handles a [`ReadMessage::Reply`] to a read of a pull.
     pub(crate) fn on_pull_reply(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
+        env: &mut JobContext,
         from: &Peer,
         read: u64,
         result: Result<Payload, ChunkError>,
     ) {
-        let Some(chunk) = self.pulls.in_flight.get(&read).copied() else { return };
+        let Some(chunk) = env.pulls.in_flight.get(&read).copied() else { return };
         let Some(task) = self.running.get_mut(&chunk).and_then(Option::as_mut) else { return };
         let id = task.job().id;
-        let Some(pull) = task.pulls().iter_mut().find(|pull| pull.asked.contains_key(&read)) else { return };
-        let is_expected_source = pull
-            .asked
-            .get(&read)
-            .is_some_and(|a| pull.sources.get(a.source).is_some_and(|(s, _)| Peer::Dial(s.clone()) == *from));
+        let Some(pull) = task.pulls().iter_mut().find(|pull| pull.in_flight.contains_key(&read)) else {
+            return;
+        };
+        let is_expected_source = pull.in_flight.get(&read).is_some_and(|pending| {
+            pull.sources.get(pending.source).is_some_and(|(address, _)| Peer::Dial(address.clone()) == *from)
+        });
         if !is_expected_source {
             return;
         }
-        self.pulls.in_flight.remove(&read);
+        env.pulls.in_flight.remove(&read);
         if matches!(result, Err(ChunkError::Busy(_))) {
             pull.on_busy(read);
         } else if let Some(payload) = pull.on_reply(read, result) {
-            cx.counters.traffic.copied_bytes += payload.len();
+            env.cx.counters.traffic.copied_bytes += payload.len();
             match &mut pull.sink {
                 Sink::Memory(piece) => *piece = Some(payload.bytes),
                 Sink::File(path) => {
-                    let (path, offset, data) = (path.clone(), payload.offset, alloc::vec![payload.bytes]);
+                    let path = path.clone();
+                    let offset = payload.offset;
+                    let data = alloc::vec![payload.bytes];
                     // Never create the file here: a new one would have a hole in place of the earlier data.
-                    let request =
-                        cairn_core_types::disk::DiskRequest::Write { path, offset, data, create: false };
-                    cx.out.disk(request, Then::Job { chunk, job: id });
+                    let request = DiskRequest::Write { path, offset, data, create: false };
+                    env.cx.out.disk(request, Continuation::Job { chunk, job: id });
                 }
             }
         }
-        self.on_job_event(cx, store, quarantine, chunk, id, JobEvent::Pull);
+        self.on_job_event(env, chunk, id, JobEvent::Pull);
     }
 
     /// Retries timed-out reads at another source, and resumes paused pulls.
-    pub(crate) fn expire_pulls(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
-        let now = cx.now;
-        self.fail_pulls(cx, store, quarantine, |asked, _| now >= asked.deadline);
-        self.change_pulls(cx, store, quarantine, Pull::resume);
+    pub(crate) fn expire_pulls(&mut self, env: &mut JobContext) {
+        let now = env.cx.now;
+        self.fail_pulls(env, |pending, _| now >= pending.deadline);
+        self.change_pulls(env, Pull::resume);
     }
 
     /// Fails the job of `chunk` if one of its pulls is refused and has received no data. The job's tokens may have
     /// expired, and the next order's tokens would expire in the queue while the job retries.
-    pub(super) fn abandon_refused_pull(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        chunk: ChunkId,
-    ) {
+    pub(super) fn abandon_refused_pull(&mut self, env: &mut JobContext, chunk: ChunkId) {
         let Some(task) = self.running.get_mut(&chunk).and_then(Option::as_mut) else { return };
         let id = task.job().id;
-        if let Some(pull) = task.pulls().iter_mut().find(|pull| pull.waits && pull.pieces.is_empty()) {
+        if let Some(pull) = task.pulls().iter_mut().find(|pull| pull.is_paused && pull.pieces.is_empty()) {
             pull.give_up();
-            self.on_job_event(cx, store, quarantine, chunk, id, JobEvent::Pull);
+            self.on_job_event(env, chunk, id, JobEvent::Pull);
         }
     }
 
     /// Applies `change` to all pulls, and resumes each job for which it returned true.
-    fn change_pulls(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        change: impl Fn(&mut Pull) -> bool,
-    ) {
+    fn change_pulls(&mut self, env: &mut JobContext, change: impl Fn(&mut Pull) -> bool) {
         let changed = |task: &mut Task| {
             let any = task.pulls().iter_mut().fold(false, |any, pull| change(pull) | any);
             any.then(|| (task.job().chunk, task.job().id))
         };
         for (chunk, id) in self.iter_mut().filter_map(changed).collect::<Vec<_>>() {
-            self.on_job_event(cx, store, quarantine, chunk, id, JobEvent::Pull);
+            self.on_job_event(env, chunk, id, JobEvent::Pull);
         }
     }
 
     /// Fails over the reads that were sent on a lost connection.
-    pub(crate) fn on_pull_peer_lost(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        peer: &Peer,
-    ) {
+    pub(crate) fn on_pull_peer_lost(&mut self, env: &mut JobContext, peer: &Peer) {
         let Peer::Dial(lost) = peer else { return };
-        self.fail_pulls(cx, store, quarantine, |_, address| address == lost);
+        self.fail_pulls(env, |_, address| address == lost);
     }
 
-    fn fail_pulls(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        which: impl Fn(&PendingRead, &Address) -> bool,
-    ) {
-        self.change_pulls(cx, store, quarantine, |pull| pull.fail_all(&which));
+    fn fail_pulls(&mut self, env: &mut JobContext, should_fail: impl Fn(&PendingRead, &Address) -> bool) {
+        self.change_pulls(env, |pull| pull.fail_all(&should_fail));
         let pulls = self.iter_mut().flat_map(|task| task.pulls());
-        let asked: BTreeSet<u64> = pulls.flat_map(|pull| pull.asked.keys().copied()).collect();
-        self.pulls.in_flight.retain(|read, _| asked.contains(read));
+        let awaited: BTreeSet<u64> = pulls.flat_map(|pull| pull.in_flight.keys().copied()).collect();
+        env.pulls.in_flight.retain(|read, _| awaited.contains(read));
     }
 }

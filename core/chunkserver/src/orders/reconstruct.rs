@@ -10,8 +10,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::job::{Job, JobContext, JobEvent, Waits, Work};
-use super::pull::{Pull, drive_pull};
+use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
+use super::pull::{Pull, RemoteChunk, drive_pull};
 use crate::replica::blocks::read_step;
 use crate::replica::sidecar::whole_crc;
 use cairn_core_types::config::{ChunkserverConfig, MAX_CHUNK_BYTES};
@@ -34,9 +34,9 @@ pub(super) struct ShardComputation {
     step: u64,
     /// The offset of the next piece.
     next: u64,
-    writing: u32,
+    pending_writes: u32,
     /// The block checksums of the result so far.
-    table: Vec<u32>,
+    checksums: Vec<u32>,
     error: Option<String>,
 }
 
@@ -48,11 +48,13 @@ impl ShardComputation {
         length: u64,
         trailer: Vec<u8>,
     ) -> ShardComputation {
-        let summed = length.checked_sub(trailer.len() as u64).filter(|_| length <= MAX_CHUNK_BYTES);
+        let data_length =
+            if length <= MAX_CHUNK_BYTES { length.checked_sub(trailer.len() as u64) } else { None };
         let pull = |term: &Term| {
-            let (what, end) =
-                ((term.chunk.chunk, term.chunk.version), term.chunk.length.min(summed.unwrap_or(0)));
-            Pull::sequential(config, what, end, (term.sources.clone(), term.tokens.clone()))
+            let SealedChunk { chunk, version, length, .. } = term.chunk;
+            let source =
+                RemoteChunk { chunk, version, addresses: term.sources.clone(), tokens: term.tokens.clone() };
+            Pull::sequential(config, source, length.min(data_length.unwrap_or(0)))
         };
         ShardComputation {
             pulls: terms.iter().map(pull).collect(),
@@ -61,9 +63,9 @@ impl ShardComputation {
             length,
             step: read_step(config.copy_read_bytes),
             next: 0,
-            writing: 0,
-            table: Vec::new(),
-            error: summed.is_none().then(|| "invalid chunk length".into()),
+            pending_writes: 0,
+            checksums: Vec::new(),
+            error: data_length.is_none().then(|| "invalid chunk length".into()),
         }
     }
 
@@ -72,20 +74,24 @@ impl ShardComputation {
     pub(super) fn on_event(
         &mut self,
         env: &mut JobContext,
-        (job, path): (&Job, Option<&DiskPath>),
+        job: &Job,
+        path: Option<&DiskPath>,
         event: JobEvent,
     ) -> Option<Result<Vec<u32>, String>> {
         if let JobEvent::Disk { result } = event {
-            self.writing -= 1;
+            self.pending_writes -= 1;
             self.error = self.error.take().or(result.err().map(|error| format!("{error}")));
         }
-        while self.error.is_none() && self.writing < MAX_PENDING_WRITES && self.has_next_inputs() {
+        while self.error.is_none() && self.pending_writes < MAX_PENDING_WRITES && self.has_next_inputs() {
             let piece = self.compute_piece(env);
-            self.table.extend(&piece.crcs);
+            self.checksums.extend(&piece.crcs);
             if let Some(path) = path.cloned() {
-                self.writing += 1;
+                self.pending_writes += 1;
                 let data = alloc::vec![piece.bytes];
-                job.job_disk(env, DiskRequest::Write { path, offset: piece.offset, data, create: false });
+                job.start_disk_op(
+                    env,
+                    DiskRequest::Write { path, offset: piece.offset, data, create: false },
+                );
             }
         }
         if let Some(failed) = self.pulls.iter().find(|pull| pull.has_failed() && pull.end() > self.next) {
@@ -95,13 +101,14 @@ impl ShardComputation {
             self.pulls.iter_mut().for_each(Pull::give_up);
         }
         self.pulls.iter_mut().for_each(|pull| drive_pull(env, job.chunk, pull));
-        let is_over = self.writing == 0 && (self.error.is_some() || self.next == self.length);
-        is_over.then(|| {
-            self.error
-                .take()
-                .or_else(|| self.corrupt_input())
-                .map_or_else(|| Ok(core::mem::take(&mut self.table)), Err)
-        })
+        let is_over = self.pending_writes == 0 && (self.error.is_some() || self.next == self.length);
+        if !is_over {
+            return None;
+        }
+        match self.error.take().or_else(|| self.corrupt_input()) {
+            Some(error) => Some(Err(error)),
+            None => Some(Ok(core::mem::take(&mut self.checksums))),
+        }
     }
 
     fn has_next_inputs(&self) -> bool {
@@ -109,22 +116,24 @@ impl ShardComputation {
     }
 
     fn compute_piece(&mut self, env: &JobContext) -> Payload {
-        let (offset, length) = (self.next, self.step.min(self.length - self.next));
+        let offset = self.next;
+        let length = self.step.min(self.length - self.next);
         let pieces: Vec<Bytes> = self.pulls.iter_mut().map(Pull::take_piece).collect();
         let terms: Vec<(u8, &[u8])> =
             self.terms.iter().zip(&pieces).map(|(term, piece)| (term.0, &piece[..])).collect();
-        let mut bytes = env.cx.adder.sum(&terms, length as usize);
-        let summed = self.length - self.trailer.len() as u64;
-        let behind = bytes.iter_mut().skip(summed.saturating_sub(offset) as usize);
-        let trailer = self.trailer.iter().skip(offset.saturating_sub(summed) as usize);
-        behind.zip(trailer).for_each(|(byte, of_trailer)| *byte = *of_trailer);
+        let mut bytes = env.cx.gf_kernel.sum(&terms, length as usize);
+        let data_length = self.length - self.trailer.len() as u64;
+        let trailer_region = bytes.iter_mut().skip(data_length.saturating_sub(offset) as usize);
+        let trailer = self.trailer.iter().skip(offset.saturating_sub(data_length) as usize);
+        trailer_region.zip(trailer).for_each(|(byte, trailer_byte)| *byte = *trailer_byte);
         self.next += length;
         Payload::new(offset, bytes.into())
     }
 
     fn corrupt_input(&self) -> Option<String> {
         let is_wrong = |((_, chunk), pull): &(&(u8, SealedChunk), &Pull)| {
-            pull.end() == chunk.length && whole_crc(&pull.join(Vec::new()), chunk.length) != Some(chunk.crc)
+            pull.end() == chunk.length
+                && whole_crc(&pull.extend_checksums(Vec::new()), chunk.length) != Some(chunk.crc)
         };
         let ((_, chunk), _) = self.terms.iter().zip(&self.pulls).find(is_wrong)?;
         Some(format!("the data of {} does not match the sealed checksum", chunk.chunk))
@@ -137,13 +146,15 @@ pub(super) struct VerifyingParity {
     pub(super) job: Job,
     group: ChunkId,
     sealed: SealedChunk,
-    sum: ShardComputation,
+    computation: ShardComputation,
 }
 
-impl Work for VerifyingParity {
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
-        let Some(table) = self.sum.on_event(env, (&self.job, None), event) else { return Some(Waits) };
-        let error = match table.map(|table| whole_crc(&table, self.sealed.length)) {
+impl JobKind for VerifyingParity {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
+        let Some(checksums) = self.computation.on_event(env, &self.job, None, event) else {
+            return Some(Suspended);
+        };
+        let error = match checksums.map(|checksums| whole_crc(&checksums, self.sealed.length)) {
             Ok(crc) if crc == Some(self.sealed.crc) => None,
             Ok(_) => Some("the data decoded from the parity does not match the sealed checksum".into()),
             Err(error) => Some(error),
@@ -153,7 +164,7 @@ impl Work for VerifyingParity {
     }
 
     fn pulls(&mut self) -> &mut [Pull] {
-        &mut self.sum.pulls
+        &mut self.computation.pulls
     }
 }
 
@@ -166,9 +177,9 @@ impl VerifyingParity {
         sealed: SealedChunk,
         terms: Vec<Term>,
     ) -> Option<VerifyingParity> {
-        let sum = ShardComputation::new(&env.cx.setup.config, terms, sealed.length, Vec::new());
-        let mut trial = VerifyingParity { job, group, sealed, sum };
-        trial.on_event(env, JobEvent::Pull)?;
-        Some(trial)
+        let computation = ShardComputation::new(&env.cx.setup.config, terms, sealed.length, Vec::new());
+        let mut verification = VerifyingParity { job, group, sealed, computation };
+        verification.on_event(env, JobEvent::Pull)?;
+        Some(verification)
     }
 }

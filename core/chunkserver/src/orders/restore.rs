@@ -5,29 +5,26 @@
 //! failed sync may have left the only good copy in pages that are marked clean. The replica never gets shorter,
 //! and stays damaged unless every step succeeds.
 
-use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::fmt::Display;
 
-use super::fence::Granted;
-use super::job::{Job, JobContext, JobEvent, Waits, Work};
-use super::pull::{Pull, Sink, drive_pull};
+use super::fence::VoteSubject;
+use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
+use super::pull::{Pull, RemoteChunk, Sink, drive_pull};
 use crate::journal::Record;
 use crate::replica::blocks::first_bad_block;
 use crate::volume::{names, read_payload};
-use cairn_core_types::access::Tokens;
 use cairn_core_types::disk::{DiskPath, DiskRequest, DiskResult};
-use cairn_core_types::id::Address;
 use cairn_core_types::limits::SCAN_READ_BYTES;
 use cairn_core_types::machine::Level;
-use cairn_core_types::message::{ReplicaState, Vote};
+use cairn_core_types::message::Vote;
 use cairn_core_types::reached;
 
 /// A job that restores the acknowledged bytes of a damaged replica and then votes.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Restoring {
     pub(super) job: Job,
-    granted: Granted,
+    subject: VoteSubject,
     /// The fetch of the acknowledged bytes that other replicas have.
     pull: Pull,
     /// The number of bytes that have matched their checksums.
@@ -50,36 +47,37 @@ enum Phase {
 }
 
 /// Returns the volume of the granted replica, if that replica is damaged and its incarnation is current.
-pub(super) fn damaged_volume(env: &JobContext, granted: Granted) -> Option<u16> {
-    let volume = env.store.volumes.volume_index(granted.incarnation.volume)?;
-    let replica = env.store.replicas.get(&granted.chunk).filter(|it| it.version == granted.version)?;
+pub(super) fn damaged_volume(env: &JobContext, subject: VoteSubject) -> Option<u16> {
+    let volume = env.store.volumes.volume_index(subject.incarnation.volume)?;
+    let replica =
+        env.store.replicas.get(&subject.chunk).filter(|replica| replica.version == subject.version)?;
     let durability = replica.unsealed.as_ref()?.grant.durability;
-    let is_current = granted.incarnation.stands(durability, env.store.volumes.incarnation(env.cx, volume));
-    (is_current && granted.immediate_vote(env, volume) == Some(Vote::Damaged)).then_some(volume)
+    let is_current = subject.incarnation.stands(durability, env.store.volumes.incarnation(env.cx, volume));
+    (is_current && subject.immediate_vote(env, volume) == Some(Vote::Damaged)).then_some(volume)
 }
 
-impl Work for Restoring {
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+impl JobKind for Restoring {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
         match (self.phase, event) {
-            (Phase::AwaitingStreamIdle, JobEvent::Quiet) => self.prepare(env),
+            (Phase::AwaitingStreamIdle, JobEvent::StreamIdle) => self.prepare(env),
             (Phase::Pulling, event) => {
                 if let JobEvent::Disk { result } = event {
-                    self.pull.writing -= 1;
+                    self.pull.pending_writes -= 1;
                     if result.is_err() {
                         self.pull.give_up();
                     }
                 }
                 drive_pull(env, self.job.chunk, &mut self.pull);
                 // After a failed fetch, the file may be intact nevertheless.
-                if self.pull.is_done() || self.pull.is_over() { self.read_next(env) } else { Some(Waits) }
+                if self.pull.is_done() || self.pull.is_over() { self.read_next(env) } else { Some(Suspended) }
             }
             (Phase::Reading, JobEvent::Disk { result }) => self.on_read(env, result),
-            (Phase::Logging, JobEvent::Journalled) => {
+            (Phase::Logging, JobEvent::Journaled) => {
                 env.store.report_replica_state(env.cx, self.job.chunk);
-                self.granted.vote_current_prefix(env, self.job.volume)
+                self.subject.vote_current_prefix(env, self.job.volume)
             }
             (_, JobEvent::Disk { result }) => self.run_script(env, Some(result)),
-            _ => Some(Waits),
+            _ => Some(Suspended),
         }
     }
 
@@ -93,19 +91,19 @@ impl Work for Restoring {
 }
 
 impl Restoring {
-    /// Starts the job. The `sources` hold the first `available` bytes.
+    /// Starts the job. The `source` holds the first `available` bytes.
     pub(super) fn start(
         env: &mut JobContext,
         job: Job,
-        granted: Granted,
+        subject: VoteSubject,
         available: u64,
-        sources: (Vec<Address>, Tokens),
+        source: RemoteChunk,
     ) -> Option<Restoring> {
-        let Granted { chunk, version, .. } = granted;
-        let range = (0, available.min(env.store.replicas.get(&chunk)?.length));
+        let VoteSubject { chunk, version, .. } = subject;
+        let range = 0..available.min(env.store.replicas.require(env.cx, chunk)?.length);
         let sink = Sink::File(names::data(job.volume, env.cx.cluster, chunk));
-        let pull = Pull::new(&env.cx.setup.config, sink, (chunk, version), range, sources);
-        let mut restore = Restoring { job, granted, pull, verified: 0, phase: Phase::AwaitingStreamIdle };
+        let pull = Pull::new(&env.cx.setup.config, sink, source, range);
+        let mut restore = Restoring { job, subject, pull, verified: 0, phase: Phase::AwaitingStreamIdle };
         if env.store.fence_in_memory(env.cx, chunk, version) {
             restore.prepare(env)?;
         }
@@ -116,22 +114,22 @@ impl Restoring {
         names::data(self.job.volume, env.cx.cluster, self.job.chunk)
     }
 
-    fn prepare(&mut self, env: &mut JobContext) -> Option<Waits> {
-        if let Some(stream) = env.store.replicas.get_mut(&self.job.chunk)?.stream() {
+    fn prepare(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        if let Some(stream) = env.store.replicas.require_mut(env.cx, self.job.chunk)?.stream() {
             // These records were never acknowledged, and may be lost.
             stream.queue.clear();
         }
         env.store.end_stream(env.cx, self.job.chunk);
-        self.job.empty_file(env, true);
+        self.job.create_empty_file(env, true);
         self.job.write_back_replica(env);
         self.phase = Phase::Preparing;
         self.run_script(env, None)
     }
 
-    fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+    fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Suspended> {
         match (self.job.run_script(env, result), self.phase) {
             (Err(error), _) => self.give_up(env, error),
-            (Ok(false), _) => Some(Waits),
+            (Ok(false), _) => Some(Suspended),
             (Ok(true), Phase::Preparing) => {
                 env.store.volumes[self.job.volume].add_chunk_dir(self.job.chunk);
                 self.phase = Phase::Pulling;
@@ -142,47 +140,59 @@ impl Restoring {
         }
     }
 
-    fn next_read_bytes(&self, env: &JobContext) -> Option<u64> {
-        Some((env.store.replicas.get(&self.job.chunk)?.length - self.verified).min(SCAN_READ_BYTES.into()))
+    fn next_read_bytes(&self, env: &mut JobContext) -> Option<u64> {
+        Some(
+            (env.store.replicas.require(env.cx, self.job.chunk)?.length - self.verified)
+                .min(SCAN_READ_BYTES.into()),
+        )
     }
 
-    fn read_next(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (path, length) = (self.path(env), self.next_read_bytes(env)? as u32);
+    fn read_next(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let path = self.path(env);
+        let length = self.next_read_bytes(env)? as u32;
         if length == 0 {
             self.phase = Phase::Syncing;
             self.job.script.step(DiskRequest::Sync(path));
             return self.run_script(env, None);
         }
         self.phase = Phase::Reading;
-        self.job.job_disk(env, DiskRequest::Read { path, offset: self.verified, length })
+        self.job.start_disk_op(env, DiskRequest::Read { path, offset: self.verified, length })
     }
 
-    fn on_read(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Waits> {
+    fn on_read(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Suspended> {
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return self.give_up(env, error),
         };
         let expected = self.next_read_bytes(env)?;
-        let table = &env.store.replicas.get(&self.job.chunk)?.unsealed.as_ref()?.crcs;
-        if let Some(offset) = first_bad_block(&payload, expected, table) {
+        let checksums = &env.store.replicas.require_unsealed(env.cx, self.job.chunk)?.crcs;
+        if let Some(offset) = first_bad_block(&payload, expected, checksums) {
             return self.give_up(env, format!("block at offset {offset} fails its checksum"));
         }
-        let (path, offset, data) = (self.path(env), self.verified, vec![payload.bytes]);
+        let path = self.path(env);
+        let offset = self.verified;
+        let data = vec![payload.bytes];
         self.job.script.step(DiskRequest::Write { path, offset, data, create: false });
         self.verified += expected;
         self.phase = Phase::Rewriting;
         self.run_script(env, None)
     }
 
-    fn reinstate(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn reinstate(&mut self, env: &mut JobContext) -> Option<Suspended> {
         reached!("restore.succeeded");
-        let (Granted { chunk, version, .. }, volume) = (self.granted, self.job.volume);
+        let VoteSubject { chunk, version, .. } = self.subject;
+        let volume = self.job.volume;
         env.cx.out.note(Level::Info, format!("{chunk} {version} on volume {volume} is intact again"));
         env.store.replicas.on_replica_written_back(chunk);
-        env.store.renew(chunk);
-        let replica = env.store.replicas.get_mut(&chunk)?;
-        (replica.state, replica.unread) = (ReplicaState::Fenced, false);
-        replica.unsealed.as_mut()?.has_surplus = true;
+        env.store.renew_generation(chunk);
+        let replica = env.store.replicas.require_mut(env.cx, chunk)?;
+        if let Err(violation) = replica.reinstate_fenced(chunk) {
+            env.cx.report_violation(violation);
+            return None;
+        }
+        if let Some(unsealed) = replica.unsealed.as_mut() {
+            unsealed.has_surplus = true;
+        }
         let mut records = replica.ready_records(0);
         records.push(Record::Fenced { chunk, fence: version });
         // A power loss could keep a `Forget` and lose the records after it, and the replica would then vote
@@ -190,12 +200,12 @@ impl Restoring {
         env.store.journals[volume].request_rewrite();
         self.phase = Phase::Logging;
         env.store.log(env.cx, volume, records, self.job.waiter(), true);
-        Some(Waits)
+        Some(Suspended)
     }
 
-    fn give_up(&self, env: &mut JobContext, why: impl Display) -> Option<Waits> {
+    fn give_up(&self, env: &mut JobContext, reason: impl Display) -> Option<Suspended> {
         reached!("restore.failed");
-        env.cx.out.note(Level::Warn, format!("{} can't be restored: {why}", self.job.chunk));
-        self.granted.vote(env, Vote::Damaged)
+        env.cx.out.note(Level::Warn, format!("{} can't be restored: {reason}", self.job.chunk));
+        self.subject.vote(env, Vote::Damaged)
     }
 }

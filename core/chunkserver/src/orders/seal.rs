@@ -16,7 +16,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
 use crate::event::Waiter;
 use crate::journal::Record;
 use crate::replica::Stored;
@@ -25,6 +25,7 @@ use crate::replica::sidecar::{Sidecar, whole_crc};
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
 use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{ReplicaState, SealedChunk};
 use cairn_core_types::payload::BLOCK_BYTES;
@@ -40,7 +41,7 @@ pub(super) struct Sealing {
     /// The journal holds the replica's data and seal until its files are durable.
     logged: bool,
     /// Block checksums of the sidecar.
-    table: Vec<u32>,
+    checksums: Vec<u32>,
     phase: Phase,
 }
 
@@ -58,10 +59,11 @@ enum Phase {
     Logging,
 }
 
-impl Work for Sealing {
-    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
-        let (chunk, sealed) = (self.job.chunk, self.sealed);
-        if env.store.replicas.get(&chunk).is_none_or(|r| r.state == ReplicaState::Damaged) {
+impl JobKind for Sealing {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let sealed = self.sealed;
+        if env.store.replicas.require(env.cx, chunk)?.state() == ReplicaState::Damaged {
             return None;
         }
         match (self.phase, event) {
@@ -75,11 +77,11 @@ impl Work for Sealing {
                     seal_failed(env, chunk, "its file is shorter than the acknowledged length")
                 }
                 Err(DiskError::NotFound) => seal_file_gone(env, chunk),
-                Err(error) => seal_later(env, chunk, &error.to_string()),
+                Err(error) => postpone_seal(env, chunk, &error.to_string()),
             },
-            (Phase::Logging, JobEvent::Journalled) => self.finish_seal(env),
-            (_, JobEvent::Disk { result }) => self.seal_script(env, Some(result)),
-            _ => Some(Waits),
+            (Phase::Logging, JobEvent::Journaled) => self.finish_seal(env),
+            (_, JobEvent::Disk { result }) => self.run_script(env, Some(result)),
+            _ => Some(Suspended),
         }
     }
 
@@ -102,11 +104,11 @@ impl Sealing {
             return None;
         };
         job.volume = replica.volume;
-        let fence = replica.unsealed.as_ref().and_then(|u| u.fence);
+        let fence = replica.unsealed.as_ref().and_then(|unsealed| unsealed.fence);
         let unsealed_at_base = replica.unsealed.is_some() && replica.version == base;
         if !unsealed_at_base
             || fence.is_some_and(|f| f > base)
-            || replica.state == ReplicaState::Damaged
+            || replica.state() == ReplicaState::Damaged
             || !env.store.volumes[job.volume].is_ready()
         {
             // The replica is already sealed (perhaps differently), newer than the order, or unusable. The
@@ -120,57 +122,60 @@ impl Sealing {
             sealed,
             lazy: false,
             logged: false,
-            table: Vec::new(),
+            checksums: Vec::new(),
             phase: Phase::AwaitingStreamIdle,
         };
         if env.store.fence_in_memory(env.cx, chunk, base) {
-            seal.on_event(env, JobEvent::Quiet)?;
+            seal.on_event(env, JobEvent::StreamIdle)?;
         } else {
             reached!("seal.waits_for_stream");
         }
         Some(seal)
     }
 
-    fn sync_sealed(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (chunk, volume, length) = (self.job.chunk, self.job.volume, self.sealed.length);
+    fn sync_sealed(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
+        let length = self.sealed.length;
         self.phase = Phase::Syncing;
         // Data acknowledged with `sync` durability is already durable, so another sync would only add a
         // chance to fail.
-        let relaxed = env.store.replicas.is_async(chunk);
-        self.lazy = relaxed
+        let is_async = env.store.replicas.is_async(chunk);
+        self.lazy = is_async
             && (env.store.replicas.is_inherited(chunk) || env.store.may_flush_later(env.cx, volume, length));
         if length == 0 {
             // The replica may have been fenced before its file was created.
             reached!("seal.empty");
-            self.job.empty_file(env, !self.lazy);
+            self.job.create_empty_file(env, !self.lazy);
         }
-        self.logged = env.store.replicas.is_all_logged(chunk, length);
+        self.logged = env.store.replicas.is_fully_journaled(chunk, length);
         if !self.logged {
             self.job.write_back_replica(env);
         }
-        if !self.job.sync_written_data(env) && relaxed && !self.lazy {
+        if !self.job.sync_written_data(env) && is_async && !self.lazy {
             self.job.script.step(DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)));
         }
-        self.seal_script(env, None)
+        self.run_script(env, None)
     }
 
-    fn seal_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
-        let (chunk, volume) = (self.job.chunk, self.job.volume);
+    fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
         let syncs = self.phase == Phase::Syncing;
         match self.job.run_script(env, result) {
-            Ok(false) => Some(Waits),
+            Ok(false) => Some(Suspended),
             Ok(true) if syncs => self.seal_synced(env),
             Ok(true) if self.logged => {
                 self.phase = Phase::Logging;
                 let records = alloc::vec![Record::Sealed { sealed: self.sealed }];
                 env.store.log(env.cx, volume, records, self.job.waiter(), true);
-                Some(Waits)
+                Some(Suspended)
             }
             Ok(true) => self.finish_seal(env),
             // A retry would fail again, and the running job would keep every block report from checking the
             // file.
             Err(DiskError::NotFound)
-                if self.job.script.is_about(&names::data(volume, env.cx.cluster, chunk)) =>
+                if self.job.script.is_running_on(&names::data(volume, env.cx.cluster, chunk)) =>
             {
                 seal_file_gone(env, chunk)
             }
@@ -179,26 +184,30 @@ impl Sealing {
                 seal_failed(env, chunk, &format!("its bytes can't be synced: {error}"))
             }
             Err(error) => {
-                self.cut_to_sealed(env);
-                seal_later(env, chunk, &error.to_string())
+                self.shorten_to_sealed_length(env);
+                postpone_seal(env, chunk, &error.to_string())
             }
         }
     }
 
     /// Shortens the replica after a failed seal. The sidecar may be in place and the file truncated, so bytes
     /// beyond the sealed length may be gone.
-    fn cut_to_sealed(&mut self, env: &mut JobContext) {
-        let replica = env.store.replicas.get_mut(&self.job.chunk);
-        let Some(replica) = replica.filter(|_| self.phase == Phase::Finishing) else { return };
+    fn shorten_to_sealed_length(&mut self, env: &mut JobContext) {
+        if self.phase != Phase::Finishing {
+            return;
+        }
+        let Some(replica) = env.store.replicas.require_mut(env.cx, self.job.chunk) else { return };
         replica.length = self.sealed.length;
         if let Some(unsealed) = replica.unsealed.as_mut() {
-            unsealed.crcs = core::mem::take(&mut self.table);
+            unsealed.crcs = core::mem::take(&mut self.checksums);
         }
     }
 
     /// Continues after any required sync by comparing the replica with the sealed length.
-    fn seal_synced(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (chunk, volume, sealed) = (self.job.chunk, self.job.volume, self.sealed);
+    fn seal_synced(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
+        let sealed = self.sealed;
         if !self.logged {
             env.store.replicas.on_replica_written_back(chunk);
         }
@@ -206,28 +215,28 @@ impl Sealing {
         // writing the sidecar fails.
         let records = env.store.end_stream(env.cx, chunk);
         env.store.log(env.cx, volume, records, Waiter::None, false);
-        let replica = env.store.replicas.get(&chunk)?;
+        let replica = env.store.replicas.require(env.cx, chunk)?;
         if replica.length < sealed.length {
             reached!("seal.short_replica");
             env.store.mark_too_short(env.cx, chunk, sealed.length);
             return None;
         }
-        if replica.length > sealed.length && sealed.length % BLOCK_BYTES != 0 {
+        if replica.length > sealed.length && !sealed.length.is_multiple_of(BLOCK_BYTES) {
             reached!("seal.cut_in_block");
             let path = names::data(volume, env.cx.cluster, chunk);
             let offset = sealed.length / BLOCK_BYTES * BLOCK_BYTES;
             let length = (sealed.length - offset) as u32;
             self.phase = Phase::ReadingTruncatedBlock;
-            return self.job.job_disk(env, DiskRequest::Read { path, offset, length });
+            return self.job.start_disk_op(env, DiskRequest::Read { path, offset, length });
         }
         self.write_sidecar(env, None)
     }
 
-    fn write_sidecar(&mut self, env: &mut JobContext, last: Option<u32>) -> Option<Waits> {
+    fn write_sidecar(&mut self, env: &mut JobContext, last_block_crc: Option<u32>) -> Option<Suspended> {
         let Sealing { job: Job { chunk, volume, ref mut script, .. }, sealed, lazy, logged, .. } = *self;
         let is_synced = !lazy && !logged;
-        let mut blocks = env.store.replicas.get(&chunk)?.unsealed.as_ref()?.crcs.clone();
-        match last {
+        let mut blocks = env.store.replicas.require_unsealed(env.cx, chunk)?.crcs.clone();
+        match last_block_crc {
             Some(crc) => {
                 blocks.truncate((sealed.length / BLOCK_BYTES) as usize);
                 blocks.push(crc);
@@ -238,28 +247,28 @@ impl Sealing {
             reached!("seal.other_bytes");
             return seal_failed(env, chunk, "its data does not match the sealed checksum");
         }
-        env.store.replicas.get_mut(&chunk)?.unsealed.as_mut()?.may_have_sidecar = true;
+        env.store.replicas.require_unsealed_mut(env.cx, chunk)?.may_have_sidecar = true;
         let cluster = env.cx.cluster;
         let unsynced = (!is_synced).then_some(env.cx.setup.boot);
         let sidecar = Sidecar { cluster, sealed, blocks, unsynced, journaled: logged };
         let path = names::data(volume, cluster, chunk);
         if logged {
             // Write the sidecar in place: the journal can restore a torn one.
-            let (path, data) =
-                (names::meta(volume, cluster, chunk), alloc::vec![Bytes::from(sidecar.encode())]);
+            let path = names::meta(volume, cluster, chunk);
+            let data = alloc::vec![Bytes::from(sidecar.encode())];
             script.step(DiskRequest::Write { path, offset: 0, data, create: true });
-            if env.store.replicas.get(&chunk)?.unsealed.as_ref()?.has_surplus {
+            if env.store.replicas.require_unsealed(env.cx, chunk)?.has_surplus {
                 script.step(DiskRequest::Truncate {
                     path: names::data(volume, cluster, chunk),
                     length: sealed.length,
                 });
             }
-            self.table = sidecar.blocks;
+            self.checksums = sidecar.blocks;
             self.phase = Phase::Finishing;
-            return self.seal_script(env, None);
+            return self.run_script(env, None);
         }
-        let new = sidecar.stage(script, volume, is_synced);
-        script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, chunk) });
+        let staged = sidecar.stage(script, volume, is_synced);
+        script.step(DiskRequest::Rename { from: staged, to: names::meta(volume, cluster, chunk) });
         if is_synced {
             script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         }
@@ -267,33 +276,34 @@ impl Sealing {
         if is_synced {
             script.step(DiskRequest::Sync(path));
         }
-        self.table = sidecar.blocks;
+        self.checksums = sidecar.blocks;
         self.phase = Phase::Finishing;
-        self.seal_script(env, None)
+        self.run_script(env, None)
     }
 
-    fn finish_seal(&mut self, env: &mut JobContext) -> Option<Waits> {
-        let (chunk, volume) = (self.job.chunk, self.job.volume);
-        let is_doubted =
-            self.logged && env.store.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Cached);
+    fn finish_seal(&mut self, env: &mut JobContext) -> Option<Suspended> {
+        let chunk = self.job.chunk;
+        let volume = self.job.volume;
+        let replica = env.store.replicas.require(env.cx, chunk)?;
+        if replica.length < self.sealed.length || replica.has_stream() {
+            invariant_violated!(env.cx.out, "{chunk} would be sealed while it is too short or still open");
+            return None;
+        }
+        let may_be_unsynced = self.logged && replica.stored() == Stored::Cached;
         let stored = match self.lazy {
             true if env.store.replicas.is_inherited(chunk) => Stored::Inherited,
             true => Stored::Cached,
-            false if is_doubted => Stored::Cached,
+            false if may_be_unsynced => Stored::Cached,
             false if self.logged => Stored::Logged,
             false => Stored::Durable,
         };
-        let sealed = Record::Sealed { sealed: self.sealed };
-        let promise = env.store.replicas.get(&chunk).filter(|_| self.logged).map(|r| {
-            let mut records = r.snapshot(chunk);
-            records.push(sealed);
-            records
-        });
-        env.store.become_sealed(env.cx, volume, &self.sealed, core::mem::take(&mut self.table), stored);
-        if let Some(promise) = promise {
+        let mut records = if self.logged { replica.snapshot(chunk) } else { Vec::new() };
+        env.store.become_sealed(env.cx, volume, &self.sealed, core::mem::take(&mut self.checksums), stored);
+        if self.logged {
+            records.push(Record::Sealed { sealed: self.sealed });
             reached!("seal.journaled");
             if let Some(replica) = env.store.replicas.get_mut(&chunk) {
-                replica.logged = Some(Box::new(Logged::Sealed(promise)));
+                replica.logged = Some(Box::new(Logged::Sealed(records)));
             }
             env.store.write_back_later(env.cx, volume, chunk, 0);
             return None;
@@ -304,20 +314,20 @@ impl Sealing {
     }
 }
 
-fn seal_failed(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> {
-    env.store.mark_damaged(env.cx, chunk, why);
+fn seal_failed(env: &mut JobContext, chunk: ChunkId, reason: &str) -> Option<Suspended> {
+    env.store.mark_damaged(env.cx, chunk, reason);
     None
 }
 
 /// Marks the replica as damaged because its file was removed from outside while the server was running.
-fn seal_file_gone(env: &mut JobContext, chunk: ChunkId) -> Option<Waits> {
+fn seal_file_gone(env: &mut JobContext, chunk: ChunkId) -> Option<Suspended> {
     reached!("seal.file_gone");
     seal_failed(env, chunk, "its file is gone")
 }
 
 /// Abandons the seal after a disk error. The acknowledged data is unaffected, so the replica stays fenced and
 /// the master repeats the order. Unacknowledged data may be lost and is discarded.
-fn seal_later(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> {
+fn postpone_seal(env: &mut JobContext, chunk: ChunkId, reason: &str) -> Option<Suspended> {
     reached!("seal.put_off");
     if let Some(stream) = env.store.replicas.get_mut(&chunk).and_then(|r| r.stream())
         && !stream.queue.is_empty()
@@ -328,8 +338,8 @@ fn seal_later(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> 
     env.store.end_stream(env.cx, chunk);
     if let Some(replica) = env.store.replicas.get_mut(&chunk).filter(|r| r.logged.is_some()) {
         // After a failed sync, a later volume sync would find no dirty pages and falsely succeed.
-        replica.stored = Stored::Cached;
+        replica.mark_cached();
     }
-    env.cx.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {why}"));
+    env.cx.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {reason}"));
     None
 }

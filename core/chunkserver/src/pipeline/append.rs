@@ -14,14 +14,15 @@ use alloc::vec::Vec;
 use super::ready::acknowledge_again;
 use crate::context::Context;
 use crate::event::{Event, Waiter};
-use crate::out::Then;
-use crate::replica::Stored;
+use crate::out::{Continuation, CreateStep, StreamId};
+use crate::replica::replicas::StreamView;
+use crate::replica::{Replica, Stored};
 use crate::store::Store;
-use crate::stream::Stream;
 use crate::volume::names;
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Durability, Peer, WriterId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::message::{AppendMessage, WriterMark};
 use cairn_core_types::payload::{MAX_PAYLOAD, Payload, pieces};
 use cairn_core_types::reached;
@@ -41,95 +42,104 @@ pub(crate) struct Incoming {
     pub(crate) payload: Payload,
 }
 
-/// Runs one step of creating the chunk file: create its directory (0), sync the parent (1), create the file
-/// (2), sync the directory (3).
-pub(super) fn create_step(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64, step: u8) {
-    let Some(replica) = store.replicas.get(&chunk) else { return };
-    let volume = replica.volume;
+/// The fields of a data message that describe the stream instead of the record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DataHeader {
+    pub(crate) chunk: ChunkId,
+    pub(crate) version: ChunkVersion,
+    /// The committed length, as far as the sender knows it.
+    pub(crate) committed: u64,
+}
+
+/// Starts one step of creating the chunk file.
+pub(super) fn create_step(cx: &mut Context, store: &mut Store, chunk: ChunkId, step: CreateStep) {
+    let Some(StreamView { id, volume, stream, .. }) = store.replicas.require_stream(cx, chunk) else {
+        return;
+    };
     let request = match step {
-        0 => DiskRequest::MakeDir(names::dir(volume, chunk)),
-        1 => DiskRequest::SyncDir(DiskPath::new(volume, "chunks")),
-        2 => DiskRequest::Write {
+        CreateStep::MakeDir => DiskRequest::MakeDir(names::dir(volume, chunk)),
+        CreateStep::SyncParent => DiskRequest::SyncDir(DiskPath::new(volume, "chunks")),
+        CreateStep::CreateFile => DiskRequest::Write {
             path: names::data(volume, cx.cluster, chunk),
             offset: 0,
             data: Vec::new(),
             create: true,
         },
-        _ => DiskRequest::SyncDir(names::dir(volume, chunk)),
+        CreateStep::SyncDir => DiskRequest::SyncDir(names::dir(volume, chunk)),
     };
-    if let Some(stream) = store.replicas.stream(chunk, generation) {
-        stream.busy += 1;
-        cx.out.disk(request, Then::Created { chunk, generation, step });
-    }
+    stream.ops_in_flight += 1;
+    cx.out.disk(request, Continuation::Created { stream: id, step });
 }
 
 pub(crate) fn on_created(
     cx: &mut Context,
     store: &mut Store,
-    chunk: ChunkId,
-    generation: u64,
-    step: u8,
+    id: StreamId,
+    step: CreateStep,
     result: DiskResult,
 ) {
-    if !op_ended(cx, store, chunk, generation, result, matches!(step, 1 | 3)) {
+    if !complete_op(cx, store, id, result, matches!(step, CreateStep::SyncParent | CreateStep::SyncDir)) {
         return;
     }
-    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
-    let volume = replica.volume;
-    let sync = replica.unsealed.as_ref().is_some_and(|u| u.grant.durability == Durability::Sync);
+    let chunk = id.chunk;
+    let Some(StreamView { volume, grant, stream, .. }) = store.replicas.require_stream(cx, chunk) else {
+        return;
+    };
+    let sync = grant.durability == Durability::Sync;
     match step {
-        0 => create_step(cx, store, chunk, generation, 1),
-        1 => {
+        CreateStep::MakeDir => create_step(cx, store, chunk, CreateStep::SyncParent),
+        CreateStep::SyncParent => {
             store.volumes[volume].add_chunk_dir(chunk);
-            create_step(cx, store, chunk, generation, 2);
+            create_step(cx, store, chunk, CreateStep::CreateFile);
         }
-        2 => {
-            let Some(stream) = replica.stream() else { return };
-            stream.made = true;
-            stream.created = !sync;
-            if !stream.created && (stream.has_large() || cx.setup.config.small_write_bytes == 0) {
-                name_file(cx, store, chunk, generation);
+        CreateStep::CreateFile => {
+            stream.file_exists = true;
+            stream.entry_is_durable = !sync;
+            if !stream.entry_is_durable && (stream.has_large() || cx.setup.config.small_write_bytes == 0) {
+                sync_directory_entry(cx, store, id);
             }
-            start_writes(cx, store, chunk, generation);
+            start_writes(cx, store, chunk);
         }
-        _ => {
-            if let Some(stream) = replica.stream() {
-                stream.created = true;
-            }
-            advance(cx, store, chunk, generation);
+        CreateStep::SyncDir => {
+            stream.entry_is_durable = true;
+            advance(cx, store, chunk);
         }
     }
     resume_if_quiesced(cx, store, chunk);
 }
 
 /// Syncs the file's directory entry, unless that has been started already.
-fn name_file(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64) {
-    if let Some(stream) = store.replicas.stream(chunk, generation).filter(|s| !s.naming) {
-        stream.naming = true;
-        create_step(cx, store, chunk, generation, 3);
+fn sync_directory_entry(cx: &mut Context, store: &mut Store, id: StreamId) {
+    if let Some(stream) = store.replicas.stream(id).filter(|stream| !stream.entry_sync_started) {
+        stream.entry_sync_started = true;
+        create_step(cx, store, id.chunk, CreateStep::SyncDir);
     }
 }
 
-/// [`AppendMessage::Data`] and [`AppendMessage::Merged`].
+/// Handles [`AppendMessage::Data`] and [`AppendMessage::Merged`].
 pub(crate) fn on_data(
     cx: &mut Context,
     store: &mut Store,
     from: &Peer,
-    (chunk, version): (ChunkId, ChunkVersion),
-    committed: u64,
+    header: DataHeader,
     incoming: Incoming,
 ) {
+    let DataHeader { chunk, version, committed } = header;
     let Some(replica) = store.replicas.get_mut(&chunk) else {
         return cx.send_failed(from.clone(), chunk, version, ChunkError::UnknownChunk(chunk));
     };
-    let have = replica.version;
-    let Some(unsealed) = replica.unsealed.as_mut().filter(|_| have == version) else {
-        let error = ChunkError::WrongVersion { chunk, asked: version, have };
-        return cx.send_failed(from.clone(), chunk, version, error);
+    let unsealed = match replica.unsealed.as_mut() {
+        Some(unsealed) if replica.version == version => unsealed,
+        _ => {
+            let error = ChunkError::WrongVersion { chunk, asked: version, have: replica.version };
+            return cx.send_failed(from.clone(), chunk, version, error);
+        }
     };
     let is_other_writer = unsealed.writer != incoming.writer;
     let stream = unsealed.stream.as_mut();
-    let stream = stream.filter(|s| !s.stopped && s.upstream == *from && s.gate.is_none() && !is_other_writer);
+    let stream = stream.filter(|stream| {
+        !stream.stopped && stream.upstream == *from && stream.gate.is_none() && !is_other_writer
+    });
     let Some(stream) = stream else {
         let error = ChunkError::Fenced { chunk, version };
         return cx.send_failed(from.clone(), chunk, version, error);
@@ -142,31 +152,35 @@ pub(crate) fn on_data(
         reached!("append.duplicate_record");
         return acknowledge_again(cx, store, chunk);
     }
-    take_record(cx, store, chunk, incoming);
+    accept_record(cx, store, chunk, incoming);
 }
 
 /// Validates the next record, and then stages, forwards and writes it.
-pub(super) fn take_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, incoming: Incoming) {
+pub(super) fn accept_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, incoming: Incoming) {
     let window = cx.setup.config.append_window_bytes;
-    let small = cx.setup.config.small_write_bytes;
+    let small_write_bytes = cx.setup.config.small_write_bytes;
     let Incoming { writer, record, marks, payload } = incoming;
-    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
-    let (version, ready) = (replica.version, replica.length);
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let capacity = unsealed.grant.capacity;
-    let Some(stream) = unsealed.stream.as_mut().filter(|stream| !stream.stopped) else { return };
+    let Some(view) = store.replicas.require_stream(cx, chunk) else { return };
+    let StreamView { version, acknowledged, grant, position, stream, .. } = view;
+    if stream.stopped {
+        return;
+    }
+    let capacity = grant.capacity;
     let expected = stream.next_record;
     // A batch of a file's tail may exceed the window, in which case it has the window to itself.
-    let window_from = if marks.is_some() { stream.whole_end } else { payload.end() };
-    let shaped = !payload.is_empty()
+    let window_from = if marks.is_some() { stream.batch_end } else { payload.end() };
+    let is_well_formed = !payload.is_empty()
         && payload.len() <= u64::from(MAX_PAYLOAD)
         && payload.crcs.len() == pieces(payload.offset, payload.len()).count();
     let error = if record > expected {
         reached!("append.gap");
         Some(ChunkError::Gap { chunk, expected })
-    } else if !shaped || payload.offset != stream.staged_end || payload.len() > capacity - payload.offset {
+    } else if !is_well_formed
+        || payload.offset != stream.staged_end
+        || payload.len() > capacity - payload.offset
+    {
         Some(ChunkError::OutOfBounds(chunk))
-    } else if window_from - ready > window
+    } else if window_from - acknowledged > window
         || stream.queue.len().max(stream.uncommitted.len()) >= MAX_STAGED_RECORDS
     {
         reached!("append.window_full");
@@ -177,12 +191,14 @@ pub(super) fn take_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, i
     if let Some(error) = error {
         return store.fail_stream(cx, chunk, error);
     }
-    stream.stage(record, marks.clone(), &payload, small);
+    stream.stage(record, marks.clone(), &payload, small_write_bytes);
     cx.counters.traffic.written_bytes += payload.len();
-    if unsealed.position == 0 {
+    if position == 0 {
         stream.uncommitted.push_back((record, payload.end()));
     }
-    if let Some(next) = stream.downstream.clone().filter(|_| stream.passing) {
+    if stream.forwarding
+        && let Some(next) = stream.downstream.clone()
+    {
         let committed = stream.committed;
         let message = match marks {
             Some(marks) => AppendMessage::Merged { chunk, version, record, committed, marks, payload },
@@ -190,126 +206,114 @@ pub(super) fn take_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, i
         };
         cx.out.send(next, message);
     }
-    let generation = replica.generation;
-    start_writes(cx, store, chunk, generation);
+    start_writes(cx, store, chunk);
 }
 
 /// Starts writing the staged records, if the file has been created.
-fn start_writes(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64) {
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
+fn start_writes(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
+    let Some(StreamView { id, volume, stream, .. }) = store.replicas.require_stream(cx, chunk) else {
         return;
     };
-    let path = names::data(replica.volume, cx.cluster, chunk);
-    let Some(stream) = replica.stream().filter(|s| s.made) else { return };
-    let mut writes = Vec::new();
-    for staged in &mut stream.queue {
-        if let Some(bytes) = staged.bytes.take() {
-            writes.push((staged.record, staged.offset, bytes));
-        }
+    if !stream.file_exists {
+        return;
     }
-    stream.busy += writes.len() as u32;
-    for (record, offset, bytes) in writes {
+    let path = names::data(volume, cx.cluster, chunk);
+    for staged in &mut stream.queue {
+        let Some(bytes) = staged.bytes.take() else { continue };
         let data = alloc::vec![bytes];
-        let request = DiskRequest::Write { path: path.clone(), offset, data, create: false };
-        cx.out.disk(request, Then::Appended { chunk, generation, record });
+        let request = DiskRequest::Write { path: path.clone(), offset: staged.offset, data, create: false };
+        stream.ops_in_flight += 1;
+        cx.out.disk(request, Continuation::Appended { stream: id, record: staged.record });
     }
 }
 
 pub(crate) fn on_appended(
     cx: &mut Context,
     store: &mut Store,
-    chunk: ChunkId,
-    generation: u64,
+    id: StreamId,
     record: u64,
     result: DiskResult,
 ) {
-    if !op_ended(cx, store, chunk, generation, result, false) {
+    if !complete_op(cx, store, id, result, false) {
         return;
     }
-    if let Some(stream) = store.replicas.stream(chunk, generation) {
-        for staged in stream.queue.iter_mut().filter(|s| s.record == record) {
-            staged.written = true;
-        }
-        advance(cx, store, chunk, generation);
+    let Some(StreamView { stream, .. }) = store.replicas.require_stream(cx, id.chunk) else { return };
+    for staged in stream.queue.iter_mut().filter(|staged| staged.record == record) {
+        staged.written = true;
     }
-    resume_if_quiesced(cx, store, chunk);
+    advance(cx, store, id.chunk);
+    resume_if_quiesced(cx, store, id.chunk);
 }
 
 /// Starts the next step toward READY for the written data: a sync or a journal record.
-fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64) {
-    let is_logged = store.can_journal_data(cx, chunk);
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
-        return;
-    };
-    let (volume, floor) = (replica.volume, replica.length);
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let sync = unsealed.grant.durability == Durability::Sync;
-    let Some(stream) = unsealed.stream.as_mut().filter(|s| s.made && !s.stopped) else { return };
-    let end = stream.written_end(floor);
-    if end == floor {
+fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
+    let is_journaled = store.can_journal_data(cx, chunk);
+    let Some(view) = store.replicas.require_stream(cx, chunk) else { return };
+    let StreamView { id, volume, acknowledged, grant, stream, .. } = view;
+    let sync = grant.durability == Durability::Sync;
+    let end = stream.written_end(acknowledged);
+    if !stream.file_exists || stream.stopped || end == acknowledged {
         return;
     }
-    if is_logged {
+    if is_journaled {
         reached!("append.journaled");
-        let records = store.absorb(cx, chunk, end, true);
+        let records = store.extend_prefix(cx, chunk, end, true);
         store.exclude_from_report_scan(chunk);
-        store.log(cx, volume, records, Waiter::Ready { chunk, generation, end }, true);
-    } else if !stream.created {
-        name_file(cx, store, chunk, generation);
+        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, true);
+    } else if !stream.entry_is_durable {
+        sync_directory_entry(cx, store, id);
     } else if sync {
         if !stream.syncing {
             stream.syncing = true;
-            stream.busy += 1;
+            stream.ops_in_flight += 1;
             let path = names::data(volume, cx.cluster, chunk);
-            cx.out.disk(DiskRequest::Sync(path), Then::AppendSynced { chunk, generation, end });
+            cx.out.disk(DiskRequest::Sync(path), Continuation::AppendSynced { stream: id, end });
         }
     } else {
-        let records = store.absorb(cx, chunk, end, false);
+        let records = store.extend_prefix(cx, chunk, end, false);
         store.exclude_from_report_scan(chunk);
-        store.log(cx, volume, records, Waiter::Ready { chunk, generation, end }, sync);
+        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, sync);
     }
 }
 
 pub(crate) fn on_append_synced(
     cx: &mut Context,
     store: &mut Store,
-    chunk: ChunkId,
-    generation: u64,
+    id: StreamId,
     end: u64,
     result: DiskResult,
 ) {
-    if let Some(stream) = store.replicas.stream(chunk, generation) {
+    let chunk = id.chunk;
+    if let Some(stream) = store.replicas.stream(id) {
         stream.syncing = false;
     }
-    if !op_ended(cx, store, chunk, generation, result, true) {
+    if !complete_op(cx, store, id, result, true) {
         return;
     }
-    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
+    let Some(replica) = store.replicas.require_mut(cx, chunk) else { return };
     let volume = replica.volume;
-    if replica.stored == Stored::Durable {
+    if replica.stored() == Stored::Durable {
         replica.durable_to(end);
     }
-    let records = store.absorb(cx, chunk, end, false);
+    let records = store.extend_prefix(cx, chunk, end, false);
     store.exclude_from_report_scan(chunk);
     if !records.is_empty() && store.volumes[volume].is_ready() {
-        store.log(cx, volume, records, Waiter::Ready { chunk, generation, end }, true);
+        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, true);
     }
-    advance(cx, store, chunk, generation);
+    advance(cx, store, chunk);
     resume_if_quiesced(cx, store, chunk);
 }
 
 /// Accounts for a completed disk operation of a stream. Returns false if it failed or the replica has changed
 /// since.
-fn op_ended(
-    cx: &mut Context,
-    store: &mut Store,
-    chunk: ChunkId,
-    generation: u64,
-    result: DiskResult,
-    sync: bool,
-) -> bool {
-    let Some(stream) = store.replicas.stream(chunk, generation) else { return false };
-    stream.busy -= 1;
+fn complete_op(cx: &mut Context, store: &mut Store, id: StreamId, result: DiskResult, sync: bool) -> bool {
+    let chunk = id.chunk;
+    let Some(stream) = store.replicas.stream(id) else { return false };
+    if stream.ops_in_flight == 0 {
+        invariant_violated!(cx.out, "the stream of {chunk} has no disk operation in flight");
+        return false;
+    }
+    stream.ops_in_flight -= 1;
     let Err(error) = result else { return true };
     if error == DiskError::NoSpace {
         // The acknowledged data is untouched, so the replica can still vote. A later sync would not recover
@@ -319,7 +323,7 @@ fn op_ended(
             stream.queue.clear();
         }
         store.fail_stream(cx, chunk, ChunkError::NoSpace);
-        if let Some(volume) = store.replicas.get(&chunk).map(|replica| replica.volume).filter(|_| sync) {
+        if sync && let Some(volume) = store.replicas.get(&chunk).map(|replica| replica.volume) {
             // The failed sync may also have lost small writes that were acknowledged from the journal, so the
             // journal must keep them.
             store.mark_not_durable(cx, volume, chunk, &error.to_string());
@@ -347,8 +351,7 @@ fn op_ended(
 
 /// Resumes a job that waits for a stopped stream, if the stream's last disk operation has completed.
 fn resume_if_quiesced(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
-    let quiet = |s: &mut Stream| s.stopped && s.busy == 0;
-    if store.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_none_or(quiet) {
+    if store.replicas.get(&chunk).is_none_or(Replica::is_quiesced) {
         cx.emit(Event::StreamQuiesced { chunk });
     }
 }

@@ -8,17 +8,20 @@ mod append;
 mod ready;
 mod tail;
 
-pub(super) use self::append::{Incoming, on_append_synced, on_appended, on_created, on_data};
+pub(super) use self::append::{DataHeader, Incoming, on_append_synced, on_appended, on_created, on_data};
 pub(super) use self::ready::{
-    on_committed_above, on_failed_below, on_ready, on_ready_below, on_stream_peer_lost,
+    ReplicaFailure, on_downstream_failed, on_downstream_ready, on_ready, on_stream_peer_lost,
+    on_upstream_committed,
 };
 pub(super) use self::tail::{gate_housekeeping, on_batch, on_measure, on_next, remove_from_gates};
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 
 use self::append::create_step;
 use super::context::Context;
+use super::out::CreateStep;
 use super::replica::{Replica, Unsealed};
 use super::store::Store;
 use super::stream::Stream;
@@ -43,46 +46,45 @@ pub(super) struct Pipelines {
     uploads: BTreeMap<ChunkId, SessionId>,
 }
 
+/// A request to open a chunk, or to join its tail.
+#[derive(Debug)]
+pub(super) struct OpenRequest {
+    pub(super) from: Peer,
+    pub(super) grant: Grant,
+    /// This server's position in the pipeline.
+    pub(super) position: u8,
+    pub(super) writer: WriterId,
+}
+
+impl OpenRequest {
+    pub(super) fn reject(self, cx: &mut Context, error: ChunkError) {
+        cx.send_failed(self.from, self.grant.chunk, self.grant.version, error);
+    }
+}
+
 impl Pipelines {
-    pub(super) fn on_open(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        from: Peer,
-        grant: Grant,
-        position: u8,
-        writer: WriterId,
-    ) {
-        let (chunk, version) = (grant.chunk, grant.version);
-        match self.check_open(cx, store, &grant, position) {
-            Ok(volume) => self.open_replica(cx, store, from, (grant, position), writer, volume),
-            Err(error) => cx.send_failed(from, chunk, version, error),
+    pub(super) fn on_open(&mut self, cx: &mut Context, store: &mut Store, request: OpenRequest) {
+        match self.check_open(cx, store, &request.grant, request.position) {
+            Ok(volume) => self.open_replica(cx, store, request, volume),
+            Err(error) => request.reject(cx, error),
         }
     }
 
     /// Handles [`AppendMessage::Join`].
-    pub(super) fn on_join(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        from: Peer,
-        grant: Grant,
-        writer: WriterId,
-    ) {
-        let (chunk, version, now) = (grant.chunk, grant.version, cx.now);
+    pub(super) fn on_join(&mut self, cx: &mut Context, store: &mut Store, request: OpenRequest) {
+        let Grant { chunk, version, .. } = request.grant;
         if let Some(gate) = store.replicas.gate(chunk, version) {
-            gate.join(writer, from);
-            return;
+            return gate.join(request.writer, request.from);
         }
-        match self.check_open(cx, store, &grant, 0) {
-            Ok(volume) => {
-                self.open_replica(cx, store, from.clone(), (grant, 0), WriterId::MANY, volume);
-                if let Some(stream) = store.replicas.get_mut(&chunk).and_then(|replica| replica.stream()) {
-                    let gate = stream.gate.insert(alloc::boxed::Box::new(Gate::new(now)));
-                    gate.join(writer, from);
-                }
-            }
-            Err(error) => cx.send_failed(from, chunk, version, error),
+        let volume = match self.check_open(cx, store, &request.grant, request.position) {
+            Ok(volume) => volume,
+            Err(error) => return request.reject(cx, error),
+        };
+        let mut gate = Gate::new(chunk, version, cx.now);
+        gate.join(request.writer, request.from.clone());
+        self.open_replica(cx, store, OpenRequest { writer: WriterId::MANY, ..request }, volume);
+        if let Some(view) = store.replicas.require_stream(cx, chunk) {
+            view.stream.gate = Some(Box::new(gate));
         }
     }
 
@@ -95,20 +97,22 @@ impl Pipelines {
         grant: &Grant,
         position: u8,
     ) -> Result<u16, ChunkError> {
-        let (chunk, asked) = (grant.chunk, grant.version);
-        let Some(session) = cx.session_id().filter(|_| !cx.stopping) else {
-            return Err(ChunkError::NotReady("not registered with a master".into()));
+        let Grant { chunk, version, .. } = *grant;
+        let session = match cx.session_id() {
+            Some(session) if !cx.stopping => session,
+            _ => return Err(ChunkError::NotReady("not registered with a master".into())),
         };
         let members = grant.members.len();
-        let sane = members == grant.addresses.len()
+        let is_valid = members == grant.addresses.len()
             && (1..=members).contains(&usize::from(grant.quorum))
             && members <= usize::from(cairn_core_types::config::MAX_REPLICATION)
             && grant.capacity <= MAX_CHUNK_BYTES
             && chunk.0 < 1 << 62
-            && asked.0 < u32::MAX;
-        let Some(member) = grant.members.get(usize::from(position)).filter(|_| sane) else {
+            && version.0 < u32::MAX;
+        if !is_valid || usize::from(position) >= members {
             return Err(ChunkError::OutOfBounds(chunk));
-        };
+        }
+        let member = &grant.members[usize::from(position)];
         if member.server != cx.server || grant.cluster != cx.cluster || member.session != session {
             reached!("append.open_of_another_session");
             return Err(ChunkError::WrongIncarnation(chunk));
@@ -117,49 +121,43 @@ impl Pipelines {
         if !member.incarnation().stands(grant.durability, store.volumes.incarnation(cx, volume)) {
             return Err(ChunkError::WrongIncarnation(chunk));
         }
-        if store.tombstones.get(&chunk).is_some_and(|t| t.version >= asked) {
+        if store.tombstones.get(&chunk).is_some_and(|tombstone| tombstone.version >= version) {
             reached!("append.tombstone_refused");
-            return Err(ChunkError::Fenced { chunk, version: asked });
+            return Err(ChunkError::Fenced { chunk, version });
         }
         if self.tails.contains_key(&chunk) && !store.replicas.contains_key(&chunk) {
             // The tail was opened here before, and has since been sealed and dropped. An upload's writer
             // would notice that on completion, but an appender would be told that its record is in the file.
             reached!("append.tail_gone");
-            return Err(ChunkError::Fenced { chunk, version: asked });
+            return Err(ChunkError::Fenced { chunk, version });
         }
         if self.uploads.contains_key(&chunk) && !store.replicas.contains_key(&chunk) {
             // The fence was dropped with the replica.
-            return Err(ChunkError::Fenced { chunk, version: asked });
+            return Err(ChunkError::Fenced { chunk, version });
         }
         if let Some(replica) = store.replicas.get(&chunk) {
             reached!("append.opened_twice");
-            return Err(ChunkError::WrongVersion { chunk, asked, have: replica.version });
+            return Err(ChunkError::WrongVersion { chunk, asked: version, have: replica.version });
         }
         if store.locks.is_locked(chunk) {
             return Err(ChunkError::Busy(format!("{chunk} is being changed")));
         }
-        if !store.volumes[volume].accepts() {
+        if !store.volumes[volume].accepts_chunks() {
             return Err(ChunkError::NotReady("volume is not ready".into()));
         }
-        if store.room(cx, volume) < grant.capacity {
+        if store.available_bytes(cx, volume) < grant.capacity {
             return Err(ChunkError::NoSpace);
         }
         Ok(volume)
     }
 
-    fn open_replica(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        from: Peer,
-        (grant, position): (Grant, u8),
-        writer: WriterId,
-        volume: u16,
-    ) {
+    fn open_replica(&mut self, cx: &mut Context, store: &mut Store, request: OpenRequest, volume: u16) {
+        let OpenRequest { from, grant, position, writer } = request;
         let chunk = grant.chunk;
         let downstream = grant.addresses.get(usize::from(position) + 1).cloned().map(Peer::Dial);
         if let Some(next) = &downstream {
-            let (grant, position) = (grant.clone(), position + 1);
+            let grant = grant.clone();
+            let position = position + 1;
             let message = match writer {
                 WriterId::MANY => AppendMessage::OpenTail { grant, position },
                 _ => AppendMessage::Open { grant, position, writer },
@@ -182,8 +180,8 @@ impl Pipelines {
         store.replicas.add_open(chunk);
         store.changes.touch(chunk);
         store.volumes.charge_chunk_inodes(volume);
-        let known = store.volumes[volume].has_chunk_dir(chunk);
-        create_step(cx, store, chunk, generation, if known { 2 } else { 0 });
+        let has_dir = store.volumes[volume].has_chunk_dir(chunk);
+        create_step(cx, store, chunk, if has_dir { CreateStep::CreateFile } else { CreateStep::MakeDir });
     }
 
     /// Forgets the chunks of earlier sessions, whose grants are rejected anyway.

@@ -3,79 +3,84 @@
 
 use alloc::vec::Vec;
 
-use super::tail::{admit, notify_gate_clients};
+use super::tail::{append_batches, notify_gate_clients};
 use crate::context::Context;
 use crate::event::Event;
-use crate::read::Reads;
+use crate::out::StreamId;
+use crate::read::ReadContext;
+use crate::replica::replicas::StreamView;
 use crate::store::Store;
+use crate::stream::Stream;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Peer, ServerId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::message::{AppendMessage, FromServer};
 use cairn_core_types::reached;
 
+/// The fields of [`AppendMessage::Failed`].
+#[derive(Debug)]
+pub(crate) struct ReplicaFailure {
+    pub(crate) chunk: ChunkId,
+    pub(crate) version: ChunkVersion,
+    pub(crate) server: ServerId,
+    pub(crate) error: ChunkError,
+}
+
 /// Reports READY once the bytes below `end` are as durable on this server as the grant requires.
-pub(crate) fn on_ready(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
-    chunk: ChunkId,
-    generation: u64,
-    end: u64,
-) {
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
+pub(crate) fn on_ready(env: &mut ReadContext, id: StreamId, end: u64) {
+    let chunk = id.chunk;
+    let Some(view) = env.store.replicas.stream_view(chunk).filter(|view| view.id == id) else { return };
+    let StreamView { acknowledged, position, stream, .. } = view;
+    if stream.stopped {
         return;
-    };
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let position = usize::from(unsealed.position);
-    let Some(stream) = unsealed.stream.as_mut().filter(|s| !s.stopped) else { return };
-    stream.ends[position] = stream.ends[position].max(end);
-    pass_ready(cx, store, reads, chunk);
-    cx.emit(Event::StreamAdvanced { chunk });
+    }
+    if end > acknowledged {
+        return invariant_violated!(env.cx.out, "{chunk} would be READY at {end}, beyond {acknowledged}");
+    }
+    stream.ready_lengths[position] = stream.ready_lengths[position].max(end);
+    propagate_ready(env, chunk);
+    env.cx.emit(Event::StreamAdvanced { chunk });
 }
 
 /// Handles [`AppendMessage::Ready`] from the next replica.
-pub(crate) fn on_ready_below(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
+pub(crate) fn on_downstream_ready(
+    env: &mut ReadContext,
     from: &Peer,
     chunk: ChunkId,
     version: ChunkVersion,
     ends: &[u64],
 ) {
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.version == version) else { return };
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let below = usize::from(unsealed.position) + 1;
-    let Some(stream) = unsealed.stream.as_mut() else { return };
+    let Some(view) = env.store.replicas.stream_view(chunk).filter(|view| view.version == version) else {
+        return;
+    };
+    let StreamView { position, stream, .. } = view;
+    let next_position = position + 1;
     // A failed replica other than the primary still relays the READY lengths of those after it.
-    if (stream.stopped && below == 1) || stream.downstream.as_ref() != Some(from) {
+    if (stream.stopped && next_position == 1) || stream.downstream.as_ref() != Some(from) {
         return;
     }
     let staged = stream.staged_end;
-    for (known, told) in stream.ends[below..].iter_mut().zip(ends) {
-        *known = (*known).max((*told).min(staged));
+    for (known, reported) in stream.ready_lengths[next_position..].iter_mut().zip(ends) {
+        *known = (*known).max((*reported).min(staged));
     }
-    pass_ready(cx, store, reads, chunk);
+    propagate_ready(env, chunk);
 }
 
-fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: ChunkId) {
-    let window = cx.setup.config.append_window_bytes;
-    let leased = cx.is_leased();
-    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
-    let version = replica.version;
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let position = unsealed.position;
-    let quorum = usize::from(unsealed.grant.quorum);
-    let Some(stream) = unsealed.stream.as_mut() else { return };
+fn propagate_ready(env: &mut ReadContext, chunk: ChunkId) {
+    let window = env.cx.setup.config.append_window_bytes;
+    let is_leased = env.cx.is_leased();
+    let Some(view) = env.store.replicas.require_stream(env.cx, chunk) else { return };
+    let StreamView { version, grant, position, stream, .. } = view;
+    let quorum = usize::from(grant.quorum);
     if position == 0 && stream.stopped {
         return;
     }
     if position > 0 {
-        let ends = stream.ends[usize::from(position)..].to_vec();
+        let ends = stream.ready_lengths[position..].to_vec();
         let upstream = stream.upstream.clone();
-        return cx.out.send(upstream, AppendMessage::Ready { chunk, version, ends });
+        return env.cx.out.send(upstream, AppendMessage::Ready { chunk, version, ends });
     }
-    let mut ends: Vec<u64> = stream.ends.clone();
+    let mut ends: Vec<u64> = stream.ready_lengths.clone();
     ends.sort_unstable_by(|a, b| b.cmp(a));
     let mut end = ends[quorum - 1];
     // Pacing: while all replicas are healthy, the writer's window advances only as far as the slowest one can
@@ -83,84 +88,88 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
     let paced = ends[ends.len() - 1].saturating_add(window / 2);
     let is_tail = stream.gate.is_some();
     if !stream.downstream_failed && paced < end && !is_tail {
-        let whole = stream.uncommitted.iter().take_while(|(_, at)| *at <= paced).last();
-        end = whole.map_or(stream.committed, |(_, at)| *at);
+        let last_paced_record =
+            stream.uncommitted.iter().take_while(|(_, record_end)| *record_end <= paced).last();
+        end = last_paced_record.map_or(stream.committed, |(_, record_end)| *record_end);
     }
     let everywhere = ends[ends.len() - 1].min(end.max(stream.committed));
     // A writer with `settle_ms` waits for the slowest replica before it requests a seal, so that none ends up
     // short.
-    let caught_up = everywhere == stream.committed && everywhere > stream.everywhere && !is_tail;
+    let caught_up = everywhere == stream.committed && everywhere > stream.ready_everywhere && !is_tail;
     if end <= stream.committed && !caught_up {
         // The committed data may only now have become readable on this server.
-        return notify_gate_clients(cx, store, reads, chunk, version);
+        return notify_gate_clients(env, chunk, version);
     }
-    if !leased {
+    if !is_leased {
         reached!("append.lease_expired");
-        return store.fail_stream(cx, chunk, ChunkError::LeaseExpired(chunk));
+        return env.store.fail_stream(env.cx, chunk, ChunkError::LeaseExpired(chunk));
+    }
+    if end > stream.staged_end {
+        return invariant_violated!(env.cx.out, "{chunk} would be committed at {end}, beyond its data");
     }
     stream.committed = end.max(stream.committed);
-    stream.everywhere = everywhere;
+    stream.ready_everywhere = everywhere;
     let end = stream.committed;
-    while let Some((record, _)) = stream.uncommitted.pop_front_if(|(_, at)| *at <= end) {
+    while let Some((record, _)) = stream.uncommitted.pop_front_if(|(_, record_end)| *record_end <= end) {
         stream.committed_record = record;
     }
     let record = stream.committed_record;
     let committed = AppendMessage::Committed { chunk, version, end, record, everywhere };
     if !is_tail {
         let to = stream.upstream.clone();
-        return cx.out.send(to, committed);
+        return env.cx.out.send(to, committed);
     }
-    notify_gate_clients(cx, store, reads, chunk, version);
-    admit(cx, store, reads, chunk, version);
+    notify_gate_clients(env, chunk, version);
+    append_batches(env, chunk, version);
     // A record that was just forwarded carries the committed length. Otherwise send it now, so that every
     // replica knows it.
-    let stream = store.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
-    if let Some(stream) = stream.filter(|stream| stream.uncommitted.is_empty() && stream.passing)
+    let stream = env.store.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
+    if let Some(stream) = stream.filter(|stream| stream.uncommitted.is_empty() && stream.forwarding)
         && let Some(next) = stream.downstream.clone()
     {
-        cx.out.send(next, committed);
+        env.cx.out.send(next, committed);
     }
 }
 
 /// Handles [`AppendMessage::Committed`] from the previous replica. It is sent downstream only for a file's
 /// tail.
-pub(crate) fn on_committed_above(
-    cx: &mut Context,
-    store: &mut Store,
+pub(crate) fn on_upstream_committed(
+    env: &mut ReadContext,
     from: &Peer,
     chunk: ChunkId,
     version: ChunkVersion,
     end: u64,
 ) {
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.version == version) else { return };
-    let Some(unsealed) = replica.unsealed.as_mut().filter(|u| u.position > 0) else { return };
-    let Some(stream) = unsealed.stream.as_mut().filter(|s| s.upstream == *from && !s.stopped) else {
+    let Some(view) = env.store.replicas.stream_view(chunk).filter(|view| view.version == version) else {
         return;
     };
+    let StreamView { position, stream, .. } = view;
+    if position == 0 || stream.upstream != *from || stream.stopped {
+        return;
+    }
     stream.committed = stream.committed.max(end.min(stream.staged_end));
-    if let Some(next) = stream.downstream.clone().filter(|_| stream.passing) {
-        let (record, everywhere) = (stream.next_record - 1, 0);
-        cx.out.send(next, AppendMessage::Committed { chunk, version, end, record, everywhere });
+    if stream.forwarding
+        && let Some(next) = stream.downstream.clone()
+    {
+        let record = stream.next_record - 1;
+        env.cx.out.send(next, AppendMessage::Committed { chunk, version, end, record, everywhere: 0 });
     }
 }
 
 /// Responds to a duplicate record by repeating the current acknowledgement, and no more than that (rule 10).
 pub(super) fn acknowledge_again(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
-    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
-    let version = replica.version;
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let position = usize::from(unsealed.position);
-    let Some(stream) = unsealed.stream.as_mut() else { return };
+    let Some(view) = store.replicas.require_stream(cx, chunk) else { return };
+    let StreamView { version, position, stream, .. } = view;
     let to = stream.upstream.clone();
     let message = if position > 0 {
-        AppendMessage::Ready { chunk, version, ends: stream.ends[position..].to_vec() }
+        AppendMessage::Ready { chunk, version, ends: stream.ready_lengths[position..].to_vec() }
     } else {
         AppendMessage::Committed {
             chunk,
             version,
             end: stream.committed,
             record: stream.committed_record,
-            everywhere: stream.everywhere,
+            everywhere: stream.ready_everywhere,
         }
     };
     cx.out.send(to, message);
@@ -168,66 +177,55 @@ pub(super) fn acknowledge_again(cx: &mut Context, store: &mut Store, chunk: Chun
 
 /// Handles [`AppendMessage::Failed`] from the next replica by notifying the writer, or the master for a tail.
 /// The other replicas can still form a quorum.
-pub(crate) fn on_failed_below(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
-    from: &Peer,
-    (chunk, version): (ChunkId, ChunkVersion),
-    (server, error): (ServerId, ChunkError),
-) {
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.version == version) else { return };
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let next = unsealed.grant.members.get(usize::from(unsealed.position) + 1).map(|m| m.server);
-    let Some(stream) = unsealed.stream.as_mut() else { return };
+pub(crate) fn on_downstream_failed(env: &mut ReadContext, from: &Peer, failure: ReplicaFailure) {
+    let ReplicaFailure { chunk, version, server, .. } = failure;
+    let Some(view) = env.store.replicas.stream_view(chunk).filter(|view| view.version == version) else {
+        return;
+    };
+    let StreamView { grant, position, stream, .. } = view;
+    let next = grant.members.get(position + 1).map(|member| member.server);
     if stream.downstream.as_ref() != Some(from) {
         return;
     }
     if next == Some(server) {
-        stream.passing = false;
+        stream.forwarding = false;
     }
+    report_downstream_failure(env.cx, stream, failure);
+    propagate_ready(env, chunk);
+}
+
+fn report_downstream_failure(cx: &mut Context, stream: &mut Stream, failure: ReplicaFailure) {
+    let ReplicaFailure { chunk, version, server, error } = failure;
     stream.downstream_failed = true;
-    let (upstream, is_tail) = (stream.upstream.clone(), stream.gate.is_some());
-    match is_tail {
+    if stream.gate.is_some() {
         // The quorum continues. Request a seal, so that the next tail gets a full set of replicas.
-        true => cx.send_to_master(FromServer::Retire { chunk, version }),
-        false => cx.out.send(upstream, AppendMessage::Failed { chunk, version, server, error }),
+        cx.send_to_master(FromServer::Retire { chunk, version });
+    } else {
+        cx.out.send(stream.upstream.clone(), AppendMessage::Failed { chunk, version, server, error });
     }
-    pass_ready(cx, store, reads, chunk);
 }
 
 /// Handles a lost data connection: streams that it fed stop, and streams that forwarded to it continue
 /// without it.
-pub(crate) fn on_stream_peer_lost(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
-    chunk: ChunkId,
-    peer: &Peer,
-) {
-    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
-    let version = replica.version;
-    let Some(unsealed) = replica.unsealed.as_mut() else { return };
-    let below = unsealed.grant.members.get(usize::from(unsealed.position) + 1).map(|m| m.server);
-    let Some(stream) = unsealed.stream.as_mut() else { return };
+pub(crate) fn on_stream_peer_lost(env: &mut ReadContext, chunk: ChunkId, peer: &Peer) {
+    let Some(StreamView { version, grant, position, stream, .. }) = env.store.replicas.stream_view(chunk)
+    else {
+        return;
+    };
+    let next_server = grant.members.get(position + 1).map(|member| member.server);
     if stream.upstream == *peer && !stream.stopped && stream.gate.is_none() {
         reached!("append.upstream_lost");
-        let quiet = stream.stop();
-        if quiet {
-            cx.emit(Event::StreamQuiesced { chunk });
+        let is_idle = stream.stop();
+        if is_idle {
+            env.cx.emit(Event::StreamQuiesced { chunk });
         }
     } else if stream.downstream.as_ref() == Some(peer)
-        && let Some(server) = below
+        && let Some(server) = next_server
     {
         reached!("append.downstream_lost");
         stream.downstream = None;
-        stream.downstream_failed = true;
-        let (upstream, is_tail) = (stream.upstream.clone(), stream.gate.is_some());
         let error = ChunkError::ReplicaLost { chunk, server };
-        match is_tail {
-            true => cx.send_to_master(FromServer::Retire { chunk, version }),
-            false => cx.out.send(upstream, AppendMessage::Failed { chunk, version, server, error }),
-        }
-        pass_ready(cx, store, reads, chunk);
+        report_downstream_failure(env.cx, stream, ReplicaFailure { chunk, version, server, error });
+        propagate_ready(env, chunk);
     }
 }

@@ -4,14 +4,18 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::append::{Incoming, take_record};
+use super::append::{Incoming, accept_record};
 use crate::context::Context;
-use crate::read::Reads;
+use crate::read::ReadContext;
+use crate::replica::replicas::StreamView;
+use crate::request::ReadRequest;
 use crate::store::Store;
-use crate::stream::gate::{BatchPart, Follower, Merged};
+use crate::stream::Stream;
+use crate::stream::gate::{BatchPart, Merged, WaitingRead};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Peer, WriterId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::message::{FromServer, ReadMessage};
 use cairn_core_types::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 use cairn_core_types::reached;
@@ -20,99 +24,74 @@ use cairn_core_types::reached;
 const MAX_UNCOMMITTED_RECORDS: usize = 2;
 
 /// Handles [`AppendMessage::Batch`].
-pub(crate) fn on_batch(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
-    from: Peer,
-    (chunk, version): (ChunkId, ChunkVersion),
-    part: &BatchPart,
-) {
-    let known =
-        store.replicas.get(&chunk).and_then(|replica| replica.unsealed.as_ref()?.marks.of(part.writer));
-    let Some(stream) = store.replicas.open_stream(chunk, version).filter(|stream| stream.gate.is_some())
+pub(crate) fn on_batch(env: &mut ReadContext, chunk: ChunkId, version: ChunkVersion, part: BatchPart) {
+    let last_ready = env
+        .store
+        .replicas
+        .get(&chunk)
+        .and_then(|replica| replica.unsealed.as_ref()?.marks.last_batch(part.writer));
+    let Some(Stream { gate: Some(gate), committed, .. }) = env.store.replicas.open_stream(chunk, version)
     else {
-        return cx.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
+        return env.cx.send_failed(part.from, chunk, version, ChunkError::Fenced { chunk, version });
     };
-    let committed = stream.committed;
-    let Some(gate) = stream.gate.as_deref_mut() else { return };
-    if gate.receive(cx, from, (chunk, version), part, known, committed) {
-        admit(cx, store, reads, chunk, version);
+    if gate.receive(env.cx, part, last_ready, *committed) {
+        append_batches(env, chunk, version);
     }
 }
 
 /// Assigns offsets to waiting batches and appends them, up to the in-flight limit.
-pub(super) fn admit(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
-    chunk: ChunkId,
-    version: ChunkVersion,
-) {
+pub(super) fn append_batches(env: &mut ReadContext, chunk: ChunkId, version: ChunkVersion) {
     loop {
-        let capacity = match store.replicas.get(&chunk).and_then(|replica| replica.unsealed.as_ref()) {
-            Some(unsealed) => unsealed.grant.capacity,
-            None => return,
+        let Some(StreamView { grant, stream, .. }) = env.store.replicas.require_stream(env.cx, chunk) else {
+            return;
         };
-        let Some(stream) = store.replicas.open_stream(chunk, version) else { return };
-        if stream.uncommitted.len() >= MAX_UNCOMMITTED_RECORDS {
+        if stream.stopped || stream.uncommitted.len() >= MAX_UNCOMMITTED_RECORDS {
             return;
         }
-        let (start, mut record) = (stream.staged_end, stream.next_record);
-        let Some(gate) = stream.gate.as_deref_mut() else { return };
-        let Merged { mut marks, parts } = gate.place(cx, (chunk, version), start, capacity);
+        let start = stream.staged_end;
+        let mut record = stream.next_record;
+        let Some(gate) = stream.gate.as_deref_mut() else {
+            return invariant_violated!(env.cx.out, "the running tail {chunk} has no gate");
+        };
+        let Merged { mut marks, parts } = gate.assign_offsets(env.cx, start, grant.capacity);
         if marks.is_empty() {
-            return notify_gate_clients(cx, store, reads, chunk, version);
+            return notify_gate_clients(env, chunk, version);
         }
         let mut pieces = payloads_of(parts, start).into_iter().peekable();
         while let Some(payload) = pieces.next() {
             let marks = if pieces.peek().is_none() { core::mem::take(&mut marks) } else { Vec::new() };
             let incoming = Incoming { writer: WriterId::MANY, record, marks: Some(marks), payload };
-            take_record(cx, store, chunk, incoming);
+            accept_record(env.cx, env.store, chunk, incoming);
             record += 1;
         }
     }
 }
 
 /// Responds to the writers and waiting readers that newly committed data concerns.
-pub(super) fn notify_gate_clients(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
-    chunk: ChunkId,
-    version: ChunkVersion,
-) {
-    let Some(replica) = store.replicas.get_mut(&chunk).filter(|replica| replica.version == version) else {
+pub(super) fn notify_gate_clients(env: &mut ReadContext, chunk: ChunkId, version: ChunkVersion) {
+    let Some(StreamView { acknowledged, stream, .. }) = env.store.replicas.require_stream(env.cx, chunk)
+    else {
         return;
     };
-    let ready = replica.length;
-    let Some(stream) = replica.stream().filter(|stream| !stream.stopped) else { return };
-    let committed = stream.committed;
-    let Some(gate) = stream.gate.as_deref_mut() else { return };
-    for Follower { peer, read, offset, length } in gate.answer(cx, (chunk, version), committed, ready) {
-        reads.on_read(cx, store, (peer, read), (chunk, version), (offset, length));
+    let Stream { gate: Some(gate), stopped: false, committed, .. } = stream else { return };
+    for WaitingRead { peer, read, offset, length } in gate.respond(env.cx, *committed, acknowledged) {
+        env.reads.on_read(env.cx, env.store, peer, ReadRequest { read, chunk, version, offset, length });
     }
 }
 
 /// [`ReadMessage::Next`].
-pub(crate) fn on_next(
-    cx: &mut Context,
-    store: &mut Store,
-    reads: &mut Reads,
-    (peer, read): (Peer, u64),
-    (chunk, version): (ChunkId, ChunkVersion),
-    (offset, length): (u64, u32),
-) {
-    let is_leased = cx.is_leased();
-    let error = match store.replicas.gate(chunk, version).filter(|_| is_leased) {
-        Some(gate) if gate.has_room_for_follower() => {
-            gate.add_follower(Follower { peer, read, offset, length: length.min(MAX_PAYLOAD) });
-            return notify_gate_clients(cx, store, reads, chunk, version);
+pub(crate) fn on_next(env: &mut ReadContext, peer: Peer, request: ReadRequest) {
+    let ReadRequest { read, chunk, version, offset, length } = request;
+    let error = match env.store.replicas.gate(chunk, version) {
+        Some(_) if !env.cx.is_leased() => ChunkError::Fenced { chunk, version },
+        Some(gate) if gate.has_room_for_waiting_read() => {
+            gate.add_waiting_read(WaitingRead { peer, read, offset, length: length.min(MAX_PAYLOAD) });
+            return notify_gate_clients(env, chunk, version);
         }
         Some(_) => ChunkError::Busy(format!("too many readers are following {chunk}")),
         None => ChunkError::Fenced { chunk, version },
     };
-    cx.out.send(peer, ReadMessage::Reply { read, result: Err(error) });
+    env.cx.out.send(peer, ReadMessage::Reply { read, result: Err(error) });
 }
 
 /// [`cairn_core_types::message::ToServer::Measure`].
@@ -123,12 +102,12 @@ pub(crate) fn on_measure(
     version: ChunkVersion,
     question: u64,
 ) {
-    let now = cx.now;
-    let told = store.replicas.open_stream(chunk, version).and_then(|stream| {
-        let quiet_since = stream.gate.as_ref()?.quiet_since();
-        Some((stream.committed, now.since(quiet_since).as_ms()))
-    });
-    let (committed, idle_ms) = (told.map(|(committed, _)| committed), told.map_or(0, |(_, idle)| idle));
+    let (committed, idle_ms) = match store.replicas.open_stream(chunk, version) {
+        Some(Stream { gate: Some(gate), committed, .. }) => {
+            (Some(*committed), cx.now.since(gate.idle_since()).as_ms())
+        }
+        _ => (None, 0),
+    };
     cx.send_to_master(FromServer::Measured { chunk, version, question, committed, idle_ms });
 }
 
@@ -145,15 +124,14 @@ pub(crate) fn remove_from_gates(store: &mut Store, peer: &Peer) {
 /// Requests a seal of each tail that is idle or has lost a replica. Also fails waiting readers if the lease has expired, since this server
 /// may then not know the committed length.
 pub(crate) fn gate_housekeeping(cx: &mut Context, store: &mut Store) {
-    let (now, is_leased) = (cx.now, cx.is_leased());
     let timeout = ms(cx.setup.config.tail_idle_ms);
     for chunk in store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {
-        let Some(replica) = store.replicas.get_mut(&chunk) else { continue };
-        let version = replica.version;
-        let Some(stream) = replica.stream().filter(|stream| !stream.stopped) else { continue };
-        let Some(gate) = stream.gate.as_deref_mut() else { continue };
-        let is_idle = now >= gate.quiet_since() + timeout;
-        if !is_leased {
+        let Some(StreamView { version, stream, .. }) = store.replicas.require_stream(cx, chunk) else {
+            continue;
+        };
+        let Stream { gate: Some(gate), stopped: false, .. } = stream else { continue };
+        let is_idle = cx.now >= gate.idle_since() + timeout;
+        if !cx.is_leased() {
             gate.fail_waiting_reads(cx, chunk);
         }
         if is_idle {
@@ -169,29 +147,32 @@ pub(crate) fn gate_housekeeping(cx: &mut Context, store: &mut Store) {
 /// Cuts the data of merged batches into payloads that follow each other from the chunk offset `start`.
 fn payloads_of(parts: Vec<Payload>, start: u64) -> Vec<Payload> {
     let max = MAX_PAYLOAD as usize;
-    let mut at = start;
-    let mut place = |bytes: Bytes, known: Option<(u64, Vec<u32>)>| {
-        let payload = match known {
+    let mut next_offset = start;
+    let mut next_payload = |bytes: Bytes, known_crcs: Option<(u64, Vec<u32>)>| {
+        let payload = match known_crcs {
             // The writer's checksums stay valid if the block boundaries fall on the same bytes.
-            Some((offset, crcs)) if offset % BLOCK_BYTES == at % BLOCK_BYTES => {
-                Payload { offset: at, bytes, crcs }
+            Some((offset, crcs)) if offset % BLOCK_BYTES == next_offset % BLOCK_BYTES => {
+                Payload { offset: next_offset, bytes, crcs }
             }
-            _ => Payload::new(at, bytes),
+            _ => Payload::new(next_offset, bytes),
         };
-        at = payload.end();
+        next_offset = payload.end();
         payload
     };
     // A large batch arrives in full frames, which need no copy.
-    let is_cut = |(last, others): (&Payload, &[Payload])| {
+    let has_full_frames = |(last, others): (&Payload, &[Payload])| {
         (1..=max).contains(&last.bytes.len()) && others.iter().all(|part| part.bytes.len() == max)
     };
-    if parts.split_last().is_some_and(is_cut) {
-        return parts.into_iter().map(|part| place(part.bytes, Some((part.offset, part.crcs)))).collect();
+    if parts.split_last().is_some_and(has_full_frames) {
+        return parts
+            .into_iter()
+            .map(|part| next_payload(part.bytes, Some((part.offset, part.crcs))))
+            .collect();
     }
-    let whole = Bytes::from(parts.iter().map(|part| &part.bytes[..]).collect::<Vec<_>>().concat());
-    (0..whole.len())
+    let joined = Bytes::from(parts.iter().map(|part| &part.bytes[..]).collect::<Vec<_>>().concat());
+    (0..joined.len())
         .step_by(max)
-        .map(|from| place(whole.slice(from..whole.len().min(from + max)), None))
+        .map(|from| next_payload(joined.slice(from..joined.len().min(from + max)), None))
         .collect()
 }
 
@@ -201,11 +182,11 @@ mod tests {
 
     /// Returns a batch as its writer sends it, in frames of the given lengths.
     fn frames(lengths: &[usize]) -> Vec<Payload> {
-        let mut at = 0;
+        let mut next_offset = 0;
         let frame = |length: &usize| {
-            let bytes: Vec<u8> = (at..at + length).map(|i| (i % 251) as u8).collect();
-            at += length;
-            Payload::new((at - length) as u64, bytes.into())
+            let bytes: Vec<u8> = (next_offset..next_offset + length).map(|i| (i % 251) as u8).collect();
+            next_offset += length;
+            Payload::new((next_offset - length) as u64, bytes.into())
         };
         lengths.iter().map(frame).collect()
     }

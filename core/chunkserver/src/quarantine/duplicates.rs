@@ -18,12 +18,13 @@ use super::{Quarantine, quarantine_steps};
 use crate::context::Context;
 use crate::event::Waiter;
 use crate::journal::Record;
-use crate::out::Then;
+use crate::out::Continuation;
 use crate::replica::Replica;
 use crate::store::{DuplicateRecords, Store};
 use crate::volume::script::Script;
 use cairn_core_types::disk::DiskResult;
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::invariant_violated;
 use cairn_core_types::message::ReplicaState;
 use cairn_core_types::reached;
 
@@ -66,6 +67,10 @@ impl Duplicates {
         self.waiting.front().is_some_and(|first| first.chunk == chunk && first.phase == Phase::Moving)
     }
 
+    fn front_in(&mut self, phase: Phase) -> Option<&mut Duplicate> {
+        self.waiting.front_mut().filter(|duplicate| duplicate.phase == phase)
+    }
+
     pub(super) fn found(&self) -> u64 {
         self.found
     }
@@ -79,7 +84,7 @@ impl Hash for Duplicates {
 }
 
 impl Quarantine {
-    /// Queues the move of a duplicate, unless it `is_fallback`.
+    /// Queues the move of a duplicate.
     ///
     /// Nothing happens until [`Quarantine::start_duplicates`], because logging may trigger a journal rewrite,
     /// which needs all replicas to be installed.
@@ -89,25 +94,34 @@ impl Quarantine {
         store: &mut Store,
         chunk: ChunkId,
         replica: &Replica,
-        is_fallback: bool,
     ) {
+        self.add_fallback(store, chunk, replica);
+        self.queue_duplicate(cx, store, chunk, replica.volume);
+    }
+
+    /// Records a duplicate that stays in place until it is released.
+    pub(crate) fn add_fallback(&mut self, store: &mut Store, chunk: ChunkId, replica: &Replica) {
         self.duplicates.found += 1;
         let forgets_first = replica.unsealed.is_some() && !replica.may_have_stray_sidecar();
-        let (records, may_be_newer) = (replica.snapshot(chunk), replica.may_be_newer());
-        let records = DuplicateRecords { records, forgets_first, is_fallback, may_be_newer };
+        let records = DuplicateRecords {
+            records: replica.snapshot(chunk),
+            forgets_first,
+            is_fallback: true,
+            may_be_newer: replica.may_be_newer(),
+        };
         store.duplicate_records.insert((replica.volume, chunk), records);
-        if !is_fallback {
-            self.queue_duplicate(cx, store, chunk, replica.volume);
-        }
     }
 
     /// Starts to move the fallbacks whose preferred replica is now sealed, intact and known to be no worse.
     pub(crate) fn release_fallbacks(&mut self, cx: &mut Context, store: &mut Store) {
         let is_settled = |&(volume, chunk): &(u16, ChunkId)| {
-            let replaces = |r: &Replica| r.state == ReplicaState::Sealed && !cx.outlasts(volume, r.volume);
+            let replaces = |r: &Replica| r.state() == ReplicaState::Sealed && !cx.outlasts(volume, r.volume);
             store.replicas.get(&chunk).is_some_and(replaces) && !store.locks.is_locked(chunk)
         };
-        let fallbacks = store.duplicate_records.iter().filter(|(_, it)| it.is_fallback && !it.may_be_newer);
+        let fallbacks = store
+            .duplicate_records
+            .iter()
+            .filter(|(_, duplicate)| duplicate.is_fallback && !duplicate.may_be_newer);
         let settled: Vec<(u16, ChunkId)> = fallbacks.map(|(key, _)| *key).filter(is_settled).collect();
         for (volume, chunk) in settled {
             self.queue_duplicate(cx, store, chunk, volume);
@@ -132,13 +146,12 @@ impl Quarantine {
         duplicate.is_fallback = false;
         let forgets_first = duplicate.forgets_first;
         let script = quarantine_steps(cx, store, chunk, volume);
-        let (is_needed, phase) = (false, Phase::Waiting);
         self.duplicates.waiting.push_back(Duplicate {
             chunk,
             volume,
             forgets_first,
-            is_needed,
-            phase,
+            is_needed: false,
+            phase: Phase::Waiting,
             script,
         });
     }
@@ -160,9 +173,10 @@ impl Quarantine {
     }
 
     pub(crate) fn on_duplicate_moved(&mut self, cx: &mut Context, store: &mut Store, result: &DiskResult) {
-        if let Some(duplicate) = self.duplicates.waiting.front_mut()
-            && duplicate.script.check(result).is_err()
-        {
+        let Some(duplicate) = self.duplicates.front_in(Phase::Moving) else {
+            return invariant_violated!(cx.out, "no duplicate replica is being moved");
+        };
+        if duplicate.script.check(result).is_err() {
             // The next startup finds the duplicate again.
             reached!("duplicates.not_moved");
             if core::mem::take(&mut duplicate.script).will_rename() {
@@ -174,9 +188,10 @@ impl Quarantine {
     }
 
     pub(crate) fn on_duplicate_forgotten(&mut self, cx: &mut Context, store: &mut Store) {
-        if let Some(duplicate) = self.duplicates.waiting.front_mut() {
-            duplicate.phase = Phase::Moving;
-        }
+        let Some(duplicate) = self.duplicates.front_in(Phase::Forgetting) else {
+            return invariant_violated!(cx.out, "no duplicate replica waits for the journal");
+        };
+        duplicate.phase = Phase::Moving;
         self.step_duplicates(cx, store);
     }
 
@@ -197,13 +212,14 @@ impl Quarantine {
             return !self.duplicates.waiting.is_empty();
         }
         let replicas = &store.replicas;
-        let stays =
-            |duplicate: &Duplicate| replicas.get(&duplicate.chunk).map(|r| (r.state, r.stored.is_at_risk()));
+        let preferred_state = |duplicate: &Duplicate| {
+            replicas.get(&duplicate.chunk).map(|r| (r.state(), r.stored().is_at_risk()))
+        };
         self.duplicates.waiting.retain(|duplicate| {
-            !duplicate.is_needed || !matches!(stays(duplicate), Some((ReplicaState::Damaged, _)))
+            !duplicate.is_needed || !matches!(preferred_state(duplicate), Some((ReplicaState::Damaged, _)))
         });
         for duplicate in &mut self.duplicates.waiting {
-            duplicate.is_needed = stays(duplicate) == Some((ReplicaState::Sealed, true));
+            duplicate.is_needed = preferred_state(duplicate) == Some((ReplicaState::Sealed, true));
             if duplicate.is_needed {
                 reached!("duplicates.needed");
             }
@@ -217,14 +233,13 @@ impl Quarantine {
 
     fn step_duplicates(&mut self, cx: &mut Context, store: &mut Store) {
         while self.choose_duplicate(store)
-            && let Some(&Duplicate { chunk, volume, forgets_first, phase, .. }) =
-                self.duplicates.waiting.front()
+            && let Some(duplicate) = self.duplicates.waiting.front_mut()
         {
-            let is_in_use = store.volumes[volume].is_ready();
-            let Some(duplicate) = self.duplicates.waiting.front_mut().filter(|_| is_in_use) else {
+            let Duplicate { chunk, volume, forgets_first, phase, .. } = *duplicate;
+            if !store.volumes[volume].is_ready() {
                 self.duplicates.waiting.pop_front();
                 continue;
-            };
+            }
             if phase == Phase::Waiting {
                 duplicate.phase = if forgets_first { Phase::Forgetting } else { Phase::Moving };
                 if forgets_first {
@@ -246,7 +261,7 @@ impl Quarantine {
                 continue;
             };
             self.schedule_purge(cx, store, &request);
-            return cx.out.disk(request, Then::DuplicateMoved);
+            return cx.out.disk(request, Continuation::DuplicateMoved);
         }
     }
 }

@@ -14,12 +14,13 @@ use alloc::vec::Vec;
 
 use self::duplicates::Duplicates;
 use super::context::Context;
-use super::out::Then;
+use super::out::{Continuation, PurgedFile};
 use super::store::Store;
 use super::volume::names;
 use super::volume::script::Script;
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::invariant_violated;
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
@@ -90,10 +91,12 @@ impl Quarantine {
 
     /// Makes the just-dropped files of one chunk due for purging now.
     pub(super) fn purge_now(&mut self, cx: &Context, chunk: ChunkId) {
-        let is_its = |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|(id, _)| id == chunk);
+        let is_of_chunk =
+            |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|(id, _)| id == chunk);
         // Both files are at or near the back of the queue.
         for _ in 0..2 {
-            let Some(at) = self.purges.iter().rposition(|purge| is_its(purge) && purge.due > cx.now) else {
+            let Some(at) = self.purges.iter().rposition(|purge| is_of_chunk(purge) && purge.due > cx.now)
+            else {
                 return;
             };
             if let Some(purge) = self.purges.remove(at) {
@@ -111,17 +114,22 @@ impl Quarantine {
             due.push(purge);
         }
         for Purge { path, bytes, .. } in due {
-            let again = Purge { due: now + PURGE_RETRY_INTERVAL, path: path.clone(), bytes };
-            let (volume, journal) = (&store.volumes[path.volume], &store.journals[path.volume]);
+            if !names::is_purged(&path) {
+                invariant_violated!(cx.out, "{path:?} is queued for purging, but must be kept");
+                continue;
+            }
+            let retry = Purge { due: now + PURGE_RETRY_INTERVAL, path: path.clone(), bytes };
+            let volume = &store.volumes[path.volume];
+            let journal = &store.journals[path.volume];
             let file = names::quarantined_chunk(&path);
             if file.is_some_and(|(chunk, _)| self.duplicates.is_moving(chunk)) {
                 // The removal could overtake the rename, and miss the file.
-                self.purges.push_back(again);
+                self.purges.push_back(retry);
                 continue;
             }
             if volume.is_starting() {
                 reached!("quarantine.volume_starts");
-                self.purges.push_back(again);
+                self.purges.push_back(retry);
                 continue;
             }
             // Until the journal has durably forgotten the chunk, the quarantined sidecar is the only evidence
@@ -138,10 +146,13 @@ impl Quarantine {
                 if journal.is_idle() && !journal.has_pending() && is_gone {
                     store.forget_in_journal(cx, path.volume, chunk);
                 }
-                self.purges.push_back(again);
+                self.purges.push_back(retry);
             } else if volume.is_ready() {
                 reached!("quarantine.purged");
-                cx.out.disk(DiskRequest::Remove(path.clone()), Then::Purged { path, bytes });
+                cx.out.disk(
+                    DiskRequest::Remove(path.clone()),
+                    Continuation::Purged(PurgedFile { path, bytes }),
+                );
             }
         }
     }
@@ -151,15 +162,15 @@ impl Quarantine {
         &mut self,
         cx: &Context,
         store: &mut Store,
-        path: DiskPath,
-        bytes: u64,
+        file: PurgedFile,
         result: &DiskResult,
     ) {
+        let PurgedFile { path, bytes } = file;
         // After a clock jump, the purge may be due before the file has been moved.
         let is_moving =
             || names::quarantined_chunk(&path).is_some_and(|(chunk, _)| store.locks.is_locked(chunk));
-        let is_left = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
-        if is_left && store.volumes[path.volume].is_ready() {
+        let still_exists = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
+        if still_exists && store.volumes[path.volume].is_ready() {
             reached!("quarantine.not_purged");
             self.purges.push_back(Purge { due: cx.now + PURGE_RETRY_INTERVAL, path, bytes });
         } else {
@@ -170,15 +181,15 @@ impl Quarantine {
 
 /// Returns the steps that move a chunk's files on `volume` to the quarantine.
 pub(super) fn quarantine_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
-    move_steps(cx, store, (chunk, volume), true)
+    move_steps(cx, store, chunk, volume, true)
 }
 
 /// Returns the steps that move only a chunk's sidecar to the quarantine.
 pub(super) fn sidecar_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
-    move_steps(cx, store, (chunk, volume), false)
+    move_steps(cx, store, chunk, volume, false)
 }
 
-fn move_steps(cx: &Context, store: &mut Store, (chunk, volume): (ChunkId, u16), with_data: bool) -> Script {
+fn move_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16, with_data: bool) -> Script {
     let number = store.volumes[volume].next_quarantine_number();
     let cluster = cx.cluster;
     let name = names::file_name(cluster, chunk);

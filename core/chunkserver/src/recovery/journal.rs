@@ -6,12 +6,11 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::recovery_disk;
 use super::scan::{Phase, Recovery};
-use super::tail::is_sealed;
+use super::verify::is_sealed;
+use super::{RecoveryContext, abandon, start_disk_op};
 use crate::context::Context;
-use crate::journal::{self, End, Record, Replay};
-use crate::quarantine::Quarantine;
+use crate::journal::{self, AppendPosition, Record, Replay};
 use crate::store::Store;
 use crate::volume::identity::Identity;
 use crate::volume::script::Script;
@@ -22,15 +21,16 @@ use cairn_core_types::limits::LOG_PIECE;
 use cairn_core_types::log::{FileHeader, HEADER_BYTES, LogKind, Scan, ScanEnd};
 use cairn_core_types::machine::Level;
 use cairn_core_types::reached;
+use cairn_core_types::{invariant_violated, violation};
 
 /// Giving up a journal is irreversible, so a failed read is repeated this many times in a row.
 const MAX_READ_RETRIES: u8 = 8;
 
 impl Recovery {
     /// Adds the steps that install a new journal in place of the one that was read.
-    fn replace_journal(&mut self, index: u16, (pieces, end): (Vec<Bytes>, End)) {
+    fn replace_journal(&mut self, volume: u16, pieces: Vec<Bytes>, end: AppendPosition) {
         let number = self.journal.unwrap_or(0) + 1;
-        self.script.append(journal::install(index, number, pieces));
+        self.script.append(journal::install(volume, number, pieces));
         self.stale_journals.extend(self.journal.replace(number));
         self.journal_end = Some(end);
     }
@@ -55,12 +55,13 @@ impl Recovery {
     /// Discards damage records that have no replica, as when the damage was found before anything was
     /// acknowledged. They must not apply to a later replica of the chunk.
     fn forget_orphaned_damage_records(&mut self) {
-        let (replicas, files) = (&self.replay.replicas, &self.files);
-        let is_there = |chunk: &ChunkId| {
+        let replicas = &self.replay.replicas;
+        let files = &self.files;
+        let has_replica = |chunk: &ChunkId| {
             replicas.contains_key(chunk) || files.get(chunk).is_some_and(|found| found.meta)
         };
-        let notes = self.replay.damaged.keys().copied();
-        let gone: Vec<ChunkId> = notes.filter(|chunk| !is_there(chunk)).collect();
+        let damaged_chunks = self.replay.damaged.keys().copied();
+        let gone: Vec<ChunkId> = damaged_chunks.filter(|chunk| !has_replica(chunk)).collect();
         for chunk in gone {
             reached!("recovery.note_of_nothing");
             self.replay.damaged.remove(&chunk);
@@ -71,21 +72,19 @@ impl Recovery {
     /// Returns whether the old journal can stay in use: it is intact, and the new one has not been renamed
     /// into place.
     pub(super) fn may_keep_journal(&self) -> bool {
-        self.phase == Phase::Installing && self.sound.is_some() && self.script.will_rename()
+        self.phase == Phase::Installing && self.intact_journal.is_some() && self.script.will_rename()
     }
 
-    pub(super) fn read_journal(&self, cx: &mut Context, index: u16) {
-        let path = names::journal(index, self.journal.unwrap_or(0));
-        let request = DiskRequest::Read { path, offset: self.journal_at, length: LOG_PIECE };
-        recovery_disk(cx, index, 0, request);
+    pub(super) fn read_journal(&self, cx: &mut Context, volume: u16) {
+        let path = names::journal(volume, self.journal.unwrap_or(0));
+        let request = DiskRequest::Read { path, offset: self.journal_offset, length: LOG_PIECE };
+        start_disk_op(cx, volume, 0, request);
     }
 
     pub(super) fn on_journal_read(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
+        env: &mut RecoveryContext,
+        volume: u16,
         result: DiskResult,
     ) -> Result<(), DiskError> {
         let payload = match read_payload(result) {
@@ -93,35 +92,40 @@ impl Recovery {
             Err(error @ DiskError::ReadOnly(_)) => return Err(error),
             Err(_) if self.journal_retries < MAX_READ_RETRIES => {
                 self.journal_retries += 1;
-                self.read_journal(cx, index);
+                self.read_journal(env.cx, volume);
                 return Ok(());
             }
             Err(error) => {
-                self.journal_damaged(cx, store, quarantine, index, &error.to_string());
+                self.journal_damaged(env, volume, &error.to_string());
                 return Ok(());
             }
         };
         self.journal_retries = 0;
         let mut bytes = &payload.bytes[..];
-        if self.journal_at == 0 {
-            let owner = store.volumes[index].identity().volume.0;
+        if self.journal_offset == 0 {
+            let owner = env.store.volumes[volume].identity().volume.0;
             match FileHeader::decode(bytes) {
-                Ok(h) if h.kind == LogKind::Journal && h.owner == owner => {
-                    self.scan = Some(Scan::new(h.first_index));
+                Ok(header) if header.kind == LogKind::Journal && header.owner == owner => {
+                    self.scan = Some(Scan::new(header.first_index));
                     bytes = &bytes[HEADER_BYTES as usize..];
                 }
                 Ok(_) => {
-                    self.journal_damaged(cx, store, quarantine, index, "it belongs to another volume");
+                    self.journal_damaged(env, volume, "it belongs to another volume");
                     return Ok(());
                 }
                 Err(error) => {
-                    self.journal_damaged(cx, store, quarantine, index, &error.to_string());
+                    self.journal_damaged(env, volume, &error.to_string());
                     return Ok(());
                 }
             }
         }
-        self.journal_at += payload.len();
-        let Some(scan) = self.scan.as_mut() else { return Ok(()) };
+        self.journal_offset += payload.len();
+        let Some(scan) = self.scan.as_mut() else {
+            return Err(abandon(
+                env.cx,
+                violation!("the journal of volume {volume} is read without its header"),
+            ));
+        };
         scan.feed(bytes);
         let last = payload.len() < u64::from(LOG_PIECE);
         let verdict = last.then(|| scan.finish());
@@ -133,90 +137,79 @@ impl Recovery {
             }
         }
         match verdict {
-            _ if malformed => self.journal_damaged(
-                cx,
-                store,
-                quarantine,
-                index,
-                "it has a record that this release does not know",
-            ),
-            None => self.read_journal(cx, index),
-            Some(Err(damage)) => self.journal_damaged(cx, store, quarantine, index, &damage.to_string()),
-            Some(Ok(end)) if self.is_corrupt(cx, &end) => {
+            _ if malformed => {
+                self.journal_damaged(env, volume, "it has a record that this release does not know")
+            }
+            None => self.read_journal(env.cx, volume),
+            Some(Err(damage)) => self.journal_damaged(env, volume, &damage.to_string()),
+            Some(Ok(end)) if self.is_corrupt(env.cx, &end) => {
                 reached!("recovery.journal_holed");
-                let why = format!("byte {} is corrupt, which a crash cannot explain", end.valid_end);
-                self.journal_damaged(cx, store, quarantine, index, &why);
+                let reason = format!("byte {} is corrupt, which a crash cannot explain", end.valid_end);
+                self.journal_damaged(env, volume, &reason);
             }
             Some(Ok(end)) => {
                 if end.torn > 0 {
                     reached!("recovery.torn_journal");
                 }
-                self.start_redo(cx, store, quarantine, index, end);
+                self.start_redo(env, volume, end);
             }
         }
         Ok(())
     }
 
     /// Prepares a new journal, once the old one is replayed and its data is written back to the chunk files.
-    pub(super) fn renew_journal(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-        end: &ScanEnd,
-    ) {
+    pub(super) fn renew_journal(&mut self, env: &mut RecoveryContext, volume: u16, end: &ScanEnd) {
         // The old journal may be only in the page cache, marked clean by a failed sync, so syncing it again
         // would guarantee nothing. Only a new file is certain to be durable.
-        let (offset, next_index, marked) = (end.valid_end, end.next_index, end.ends_with_end_marker);
-        self.sound = self.journal.map(|number| (number, End { offset, next_index, marked }));
+        let position = AppendPosition {
+            offset: end.valid_end,
+            next_index: end.next_index,
+            has_end_marker: end.ends_with_end_marker,
+        };
+        self.intact_journal = self.journal.map(|number| (number, position));
         // Keep obsolete records in the new journal and forget them later. The removal of their files may be
         // only in the page cache, so the files could reappear.
         let records = self.replay.records();
         self.forget_dropped();
         self.forget_orphaned_damage_records();
-        let (owner, boot) = (store.volumes[index].identity().volume, cx.setup.boot);
-        self.replace_journal(index, journal::encode_journal_file(owner, boot, end.next_index, &records));
-        self.phase = Phase::Tails;
-        self.next_tail(cx, store, quarantine, index);
+        let owner = env.store.volumes[volume].identity().volume;
+        let boot = env.cx.setup.boot;
+        let (pieces, new_end) = journal::encode_journal_file(owner, boot, end.next_index, &records);
+        self.replace_journal(volume, pieces, new_end);
+        self.phase = Phase::Verifying;
+        self.verify_next(env, volume);
     }
 
     /// Returns whether invalid bytes at the end of a journal are corruption rather than a torn write. The
     /// first record was durable before the file was renamed into place, and a process crash without a reboot
     /// leaves no holes.
     fn is_corrupt(&self, cx: &Context, end: &ScanEnd) -> bool {
-        let unbroken = self.replay.begun.is_none_or(|boot| boot == cx.setup.boot && end.holed);
-        end.torn > 0 && unbroken
+        let rules_out_torn_write = self.replay.begun.is_none_or(|boot| boot == cx.setup.boot && end.holed);
+        end.torn > 0 && rules_out_torn_write
     }
 
     /// Handles a damaged journal. The acknowledged lengths are no longer known, so the volume gets a new id
     /// (rule 2) and its unsealed replicas are marked as damaged. Sealed replicas are still described by their
     /// sidecars.
-    pub(super) fn journal_damaged(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-        why: &str,
-    ) {
+    pub(super) fn journal_damaged(&mut self, env: &mut RecoveryContext, volume: u16, reason: &str) {
         reached!("recovery.damaged_journal");
-        cx.counters.damaged_journals += 1;
-        self.distrusted = true;
-        let old = store.volumes[index].identity();
-        let volume = VolumeId(cx.rng.u64() | 1);
-        let identity = Identity { volume, ..old };
+        env.cx.counters.damaged_journals += 1;
+        self.journal_was_damaged = true;
+        let old = env.store.volumes[volume].identity();
+        let new_id = VolumeId(env.cx.rng.u64() | 1);
+        let identity = Identity { volume: new_id, ..old };
         let text = format!(
-            "volume {index}: its journal is damaged ({why}); it continues as {}, and its unsealed \
+            "volume {volume}: its journal is damaged ({reason}); it continues as {}, and its unsealed \
             replicas are marked as damaged",
             identity.volume
         );
-        cx.out.note(Level::Alarm, text);
+        env.cx.out.note(Level::Alarm, text);
         // `distrust_journaled` cannot mark an unreadable sidecar, so the scrubber must verify its replica.
         for (chunk, _) in self.files.iter().filter(|(_, found)| found.unreadable) {
             self.replay.damaged.entry(*chunk).or_insert(ChunkVersion(0));
         }
-        let (replicas, mut damaged) = (self.replay.replicas.clone(), self.replay.damaged.clone());
+        let replicas = self.replay.replicas.clone();
+        let mut damaged = self.replay.damaged.clone();
         for (chunk, replayed) in &replicas {
             // A sealed replica is described by its sidecar, which a damage record for the unsealed version
             // would override.
@@ -231,100 +224,100 @@ impl Recovery {
         let records = Replay { replicas, damaged, ..Replay::default() }.records();
         // Write the identity first: the new journal, which lacks the lost records, must never be read under
         // the old volume id.
-        let dir = DiskPath::new(index, "quarantine");
+        let dir = DiskPath::new(volume, "quarantine");
         self.script.step(DiskRequest::MakeDir(dir.clone()));
-        self.script.append(identity.write(index));
-        self.distrust_journaled(cx, store, index);
+        self.script.append(identity.write(volume));
+        self.distrust_journaled(env.cx, env.store, volume);
         // Then quarantine the files that only the lost records may have described. With the new journal in
         // place, they would look like ordinary orphans and be purged.
-        self.quarantine_orphans(store, index);
+        self.quarantine_orphans(env.store, volume);
         self.script.step(DiskRequest::SyncDir(dir));
-        self.sync_dirs(index);
-        self.replace_journal(
-            index,
-            journal::encode_journal_file(identity.volume, cx.setup.boot, 1, &records),
-        );
-        store.volumes[index].set_identity(identity);
-        self.phase = Phase::Tails;
-        self.next_tail(cx, store, quarantine, index);
+        self.sync_dirs(volume);
+        let (pieces, end) = journal::encode_journal_file(identity.volume, env.cx.setup.boot, 1, &records);
+        self.replace_journal(volume, pieces, end);
+        env.store.volumes[volume].set_identity(identity);
+        self.phase = Phase::Verifying;
+        self.verify_next(env, volume);
     }
 
     /// Makes journaled sidecars provisional, because their replicas may have been only in the page cache.
     /// This must precede the new journal, in which the absence of their records would imply that they were
     /// synced.
-    fn distrust_journaled(&mut self, cx: &Context, store: &Store, index: u16) {
-        let cluster = store.volumes[index].identity().cluster;
+    fn distrust_journaled(&mut self, cx: &Context, store: &Store, volume: u16) {
+        let cluster = store.volumes[volume].identity().cluster;
         for (chunk, found) in &mut self.files {
             let Some(sidecar) = found.sidecar.as_mut().filter(|sidecar| sidecar.journaled) else { continue };
             sidecar.journaled = false;
-            let new = sidecar.stage(&mut self.script, index, true);
-            self.script.step(DiskRequest::Rename { from: new, to: names::meta(index, cluster, *chunk) });
+            let new = sidecar.stage(&mut self.script, volume, true);
+            self.script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, *chunk) });
             if sidecar.unsynced != Some(cx.setup.boot) {
                 reached!("recovery.journaled_unverified");
                 self.unverified.insert(*chunk);
             }
         }
-        self.sync_dirs(index);
+        self.sync_dirs(volume);
     }
 
     /// Continues with the old journal if there is no space for a new one, so that a full disk still serves
     /// its data. Overwriting the journal in place needs no space, and makes it as durable as a new file even
     /// if it was only in the page cache.
-    pub(super) fn keep_journal(&mut self, cx: &mut Context, index: u16) {
-        let Some((number, end)) = self.sound.take() else { return };
+    pub(super) fn keep_journal(&mut self, cx: &mut Context, volume: u16) {
+        let Some((number, end)) = self.intact_journal.take() else {
+            return invariant_violated!(cx.out, "volume {volume} has no intact journal to keep");
+        };
         reached!("recovery.journal_kept");
         let text = format!(
-            "volume {index} is full: there is no room for a new journal, so the old one stays in \
+            "volume {volume} is full: there is no room for a new journal, so the old one stays in \
             use; reads work, but writes wait until there is space"
         );
         cx.out.note(Level::Warn, text);
         self.stale_journals.retain(|stale| *stale != number);
-        (self.journal, self.journal_end, self.journal_at) = (Some(number), Some(end), 0);
+        self.journal = Some(number);
+        self.journal_end = Some(end);
+        self.journal_offset = 0;
         self.phase = Phase::Rewriting;
-        recovery_disk(cx, index, 0, DiskRequest::Remove(names::journal_new(index)));
+        start_disk_op(cx, volume, 0, DiskRequest::Remove(names::journal_new(volume)));
     }
 
     /// Runs the next step of rewriting the journal in place: each piece is read and written back, up to the
     /// end of the valid records.
     pub(super) fn rewrite_in_place(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
+        env: &mut RecoveryContext,
+        volume: u16,
         result: DiskResult,
     ) -> Result<(), DiskError> {
-        let path = names::journal(index, self.journal.unwrap_or(0));
+        let path = names::journal(volume, self.journal.unwrap_or(0));
         let end = self.journal_end.map_or(0, |end| end.offset);
         match result {
             Ok(DiskOk::Data(piece)) => {
-                let whole = (end - self.journal_at).min(u64::from(LOG_PIECE));
-                if piece.len() < whole {
+                let length = (end - self.journal_offset).min(u64::from(LOG_PIECE));
+                if piece.len() < length {
                     return Err(DiskError::Io("the journal became shorter while it was read".into()));
                 }
-                let data = alloc::vec![piece.bytes.slice(..whole as usize)];
-                let offset = self.journal_at;
-                self.journal_at += whole;
-                recovery_disk(cx, index, 0, DiskRequest::Write { path, offset, data, create: false });
+                let data = alloc::vec![piece.bytes.slice(..length as usize)];
+                let offset = self.journal_offset;
+                self.journal_offset += length;
+                start_disk_op(env.cx, volume, 0, DiskRequest::Write { path, offset, data, create: false });
             }
             // `NotFound` comes from removing a new journal file that was never created.
-            Ok(_) | Err(DiskError::NotFound) if self.journal_at < end => {
-                let request = DiskRequest::Read { path, offset: self.journal_at, length: LOG_PIECE };
-                recovery_disk(cx, index, 0, request);
+            Ok(_) | Err(DiskError::NotFound) if self.journal_offset < end => {
+                let request = DiskRequest::Read { path, offset: self.journal_offset, length: LOG_PIECE };
+                start_disk_op(env.cx, volume, 0, request);
             }
             Ok(_) => {
                 self.script = Script::default();
                 self.script.step(DiskRequest::Truncate { path: path.clone(), length: end });
                 self.script.step(DiskRequest::Sync(path));
-                self.script.step(DiskRequest::SyncDir(DiskPath::new(index, "")));
+                self.script.step(DiskRequest::SyncDir(DiskPath::new(volume, "")));
                 self.phase = Phase::Installing;
-                self.recovery_script(cx, store, quarantine, index);
+                self.run_script(env, volume);
             }
             // Copy-on-write file systems need space even to overwrite. Sealed replicas can still be read.
             Err(DiskError::NoSpace) => {
-                let why =
+                let reason =
                     "no space is left to rewrite its journal; free some space and restart the chunkserver";
-                return Err(DiskError::ReadOnly(why.into()));
+                return Err(DiskError::ReadOnly(reason.into()));
             }
             Err(error) => return Err(error),
         }

@@ -4,8 +4,8 @@
 mod journal;
 mod redo;
 mod scan;
-mod tail;
 mod unquarantine;
+mod verify;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -15,19 +15,27 @@ use alloc::vec::Vec;
 use self::scan::{Phase, Recovery};
 use super::context::Context;
 use super::event::Event;
-use super::out::Then;
+use super::out::Continuation;
 use super::quarantine::Quarantine;
 use super::store::Store;
 use super::volume::identity::Identity;
 use super::volume::{Volume, names};
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::{ChunkId, ServerId};
+use cairn_core_types::invariant::Violation;
 use cairn_core_types::reached;
 
 /// The volumes that are still being recovered.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Recoveries {
     volumes: BTreeMap<u16, Box<Recovery>>,
+}
+
+/// The components that recovery fills with what it finds.
+pub(super) struct RecoveryContext<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) store: &'a mut Store,
+    pub(super) quarantine: &'a mut Quarantine,
 }
 
 /// How a volume's recovery ended.
@@ -51,124 +59,130 @@ impl Recoveries {
         for volume in 0..cx.setup.volumes {
             self.volumes.insert(volume, Box::default());
             let path = DiskPath::new(volume, names::IDENTITY);
-            recovery_disk(cx, volume, 0, DiskRequest::Read { path, offset: 0, length: 4096 });
+            start_disk_op(cx, volume, 0, DiskRequest::Read { path, offset: 0, length: 4096 });
         }
     }
 
     pub(super) fn on_recovery(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
+        env: &mut RecoveryContext,
+        volume: u16,
         tag: u64,
         result: DiskResult,
     ) -> Option<RecoveryEnd> {
-        let mut recovery = self.volumes.remove(&index)?;
-        match recovery.recovery_step(cx, store, quarantine, index, tag, result) {
-            Ok(true) => {
-                recovery.finish_recovery(cx, store, quarantine, index);
-                Some(RecoveryEnd::Ready)
-            }
+        // The volume may have failed while several reads were in flight.
+        let mut recovery = self.volumes.remove(&volume)?;
+        match recovery.recovery_step(env, volume, tag, result) {
+            Ok(true) => match recovery.finish_recovery(env, volume) {
+                Ok(()) => Some(RecoveryEnd::Ready),
+                Err(error) => Some(fail(env.cx, volume, &error)),
+            },
             Ok(false) => {
-                self.volumes.insert(index, recovery);
-                self.pass_barrier(cx, store, quarantine);
+                self.volumes.insert(volume, recovery);
+                self.pass_barrier(env);
                 None
             }
-            Err(DiskError::ReadOnly(why)) if recovery.has_read_all() => {
-                recovery.serve_sealed(cx, store, index, &why);
+            Err(DiskError::ReadOnly(reason)) if recovery.has_read_all() => {
+                recovery.serve_sealed(env.cx, env.store, volume, &reason);
                 Some(RecoveryEnd::ReadOnly(recovery))
             }
-            Err(error) => {
-                reached!("recovery.failed");
-                cx.fail_volume(index, "it can't be recovered", &error);
-                Some(RecoveryEnd::Failed)
-            }
+            Err(error) => Some(fail(env.cx, volume, &error)),
         }
     }
 
     /// Continues if all volumes have reached a phase in which they wait for each other.
-    pub(super) fn pass_barrier(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
+    pub(super) fn pass_barrier(&mut self, env: &mut RecoveryContext) {
         let have_reached =
-            |phase| !self.volumes.is_empty() && self.volumes.values().all(|r| r.phase == phase);
+            |phase| !self.volumes.is_empty() && self.volumes.values().all(|recovery| recovery.phase == phase);
         if have_reached(Phase::Waiting) {
-            self.compare_identities(cx, store, quarantine);
+            self.compare_identities(env);
         } else if have_reached(Phase::Listed) {
-            self.find_duplicates(cx, store, quarantine);
+            self.find_duplicates(env);
         }
     }
 
     /// Tells each volume which of its chunks another volume has too, and continues with the sidecars.
-    fn find_duplicates(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
-        let mut chunks: Vec<ChunkId> = self.volumes.values().flat_map(|r| r.files.keys().copied()).collect();
+    fn find_duplicates(&mut self, env: &mut RecoveryContext) {
+        let mut chunks: Vec<ChunkId> =
+            self.volumes.values().flat_map(|recovery| recovery.files.keys().copied()).collect();
         chunks.sort_unstable();
-        let repeated: Vec<ChunkId> = chunks.windows(2).filter(|it| it[0] == it[1]).map(|it| it[0]).collect();
-        for (index, r) in &mut self.volumes {
-            r.duplicated = repeated.iter().copied().filter(|chunk| r.files.contains_key(chunk)).collect();
-            r.read_sidecars(cx, store, quarantine, *index);
+        let repeated: Vec<ChunkId> =
+            chunks.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
+        for (volume, recovery) in &mut self.volumes {
+            recovery.duplicated =
+                repeated.iter().copied().filter(|chunk| recovery.files.contains_key(chunk)).collect();
+            recovery.read_sidecars(env, *volume);
         }
     }
 
     /// Checks that all volumes belong to the same server, and formats the blank ones.
-    fn compare_identities(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
-        let known: Vec<(u16, Identity)> =
-            self.volumes.iter().filter_map(|(index, r)| Some((*index, r.identity?))).collect();
-        for (i, (index, identity)) in known.iter().enumerate() {
-            if let Some((other, _)) = known[..i].iter().find(|(_, o)| o.volume == identity.volume) {
+    fn compare_identities(&mut self, env: &mut RecoveryContext) {
+        let known: Vec<(u16, Identity)> = self
+            .volumes
+            .iter()
+            .filter_map(|(volume, recovery)| Some((*volume, recovery.identity?)))
+            .collect();
+        for (i, (volume, identity)) in known.iter().enumerate() {
+            if let Some((other, _)) = known[..i].iter().find(|(_, earlier)| earlier.volume == identity.volume)
+            {
                 reached!("recovery.copied_volume");
                 let text = format!(
-                    "volumes {other} and {index} are copies of {}, and neither knows what the other has \
+                    "volumes {other} and {volume} are copies of {}, and neither knows what the other has \
             acknowledged; remove one of them from the configuration",
                     identity.volume
                 );
-                return cx.out.halt(text, true);
+                return env.cx.out.halt(text, true);
             }
-            let other_server = cx.server.0 != 0 && identity.server != cx.server;
+            let other_server = env.cx.server.0 != 0 && identity.server != env.cx.server;
             let other_cluster =
-                cx.cluster.0 != 0 && identity.cluster.0 != 0 && identity.cluster != cx.cluster;
+                env.cx.cluster.0 != 0 && identity.cluster.0 != 0 && identity.cluster != env.cx.cluster;
             if other_server || other_cluster {
                 reached!("recovery.foreign_volume");
                 let text = format!(
-                    "volume {index} belongs to {} of {}, another one here to {} of {}; give each chunkserver its own directories",
-                    identity.server, identity.cluster, cx.server, cx.cluster
+                    "volume {volume} belongs to {} of {}, another one here to {} of {}; give each chunkserver its own directories",
+                    identity.server, identity.cluster, env.cx.server, env.cx.cluster
                 );
-                return cx.out.halt(text, true);
+                return env.cx.out.halt(text, true);
             }
-            cx.server = identity.server;
+            env.cx.server = identity.server;
             if identity.cluster.0 != 0 {
-                cx.cluster = identity.cluster;
+                env.cx.cluster = identity.cluster;
             }
         }
-        if let Some(certified) = cx.setup.certified.filter(|id| cx.server.0 != 0 && *id != cx.server) {
+        if let Some(certified) =
+            env.cx.setup.certified.filter(|id| env.cx.server.0 != 0 && *id != env.cx.server)
+        {
             let text = format!(
                 "the volumes here belong to {}, but this chunkserver's certificate is for {certified}: \
             use the directories of {certified}, or have {} join the cluster again",
-                cx.server, cx.server
+                env.cx.server, env.cx.server
             );
-            return cx.out.halt(text, true);
+            return env.cx.out.halt(text, true);
         }
-        if cx.server.0 == 0 {
-            let unreadable = store.volumes.failures().next().map(|(_, why)| {
+        if env.cx.server.0 == 0 {
+            let unreadable = env.store.volumes.failures().next().map(|(_, reason)| {
                 format!(
-                    "{why}. The other volumes are blank, so it is unknown which server this is: make the \
+                    "{reason}. The other volumes are blank, so it is unknown which server this is: make the \
             volume readable, or remove it from the configuration to start as a new server"
                 )
             });
-            if let Some(text) = unreadable.filter(|_| cx.setup.certified.is_none()) {
-                return cx.out.halt(text, true);
+            if env.cx.setup.certified.is_none()
+                && let Some(text) = unreadable
+            {
+                return env.cx.out.halt(text, true);
             }
-            let drawn = ServerId(cx.rng.u64() | 1);
-            cx.server = cx.setup.certified.unwrap_or(drawn);
+            let random_id = ServerId(env.cx.rng.u64() | 1);
+            env.cx.server = env.cx.setup.certified.unwrap_or(random_id);
         }
-        for (index, mut r) in core::mem::take(&mut self.volumes) {
-            match r.identity {
+        for (volume, mut recovery) in core::mem::take(&mut self.volumes) {
+            match recovery.identity {
                 Some(identity) => {
-                    store.volumes[index].set_identity(identity);
-                    r.read_root(cx, index);
+                    env.store.volumes[volume].set_identity(identity);
+                    recovery.read_root(env.cx, volume);
                 }
-                None => r.format(cx, store, quarantine, index),
+                None => recovery.format(env, volume),
             }
-            self.volumes.insert(index, r);
+            self.volumes.insert(volume, recovery);
         }
     }
 
@@ -177,13 +191,25 @@ impl Recoveries {
         if !self.volumes.is_empty() || store.volumes.iter().any(Volume::is_starting) {
             return;
         }
-        if !store.volumes.iter().any(Volume::serves) {
+        if !store.volumes.iter().any(Volume::serves_reads) {
             return cx.out.halt("none of the volumes can be used; see the messages above", true);
         }
         cx.emit(Event::Recovered);
     }
 }
 
-fn recovery_disk(cx: &mut Context, volume: u16, tag: u64, request: DiskRequest) {
-    cx.out.disk(request, Then::Recovery { volume, tag });
+fn fail(cx: &mut Context, volume: u16, error: &DiskError) -> RecoveryEnd {
+    reached!("recovery.failed");
+    cx.fail_volume(volume, "it can't be recovered", error);
+    RecoveryEnd::Failed
+}
+
+/// Raises the alarm, and returns the error that ends the volume's recovery before it changes another file.
+fn abandon(cx: &mut Context, violation: Violation) -> DiskError {
+    cx.report_violation(violation);
+    DiskError::Io("an invariant was violated".into())
+}
+
+fn start_disk_op(cx: &mut Context, volume: u16, tag: u64, request: DiskRequest) {
+    cx.out.disk(request, Continuation::Recovery { volume, tag });
 }

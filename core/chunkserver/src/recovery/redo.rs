@@ -8,18 +8,17 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::recovery_disk;
 use super::scan::{Phase, Recovery};
-use super::tail::is_sealed;
+use super::verify::is_sealed;
+use super::{RecoveryContext, start_disk_op};
 use crate::context::Context;
 use crate::journal::Replayed;
-use crate::quarantine::Quarantine;
 use crate::replica::sidecar::{Sidecar, whole_crc};
-use crate::store::Store;
 use crate::volume::names;
 use crate::volume::script::Script;
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
 use cairn_core_types::id::{BootId, ChunkId, ClusterId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::log::ScanEnd;
 use cairn_core_types::machine::Level;
 use cairn_core_types::reached;
@@ -38,7 +37,7 @@ pub(super) struct Redo {
 
 impl Recovery {
     /// Returns whether a chunk's files must be rewritten from the journal.
-    fn is_redone(&self, chunk: ChunkId) -> bool {
+    fn needs_redo(&self, chunk: ChunkId) -> bool {
         let is_logged = |r: &&Replayed| !r.pieces.is_empty() || r.sealed.is_some();
         let Some(replayed) = self.replay.replicas.get(&chunk).filter(is_logged) else { return false };
         let found = self.files.get(&chunk);
@@ -62,49 +61,46 @@ impl Recovery {
     fn redone_sidecar(&self, cluster: ClusterId, chunk: ChunkId) -> Option<Sidecar> {
         let replayed = self.replay.replicas.get(&chunk)?;
         let found = self.files.get(&chunk).filter(|found| is_sealed(found, Some(replayed)));
-        let there = found.and_then(|found| found.sidecar.clone());
-        there.or_else(|| {
-            let (sealed, blocks) = (replayed.sealed?, replayed.crcs.clone());
-            Some(Sidecar { cluster, sealed, blocks, unsynced: None, journaled: false })
-        })
+        if let Some(sidecar) = found.and_then(|found| found.sidecar.clone()) {
+            return Some(sidecar);
+        }
+        let blocks = replayed.crcs.clone();
+        Some(Sidecar { cluster, sealed: replayed.sealed?, blocks, unsynced: None, journaled: false })
     }
 
     /// Returns the steps that rewrite a chunk's files.
-    fn redo_steps(&self, index: u16, cluster: ClusterId, boot: BootId, chunk: ChunkId) -> Script {
+    fn redo_steps(&self, volume: u16, cluster: ClusterId, boot: BootId, chunk: ChunkId) -> Script {
         let mut script = Script::default();
         let Some(replayed) = self.replay.replicas.get(&chunk) else { return script };
-        script.step(DiskRequest::MakeDir(names::dir(index, chunk)));
+        script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
         for (offset, bytes) in &replayed.pieces {
-            let (path, offset) = (names::data(index, cluster, chunk), *offset);
+            let path = names::data(volume, cluster, chunk);
+            let offset = *offset;
             let data: Vec<Bytes> = alloc::vec![bytes.clone()];
             script.step(DiskRequest::Write { path, offset, data, create: true });
         }
         // Leave a sidecar alone if the journal could not recreate it: it may be durable already, and a crash
         // during the rewrite would lose it.
-        if let Some(sidecar) = self.redone_sidecar(cluster, chunk).filter(|_| replayed.sealed.is_some()) {
+        if replayed.sealed.is_some()
+            && let Some(sidecar) = self.redone_sidecar(cluster, chunk)
+        {
             // Mark the sidecar as unsynced, in case the journal is lost before the volume is synced.
             let sidecar = Sidecar { unsynced: Some(boot), journaled: true, ..sidecar };
-            let new = sidecar.stage(&mut script, index, false);
-            script.step(DiskRequest::Rename { from: new, to: names::meta(index, cluster, chunk) });
+            let new = sidecar.stage(&mut script, volume, false);
+            script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, chunk) });
         }
         script
     }
 
     /// Starts the redo, after the journal has been replayed and before any chunk file is verified.
-    pub(super) fn start_redo(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-        end: ScanEnd,
-    ) {
+    pub(super) fn start_redo(&mut self, env: &mut RecoveryContext, volume: u16, end: ScanEnd) {
         for (chunk, replayed) in &mut self.replay.replicas {
             let found = self.files.get(chunk);
             let sidecar =
                 found.filter(|found| is_sealed(found, Some(replayed))).and_then(|f| f.sidecar.as_ref());
-            let is_its = |sidecar: &&Sidecar| sidecar.journaled && sidecar.sealed.length == replayed.length;
-            if let Some(sidecar) = sidecar.filter(is_its)
+            let is_own_sidecar =
+                |sidecar: &&Sidecar| sidecar.journaled && sidecar.sealed.length == replayed.length;
+            if let Some(sidecar) = sidecar.filter(is_own_sidecar)
                 && replayed.sealed.is_none()
             {
                 // The process died before the seal was journaled. The sidecar may be in pages that no sync
@@ -112,42 +108,48 @@ impl Recovery {
                 reached!("recovery.seal_unlogged");
                 replayed.sealed = Some(sidecar.sealed);
             }
-            if !replayed.joins(found.and_then(|found| found.data).unwrap_or(0)) {
+            if !replayed.leaves_no_hole(found.and_then(|found| found.data).unwrap_or(0)) {
                 // The file was removed or truncated from outside. A redo would leave a hole, and the file
                 // would appear complete.
                 reached!("recovery.redo_gap");
-                (replayed.pieces, replayed.sealed) = (Vec::new(), None);
+                replayed.pieces = Vec::new();
+                replayed.sealed = None;
             }
         }
         for sidecar in self.files.values_mut().filter_map(|found| found.sidecar.as_mut()) {
             if sidecar.journaled {
                 // A replica that is no longer in the journal has been synced.
-                (sidecar.unsynced, sidecar.journaled) = (None, false);
+                sidecar.unsynced = None;
+                sidecar.journaled = false;
             }
         }
-        let waiting = self.replay.replicas.keys().copied().filter(|chunk| self.is_redone(*chunk)).collect();
+        let waiting = self.replay.replicas.keys().copied().filter(|chunk| self.needs_redo(*chunk)).collect();
         self.redo = Redo { waiting, end: Some(end), ..Redo::default() };
         self.phase = Phase::Redoing;
-        self.next_redo(cx, store, quarantine, index);
+        self.next_redo(env, volume);
     }
 
-    fn next_redo(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine, index: u16) {
+    fn next_redo(&mut self, env: &mut RecoveryContext, volume: u16) {
         loop {
             if let Some(request) = self.script.next() {
-                return recovery_disk(cx, index, 0, request);
+                return start_disk_op(env.cx, volume, 0, request);
             }
             self.redo.written.extend(self.redo.in_flight.take());
             let Some(chunk) = self.redo.waiting.pop() else { break };
             reached!("recovery.redone");
             self.redo.in_flight = Some(chunk);
-            self.script =
-                self.redo_steps(index, store.volumes[index].identity().cluster, cx.setup.boot, chunk);
+            self.script = self.redo_steps(
+                volume,
+                env.store.volumes[volume].identity().cluster,
+                env.cx.setup.boot,
+                chunk,
+            );
         }
         if !self.redo.written.is_empty() && !self.redo.syncs {
             self.redo.syncs = true;
-            return recovery_disk(cx, index, 0, DiskRequest::SyncAll { volume: index });
+            return start_disk_op(env.cx, volume, 0, DiskRequest::SyncAll { volume });
         }
-        let cluster = store.volumes[index].identity().cluster;
+        let cluster = env.store.volumes[volume].identity().cluster;
         for chunk in core::mem::take(&mut self.redo.written) {
             let sidecar = self.redone_sidecar(cluster, chunk);
             let Some(replayed) = self.replay.replicas.get_mut(&chunk) else { continue };
@@ -155,43 +157,39 @@ impl Recovery {
             let found = self.files.entry(chunk).or_default();
             found.data = found.data.max(ends.max());
             if sidecar.is_some() {
-                (found.meta, found.unreadable, found.sidecar) = (true, false, sidecar);
+                found.meta = true;
+                found.unreadable = false;
+                found.sidecar = sidecar;
             }
             self.dirs.insert(chunk.0 as u8);
         }
-        if let Some(end) = self.redo.end.take() {
-            self.renew_journal(cx, store, quarantine, index, &end);
-        }
+        let Some(end) = self.redo.end.take() else {
+            return invariant_violated!(env.cx.out, "the redo of volume {volume} has ended twice");
+        };
+        self.renew_journal(env, volume, &end);
     }
 
-    pub(super) fn on_redone(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-        result: DiskResult,
-    ) {
+    pub(super) fn on_redone(&mut self, env: &mut RecoveryContext, volume: u16, result: DiskResult) {
         let checked = if self.redo.syncs { result.map(drop) } else { self.script.check(&result) };
         if let Err(error) = checked {
             reached!("recovery.not_redone");
             self.script = Script::default();
             let failed = if self.redo.syncs { core::mem::take(&mut self.redo.written) } else { Vec::new() };
             for chunk in failed.into_iter().chain(self.redo.in_flight.take()) {
-                self.on_redo_failed(cx, index, chunk, &error);
+                self.on_redo_failed(env.cx, volume, chunk, &error);
             }
         }
-        self.next_redo(cx, store, quarantine, index);
+        self.next_redo(env, volume);
     }
 
     /// Handles a failed redo: the journal remains the only durable copy of the data.
-    fn on_redo_failed(&mut self, cx: &mut Context, index: u16, chunk: ChunkId, error: &DiskError) {
-        let text = alloc::format!("volume {index}: {chunk} could not be written from the journal: {error}");
+    fn on_redo_failed(&mut self, cx: &mut Context, volume: u16, chunk: ChunkId, error: &DiskError) {
+        let text = alloc::format!("volume {volume}: {chunk} could not be written from the journal: {error}");
         cx.out.note(Level::Warn, text);
         if let Some(found) = self.files.get_mut(&chunk) {
             found.sidecar = None;
         }
         // Do not persist damage for this replica, because the next startup's redo may succeed.
-        self.unread.insert(chunk);
+        self.unreadable_chunks.insert(chunk);
     }
 }

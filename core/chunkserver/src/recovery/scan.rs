@@ -13,14 +13,15 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::recovery_disk;
 use super::redo::Redo;
+use super::verify::Verification;
+use super::{RecoveryContext, abandon, start_disk_op};
 use crate::context::Context;
 use crate::event::Event;
 use crate::journal::{self, Replay};
 use crate::master::{addresses, last_leader};
-use crate::out::Then;
-use crate::quarantine::{Purge, Quarantine, purge_due};
+use crate::out::Continuation;
+use crate::quarantine::{Purge, purge_due};
 use crate::replica::sidecar::Sidecar;
 use crate::store::Store;
 use crate::volume::identity::Identity;
@@ -28,10 +29,11 @@ use crate::volume::script::Script;
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
 use cairn_core_types::id::{ChunkId, VolumeId};
-use cairn_core_types::log::{HEADER_BYTES, Scan};
+use cairn_core_types::log::Scan;
 use cairn_core_types::machine::Level;
 use cairn_core_types::payload::MAX_PAYLOAD;
 use cairn_core_types::reached;
+use cairn_core_types::violation;
 
 /// The maximum number of directory listings or sidecar reads in flight.
 const MAX_IN_FLIGHT: usize = 16;
@@ -54,14 +56,14 @@ pub(super) enum Phase {
     Chunks,
     Dirs,
     /// Restoring replicas that were quarantined permanently.
-    Returning,
+    Restoring,
     /// Waiting for the other volumes' directory listings, which reveal duplicate replicas.
     Listed,
     Sidecars,
     Journal,
     /// Writing journaled data back to the chunk files.
     Redoing,
-    Tails,
+    Verifying,
     /// Installing the new journal.
     Installing,
     /// Rewriting the old journal in place, because there was no space for a new one.
@@ -72,7 +74,7 @@ pub(super) enum Phase {
 
 /// The files found for one chunk.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Found {
+pub(super) struct ChunkFiles {
     /// Length of the data file.
     pub(super) data: Option<u64>,
     pub(super) meta: bool,
@@ -98,7 +100,7 @@ pub(crate) struct Recovery {
     pub(super) script: Script,
     in_flight: u32,
     queue: Vec<u64>,
-    pub(super) files: BTreeMap<ChunkId, Found>,
+    pub(super) files: BTreeMap<ChunkId, ChunkFiles>,
     pub(super) dirs: BTreeSet<u8>,
     /// The highest journal number found. `stale_journals` has the others.
     pub(super) journal: Option<u64>,
@@ -106,13 +108,13 @@ pub(crate) struct Recovery {
     /// The files with master addresses or the log position that are still to be read.
     master_files: Vec<&'static str>,
     pub(super) scan: Option<Scan>,
-    pub(super) journal_at: u64,
-    /// How many times the read at `journal_at` has been repeated.
+    pub(super) journal_offset: u64,
+    /// How many times the read at `journal_offset` has been repeated.
     pub(super) journal_retries: u8,
     /// The number and end of the journal that was read, if it is intact.
-    pub(super) sound: Option<(u64, journal::End)>,
+    pub(super) intact_journal: Option<(u64, journal::AppendPosition)>,
     /// The append position of the journal after recovery.
-    pub(super) journal_end: Option<journal::End>,
+    pub(super) journal_end: Option<journal::AppendPosition>,
     pub(super) replay: Replay,
     pub(super) redo: Redo,
     /// Permanently quarantined files.
@@ -122,8 +124,8 @@ pub(crate) struct Recovery {
     /// Chunks with obsolete journal records, which are forgotten once the volume is in service.
     pub(super) forgotten: Vec<ChunkId>,
     /// The journal was damaged, so files that it does not mention may still hold acknowledged data.
-    pub(super) distrusted: bool,
-    pub(super) tail: Option<super::tail::Tail>,
+    pub(super) journal_was_damaged: bool,
+    pub(super) verification: Option<Verification>,
     /// Replicas that were sealed only in the page cache of an earlier boot. Their data must be verified.
     pub(super) unverified: BTreeSet<ChunkId>,
     /// Chunks that another volume has too. Their data must be verified before one replica is given up.
@@ -131,7 +133,7 @@ pub(crate) struct Recovery {
     /// Replicas that do not hold their acknowledged data, each with the reason.
     pub(super) broken: BTreeMap<ChunkId, String>,
     /// Replicas that could not be checked or restored because of a disk error.
-    pub(super) unread: BTreeSet<ChunkId>,
+    pub(super) unreadable_chunks: BTreeSet<ChunkId>,
 }
 
 impl Recovery {
@@ -141,46 +143,49 @@ impl Recovery {
     }
 
     /// Adds the steps that sync all chunk directories.
-    pub(super) fn sync_dirs(&mut self, index: u16) {
+    pub(super) fn sync_dirs(&mut self, volume: u16) {
         for dir in &self.dirs {
-            self.script.step(DiskRequest::SyncDir(DiskPath::new(index, &format!("chunks/{dir:02x}"))));
+            self.script.step(DiskRequest::SyncDir(DiskPath::new(volume, &format!("chunks/{dir:02x}"))));
         }
     }
 
     /// Handles one disk result. Returns true when the volume's recovery is complete.
     pub(super) fn recovery_step(
         &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
+        env: &mut RecoveryContext,
+        volume: u16,
         tag: u64,
         result: DiskResult,
     ) -> Result<bool, DiskError> {
         match self.phase {
-            Phase::Identity => self.on_identity(cx, index, result)?,
+            Phase::Identity => self.on_identity(env.cx, volume, result)?,
             Phase::BlankCheck => {
                 if !entries_or_none(result)?.is_empty() {
                     reached!("recovery.identity_missing");
                     let text = format!(
-                        "volume {index} has chunks but no {} file; restore it, or use an empty directory",
+                        "volume {volume} has chunks but no {} file; restore it, or use an empty directory",
                         names::IDENTITY
                     );
-                    cx.out.halt(text, true);
+                    env.cx.out.halt(text, true);
                 }
                 self.phase = Phase::Waiting;
             }
-            Phase::Waiting | Phase::Listed => {}
-            Phase::Formatting | Phase::Returning | Phase::Installing | Phase::Repairs => {
+            Phase::Waiting | Phase::Listed => {
+                return Err(abandon(
+                    env.cx,
+                    violation!("volume {volume} has disk operations while it waits"),
+                ));
+            }
+            Phase::Formatting | Phase::Restoring | Phase::Installing | Phase::Repairs => {
                 match self.script.check(&result) {
-                    Err(DiskError::NoSpace) if self.may_keep_journal() => self.keep_journal(cx, index),
+                    Err(DiskError::NoSpace) if self.may_keep_journal() => self.keep_journal(env.cx, volume),
                     checked => {
                         checked?;
-                        self.recovery_script(cx, store, quarantine, index);
+                        self.run_script(env, volume);
                     }
                 }
             }
-            Phase::Rewriting => self.rewrite_in_place(cx, store, quarantine, index, result)?,
+            Phase::Rewriting => self.rewrite_in_place(env, volume, result)?,
             Phase::Root => {
                 let entries = entries_or_none(result)?;
                 let mut numbers: Vec<u64> =
@@ -188,31 +193,30 @@ impl Recovery {
                 numbers.sort_unstable();
                 self.journal = numbers.pop();
                 self.stale_journals = numbers;
-                let is_there = |name: &&str| entries.iter().any(|entry| entry.name == **name);
-                self.master_files =
-                    [last_leader::FILE, addresses::FILE].into_iter().filter(is_there).collect();
+                let exists = |name: &&str| entries.iter().any(|entry| entry.name == **name);
+                self.master_files = [last_leader::FILE, addresses::FILE].into_iter().filter(exists).collect();
                 self.phase = Phase::MasterFiles;
-                self.read_master_file(cx, index);
+                self.read_master_file(env.cx, volume);
             }
             Phase::MasterFiles => {
                 if let Ok(payload) = read_payload(result) {
-                    cx.emit(Event::MasterFileRead(payload.bytes));
+                    env.cx.emit(Event::MasterFileRead(payload.bytes));
                 }
-                self.read_master_file(cx, index);
+                self.read_master_file(env.cx, volume);
             }
             Phase::Staging => {
                 for entry in entries_or_none(result)? {
                     reached!("recovery.staging_left");
-                    let path = DiskPath::new(index, &format!("staging/{}", entry.name));
+                    let path = DiskPath::new(volume, &format!("staging/{}", entry.name));
                     self.script.attempt(DiskRequest::Remove(path));
                 }
                 self.phase = Phase::Quarantine;
-                recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "quarantine")));
+                start_disk_op(env.cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "quarantine")));
             }
             Phase::Quarantine => {
-                self.on_quarantine_list(cx, store, quarantine, index, &entries_or_none(result)?);
+                self.on_quarantine_list(env, volume, &entries_or_none(result)?);
                 self.phase = Phase::Chunks;
-                recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "chunks")));
+                start_disk_op(env.cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "chunks")));
             }
             Phase::Chunks => {
                 for entry in entries_or_none(result)? {
@@ -222,35 +226,35 @@ impl Recovery {
                 }
                 self.queue = self.dirs.iter().map(|dir| u64::from(*dir)).collect();
                 self.phase = Phase::Dirs;
-                self.recovery_pump(cx, store, quarantine, index);
+                self.start_reads(env, volume);
             }
             Phase::Dirs => {
                 self.in_flight -= 1;
-                self.on_dir_list(cx, store, index, &entries_or_none(result)?);
-                self.recovery_pump(cx, store, quarantine, index);
+                self.on_dir_list(env.cx, env.store, volume, &entries_or_none(result)?);
+                self.start_reads(env, volume);
             }
             Phase::Sidecars => {
                 self.in_flight -= 1;
-                self.on_sidecar(cx, index, ChunkId(tag), result)?;
-                self.recovery_pump(cx, store, quarantine, index);
+                self.on_sidecar(env.cx, volume, ChunkId(tag), result)?;
+                self.start_reads(env, volume);
             }
-            Phase::Journal => self.on_journal_read(cx, store, quarantine, index, result)?,
-            Phase::Redoing => self.on_redone(cx, store, quarantine, index, result),
-            Phase::Tails => self.on_tail_read(cx, store, quarantine, index, result),
+            Phase::Journal => self.on_journal_read(env, volume, result)?,
+            Phase::Redoing => self.on_redone(env, volume, result),
+            Phase::Verifying => self.on_verification_read(env, volume, result)?,
             Phase::Space => {
-                store.volumes.on_space(cx, index, Ok(result?));
+                env.store.volumes.on_space(env.cx, volume, Ok(result?));
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    fn on_identity(&mut self, cx: &mut Context, index: u16, result: DiskResult) -> Result<(), DiskError> {
+    fn on_identity(&mut self, cx: &mut Context, volume: u16, result: DiskResult) -> Result<(), DiskError> {
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(DiskError::NotFound) => {
                 self.phase = Phase::BlankCheck;
-                recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "chunks")));
+                start_disk_op(cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "chunks")));
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -263,7 +267,7 @@ impl Recovery {
             Err(error) => {
                 reached!("recovery.identity_damaged");
                 let text = format!(
-                    "volume {index}: its file {} {error}; restore it, or use an empty directory",
+                    "volume {volume}: its file {} {error}; restore it, or use an empty directory",
                     names::IDENTITY
                 );
                 cx.out.halt(text, true);
@@ -272,95 +276,75 @@ impl Recovery {
         Ok(())
     }
 
-    pub(super) fn read_root(&mut self, cx: &mut Context, index: u16) {
+    pub(super) fn read_root(&mut self, cx: &mut Context, volume: u16) {
         self.phase = Phase::Root;
-        recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "")));
+        start_disk_op(cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "")));
     }
 
     /// Formats a blank volume. The identity is written last, so the volume is still blank after a crash
     /// before that.
-    pub(super) fn format(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-    ) {
-        let identity =
-            Identity { cluster: cx.cluster, server: cx.server, volume: VolumeId(cx.rng.u64() | 1) };
-        cx.out.note(Level::Info, format!("volume {index} is blank: formatting it as {}", identity.volume));
+    pub(super) fn format(&mut self, env: &mut RecoveryContext, volume: u16) {
+        let identity = Identity {
+            cluster: env.cx.cluster,
+            server: env.cx.server,
+            volume: VolumeId(env.cx.rng.u64() | 1),
+        };
+        env.cx
+            .out
+            .note(Level::Info, format!("volume {volume} is blank: formatting it as {}", identity.volume));
         for dir in ["chunks", "staging", "quarantine"] {
-            self.script.step(DiskRequest::MakeDir(DiskPath::new(index, dir)));
+            self.script.step(DiskRequest::MakeDir(DiskPath::new(volume, dir)));
         }
-        let (pieces, _) = journal::encode_journal_file(identity.volume, cx.setup.boot, 1, &[]);
-        self.script.append(journal::install(index, 1, pieces));
-        self.script.append(identity.write(index));
+        let (pieces, _) = journal::encode_journal_file(identity.volume, env.cx.setup.boot, 1, &[]);
+        self.script.append(journal::install(volume, 1, pieces));
+        self.script.append(identity.write(volume));
         self.identity = Some(identity);
-        store.volumes[index].set_identity(identity);
+        env.store.volumes[volume].set_identity(identity);
         self.phase = Phase::Formatting;
-        self.recovery_script(cx, store, quarantine, index);
+        self.run_script(env, volume);
     }
 
     /// Starts the script's next step, or the next phase if the script is finished.
-    pub(super) fn recovery_script(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-    ) {
+    pub(super) fn run_script(&mut self, env: &mut RecoveryContext, volume: u16) {
         match self.script.next() {
             Some(request) => {
-                quarantine.schedule_purge(cx, store, &request);
-                recovery_disk(cx, index, 0, request);
+                env.quarantine.schedule_purge(env.cx, env.store, &request);
+                start_disk_op(env.cx, volume, 0, request);
             }
-            None if self.phase == Phase::Formatting => self.read_root(cx, index),
-            None if self.phase == Phase::Returning => self.phase = Phase::Listed,
-            None if self.phase == Phase::Installing => self.repair(cx, store, quarantine, index),
+            None if self.phase == Phase::Formatting => self.read_root(env.cx, volume),
+            None if self.phase == Phase::Restoring => self.phase = Phase::Listed,
+            None if self.phase == Phase::Installing => self.repair(env, volume),
             None => {
                 self.phase = Phase::Space;
-                recovery_disk(cx, index, 0, DiskRequest::Space { volume: index });
+                start_disk_op(env.cx, volume, 0, DiskRequest::Space { volume });
             }
         }
     }
 
-    fn read_master_file(&mut self, cx: &mut Context, index: u16) {
-        let Some(name) = self.master_files.pop() else { return self.read_staging(cx, index) };
+    fn read_master_file(&mut self, cx: &mut Context, volume: u16) {
+        let Some(name) = self.master_files.pop() else { return self.read_staging(cx, volume) };
         let read = DiskRequest::Read {
-            path: DiskPath::new(index, name),
+            path: DiskPath::new(volume, name),
             offset: 0,
             length: addresses::MAX_FILE_BYTES as u32,
         };
-        recovery_disk(cx, index, 0, read);
+        start_disk_op(cx, volume, 0, read);
     }
 
-    fn read_staging(&mut self, cx: &mut Context, index: u16) {
+    fn read_staging(&mut self, cx: &mut Context, volume: u16) {
         self.phase = Phase::Staging;
-        recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "staging")));
+        start_disk_op(cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "staging")));
     }
 
-    pub(super) fn read_sidecars(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-    ) {
+    pub(super) fn read_sidecars(&mut self, env: &mut RecoveryContext, volume: u16) {
         self.phase = Phase::Sidecars;
         self.queue = self.files.iter().filter(|(_, f)| f.meta).map(|(chunk, _)| chunk.0).collect();
-        self.recovery_pump(cx, store, quarantine, index);
+        self.start_reads(env, volume);
     }
 
-    fn on_quarantine_list(
-        &mut self,
-        cx: &Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-        entries: &[Entry],
-    ) {
-        let due = purge_due(cx);
-        let cluster = store.volumes[index].identity().cluster;
+    fn on_quarantine_list(&mut self, env: &mut RecoveryContext, volume: u16, entries: &[Entry]) {
+        let due = purge_due(env.cx);
+        let cluster = env.store.volumes[volume].identity().cluster;
         for entry in entries {
             let Some((name, number, keep)) = names::parse_quarantined(&entry.name) else { continue };
             if let Some((owner, chunk, meta)) = names::parse(name)
@@ -378,22 +362,22 @@ impl Recovery {
                     });
                 }
             }
-            store.volumes[index].reserve_quarantine_number(number);
+            env.store.volumes[volume].reserve_quarantine_number(number);
             if !keep {
                 reached!("recovery.quarantine_left");
-                let path = DiskPath::new(index, &format!("quarantine/{}", entry.name));
-                quarantine.queue_purge(store, Purge { due, path, bytes: entry.length });
+                let path = DiskPath::new(volume, &format!("quarantine/{}", entry.name));
+                env.quarantine.queue_purge(env.store, Purge { due, path, bytes: entry.length });
             }
         }
     }
 
-    fn on_dir_list(&mut self, cx: &mut Context, store: &Store, index: u16, entries: &[Entry]) {
-        let cluster = store.volumes[index].identity().cluster;
+    fn on_dir_list(&mut self, cx: &mut Context, store: &Store, volume: u16, entries: &[Entry]) {
+        let cluster = store.volumes[volume].identity().cluster;
         for entry in entries {
             let Some((owner, chunk, meta)) = names::parse(&entry.name) else { continue };
             if owner != cluster {
                 reached!("recovery.foreign_file");
-                let text = format!("volume {index}: {} belongs to {owner}; ignoring it", entry.name);
+                let text = format!("volume {volume}: {} belongs to {owner}; ignoring it", entry.name);
                 cx.out.note(Level::Alarm, text);
                 continue;
             }
@@ -409,17 +393,19 @@ impl Recovery {
     fn on_sidecar(
         &mut self,
         cx: &mut Context,
-        index: u16,
+        volume: u16,
         chunk: ChunkId,
         result: DiskResult,
     ) -> Result<(), DiskError> {
-        let Some(found) = self.files.get_mut(&chunk) else { return Ok(()) };
+        let Some(found) = self.files.get_mut(&chunk) else {
+            return Err(abandon(cx, violation!("the sidecar of {chunk} was read but never listed")));
+        };
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error @ DiskError::ReadOnly(_)) => return Err(error),
             Err(error) => {
                 reached!("recovery.sidecar_unreadable");
-                let text = format!("volume {index}: sidecar of {chunk} can't be read: {error}");
+                let text = format!("volume {volume}: sidecar of {chunk} can't be read: {error}");
                 cx.out.note(Level::Alarm, text);
                 found.unreadable = error != DiskError::NotFound;
                 return Ok(());
@@ -435,102 +421,86 @@ impl Recovery {
             Ok(_) => {}
             Err(error) => {
                 reached!("recovery.sidecar_damaged");
-                cx.out.note(Level::Alarm, format!("volume {index}: {chunk}: {error}"));
+                cx.out.note(Level::Alarm, format!("volume {volume}: {chunk}: {error}"));
             }
         }
         Ok(())
     }
 
     /// Starts more directory listings or sidecar reads, or the next phase when all are done.
-    fn recovery_pump(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-    ) {
+    fn start_reads(&mut self, env: &mut RecoveryContext, volume: u16) {
         while (self.in_flight as usize) < MAX_IN_FLIGHT {
             let Some(next) = self.queue.pop() else { break };
             let request = if self.phase == Phase::Dirs {
-                DiskRequest::List(DiskPath::new(index, &format!("chunks/{next:02x}")))
+                DiskRequest::List(DiskPath::new(volume, &format!("chunks/{next:02x}")))
             } else {
-                let path = names::meta(index, store.volumes[index].identity().cluster, ChunkId(next));
+                let path = names::meta(volume, env.store.volumes[volume].identity().cluster, ChunkId(next));
                 DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD }
             };
             self.in_flight += 1;
-            recovery_disk(cx, index, next, request);
+            start_disk_op(env.cx, volume, next, request);
         }
         if self.in_flight > 0 {
             return;
         }
         if self.phase == Phase::Dirs {
-            self.phase = Phase::Returning;
-            self.plan_returns(store, index);
-            return self.recovery_script(cx, store, quarantine, index);
+            self.phase = Phase::Restoring;
+            self.plan_restores(env.store, volume);
+            return self.run_script(env, volume);
         }
         self.phase = Phase::Journal;
         match self.journal {
-            Some(_) => self.read_journal(cx, index),
-            None => self.journal_damaged(cx, store, quarantine, index, "it is missing"),
+            Some(_) => self.read_journal(env.cx, volume),
+            None => self.journal_damaged(env, volume, "it is missing"),
         }
     }
 
     /// Starts the repairs once everything has been read. The new journal is installed first.
-    pub(super) fn start_repairs(
-        &mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-    ) {
+    pub(super) fn start_repairs(&mut self, env: &mut RecoveryContext, volume: u16) {
         self.phase = Phase::Installing;
-        self.recovery_script(cx, store, quarantine, index);
+        self.run_script(env, volume);
     }
 
     /// Cleans up after a crash, and makes directory changes durable that may be only in the page cache.
-    fn repair(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine, index: u16) {
+    fn repair(&mut self, env: &mut RecoveryContext, volume: u16) {
         self.phase = Phase::Repairs;
         for number in core::mem::take(&mut self.stale_journals) {
             reached!("recovery.stale_journal");
-            self.script.attempt(DiskRequest::Remove(names::journal(index, number)));
+            self.script.attempt(DiskRequest::Remove(names::journal(volume, number)));
         }
-        self.plan_cuts(store, index);
-        self.quarantine_orphans(store, index);
-        self.sync_dirs(index);
+        self.plan_truncations(env.store, volume);
+        self.quarantine_orphans(env.store, volume);
+        self.sync_dirs(volume);
         for dir in ["staging", "quarantine"] {
-            self.script.step(DiskRequest::MakeDir(DiskPath::new(index, dir)));
+            self.script.step(DiskRequest::MakeDir(DiskPath::new(volume, dir)));
         }
         for dir in ["chunks", "quarantine", ""] {
-            self.script.step(DiskRequest::SyncDir(DiskPath::new(index, dir)));
+            self.script.step(DiskRequest::SyncDir(DiskPath::new(volume, dir)));
         }
-        self.recovery_script(cx, store, quarantine, index);
+        self.run_script(env, volume);
     }
 
-    pub(super) fn finish_recovery(
-        mut self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-    ) {
-        let blank = journal::End { offset: HEADER_BYTES, next_index: 1, marked: true };
-        let end = self.journal_end.unwrap_or(blank);
-        let journal_bytes = cx.setup.config.journal_bytes;
-        store.journals[index].resume(self.journal.unwrap_or(1), end, journal_bytes);
-        store.volumes[index].set_dirs(core::mem::take(&mut self.dirs));
-        store.volumes[index].set_ready();
+    pub(super) fn finish_recovery(mut self, env: &mut RecoveryContext, volume: u16) -> Result<(), DiskError> {
+        let (Some(number), Some(end)) = (self.journal, self.journal_end) else {
+            return Err(abandon(env.cx, violation!("volume {volume} was recovered without a journal")));
+        };
+        let journal_bytes = env.cx.setup.config.journal_bytes;
+        env.store.journals[volume].resume(number, end, journal_bytes);
+        env.store.volumes[volume].set_dirs(core::mem::take(&mut self.dirs));
+        env.store.volumes[volume].set_ready();
         let forgotten = core::mem::take(&mut self.forgotten);
-        self.install_recovered(cx, store, quarantine, index);
+        self.install_recovered(env, volume);
         // Log only after all replicas are installed, because logging may trigger a journal rewrite from the
         // in-memory state.
         for chunk in forgotten {
-            store.forget_in_journal(cx, index, chunk);
+            env.store.forget_in_journal(env.cx, volume, chunk);
         }
+        Ok(())
     }
 
     /// Puts a read-only volume into service with its durable, intact sealed replicas. The others are not
     /// reported to the master.
-    pub(super) fn serve_sealed(&mut self, cx: &mut Context, store: &mut Store, index: u16, why: &str) {
+    pub(super) fn serve_sealed(&mut self, cx: &mut Context, store: &mut Store, volume: u16, reason: &str) {
         let marked = core::mem::take(&mut self.replay).damaged;
         let unverified = core::mem::take(&mut self.unverified);
         self.files.retain(|chunk, found| {
@@ -539,20 +509,14 @@ impl Recovery {
             let is_marked = marked.get(chunk).is_some_and(|version| *version <= sealed.version);
             is_whole && !is_marked && !unverified.contains(chunk)
         });
-        store.volumes[index].set_ready();
-        cx.fail_volume(index, "it is not writable", &DiskError::ReadOnly(why.into()));
+        store.volumes[volume].set_ready();
+        cx.fail_volume(volume, "it is not writable", &DiskError::ReadOnly(reason.into()));
     }
 
     /// Starts to serve the replicas of a read-only volume. The caller must have routed the volume's failure first.
-    pub(crate) fn install_read_only(
-        self,
-        cx: &mut Context,
-        store: &mut Store,
-        quarantine: &mut Quarantine,
-        index: u16,
-    ) {
-        self.install_recovered(cx, store, quarantine, index);
-        cx.out.disk(DiskRequest::Space { volume: index }, Then::Space { volume: index });
+    pub(crate) fn install_read_only(self, env: &mut RecoveryContext, volume: u16) {
+        self.install_recovered(env, volume);
+        env.cx.out.disk(DiskRequest::Space { volume }, Continuation::Space { volume });
     }
 }
 

@@ -12,8 +12,8 @@ use cairn_core_types::disk::{DiskPath, DiskRequest};
 
 impl Recovery {
     /// Adds the steps that restore each such replica, unless the volume has a data file for the chunk.
-    pub(super) fn plan_returns(&mut self, store: &Store, index: u16) {
-        let cluster = store.volumes[index].identity().cluster;
+    pub(super) fn plan_restores(&mut self, store: &Store, volume: u16) {
+        let cluster = store.volumes[volume].identity().cluster;
         let retained_files = core::mem::take(&mut self.retained_files);
         for data in retained_files.iter().filter(|file| !file.meta) {
             let chunk = data.chunk;
@@ -22,18 +22,19 @@ impl Recovery {
             if found.data.is_some() || !found.meta && sidecar.is_none() {
                 continue;
             }
-            self.script.step(DiskRequest::MakeDir(names::dir(index, chunk)));
-            let place = |meta| match meta {
-                true => names::meta(index, cluster, chunk),
-                false => names::data(index, cluster, chunk),
+            self.script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
+            let path_of = |meta| match meta {
+                true => names::meta(volume, cluster, chunk),
+                false => names::data(volume, cluster, chunk),
             };
-            let moved = sidecar.filter(|_| !found.meta).into_iter().chain([data]);
-            for file in moved {
-                let from = DiskPath::new(index, &["quarantine/", &file.name].concat());
-                self.script.step(DiskRequest::Rename { from, to: place(file.meta) });
-                self.script.step(DiskRequest::SyncDir(names::dir(index, chunk)));
+            let missing_sidecar = if found.meta { None } else { sidecar };
+            for file in missing_sidecar.into_iter().chain([data]) {
+                let from = DiskPath::new(volume, &["quarantine/", &file.name].concat());
+                self.script.step(DiskRequest::Rename { from, to: path_of(file.meta) });
+                self.script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
             }
-            (found.data, found.meta) = (Some(data.length), true);
+            found.data = Some(data.length);
+            found.meta = true;
             self.dirs.insert((chunk.0 & 0xff) as u8);
         }
         self.files.retain(|_, found| found.data.is_some() || found.meta);

@@ -8,13 +8,13 @@ pub(crate) fn read_step(bytes: u32) -> u64 {
 }
 
 /// Returns the offset of the first block that is missing or fails its checksum.
-pub(crate) fn first_bad_block(payload: &Payload, expected: u64, table: &[u32]) -> Option<u64> {
+pub(crate) fn first_bad_block(payload: &Payload, expected: u64, checksums: &[u32]) -> Option<u64> {
     let first = (payload.offset / BLOCK_BYTES) as usize;
     let blocks = expected.div_ceil(BLOCK_BYTES) as usize;
     (0..blocks)
         .find(|i| {
-            let cut = payload.len() < expected && (*i as u64 + 1) * BLOCK_BYTES > payload.len();
-            cut || payload.crcs.get(*i).is_none() || payload.crcs.get(*i) != table.get(first + i)
+            let is_truncated = payload.len() < expected && (*i as u64 + 1) * BLOCK_BYTES > payload.len();
+            is_truncated || payload.crcs.get(*i).is_none() || payload.crcs.get(*i) != checksums.get(first + i)
         })
         .map(|i| payload.offset + i as u64 * BLOCK_BYTES)
 }

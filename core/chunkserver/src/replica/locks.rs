@@ -24,26 +24,30 @@ pub(crate) struct Lock {
 /// One lock for each chunk that has a job.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Locks {
-    held: BTreeMap<ChunkId, Lock>,
+    locks: BTreeMap<ChunkId, Lock>,
 }
 
 impl Locks {
     /// Takes or updates a chunk's lock.
     pub(crate) fn lock(&mut self, chunk: ChunkId, lock: Lock) {
-        self.held.insert(chunk, lock);
+        self.locks.insert(chunk, lock);
     }
 
     pub(crate) fn unlock(&mut self, chunk: ChunkId) {
-        self.held.remove(&chunk);
+        self.locks.remove(&chunk);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.locks.len()
     }
 
     pub(crate) fn is_locked(&self, chunk: ChunkId) -> bool {
-        self.held.contains_key(&chunk)
+        self.locks.contains_key(&chunk)
     }
 
     /// Returns whether a drop of the chunk's replica is running or queued.
     pub(crate) fn is_leaving(&self, chunk: ChunkId) -> bool {
-        self.held.get(&chunk).is_some_and(|lock| lock.is_leaving)
+        self.locks.get(&chunk).is_some_and(|lock| lock.is_leaving)
     }
 
     /// Whether a rewritten journal must omit this replica.
@@ -51,12 +55,12 @@ impl Locks {
         let forgets = |lock: &Lock| {
             if replica.unsealed.is_some() { lock.forgets_unsealed } else { lock.forgets_sealed }
         };
-        self.held.get(&chunk).is_some_and(forgets)
+        self.locks.get(&chunk).is_some_and(forgets)
     }
 
     /// Returns the total size of the copies being written to a volume.
     pub(crate) fn copying_to(&self, volume: u16) -> u64 {
-        let copies = self.held.values().filter_map(|lock| lock.incoming).filter(|(to, _)| *to == volume);
+        let copies = self.locks.values().filter_map(|lock| lock.incoming).filter(|(to, _)| *to == volume);
         copies.map(|(_, bytes)| bytes).fold(0, u64::saturating_add)
     }
 }

@@ -2,12 +2,13 @@
 
 pub(super) mod blocks;
 pub(super) mod changes;
+pub(super) mod checksum_cache;
 pub(super) mod locks;
 pub(super) mod records;
 pub(super) mod replicas;
 pub mod sidecar;
-pub(super) mod tables;
 pub(super) mod tombstones;
+mod transitions;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -15,7 +16,7 @@ use alloc::vec::Vec;
 use self::records::Logged;
 use self::sidecar::{Sidecar, whole_crc};
 use super::stream::Stream;
-use super::stream::dedup::Marks;
+use super::stream::dedup::WriterSequences;
 use cairn_core_types::id::{BootId, ChunkVersion, WriterId};
 use cairn_core_types::message::{Grant, ReplicaState, SealedChunk};
 
@@ -26,20 +27,19 @@ pub(super) struct Replica {
     pub(super) volume: u16,
     /// The grant's version until sealed, then the sealed one.
     pub(super) version: ChunkVersion,
-    pub(super) state: ReplicaState,
+    state: ReplicaState,
     /// The sealed length, or for an unsealed replica the acknowledged length: the prefix that is as durable
     /// as the grant requires. Its journal record may still be in flight.
     pub(super) length: u64,
     /// The CRC32 of the whole chunk, once sealed.
     pub(super) crc: u32,
-    /// How durable the replica's files are.
-    pub(super) stored: Stored,
+    stored: Stored,
     /// Changes whenever the replica's files may have changed, which invalidates the results of earlier disk
     /// operations.
     pub(super) generation: u64,
     /// The replica is marked as damaged only because it cannot be read: a read failed at startup, or a copy
     /// is replacing its files. This is not journaled, so the next startup checks it again.
-    pub(super) unread: bool,
+    pub(super) damage_is_transient: bool,
     /// Recovery found no corruption in this sealed replica. Used only to rank duplicates at startup.
     pub(super) may_be_intact: bool,
     /// State that is durable in the journal but possibly not in the files.
@@ -102,7 +102,7 @@ pub(super) struct Unsealed {
     /// The last record below `Replica::length`.
     pub(super) record: u64,
     /// For a file's tail: each writer's last sequence number below `Replica::length`.
-    pub(super) marks: Marks,
+    pub(super) marks: WriterSequences,
     /// The file may be longer than the acknowledged length.
     pub(super) has_surplus: bool,
     /// A failed seal or redo may have left a sidecar. The chunkserver must quarantine it before the journal
@@ -123,11 +123,26 @@ impl Replica {
             crc: 0,
             stored: Stored::Durable,
             generation,
-            unread: false,
+            damage_is_transient: false,
             may_be_intact: false,
             logged: None,
             unsealed: Some(Box::new(unsealed)),
         }
+    }
+
+    /// Creates an empty, fenced replica without a stream.
+    pub(super) fn fenced(volume: u16, generation: u64, unsealed: Unsealed, stored: Stored) -> Replica {
+        Replica { state: ReplicaState::Fenced, stored, ..Replica::open(volume, generation, unsealed) }
+    }
+
+    pub(super) fn has_stream(&self) -> bool {
+        self.unsealed.as_ref().is_some_and(|unsealed| unsealed.stream.is_some())
+    }
+
+    /// Returns whether no stream can still write to the replica's file.
+    pub(super) fn is_quiesced(&self) -> bool {
+        let stream = self.unsealed.as_ref().and_then(|unsealed| unsealed.stream.as_ref());
+        stream.is_none_or(|stream| stream.stopped && stream.ops_in_flight == 0)
     }
 
     pub(super) fn stream(&mut self) -> Option<&mut Stream> {
@@ -143,7 +158,7 @@ impl Replica {
             crc: sealed.crc,
             stored,
             generation,
-            unread: false,
+            damage_is_transient: false,
             may_be_intact: false,
             logged: None,
             unsealed: None,
@@ -194,7 +209,7 @@ impl Unsealed {
             opened_logged: false,
             crcs: Vec::new(),
             record: 0,
-            marks: Marks::default(),
+            marks: WriterSequences::default(),
             has_surplus: false,
             may_have_sidecar: false,
             stream,

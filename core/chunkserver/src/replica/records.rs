@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{Replica, Unsealed};
 use crate::journal::{Record, writer_sequences_record};
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::invariant;
 use cairn_core_types::message::ReplicaState;
 
 /// Replica state that is durable only in the journal.
@@ -28,38 +29,43 @@ impl Unsealed {
 impl Replica {
     /// Extends the acknowledged prefix by the written records up to `end`. Returns the journal records for
     /// that, which include the data if `with_bytes` is set.
-    pub(crate) fn absorb(&mut self, end: u64, with_bytes: bool) -> Vec<Record> {
+    pub(crate) fn extend_prefix(&mut self, end: u64, with_bytes: bool) -> Vec<Record> {
         let Some(unsealed) = self.unsealed.as_mut() else { return Vec::new() };
         let Some(stream) = unsealed.stream.as_mut() else { return Vec::new() };
         let end = end.min(stream.written_end(self.length));
-        let (mut first, mut marks) = (None, Vec::new());
-        let (offset, mut bytes) = (self.length, Vec::new());
-        while stream.queue.front().is_some_and(|s| s.written && s.end <= end) {
-            let Some(staged) = stream.queue.pop_front() else { break };
+        let offset = self.length;
+        let mut first_block = None;
+        let mut marks = Vec::new();
+        let mut bytes = Vec::new();
+        while let Some(staged) = stream.queue.pop_front_if(|staged| staged.written && staged.end <= end) {
+            invariant!(staged.offset == self.length, "{} has a gap at {}", unsealed.grant.chunk, self.length);
             marks.extend(staged.marks);
-            bytes.extend_from_slice(staged.small.as_deref().filter(|_| with_bytes).unwrap_or_default());
+            if with_bytes {
+                bytes.extend_from_slice(staged.journal_copy.as_deref().unwrap_or_default());
+            }
             unsealed.crcs.truncate(staged.first_block as usize);
             unsealed.crcs.extend(staged.crcs);
             unsealed.record = staged.record;
             self.length = staged.end;
-            first.get_or_insert(staged.first_block);
+            first_block.get_or_insert(staged.first_block);
         }
-        let Some(first) = first else { return Vec::new() };
+        let Some(first_block) = first_block else { return Vec::new() };
         if let Some(gate) = &mut stream.gate {
-            gate.absorbed(&marks);
+            gate.forget_ready_batches(&marks);
         }
-        unsealed.marks.take(&marks);
+        unsealed.marks.record(&marks);
         let chunk = unsealed.grant.chunk;
         let mut records = self.opened_records();
         if !marks.is_empty() {
             records.push(Record::Marks { chunk, marks });
         }
         if with_bytes {
-            let (version, bytes) = (self.version, Bytes::from(bytes));
-            self.keep_logged(offset, bytes.clone());
+            let version = self.version;
+            let bytes = Bytes::from(bytes);
+            self.retain_journaled_data(offset, bytes.clone());
             records.push(Record::Bytes { chunk, version, offset, bytes });
         }
-        records.extend(self.ready_records(first));
+        records.extend(self.ready_records(first_block));
         records
     }
 
@@ -72,14 +78,18 @@ impl Replica {
     }
 
     fn ready(&self, unsealed: &Unsealed, chunk: ChunkId, first_block: u32) -> Record {
-        let (version, length, record) = (self.version, self.length, unsealed.record);
+        let version = self.version;
+        let length = self.length;
+        let record = unsealed.record;
         let crcs = unsealed.crcs[first_block as usize..].to_vec();
         Record::Ready { chunk, version, length, record, first_block, crcs }
     }
 
     /// Returns the grant's record, unless it was logged already.
     pub(crate) fn opened_records(&mut self) -> Vec<Record> {
-        let Some(unsealed) = self.unsealed.as_mut().filter(|u| !u.opened_logged) else { return Vec::new() };
+        let Some(unsealed) = self.unsealed.as_mut().filter(|unsealed| !unsealed.opened_logged) else {
+            return Vec::new();
+        };
         unsealed.opened_logged = true;
         vec![unsealed.opened()]
     }
@@ -92,10 +102,10 @@ impl Replica {
     /// Returns all the records that a rewritten journal must hold for the replica.
     pub(crate) fn snapshot(&self, chunk: ChunkId) -> Vec<Record> {
         let mut records = Vec::new();
-        if let Some(Logged::Sealed(promise)) = self.logged.as_deref() {
-            records.extend_from_slice(promise);
+        if let Some(Logged::Sealed(sealed_records)) = self.logged.as_deref() {
+            records.extend_from_slice(sealed_records);
         }
-        if let Some(unsealed) = self.unsealed.as_ref().filter(|u| u.opened_logged) {
+        if let Some(unsealed) = self.unsealed.as_ref().filter(|unsealed| unsealed.opened_logged) {
             records.push(unsealed.opened());
             records.extend(writer_sequences_record(chunk, &unsealed.marks));
             records.extend(self.logged_records(chunk));
@@ -104,14 +114,14 @@ impl Replica {
                 records.push(Record::Fenced { chunk, fence });
             }
         }
-        if self.state == ReplicaState::Damaged && !self.unread {
+        if self.state == ReplicaState::Damaged && !self.damage_is_transient {
             records.push(Record::Damaged { chunk, version: self.version });
         }
         records
     }
 
     /// Retains journaled data until it is durable in the chunk file.
-    fn keep_logged(&mut self, offset: u64, bytes: Bytes) {
+    fn retain_journaled_data(&mut self, offset: u64, bytes: Bytes) {
         match self.logged.as_deref_mut() {
             Some(Logged::Pieces(pieces)) => pieces.push((offset, bytes)),
             _ => self.logged = Some(Box::new(Logged::Pieces(alloc::vec![(offset, bytes)]))),
@@ -132,7 +142,9 @@ impl Replica {
     fn logged_records(&self, chunk: ChunkId) -> Vec<Record> {
         let Some(Logged::Pieces(pieces)) = self.logged.as_deref() else { return Vec::new() };
         let record = |(offset, bytes): &(u64, Bytes)| {
-            let (version, offset, bytes) = (self.version, *offset, bytes.clone());
+            let version = self.version;
+            let offset = *offset;
+            let bytes = bytes.clone();
             Record::Bytes { chunk, version, offset, bytes }
         };
         pieces.iter().map(record).collect()

@@ -5,12 +5,14 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::hash::{Hash, Hasher};
 use core::ops::Deref;
 
-use super::records::Logged;
-use super::{Replica, Stored};
+use super::{Replica, Stored, Unsealed};
+use crate::context::Context;
+use crate::out::StreamId;
 use crate::stream::Stream;
 use crate::stream::gate::Gate;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Durability};
-use cairn_core_types::message::{ReplicaState, SealedChunk};
+use cairn_core_types::invariant_violated;
+use cairn_core_types::message::{Grant, ReplicaState, SealedChunk};
 
 /// Dereferences to a map for reading. Every mutation goes through a method that counts it.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +23,19 @@ pub(crate) struct Replicas {
     open: BTreeSet<ChunkId>,
     /// The last generation that was allocated.
     generation: u64,
+}
+
+/// A write stream together with the facts about its replica that the pipeline needs.
+pub(crate) struct StreamView<'a> {
+    pub(crate) id: StreamId,
+    pub(crate) volume: u16,
+    pub(crate) version: ChunkVersion,
+    /// See [`Replica::length`].
+    pub(crate) acknowledged: u64,
+    pub(crate) grant: &'a Grant,
+    /// This server's position in the pipeline.
+    pub(crate) position: usize,
+    pub(crate) stream: &'a mut Stream,
 }
 
 impl Deref for Replicas {
@@ -35,6 +50,54 @@ impl Replicas {
     pub(crate) fn get_mut(&mut self, chunk: &ChunkId) -> Option<&mut Replica> {
         self.touched += 1;
         self.all.get_mut(chunk)
+    }
+
+    /// Returns a replica that must exist, because the caller has just found it or holds its lock. `None` is a violated
+    /// invariant, and the caller must abandon its operation.
+    #[track_caller]
+    pub(crate) fn require(&self, cx: &mut Context, chunk: ChunkId) -> Option<&Replica> {
+        required(cx, chunk, "replica", self.get(&chunk))
+    }
+
+    #[track_caller]
+    pub(crate) fn require_mut(&mut self, cx: &mut Context, chunk: ChunkId) -> Option<&mut Replica> {
+        required(cx, chunk, "replica", self.get_mut(&chunk))
+    }
+
+    #[track_caller]
+    pub(crate) fn require_unsealed(&self, cx: &mut Context, chunk: ChunkId) -> Option<&Unsealed> {
+        required(
+            cx,
+            chunk,
+            "unsealed replica",
+            self.get(&chunk).and_then(|replica| replica.unsealed.as_deref()),
+        )
+    }
+
+    #[track_caller]
+    pub(crate) fn require_unsealed_mut(&mut self, cx: &mut Context, chunk: ChunkId) -> Option<&mut Unsealed> {
+        let unsealed = self.get_mut(&chunk).and_then(|replica| replica.unsealed.as_deref_mut());
+        required(cx, chunk, "unsealed replica", unsealed)
+    }
+
+    /// Like [`Replicas::require`], for a replica that must have a stream.
+    #[track_caller]
+    pub(crate) fn require_stream(&mut self, cx: &mut Context, chunk: ChunkId) -> Option<StreamView<'_>> {
+        required(cx, chunk, "stream", self.stream_view(chunk))
+    }
+
+    pub(crate) fn stream_view(&mut self, chunk: ChunkId) -> Option<StreamView<'_>> {
+        let replica = self.get_mut(&chunk)?;
+        let unsealed = replica.unsealed.as_deref_mut()?;
+        Some(StreamView {
+            id: StreamId { chunk, generation: replica.generation },
+            volume: replica.volume,
+            version: replica.version,
+            acknowledged: replica.length,
+            grant: &unsealed.grant,
+            position: usize::from(unsealed.position),
+            stream: unsealed.stream.as_mut()?,
+        })
     }
 
     pub(crate) fn insert(&mut self, chunk: ChunkId, replica: Replica) {
@@ -72,8 +135,8 @@ impl Replicas {
     }
 
     /// Returns the replica's stream if its generation matches.
-    pub(crate) fn stream(&mut self, chunk: ChunkId, generation: u64) -> Option<&mut Stream> {
-        self.get_mut(&chunk).filter(|r| r.generation == generation)?.stream()
+    pub(crate) fn stream(&mut self, id: StreamId) -> Option<&mut Stream> {
+        self.get_mut(&id.chunk).filter(|r| r.generation == id.generation)?.stream()
     }
 
     pub(crate) fn open_stream(&mut self, chunk: ChunkId, version: ChunkVersion) -> Option<&mut Stream> {
@@ -91,11 +154,11 @@ impl Replicas {
         self.get(&chunk).is_some_and(|r| r.state == ReplicaState::Open)
     }
 
-    pub(crate) fn is_same(&self, chunk: ChunkId, generation: u64) -> bool {
+    pub(crate) fn has_generation(&self, chunk: ChunkId, generation: u64) -> bool {
         self.get(&chunk).is_some_and(|r| r.generation == generation)
     }
 
-    pub(crate) fn has_good(&self, sealed: &SealedChunk) -> bool {
+    pub(crate) fn has_intact(&self, sealed: &SealedChunk) -> bool {
         self.get(&sealed.chunk).is_some_and(|r| {
             r.state == ReplicaState::Sealed
                 && r.version == sealed.version
@@ -106,7 +169,7 @@ impl Replicas {
 
     /// Returns whether the journal durably holds everything that recovery would need to redo a seal at this
     /// length.
-    pub(crate) fn is_all_logged(&self, chunk: ChunkId, length: u64) -> bool {
+    pub(crate) fn is_fully_journaled(&self, chunk: ChunkId, length: u64) -> bool {
         let Some(replica) = self.get(&chunk) else { return false };
         let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
         replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
@@ -125,13 +188,18 @@ impl Replicas {
 
     /// Releases the replica's journaled data after the steps of `write_back_replica` have succeeded.
     pub(crate) fn on_replica_written_back(&mut self, chunk: ChunkId) {
-        if let Some(replica) = self.get_mut(&chunk)
-            && let Some(Logged::Pieces(_)) = replica.logged.as_deref()
-        {
-            replica.logged = None;
-            replica.stored = Stored::Durable;
+        if let Some(replica) = self.get_mut(&chunk) {
+            replica.mark_written_back();
         }
     }
+}
+
+#[track_caller]
+fn required<T>(cx: &mut Context, chunk: ChunkId, kind: &str, value: Option<T>) -> Option<T> {
+    if value.is_none() {
+        invariant_violated!(cx.out, "{chunk} has no {kind}");
+    }
+    value
 }
 
 /// Omits the change counter, which does not affect behavior.

@@ -80,7 +80,7 @@ impl Sidecar {
     /// Returns the boot whose page cache may hold the only copy of the data, assuming that the journal is
     /// intact.
     pub(crate) fn cached_by(&self) -> Option<BootId> {
-        self.unsynced.filter(|_| !self.journaled)
+        if self.journaled { None } else { self.unsynced }
     }
 
     /// Adds the steps that write the sidecar to staging, and sync it if `sync` is set. Returns the staging
@@ -117,8 +117,8 @@ impl Sidecar {
         };
         let sidecar = codec::decode::<Sidecar, LIMIT>(body).map_err(|_| SidecarError::Damaged)?;
         let sidecar = Sidecar { unsynced, journaled: version == JOURNALED, ..sidecar };
-        let whole = whole_crc(&sidecar.blocks, sidecar.sealed.length);
-        (whole == Some(sidecar.sealed.crc)).then_some(sidecar).ok_or(SidecarError::Damaged)
+        let computed_crc = whole_crc(&sidecar.blocks, sidecar.sealed.length);
+        if computed_crc == Some(sidecar.sealed.crc) { Ok(sidecar) } else { Err(SidecarError::Damaged) }
     }
 }
 
@@ -128,10 +128,10 @@ pub(crate) fn whole_crc(blocks: &[u32], length: u64) -> Option<u32> {
     if blocks.len() as u64 != length.div_ceil(BLOCK_BYTES) {
         return None;
     }
-    let mut left = length;
+    let mut remaining = length;
     Some(blocks.iter().fold(0, |crc, block| {
-        let size = left.min(BLOCK_BYTES);
-        left -= size;
+        let size = remaining.min(BLOCK_BYTES);
+        remaining -= size;
         combine(crc, *block, size)
     }))
 }

@@ -26,37 +26,38 @@ impl Store {
         &mut self,
         cx: &mut Context,
         index: u16,
-        what: &str,
+        operation: &str,
         error: &DiskError,
     ) -> Option<Vec<ChunkId>> {
-        let still_serves_reads = self.volumes.set_failed(cx, index, what, error)?;
+        let still_serves_reads = self.volumes.set_failed(cx, index, operation, error)?;
         self.flushers[index] = Flusher::default();
         self.write_back[index] = WriteBack::default();
-        let is_kept = |r: &Replica| {
+        let stays_in_service = |r: &Replica| {
             still_serves_reads
                 && r.unsealed.is_none()
-                && r.state == ReplicaState::Sealed
-                && !r.stored.is_at_risk()
+                && r.state() == ReplicaState::Sealed
+                && !r.stored().is_at_risk()
         };
-        let lost = self.replicas.iter().filter(|(_, r)| r.volume == index && !is_kept(r));
+        let lost = self.replicas.iter().filter(|(_, r)| r.volume == index && !stays_in_service(r));
         Some(lost.map(|(chunk, _)| *chunk).collect())
     }
 
     /// Gives up one of the replicas that [`Store::close_volume`] returned.
     pub(crate) fn lose_replica(&mut self, cx: &mut Context, chunk: ChunkId, error: &DiskError) {
-        let disk = ChunkError::Disk { chunk, error: error.to_string() };
-        self.fail_stream(cx, chunk, disk);
+        let stream_error = ChunkError::Disk { chunk, error: error.to_string() };
+        self.fail_stream(cx, chunk, stream_error);
         cx.counters.damage_found += 1;
         self.mark_damaged_unlogged(cx, chunk);
     }
 
     /// Marks a replica as damaged in memory and in the journal, and reports it to the master.
-    pub(crate) fn mark_damaged(&mut self, cx: &mut Context, chunk: ChunkId, why: &str) {
-        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
+    pub(crate) fn mark_damaged(&mut self, cx: &mut Context, chunk: ChunkId, reason: &str) {
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state() != ReplicaState::Damaged) else {
             return;
         };
-        let (volume, version) = (replica.volume, replica.version);
-        cx.out.note(Level::Alarm, format!("{chunk} {version} on volume {volume} is damaged: {why}"));
+        let volume = replica.volume;
+        let version = replica.version;
+        cx.out.note(Level::Alarm, format!("{chunk} {version} on volume {volume} is damaged: {reason}"));
         cx.counters.damage_found += 1;
         self.record_damage(cx, chunk, volume, version);
     }
@@ -64,10 +65,12 @@ impl Store {
     /// Marks a replica as damaged because the chunk was sealed at a greater length. No acknowledged data is
     /// lost, so this raises no alarm.
     pub(crate) fn mark_too_short(&mut self, cx: &mut Context, chunk: ChunkId, sealed: u64) {
-        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state() != ReplicaState::Damaged) else {
             return;
         };
-        let (volume, version, length) = (replica.volume, replica.version, replica.length);
+        let volume = replica.volume;
+        let version = replica.version;
+        let length = replica.length;
         let text = format!(
             "{chunk} {version} on volume {volume} fell behind: {length} of {sealed} bytes; it \
             will be replaced by a copy"
@@ -86,16 +89,18 @@ impl Store {
 
     fn mark_damaged_unlogged(&mut self, cx: &mut Context, chunk: ChunkId) {
         if let Some(replica) = self.replicas.get_mut(&chunk) {
-            replica.state = ReplicaState::Damaged;
-            self.tables.forget(chunk);
+            replica.mark_damaged();
+            self.checksum_cache.forget(chunk);
             self.report_replica_state(cx, chunk);
         }
     }
 
     /// Returns a replica that was marked as damaged to service.
     pub(crate) fn reinstate(&mut self, cx: &mut Context, chunk: ChunkId) {
-        let Some(replica) = self.replicas.get_mut(&chunk) else { return };
-        (replica.state, replica.unread) = (ReplicaState::Sealed, false);
+        let Some(replica) = self.replicas.require_mut(cx, chunk) else { return };
+        if let Err(violation) = replica.reinstate_sealed(chunk) {
+            return cx.report_violation(violation);
+        }
         let volume = replica.volume;
         self.flush_later(cx, chunk);
         self.forget_in_journal(cx, volume, chunk);

@@ -13,7 +13,7 @@ use cairn_core_types::time::Time;
 const MIN_COST: u64 = 1024 * 1024;
 
 #[derive(Clone, Copy, Debug, Hash)]
-struct Waiting {
+struct QueuedFlush {
     due: Time,
     chunk: ChunkId,
     cost: u64,
@@ -22,21 +22,24 @@ struct Waiting {
 /// The flush queue of one volume.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Flusher {
-    queue: VecDeque<Waiting>,
-    in_flight: Option<Waiting>,
+    queue: VecDeque<QueuedFlush>,
+    in_flight: Option<QueuedFlush>,
     /// The total cost of the queued and in-flight chunks.
     cost: u64,
 }
 
 impl Flusher {
-    fn push(&mut self, waiting: Waiting) {
-        self.cost += waiting.cost;
-        self.queue.push_back(waiting);
+    fn push(&mut self, flush: QueuedFlush) {
+        self.cost += flush.cost;
+        self.queue.push_back(flush);
     }
 
     /// Returns when the next flush may start.
     pub(crate) fn wake(&self) -> Option<Time> {
-        self.queue.front().filter(|_| self.in_flight.is_none()).map(|waiting| waiting.due)
+        if self.in_flight.is_some() {
+            return None;
+        }
+        self.queue.front().map(|flush| flush.due)
     }
 
     pub(crate) fn start(&mut self, now: Time) -> Option<ChunkId> {
@@ -44,19 +47,19 @@ impl Flusher {
             return None;
         }
         self.in_flight = self.queue.pop_front();
-        self.in_flight.map(|waiting| waiting.chunk)
+        self.in_flight.map(|flush| flush.chunk)
     }
 
-    fn has(&self, chunk: ChunkId) -> bool {
-        self.queue.iter().chain(&self.in_flight).any(|waiting| waiting.chunk == chunk)
+    fn contains(&self, chunk: ChunkId) -> bool {
+        self.queue.iter().chain(&self.in_flight).any(|flush| flush.chunk == chunk)
     }
 
-    /// Ends the in-flight flush. If `again` is set, queues it for a retry at that time.
-    pub(crate) fn end(&mut self, again: Option<Time>) {
-        let Some(waiting) = self.in_flight.take() else { return };
-        match again {
-            Some(due) => self.queue.push_back(Waiting { due, ..waiting }),
-            None => self.cost -= waiting.cost,
+    /// Ends the in-flight flush. If `retry_at` is set, queues it for a retry at that time.
+    pub(crate) fn end(&mut self, retry_at: Option<Time>) {
+        let Some(flush) = self.in_flight.take() else { return };
+        match retry_at {
+            Some(due) => self.queue.push_back(QueuedFlush { due, ..flush }),
+            None => self.cost -= flush.cost,
         }
     }
 
@@ -75,8 +78,8 @@ impl Store {
     /// recovery must verify after a power loss.
     pub(crate) fn may_flush_later(&self, cx: &Context, volume: u16, length: u64) -> bool {
         let config = &cx.setup.config;
-        let waits = self.flushers[volume].cost();
-        if waits.saturating_add(cost_of(length)) > config.lazy_sync_bytes {
+        let queued_bytes = self.flushers[volume].cost();
+        if queued_bytes.saturating_add(cost_of(length)) > config.lazy_sync_bytes {
             reached!("flush.full");
             return false;
         }
@@ -86,12 +89,15 @@ impl Store {
     /// Queues a flush if the replica is sealed only in the page cache, or was recovered with a provisional
     /// sidecar.
     pub(crate) fn flush_later(&mut self, cx: &Context, chunk: ChunkId) {
-        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored.needs_own_flush()) else { return };
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored().needs_own_flush()) else {
+            return;
+        };
         let due = cx.now + ms(cx.setup.config.lazy_sync_ms);
-        let (volume, cost) = (replica.volume, cost_of(replica.length));
+        let volume = replica.volume;
+        let cost = cost_of(replica.length);
         let flusher = &mut self.flushers[volume];
-        if !flusher.has(chunk) {
-            flusher.push(Waiting { due, chunk, cost });
+        if !flusher.contains(chunk) {
+            flusher.push(QueuedFlush { due, chunk, cost });
         }
     }
 

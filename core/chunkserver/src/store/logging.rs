@@ -77,11 +77,11 @@ impl Store {
     /// Returns the records that a rewritten journal of the volume must hold.
     fn journal_snapshot(&self, index: u16) -> Vec<Record> {
         let mut records = Vec::new();
-        let kept = |(chunk, replica): &(&ChunkId, &Replica)| {
+        let is_included = |(chunk, replica): &(&ChunkId, &Replica)| {
             let is_forgotten = self.locks.is_forgotten(**chunk, replica);
             replica.volume == index && !is_forgotten
         };
-        for (chunk, replica) in self.replicas.iter().filter(kept) {
+        for (chunk, replica) in self.replicas.iter().filter(is_included) {
             records.extend(replica.snapshot(*chunk));
         }
         for ((volume, chunk), duplicate) in &self.duplicate_records {
@@ -89,8 +89,9 @@ impl Store {
                 records.extend_from_slice(&duplicate.records);
             }
         }
-        for (chunk, tombstone) in self.tombstones.iter().filter(|(_, t)| t.volume == index) {
-            let (version, session) = (tombstone.version, tombstone.session);
+        for (chunk, tombstone) in self.tombstones.iter().filter(|(_, tombstone)| tombstone.volume == index) {
+            let version = tombstone.version;
+            let session = tombstone.session;
             records.push(Record::Tombstone { chunk: *chunk, version, session });
         }
         records

@@ -20,19 +20,20 @@ use self::flush_queue::Flusher;
 use super::context::Context;
 use super::journal::write_back::WriteBack;
 use super::journal::{Journal, Journals, Record};
-use super::out::Then;
+use super::out::Continuation;
 use super::replica::changes::Changes;
+use super::replica::checksum_cache::ChecksumCache;
 use super::replica::locks::Locks;
 use super::replica::replicas::Replicas;
 use super::replica::sidecar::Sidecar;
-use super::replica::tables::Tables;
 use super::replica::tombstones::Tombstones;
 use super::replica::{Replica, Stored};
 use super::volume::{PerVolume, Volume, Volumes, names, read_payload};
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::invariant;
 use cairn_core_types::message::SealedChunk;
-use cairn_core_types::payload::MAX_PAYLOAD;
+use cairn_core_types::payload::{BLOCK_BYTES, MAX_PAYLOAD};
 
 /// The state that all higher components work on.
 #[derive(Clone, Debug)]
@@ -44,7 +45,7 @@ pub(super) struct Store {
     pub(super) replicas: Replicas,
     /// The journal records of duplicate replicas, by volume and chunk, until that journal forgets them.
     pub(super) duplicate_records: BTreeMap<(u16, ChunkId), DuplicateRecords>,
-    pub(super) tables: Tables,
+    pub(super) checksum_cache: ChecksumCache,
     pub(super) tombstones: Tombstones,
     pub(super) locks: Locks,
     pub(super) changes: Changes,
@@ -72,12 +73,12 @@ impl Hash for Store {
             flushers,
             replicas,
             duplicate_records,
-            tables,
+            checksum_cache,
             tombstones,
             locks: _,
             changes: _,
         } = self;
-        (volumes, journals, write_back, flushers, replicas, duplicate_records, tables, tombstones)
+        (volumes, journals, write_back, flushers, replicas, duplicate_records, checksum_cache, tombstones)
             .hash(state);
     }
 }
@@ -91,7 +92,7 @@ impl Store {
             flushers: PerVolume::new(volumes, Flusher::default),
             replicas: Replicas::default(),
             duplicate_records: BTreeMap::new(),
-            tables: Tables::default(),
+            checksum_cache: ChecksumCache::default(),
             tombstones: Tombstones::default(),
             locks: Locks::default(),
             changes: Changes::default(),
@@ -100,7 +101,7 @@ impl Store {
 
     /// Gives a replica a new generation before its files change, which invalidates in-flight disk operations
     /// on it.
-    pub(super) fn renew(&mut self, chunk: ChunkId) {
+    pub(super) fn renew_generation(&mut self, chunk: ChunkId) {
         let generation = self.replicas.next_generation();
         if let Some(replica) = self.replicas.get_mut(&chunk) {
             replica.generation = generation;
@@ -114,31 +115,36 @@ impl Store {
         cx: &mut Context,
         volume: u16,
         sealed: &SealedChunk,
-        table: Vec<u32>,
+        checksums: Vec<u32>,
         stored: Stored,
     ) {
         let chunk = sealed.chunk;
+        invariant!(checksums.len() as u64 == sealed.length.div_ceil(BLOCK_BYTES), "{chunk} lacks checksums");
+        invariant!(
+            self.replicas.get(&chunk).is_none_or(Replica::is_quiesced),
+            "{chunk} is still being written"
+        );
         let generation = self.replicas.next_generation();
         self.volumes[volume].add_chunk_dir(chunk);
         self.replicas.remove_open(chunk);
         self.replicas.insert(chunk, Replica::sealed(volume, generation, sealed, stored));
         self.flush_later(cx, chunk);
-        self.tables.put(chunk, table);
+        self.checksum_cache.put(chunk, checksums);
         self.report_replica_state(cx, chunk);
     }
 
     /// Returns a replica's block checksums if they are in memory.
-    pub(super) fn table_of(&mut self, chunk: ChunkId) -> Option<Arc<Vec<u32>>> {
+    pub(super) fn checksums_of(&mut self, chunk: ChunkId) -> Option<Arc<Vec<u32>>> {
         match &self.replicas.get(&chunk)?.unsealed {
             Some(unsealed) => Some(Arc::new(unsealed.crcs.clone())),
-            None => self.tables.lookup(chunk),
+            None => self.checksum_cache.lookup(chunk),
         }
     }
 
-    pub(super) fn read_sidecar(&mut self, cx: &mut Context, chunk: ChunkId, then: Then) {
-        let Some(replica) = self.replicas.get(&chunk) else { return };
+    pub(super) fn read_sidecar(&mut self, cx: &mut Context, chunk: ChunkId, continuation: Continuation) {
+        let Some(replica) = self.replicas.require(cx, chunk) else { return };
         let path = names::meta(replica.volume, cx.cluster, chunk);
-        cx.out.disk(DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD }, then);
+        cx.out.disk(DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD }, continuation);
     }
 
     /// Verifies that a sidecar matches the replica, and caches its block checksums.
@@ -149,11 +155,11 @@ impl Store {
     ) -> Result<Arc<Vec<u32>>, DiskError> {
         let payload = read_payload(result)?;
         let sidecar = Sidecar::decode(&payload.bytes).map_err(|error| DiskError::Io(error.to_string()))?;
-        let fits = |r: &Replica| sidecar.sealed.chunk == chunk && r.is_described_by(&sidecar);
-        if !self.replicas.get(&chunk).is_some_and(fits) {
+        let is_described = |r: &Replica| sidecar.sealed.chunk == chunk && r.is_described_by(&sidecar);
+        if !self.replicas.get(&chunk).is_some_and(is_described) {
             return Err(DiskError::Io("its sidecar belongs to a different chunk or version".into()));
         }
-        self.tables.put(chunk, sidecar.blocks);
-        self.tables.lookup(chunk).ok_or(DiskError::NotFound)
+        self.checksum_cache.put(chunk, sidecar.blocks);
+        self.checksum_cache.lookup(chunk).ok_or(DiskError::NotFound)
     }
 }

@@ -15,25 +15,29 @@ use cairn_core_types::reached;
 impl Store {
     /// Returns the bytes available for a new chunk: the measured free space, less the reserve, the bytes
     /// written since the measurement, and the space set aside for open chunks and running copies.
-    pub(crate) fn room(&self, cx: &Context, index: u16) -> u64 {
+    pub(crate) fn available_bytes(&self, cx: &Context, index: u16) -> u64 {
         let Some(free) = self.volumes[index].usable_bytes() else {
             return 0;
         };
-        let taken = self.volumes[index].written().saturating_add(self.locks.copying_to(index));
-        let promised: u64 = self
+        let used_bytes = self.volumes[index].written().saturating_add(self.locks.copying_to(index));
+        let granted_bytes: u64 = self
             .replicas
             .open()
             .iter()
             .filter_map(|chunk| self.replicas.get(chunk))
             .filter(|r| r.volume == index)
-            .filter_map(|r| r.unsealed.as_ref().map(|u| u.grant.capacity.saturating_sub(r.length)))
+            .filter_map(|r| {
+                r.unsealed.as_ref().map(|unsealed| unsealed.grant.capacity.saturating_sub(r.length))
+            })
             .sum();
-        free.saturating_sub(promised).saturating_sub(taken).saturating_sub(cx.setup.config.reserve_bytes)
+        free.saturating_sub(granted_bytes)
+            .saturating_sub(used_bytes)
+            .saturating_sub(cx.setup.config.reserve_bytes)
     }
 
     /// Returns a volume's current condition.
     pub(crate) fn condition(&self, cx: &Context, index: u16) -> VolumeCondition {
-        self.volumes[index].condition(self.room(cx, index))
+        self.volumes[index].condition(self.available_bytes(cx, index))
     }
 
     /// Returns the status of each volume for the master. A volume whose identity could not be read has no id.
@@ -41,12 +45,12 @@ impl Store {
         (0..cx.setup.volumes)
             .map(|index| {
                 let volume = &self.volumes[index];
-                let free_bytes = if volume.is_ready() { self.room(cx, index) } else { 0 };
+                let free_bytes = if volume.is_ready() { self.available_bytes(cx, index) } else { 0 };
                 VolumeStatus {
                     volume: volume.identity().volume,
                     total_bytes: volume.space().map_or(0, |(total, _)| total),
                     free_bytes,
-                    writable: volume.accepts() && free_bytes > 0,
+                    writable: volume.accepts_chunks() && free_bytes > 0,
                     condition: Some(volume.condition(free_bytes)),
                     quarantine_bytes: volume.quarantined(),
                     medium: cx.setup.media.get(usize::from(index)).copied().flatten(),
@@ -60,7 +64,7 @@ impl Store {
         let leaving = self.locks.is_leaving(chunk);
         self.changes.touch(chunk);
         if let Some(replica) = self.replicas.get_mut(&chunk) {
-            if leaving && replica.state == ReplicaState::Sealed {
+            if leaving && replica.state() == ReplicaState::Sealed {
                 reached!("chunkserver.sealed_while_leaving");
                 return;
             }
@@ -88,8 +92,8 @@ impl Store {
     pub(crate) fn on_confirm(&mut self, cx: &mut Context, group: ChunkId, sealed: SealedChunk) {
         let chunk = sealed.chunk;
         let error = match self.replicas.get(&chunk) {
-            _ if !self.replicas.has_good(&sealed) => Some("there is no such replica"),
-            Some(replica) if replica.stored.is_at_risk() => Some("the replica is still being synced"),
+            _ if !self.replicas.has_intact(&sealed) => Some("there is no such replica"),
+            Some(replica) if replica.stored().is_at_risk() => Some("the replica is still being synced"),
             _ => None,
         };
         cx.send_to_master(FromServer::Checked { group, chunk, error: error.map(String::from) });
@@ -105,6 +109,6 @@ pub(crate) fn describe(chunk: ChunkId, replica: &Replica, volume: VolumeId) -> R
         version: replica.version,
         length: if sealed { replica.length } else { replica.staged() },
         crc: if sealed { replica.crc } else { 0 },
-        state: replica.state,
+        state: replica.state(),
     }
 }

@@ -6,22 +6,30 @@ use alloc::vec::Vec;
 use super::Store;
 use crate::context::Context;
 use crate::journal::Record;
+use crate::replica::Replica;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion};
+use cairn_core_types::invariant;
 use cairn_core_types::machine::Level;
-use cairn_core_types::message::ReplicaState;
 
 impl Store {
     /// Extends a replica's acknowledged prefix by the written records up to `end`, and returns the journal
     /// records for that.
-    pub(crate) fn absorb(&mut self, cx: &Context, chunk: ChunkId, end: u64, with_bytes: bool) -> Vec<Record> {
+    pub(crate) fn extend_prefix(
+        &mut self,
+        cx: &Context,
+        chunk: ChunkId,
+        end: u64,
+        with_bytes: bool,
+    ) -> Vec<Record> {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return Vec::new() };
         let before = replica.length;
-        let records = replica.absorb(end, with_bytes);
-        let (volume, grown) = (replica.volume, replica.length.saturating_sub(before));
-        self.volumes.spend(volume, grown);
+        let records = replica.extend_prefix(end, with_bytes);
+        let volume = replica.volume;
+        let added_bytes = replica.length.saturating_sub(before);
+        self.volumes.charge_bytes(volume, added_bytes);
         if with_bytes && !records.is_empty() {
-            self.write_back_later(cx, volume, chunk, grown);
+            self.write_back_later(cx, volume, chunk, added_bytes);
         }
         records
     }
@@ -36,8 +44,9 @@ impl Store {
     pub(crate) fn fail_stream(&mut self, cx: &mut Context, chunk: ChunkId, error: ChunkError) {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
         let version = replica.version;
-        let Some(stream) = replica.stream().filter(|s| !s.stopped) else { return };
-        let (upstream, gate) = (stream.upstream.clone(), stream.gate.take());
+        let Some(stream) = replica.stream().filter(|stream| !stream.stopped) else { return };
+        let upstream = stream.upstream.clone();
+        let gate = stream.gate.take();
         stream.stop();
         cx.out.note(Level::Info, format!("{chunk} {version}: stream stopped: {error}"));
         match gate {
@@ -54,28 +63,34 @@ impl Store {
         version: ChunkVersion,
     ) -> bool {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return true };
-        if replica.state == ReplicaState::Open {
-            replica.state = ReplicaState::Fenced;
-        }
+        replica.mark_fenced();
         let Some(unsealed) = replica.unsealed.as_mut() else { return true };
         if unsealed.fence < Some(version) {
             unsealed.fence = Some(version);
             unsealed.fence_logged = false;
         }
         let Some(stream) = unsealed.stream.as_mut() else { return true };
-        let (is_quiet, gate) = (stream.stop(), stream.gate.take());
-        if let Some(gate) = gate {
+        let is_idle = stream.stop();
+        if let Some(gate) = stream.gate.take() {
             gate.close(cx, chunk, version, &ChunkError::Fenced { chunk, version });
         }
-        is_quiet
+        is_idle
     }
 
     /// Ends the stream and adds its written data to the acknowledged prefix. That data must be synced
     /// already, or small enough to be journaled. Returns the records to log.
-    pub(crate) fn end_stream(&mut self, cx: &Context, chunk: ChunkId) -> alloc::vec::Vec<Record> {
-        let is_secured = self.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_some_and(|s| s.secured);
-        let with_bytes = !is_secured && self.can_journal_data(cx, chunk);
-        let records = self.absorb(cx, chunk, u64::MAX, with_bytes);
+    pub(crate) fn end_stream(&mut self, cx: &Context, chunk: ChunkId) -> Vec<Record> {
+        invariant!(
+            self.replicas.get(&chunk).is_none_or(Replica::is_quiesced),
+            "{chunk} is still being written"
+        );
+        let is_synced = self
+            .replicas
+            .get_mut(&chunk)
+            .and_then(|r| r.stream())
+            .is_some_and(|stream| stream.synced_after_stop);
+        let with_bytes = !is_synced && self.can_journal_data(cx, chunk);
+        let records = self.extend_prefix(cx, chunk, u64::MAX, with_bytes);
         if !records.is_empty() {
             self.exclude_from_report_scan(chunk);
         }

@@ -14,13 +14,13 @@ const RETAINED_WRITERS: usize = 4 * MAX_WRITER_SEQUENCES;
 
 /// The last batch of each writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Marks {
+pub(crate) struct WriterSequences {
     /// The batch's sequence number and end offset.
     last: BTreeMap<WriterId, (u64, u64)>,
 }
 
-impl Marks {
-    pub(crate) fn take(&mut self, marks: &[WriterMark]) {
+impl WriterSequences {
+    pub(crate) fn record(&mut self, marks: &[WriterMark]) {
         for mark in marks {
             self.last.insert(mark.writer, (mark.number, mark.end));
         }
@@ -32,7 +32,7 @@ impl Marks {
         }
     }
 
-    pub(crate) fn of(&self, writer: WriterId) -> Option<WriterMark> {
+    pub(crate) fn last_batch(&self, writer: WriterId) -> Option<WriterMark> {
         self.last.get(&writer).map(|&(number, end)| WriterMark { writer, number, end })
     }
 
@@ -57,13 +57,13 @@ mod tests {
 
     #[test]
     fn table_stays_bounded_and_keeps_the_latest_writers() {
-        let mut marks = Marks::default();
+        let mut marks = WriterSequences::default();
         let mark = |n: u64| WriterMark { writer: WriterId(n % 20_000), number: n, end: n * 10 };
         for n in 1..=50_000 {
-            marks.take(&[mark(n)]);
+            marks.record(&[mark(n)]);
             assert!(marks.last.len() <= 2 * RETAINED_WRITERS);
         }
-        assert_eq!(marks.of(WriterId(50_000 % 20_000)), Some(mark(50_000)));
+        assert_eq!(marks.last_batch(WriterId(50_000 % 20_000)), Some(mark(50_000)));
         let within = marks.within(499_000);
         assert_eq!(within.len(), MAX_WRITER_SEQUENCES);
         assert_eq!(within[0], mark(49_900));

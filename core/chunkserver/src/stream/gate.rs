@@ -28,15 +28,17 @@ const MAX_WAITING_READERS: usize = 10_000;
 /// The state that the primary of a file's tail keeps in addition to the stream.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Gate {
+    chunk: ChunkId,
+    version: ChunkVersion,
     /// The connection of each writer that has joined.
     writers: BTreeMap<WriterId, Peer>,
-    arriving: BTreeMap<WriterId, Arriving>,
+    partial: BTreeMap<WriterId, PartialBatch>,
     waiting: VecDeque<Batch>,
-    /// The number of bytes in `arriving` and `waiting`.
-    held: u64,
+    /// The number of bytes in `partial` and `waiting`.
+    held_bytes: u64,
     /// Each writer's last batch that is not READY here yet: its sequence number, and its end offset once
     /// assigned.
-    taken: BTreeMap<WriterId, (u64, Option<u64>)>,
+    unready_batches: BTreeMap<WriterId, (u64, Option<u64>)>,
     /// The writers that have a batch in the tail. The seal record must list them all, because a writer that
     /// it omits would append its last batch again.
     contributors: BTreeSet<WriterId>,
@@ -45,14 +47,15 @@ pub(crate) struct Gate {
     /// Batches that expected a different offset: the actual end, the writer and the sequence number. The
     /// writer is notified once the data up to that end is committed.
     declined: VecDeque<(u64, WriterId, u64)>,
-    followers: Vec<Follower>,
+    waiting_reads: Vec<WaitingRead>,
     /// When a batch was last appended, or else when the gate was created.
-    quiet_since: Time,
+    idle_since: Time,
 }
 
-/// The fields of an [`AppendMessage::Batch`] that describe the batch.
+/// One [`AppendMessage::Batch`] and its sender.
 #[derive(Debug)]
 pub(crate) struct BatchPart {
+    pub(crate) from: Peer,
     pub(crate) writer: WriterId,
     pub(crate) number: u64,
     pub(crate) length: u32,
@@ -69,11 +72,11 @@ pub(crate) struct Merged {
 
 /// A batch that has arrived only in part.
 #[derive(Clone, Debug, Hash)]
-struct Arriving {
+struct PartialBatch {
     number: u64,
     length: u64,
     parts: Vec<Payload>,
-    have: u64,
+    received: u64,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -87,7 +90,7 @@ struct Batch {
 
 /// A reader that waits for new committed data.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Follower {
+pub(crate) struct WaitingRead {
     pub(crate) peer: Peer,
     pub(crate) read: u64,
     pub(crate) offset: u64,
@@ -95,8 +98,8 @@ pub(crate) struct Follower {
 }
 
 impl Gate {
-    pub(crate) fn new(now: Time) -> Gate {
-        Gate { quiet_since: now, ..Gate::default() }
+    pub(crate) fn new(chunk: ChunkId, version: ChunkVersion, now: Time) -> Gate {
+        Gate { chunk, version, idle_since: now, ..Gate::default() }
     }
 
     /// Admits a writer, whose responses go to `peer` from now on.
@@ -104,39 +107,38 @@ impl Gate {
         self.writers.insert(writer, peer);
     }
 
-    pub(crate) fn quiet_since(&self) -> Time {
-        self.quiet_since
+    pub(crate) fn idle_since(&self) -> Time {
+        self.idle_since
     }
 
-    pub(crate) fn has_room_for_follower(&self) -> bool {
-        self.followers.len() < MAX_WAITING_READERS
+    pub(crate) fn has_room_for_waiting_read(&self) -> bool {
+        self.waiting_reads.len() < MAX_WAITING_READERS
     }
 
-    pub(crate) fn add_follower(&mut self, follower: Follower) {
-        self.followers.push(follower);
+    pub(crate) fn add_waiting_read(&mut self, read: WaitingRead) {
+        self.waiting_reads.push(read);
     }
 
-    /// Accepts, rejects or deduplicates a part of a batch. `known` is the writer's last batch that is READY here.
+    /// Accepts, rejects or deduplicates a part of a batch. `last_ready` is the writer's last batch that is READY here.
     /// Returns whether a complete batch was queued.
     pub(crate) fn receive(
         &mut self,
         cx: &mut Context,
-        from: Peer,
-        (chunk, version): (ChunkId, ChunkVersion),
-        part: &BatchPart,
-        known: Option<WriterMark>,
+        part: BatchPart,
+        last_ready: Option<WriterMark>,
         committed: u64,
     ) -> bool {
-        let BatchPart { writer, number, length, expected, payload: ref part } = *part;
+        let Gate { chunk, version, .. } = *self;
+        let BatchPart { from, writer, number, length, expected, payload } = part;
         let max_held_bytes = cx.setup.config.append_window_bytes.saturating_mul(2).max(MAX_BATCH);
         if self.writers.get(&writer) != Some(&from) {
             // Only a writer that joined on this connection has passed the token check.
             cx.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
             return false;
         }
-        let last = match self.taken.get(&writer) {
+        let last = match self.unready_batches.get(&writer) {
             Some(&(number, end)) => Some((number, end)),
-            None => known.map(|mark| (mark.number, Some(mark.end))),
+            None => last_ready.map(|mark| (mark.number, Some(mark.end))),
         };
         if let Some((last, end)) = last.filter(|(last, _)| *last >= number) {
             reached!("gate.batch_again");
@@ -153,39 +155,36 @@ impl Gate {
             cx.out.send(from, decline(ChunkError::OutOfBounds(chunk)));
             return false;
         }
-        if self.held + part.len() > max_held_bytes {
+        if self.held_bytes + payload.len() > max_held_bytes {
             self.discard_batch_fragments(writer);
             cx.out.send(from, decline(ChunkError::Busy(format!("too many concurrent appends to {chunk}"))));
             return false;
         }
         let batch = Batch { writer, number, expected, parts: Vec::new(), length: u64::from(length) };
-        let Some(batch) = self.arrive(batch, part) else { return false };
-        self.taken.insert(writer, (number, None));
+        let Some(batch) = self.add_fragment(batch, &payload) else { return false };
+        self.unready_batches.insert(writer, (number, None));
         self.waiting.push_back(batch);
         true
     }
 
     /// Assigns offsets from `start` on to as many queued batches as fit into one merged batch, and declines those that cannot be placed.
-    pub(crate) fn place(
-        &mut self,
-        cx: &mut Context,
-        (chunk, version): (ChunkId, ChunkVersion),
-        start: u64,
-        capacity: u64,
-    ) -> Merged {
-        let (mut marks, mut parts, mut end) = (Vec::new(), Vec::new(), start);
-        let mut answers = Vec::new();
+    pub(crate) fn assign_offsets(&mut self, cx: &mut Context, start: u64, capacity: u64) -> Merged {
+        let Gate { chunk, version, .. } = *self;
+        let mut marks = Vec::new();
+        let mut parts = Vec::new();
+        let mut end = start;
+        let mut responses = Vec::new();
         while let Some(batch) = self.waiting.front() {
             let merged = end - start + batch.length;
             if !marks.is_empty() && (merged > u64::from(MAX_PAYLOAD) || marks.len() >= MAX_MERGED_BATCHES) {
                 break;
             }
             let Some(batch) = self.waiting.pop_front() else { break };
-            self.held -= batch.length;
+            self.held_bytes -= batch.length;
             let Batch { writer, number, .. } = batch;
             if batch.expected.is_some_and(|expected| expected != end) {
                 reached!("gate.ends_elsewhere");
-                self.taken.remove(&writer);
+                self.unready_batches.remove(&writer);
                 self.declined.push_back((end, writer, number));
                 continue;
             }
@@ -193,57 +192,52 @@ impl Gate {
                 self.contributors.len() >= MAX_WRITER_SEQUENCES && !self.contributors.contains(&writer);
             if batch.length > capacity - end || has_too_many_writers {
                 reached!("gate.chunk_full");
-                self.taken.remove(&writer);
+                self.unready_batches.remove(&writer);
                 let error = ChunkError::OutOfBounds(chunk);
                 let declined = AppendMessage::Declined { chunk, version, writer, number, error };
-                answers.extend(self.writers.get(&writer).map(|peer| (peer.clone(), declined)));
+                responses.extend(self.writers.get(&writer).map(|peer| (peer.clone(), declined)));
                 continue;
             }
             self.contributors.insert(writer);
             end += batch.length;
             parts.extend(batch.parts);
             let mark = WriterMark { writer, number, end };
-            self.taken.insert(writer, (number, Some(end)));
+            self.unready_batches.insert(writer, (number, Some(end)));
             self.placed.push_back(mark);
-            self.quiet_since = cx.now;
+            self.idle_since = cx.now;
             marks.push(mark);
         }
-        for (peer, answer) in answers {
-            cx.out.send(peer, answer);
+        for (peer, response) in responses {
+            cx.out.send(peer, response);
         }
         Merged { marks, parts }
     }
 
     /// Responds to the writers whose batches are decided. Returns the waiting reads that can be served now, cut to the readable length.
-    pub(crate) fn answer(
-        &mut self,
-        cx: &mut Context,
-        (chunk, version): (ChunkId, ChunkVersion),
-        committed: u64,
-        ready: u64,
-    ) -> Vec<Follower> {
-        let mut answers = Vec::new();
+    pub(crate) fn respond(&mut self, cx: &mut Context, committed: u64, ready: u64) -> Vec<WaitingRead> {
+        let Gate { chunk, version, .. } = *self;
+        let mut responses = Vec::new();
         while let Some(mark) = self.placed.pop_front_if(|mark| mark.end <= committed) {
             let peer = self.writers.get(&mark.writer).cloned();
-            answers.extend(peer.map(|peer| (peer, AppendMessage::Placed { chunk, version, mark })));
+            responses.extend(peer.map(|peer| (peer, AppendMessage::Placed { chunk, version, mark })));
         }
         while let Some((end, writer, number)) = self.declined.pop_front_if(|(end, ..)| *end <= committed) {
             let error = ChunkError::EndsElsewhere { chunk, end };
             let declined = AppendMessage::Declined { chunk, version, writer, number, error };
-            answers.extend(self.writers.get(&writer).cloned().map(|peer| (peer, declined)));
+            responses.extend(self.writers.get(&writer).cloned().map(|peer| (peer, declined)));
         }
         // The other replicas may form a quorum before this one has the data.
         let readable = committed.min(ready);
-        let (mut due, rest): (Vec<Follower>, _) =
-            core::mem::take(&mut self.followers).into_iter().partition(|f: &Follower| f.offset < readable);
-        self.followers = rest;
-        for (peer, answer) in answers {
-            cx.out.send(peer, answer);
+        let (mut servable, rest): (Vec<WaitingRead>, _) =
+            core::mem::take(&mut self.waiting_reads).into_iter().partition(|read| read.offset < readable);
+        self.waiting_reads = rest;
+        for (peer, response) in responses {
+            cx.out.send(peer, response);
         }
-        for follower in &mut due {
-            follower.length = (readable - follower.offset).min(u64::from(follower.length)) as u32;
+        for read in &mut servable {
+            read.length = (readable - read.offset).min(u64::from(read.length)) as u32;
         }
-        due
+        servable
     }
 
     /// Sends an error to all writers and waiting readers of a tail whose stream has ended, so that they turn
@@ -255,69 +249,74 @@ impl Gate {
         for peer in peers {
             cx.send_failed(peer.clone(), chunk, version, error.clone());
         }
-        dismiss(cx, &self.followers, error);
+        fail_reads(cx, &self.waiting_reads, error);
     }
 
     /// Fails the waiting reads: without a lease, this chunkserver may not know what is committed.
     pub(crate) fn fail_waiting_reads(&mut self, cx: &mut Context, chunk: ChunkId) {
-        if !self.followers.is_empty() {
+        if !self.waiting_reads.is_empty() {
             reached!("gate.followers_sent_on");
-            dismiss(cx, &core::mem::take(&mut self.followers), &ChunkError::LeaseExpired(chunk));
+            fail_reads(cx, &core::mem::take(&mut self.waiting_reads), &ChunkError::LeaseExpired(chunk));
         }
     }
 
     /// Adds a part of a batch, and returns the batch once it is complete.
-    fn arrive(&mut self, batch: Batch, part: &Payload) -> Option<Batch> {
+    fn add_fragment(&mut self, batch: Batch, part: &Payload) -> Option<Batch> {
         let Batch { writer, number, length, .. } = batch;
         if part.offset == 0 {
             self.discard_batch_fragments(writer);
-            self.arriving.insert(writer, Arriving { number, length, parts: Vec::new(), have: 0 });
+            self.partial.insert(writer, PartialBatch { number, length, parts: Vec::new(), received: 0 });
         }
-        let arriving = self.arriving.get_mut(&writer)?;
-        let fits = (arriving.number, arriving.length, arriving.have) == (number, length, part.offset);
-        if !fits || part.end() > length {
+        let partial = self.partial.get_mut(&writer)?;
+        let continues_batch =
+            (partial.number, partial.length, partial.received) == (number, length, part.offset);
+        if !continues_batch || part.end() > length {
             return None;
         }
-        arriving.have = part.end();
-        arriving.parts.push(part.clone());
-        self.held += part.len();
-        if arriving.have < length {
+        partial.received = part.end();
+        partial.parts.push(part.clone());
+        self.held_bytes += part.len();
+        if partial.received < length {
             return None;
         }
-        let parts = self.arriving.remove(&writer)?.parts;
+        let parts = self.partial.remove(&writer)?.parts;
         Some(Batch { parts, ..batch })
     }
 
     fn discard_batch_fragments(&mut self, writer: WriterId) {
-        if let Some(arriving) = self.arriving.remove(&writer) {
-            self.held -= arriving.have;
+        if let Some(partial) = self.partial.remove(&writer) {
+            self.held_bytes -= partial.received;
         }
     }
 
     /// Removes the writers and readers of a lost connection.
     pub(crate) fn leave(&mut self, peer: &Peer) {
-        let gone: Vec<WriterId> = self.writers.iter().filter(|(_, p)| *p == peer).map(|(w, _)| *w).collect();
-        for writer in gone {
+        let lost_writers: Vec<WriterId> = self
+            .writers
+            .iter()
+            .filter(|(_, connection)| *connection == peer)
+            .map(|(writer, _)| *writer)
+            .collect();
+        for writer in lost_writers {
             self.writers.remove(&writer);
             self.discard_batch_fragments(writer);
         }
-        self.followers.retain(|follower| follower.peer != *peer);
+        self.waiting_reads.retain(|read| read.peer != *peer);
     }
 
     /// Forgets batches that were added to the acknowledged prefix, because the replica tracks them from now
     /// on.
-    pub(crate) fn absorbed(&mut self, marks: &[WriterMark]) {
+    pub(crate) fn forget_ready_batches(&mut self, marks: &[WriterMark]) {
         for mark in marks {
-            if self.taken.get(&mark.writer).is_some_and(|(number, _)| *number == mark.number) {
-                self.taken.remove(&mark.writer);
+            if self.unready_batches.get(&mark.writer).is_some_and(|(number, _)| *number == mark.number) {
+                self.unready_batches.remove(&mark.writer);
             }
         }
     }
 }
 
-fn dismiss(cx: &mut Context, followers: &[Follower], error: &ChunkError) {
-    for follower in followers {
-        let reply = ReadMessage::Reply { read: follower.read, result: Err(error.clone()) };
-        cx.out.send(follower.peer.clone(), reply);
+fn fail_reads(cx: &mut Context, waiting_reads: &[WaitingRead], error: &ChunkError) {
+    for WaitingRead { peer, read, .. } in waiting_reads {
+        cx.out.send(peer.clone(), ReadMessage::Reply { read: *read, result: Err(error.clone()) });
     }
 }

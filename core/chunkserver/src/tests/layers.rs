@@ -18,13 +18,13 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("maintenance", &["replica", "store", "volume"]),
     ("master", &["journal", "store", "volume"]),
     ("pipeline", &["read", "replica", "store", "stream", "volume"]),
-    ("decode", &["read", "store"]),
+    ("decode", &["read"]),
     ("orders", &["journal", "quarantine", "replica", "store", "volume"]),
     ("recovery", &["journal", "master", "quarantine", "replica", "store", "volume"]),
 ];
 
 /// The top-level files that every folder may import. They import no folder.
-const SHARED: &[&str] = &["context", "event", "out"];
+const SHARED: &[&str] = &["context", "event", "out", "request"];
 
 /// The maximum number of files with an `impl` block for `Chunkserver`.
 const MAX_MACHINE_FILES: usize = 10;

@@ -1,31 +1,35 @@
-//! Directed tests of three chunkservers with a scripted master and writer.
+//! Tests, filed by component. They use one of two fixtures: [`Server`] scripts everything around one chunkserver and traces its
+//! exact effects, and [`World`] connects three chunkservers.
 
-mod data_path;
+mod server;
+mod server_steps;
+mod trace;
+mod world;
+mod world_steps;
+
 mod decode;
-mod disks;
-mod duplicates;
-mod faults;
-mod flushing;
-mod guard;
 mod journal;
-mod journaled;
 mod layers;
 mod maintenance;
-mod masters;
-mod misreads;
+mod master;
+mod orders;
+mod pipeline;
 mod quarantine;
-mod reconstruct;
-mod settling;
-mod single;
-mod steps;
-mod world;
-mod writing;
+mod read;
+mod recovery;
+mod replica;
+mod store;
+mod volume;
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use alloc::{format, vec};
+use core::ops::Range;
 
-use self::steps::*;
+use self::server::*;
+use self::server_steps::*;
 use self::world::*;
+use self::world_steps::*;
 use cairn_core_testkit::{MemoryDisk, addresses, effects_of, is_due};
 use cairn_core_types::config::ChunkserverConfig;
 use cairn_core_types::disk::{DiskError, DiskHint, DiskPath, DiskRequest};
@@ -33,4 +37,11 @@ use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::*;
 use cairn_core_types::machine::{Effect, Input, Level};
 use cairn_core_types::message::*;
+use cairn_core_types::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 use cairn_core_types::time::{Span, Time, UnixMs};
+
+const CHUNK: ChunkId = ChunkId(5);
+const NONE: [&str; 0] = [];
+const MIB: u64 = 1 << 20;
+
+type Step = fn(&mut Server);

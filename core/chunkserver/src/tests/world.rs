@@ -33,7 +33,7 @@ pub(super) struct Node {
     /// Disk operations that match one of these patterns are executed at once, but complete only when the test
     /// says so.
     pub(super) late: &'static [&'static str],
-    answers: VecDeque<Input<ChunkserverCall>>,
+    delayed_results: VecDeque<Input<ChunkserverCall>>,
     /// The disk operations that came with a hint.
     pub(super) hinted: Vec<(DiskHint, DiskRequest)>,
 }
@@ -64,7 +64,7 @@ fn client_conn(node: usize) -> ConnId {
 }
 
 pub(super) fn name(node: usize) -> Address {
-    Address::new(&alloc::format!("cs{node}"))
+    Address::new(&format!("cs{node}"))
 }
 
 pub(super) fn setup(node: usize, boot: u64, process: u64, config: &ChunkserverConfig) -> ChunkserverSetup {
@@ -75,32 +75,12 @@ pub(super) fn setup(node: usize, boot: u64, process: u64, config: &ChunkserverCo
         process: ProcessId(process),
         address: name(node),
         rack: String::new(),
-        masters: alloc::vec![Address::new("master")],
+        masters: vec![Address::new("master")],
         volumes: 1,
         paths: Vec::new(),
         media: Vec::new(),
         certified: None,
         closed: false,
-    }
-}
-
-/// Checks what must hold between any two inputs.
-pub(super) fn assert_consistent(machine: &mut Chunkserver) {
-    assert!(machine.cx.take_events().is_empty(), "an event was not routed");
-    assert!(machine.reads.readers() <= machine.reads.len(), "a connection without reads is still counted");
-    // The first few replicas suffice, and keep tests with many chunks fast.
-    let replicas = &machine.store.replicas;
-    for (chunk, replica) in replicas.iter().take(8) {
-        let Some(stream) = replica.unsealed.as_ref().and_then(|unsealed| unsealed.stream.as_ref()) else {
-            assert!(!replicas.open().contains(chunk), "{chunk} counts as open without a stream");
-            continue;
-        };
-        assert!(stream.ends.iter().all(|end| *end <= stream.staged_end), "{chunk} is READY beyond its data");
-        assert!(stream.committed <= stream.staged_end && stream.everywhere <= stream.committed, "{chunk}");
-        assert!(
-            !stream.stopped || stream.queue.back().is_none_or(|staged| staged.bytes.is_none()),
-            "{chunk}"
-        );
     }
 }
 
@@ -154,7 +134,7 @@ impl World {
                 halted: None,
                 stuck: None,
                 late: &[],
-                answers: VecDeque::new(),
+                delayed_results: VecDeque::new(),
                 hinted: Vec::new(),
             })
             .collect();
@@ -189,7 +169,7 @@ impl World {
             for effect in effects_of(&mut self.nodes[node].machine, self.now, input) {
                 self.perform(node, effect);
             }
-            assert_consistent(&mut self.nodes[node].machine);
+            self.nodes[node].machine.check_invariants();
         }
     }
 
@@ -212,16 +192,16 @@ impl World {
                 let hint = self.nodes[node].machine.disk_hint(op);
                 self.nodes[node].hinted.extend((hint != DiskHint::None).then(|| (hint, request.clone())));
                 let Node { stuck, late, .. } = self.nodes[node];
-                let is = |part: &&str| alloc::format!("{request:?}").contains(*part);
-                if stuck.iter().any(is) {
+                let matches = |part: &&str| format!("{request:?}").contains(*part);
+                if stuck.iter().any(matches) {
                     return;
                 }
                 let result = self.nodes[node].disk.perform(&request);
-                let answer = Input::DiskDone { op, result };
-                if late.iter().any(is) {
-                    self.nodes[node].answers.push_back(answer);
+                let completion = Input::DiskDone { op, result };
+                if late.iter().any(matches) {
+                    self.nodes[node].delayed_results.push_back(completion);
                 } else {
-                    self.queue.push_back((node, answer));
+                    self.queue.push_back((node, completion));
                 }
             }
             Effect::Send { to, message } => self.send(node, to, message),
@@ -284,7 +264,7 @@ impl World {
     }
 
     /// Delivers a message from the master and runs until idle.
-    pub(super) fn obey(&mut self, node: usize, message: ToServer) {
+    pub(super) fn deliver_order(&mut self, node: usize, message: ToServer) {
         self.order(node, message);
         self.run();
     }
@@ -296,40 +276,40 @@ impl World {
     }
 
     /// Delivers a message from the client and runs until idle.
-    pub(super) fn say(&mut self, node: usize, message: impl Into<Message>) {
+    pub(super) fn send_as_client(&mut self, node: usize, message: impl Into<Message>) {
         self.client(node, message);
         self.run();
     }
 
     /// Returns a server's messages to the master, latest first.
-    pub(super) fn told(&self, node: usize) -> impl Iterator<Item = &FromServer> {
+    pub(super) fn master_messages(&self, node: usize) -> impl Iterator<Item = &FromServer> {
         self.to_master.iter().rev().filter(move |(from, _)| *from == node).map(|(_, message)| message)
     }
 
     /// Returns the volume statuses in server 0's last heartbeat.
     pub(super) fn reported_volumes(&self) -> &[VolumeStatus] {
-        let volumes = self.told(0).find_map(|message| match message {
+        let volumes = self.master_messages(0).find_map(|message| match message {
             FromServer::Heartbeat { volumes, .. } => Some(volumes),
             _ => None,
         });
         volumes.expect("a heartbeat")
     }
 
-    pub(super) fn has_late_answers(&self, node: usize) -> bool {
-        !self.nodes[node].answers.is_empty()
+    pub(super) fn has_delayed_results(&self, node: usize) -> bool {
+        !self.nodes[node].delayed_results.is_empty()
     }
 
     /// Completes the oldest delayed disk operation and runs until idle.
-    pub(super) fn answer_late(&mut self, node: usize) {
-        let answer = self.nodes[node].answers.pop_front().expect("a delayed disk operation");
-        self.queue.push_back((node, answer));
+    pub(super) fn complete_delayed(&mut self, node: usize) {
+        let completion = self.nodes[node].delayed_results.pop_front().expect("a delayed disk operation");
+        self.queue.push_back((node, completion));
         self.run();
     }
 
     /// Completes delayed disk operations until none is left.
-    pub(super) fn answer_all(&mut self, node: usize) {
-        while self.has_late_answers(node) {
-            self.answer_late(node);
+    pub(super) fn complete_all_delayed(&mut self, node: usize) {
+        while self.has_delayed_results(node) {
+            self.complete_delayed(node);
         }
     }
 
@@ -338,9 +318,9 @@ impl World {
     pub(super) fn restart_by_steps(&mut self, node: usize, power: bool, steps: usize) -> bool {
         self.restart_late(node, power, &[""]);
         (0..steps).all(|_| {
-            let is_in_flight = self.has_late_answers(node);
+            let is_in_flight = self.has_delayed_results(node);
             if is_in_flight {
-                self.answer_late(node);
+                self.complete_delayed(node);
             }
             is_in_flight
         })
@@ -371,13 +351,13 @@ impl World {
     }
 
     pub(super) fn member(&self, node: usize) -> Member {
-        let n = &self.nodes[node];
+        let state = &self.nodes[node];
         Member {
-            server: n.server,
-            session: n.session,
-            volume: n.volumes[0],
-            boot: BootId(n.boot),
-            process: ProcessId(n.process),
+            server: state.server,
+            session: state.session,
+            volume: state.volumes[0],
+            boot: BootId(state.boot),
+            process: ProcessId(state.process),
         }
     }
 
@@ -390,19 +370,19 @@ impl World {
     pub(super) fn restart_late(&mut self, node: usize, power: bool, late: &'static [&'static str]) {
         self.queue.retain(|(to, _)| *to != node);
         self.conns.retain(|(from, to), _| *from != node && *to != node);
-        let n = &mut self.nodes[node];
-        n.process += 1;
-        n.stuck = None;
-        n.late = late;
-        n.answers.clear();
+        let state = &mut self.nodes[node];
+        state.process += 1;
+        state.stuck = None;
+        state.late = late;
+        state.delayed_results.clear();
         if power {
-            n.boot += 1;
-            n.disk.crash();
+            state.boot += 1;
+            state.disk.crash();
         }
         let (volumes, certified) = (self.volumes, self.certified);
-        let setup = setup(node, n.boot, n.process, &self.config);
+        let setup = setup(node, state.boot, state.process, &self.config);
         let setup = ChunkserverSetup { volumes, certified, media: self.media.clone(), ..setup };
-        n.machine = Chunkserver::new(setup);
+        state.machine = Chunkserver::new(setup);
         self.queue.push_back((node, Input::Wake));
         self.run();
         self.pass(200);

@@ -73,7 +73,7 @@ impl Identity {
     /// Returns the steps that atomically write this identity to a volume.
     pub(crate) fn write(&self, index: u16) -> Script {
         let mut script = Script::default();
-        script.replace(index, (names::IDENTITY_NEW, names::IDENTITY), self.encode());
+        script.replace(index, names::IDENTITY_NEW, names::IDENTITY, self.encode());
         script
     }
 }

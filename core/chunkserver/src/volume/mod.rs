@@ -14,9 +14,10 @@ use self::identity::Identity;
 use self::script::Script;
 use super::context::Context;
 use super::event::Event;
-use super::out::Then;
+use super::out::Continuation;
 use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
 use cairn_core_types::id::{ChunkId, Incarnation, VolumeId};
+use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::VolumeCondition;
 use cairn_core_types::payload::Payload;
@@ -83,10 +84,10 @@ pub(super) struct Volume {
     fault: VolumeCondition,
     /// Total and free bytes of the file system, once known.
     space: Option<(u64, u64)>,
-    /// Free inodes at the last measurement. `made` estimates the inodes used since, and `inodes_used_at_poll` is its
+    /// Free inodes at the last measurement. `inodes_used` estimates the inodes used since, and `inodes_used_at_poll` is its
     /// value when the in-flight measurement started.
     files: u64,
-    made: u64,
+    inodes_used: u64,
     inodes_used_at_poll: u64,
     /// Bytes written since the last measurement. `written_at_poll` is its value when the in-flight
     /// measurement started.
@@ -109,7 +110,7 @@ impl Volume {
             fault: VolumeCondition::Failed,
             space: None,
             files: u64::MAX,
-            made: 0,
+            inodes_used: 0,
             inodes_used_at_poll: 0,
             written: 0,
             written_at_poll: 0,
@@ -151,7 +152,10 @@ impl Volume {
 
     /// The free bytes at the last measurement, unless the file system has run out of inodes.
     pub(super) fn usable_bytes(&self) -> Option<u64> {
-        self.space.filter(|_| !self.lacks_inodes()).map(|(_, free)| free)
+        if self.lacks_inodes() {
+            return None;
+        }
+        self.space.map(|(_, free)| free)
     }
 
     /// The bytes written since the last measurement.
@@ -204,29 +208,29 @@ impl Volume {
     }
 
     /// Returns whether the volume's sealed replicas can be read.
-    pub(super) fn serves(&self) -> bool {
+    pub(super) fn serves_reads(&self) -> bool {
         matches!(self.state, VolumeState::Ready | VolumeState::ReadOnly(_))
     }
 
     /// Returns whether the file system has too few free inodes for another chunk.
     fn lacks_inodes(&self) -> bool {
-        self.files.saturating_sub(self.made) < MIN_FREE_INODES
+        self.files.saturating_sub(self.inodes_used) < MIN_FREE_INODES
     }
 
-    /// Returns the condition to report, given `room` available bytes.
-    pub(super) fn condition(&self, room: u64) -> VolumeCondition {
+    /// Returns the condition to report.
+    pub(super) fn condition(&self, available_bytes: u64) -> VolumeCondition {
         match self.state {
             VolumeState::Starting => VolumeCondition::Starting,
             VolumeState::ReadOnly(_) => VolumeCondition::ReadOnly,
             VolumeState::Failed(_) => self.fault,
             VolumeState::Ready if self.lacks_inodes() => VolumeCondition::NoInodes,
-            VolumeState::Ready if room == 0 => VolumeCondition::Full,
+            VolumeState::Ready if available_bytes == 0 => VolumeCondition::Full,
             VolumeState::Ready => VolumeCondition::Good,
         }
     }
 
     /// Returns whether the volume accepts chunks: it is ready and belongs to a cluster.
-    pub(super) fn accepts(&self) -> bool {
+    pub(super) fn accepts_chunks(&self) -> bool {
         self.is_ready() && self.identity.cluster.0 != 0
     }
 }
@@ -252,23 +256,23 @@ impl Volumes {
     }
 
     /// Accounts for `bytes` written since the free space was measured.
-    pub(super) fn spend(&mut self, index: u16, bytes: u64) {
+    pub(super) fn charge_bytes(&mut self, index: u16, bytes: u64) {
         let volume = &mut self[index];
         volume.written = volume.written.saturating_add(bytes);
     }
 
     /// Accounts for the inodes of a new chunk.
     pub(super) fn charge_chunk_inodes(&mut self, index: u16) {
-        self[index].made += INODES_PER_CHUNK;
+        self[index].inodes_used += INODES_PER_CHUNK;
     }
 
     /// Starts measuring the free space of every usable volume.
     pub(super) fn poll_space(&mut self, cx: &mut Context) {
         for volume in 0..cx.setup.volumes {
-            if self[volume].serves() {
+            if self[volume].serves_reads() {
                 self[volume].written_at_poll = self[volume].written;
-                self[volume].inodes_used_at_poll = self[volume].made;
-                cx.out.disk(DiskRequest::Space { volume }, Then::Space { volume });
+                self[volume].inodes_used_at_poll = self[volume].inodes_used;
+                cx.out.disk(DiskRequest::Space { volume }, Continuation::Space { volume });
             }
         }
     }
@@ -279,7 +283,8 @@ impl Volumes {
                 let volume = &mut self[volume];
                 volume.space = Some((total, free));
                 volume.files = files;
-                volume.made = volume.made.saturating_sub(core::mem::take(&mut volume.inodes_used_at_poll));
+                volume.inodes_used =
+                    volume.inodes_used.saturating_sub(core::mem::take(&mut volume.inodes_used_at_poll));
                 volume.written = volume.written.saturating_sub(core::mem::take(&mut volume.written_at_poll));
             }
             Ok(_) => {}
@@ -291,7 +296,7 @@ impl Volumes {
     /// The index and the error message of each volume that has failed.
     pub(super) fn failures(&self) -> impl Iterator<Item = (u16, &str)> {
         (0..).zip(self.iter()).filter_map(|(index, volume)| match &volume.state {
-            VolumeState::Failed(why) => Some((index, why.as_str())),
+            VolumeState::Failed(reason) => Some((index, reason.as_str())),
             _ => None,
         })
     }
@@ -301,7 +306,7 @@ impl Volumes {
         &mut self,
         cx: &mut Context,
         index: u16,
-        what: &str,
+        operation: &str,
         error: &DiskError,
     ) -> Option<bool> {
         let state = &self[index].state;
@@ -314,14 +319,15 @@ impl Volumes {
         let still_serves_reads = is_read_only && *state == VolumeState::Ready;
         let (state, reason): (fn(String) -> VolumeState, _) = if still_serves_reads {
             let text = format!(
-                "volume {index}: {what}: {error}; its sealed replicas are still served. Check the \
+                "volume {index}: {operation}: {error}; its sealed replicas are still served. Check the \
             disk, mount it read-write, and restart the chunkserver"
             );
             (VolumeState::ReadOnly, text)
         } else {
             reached!("chunkserver.volume_failed");
-            let text =
-                format!("volume {index}: {what}: {error}; it is out of use until the chunkserver restarts");
+            let text = format!(
+                "volume {index}: {operation}: {error}; it is out of use until the chunkserver restarts"
+            );
             (VolumeState::Failed, text)
         };
         cx.out.note(Level::Alarm, reason.clone());
@@ -351,7 +357,9 @@ impl Volumes {
     pub(super) fn adopt_step(&mut self, cx: &mut Context, index: u16, result: Option<DiskResult>) {
         let cluster = cx.cluster;
         let volume = &mut self[index];
-        let Some(script) = volume.adopting.as_mut() else { return };
+        let Some(script) = volume.adopting.as_mut() else {
+            return invariant_violated!(cx.out, "volume {index} is not writing its identity");
+        };
         let checked = result.map_or(Ok(()), |result| script.check(&result));
         match (checked, script.next()) {
             (Err(DiskError::NoSpace), _) => {
@@ -361,7 +369,7 @@ impl Volumes {
                 cx.out.note(Level::Warn, text);
             }
             (Err(error), _) => cx.fail_volume(index, "its identity can't be written", &error),
-            (Ok(()), Some(request)) => cx.out.disk(request, Then::Adopt { volume: index }),
+            (Ok(()), Some(request)) => cx.out.disk(request, Continuation::Adopt { volume: index }),
             (Ok(()), None) => {
                 volume.adopting = None;
                 volume.identity.cluster = cluster;

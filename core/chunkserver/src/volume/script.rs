@@ -8,7 +8,7 @@ use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 
 /// The errors that a step tolerates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum Allowed {
+enum Tolerated {
     #[default]
     Nothing,
     /// Its file may be missing.
@@ -19,33 +19,34 @@ enum Allowed {
 /// The remaining steps of a sequence.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Script {
-    steps: VecDeque<(DiskRequest, Allowed)>,
+    steps: VecDeque<(DiskRequest, Tolerated)>,
     /// The path of the running step.
     running: Option<DiskPath>,
     /// The errors that the running step tolerates.
-    allowed: Allowed,
+    tolerated: Tolerated,
 }
 
 impl Script {
     /// Adds a step that must succeed.
     pub(crate) fn step(&mut self, request: DiskRequest) {
-        self.steps.push_back((request, Allowed::Nothing));
+        self.steps.push_back((request, Tolerated::Nothing));
     }
 
     /// Adds a step whose file may be missing.
     pub(crate) fn attempt(&mut self, request: DiskRequest) {
-        self.steps.push_back((request, Allowed::Missing));
+        self.steps.push_back((request, Tolerated::Missing));
     }
 
     /// Adds a step whose errors are ignored.
     pub(crate) fn best_effort(&mut self, request: DiskRequest) {
-        self.steps.push_back((request, Allowed::Failure));
+        self.steps.push_back((request, Tolerated::Failure));
     }
 
-    /// Adds the steps that atomically replace the file `to` with `bytes`, using the temporary file `new`.
+    /// Adds the steps that atomically replace the file `to` with `bytes`, using the file `temporary`.
     /// Both are in the root of `volume`.
-    pub(crate) fn replace(&mut self, volume: u16, (new, to): (&str, &str), bytes: Vec<u8>) {
-        let (new, data) = (DiskPath::new(volume, new), alloc::vec![bytes.into()]);
+    pub(crate) fn replace(&mut self, volume: u16, temporary: &str, to: &str, bytes: Vec<u8>) {
+        let new = DiskPath::new(volume, temporary);
+        let data = alloc::vec![bytes.into()];
         self.step(DiskRequest::Write { path: new.clone(), offset: 0, data, create: true });
         self.step(DiskRequest::Sync(new.clone()));
         self.step(DiskRequest::Rename { from: new, to: DiskPath::new(volume, to) });
@@ -59,8 +60,8 @@ impl Script {
 
     /// Takes the next step, or returns `None` at the end.
     pub(crate) fn next(&mut self) -> Option<DiskRequest> {
-        let (request, allowed) = self.steps.pop_front()?;
-        self.allowed = allowed;
+        let (request, tolerated) = self.steps.pop_front()?;
+        self.tolerated = tolerated;
         self.running = request.path().cloned();
         Some(request)
     }
@@ -71,14 +72,16 @@ impl Script {
     }
 
     /// Returns whether the running step operates on `path`.
-    pub(crate) fn is_about(&self, path: &DiskPath) -> bool {
+    pub(crate) fn is_running_on(&self, path: &DiskPath) -> bool {
         self.running.as_ref() == Some(path)
     }
 
     /// Checks the result of the running step, ignoring the errors that it tolerates.
     pub(crate) fn check(&self, result: &DiskResult) -> Result<(), DiskError> {
-        match (result, self.allowed) {
-            (Ok(_), _) | (Err(_), Allowed::Failure) | (Err(DiskError::NotFound), Allowed::Missing) => Ok(()),
+        match (result, self.tolerated) {
+            (Ok(_), _) | (Err(_), Tolerated::Failure) | (Err(DiskError::NotFound), Tolerated::Missing) => {
+                Ok(())
+            }
             (Err(error), _) => Err(error.clone()),
         }
     }

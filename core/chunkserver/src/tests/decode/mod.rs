@@ -1,0 +1,6 @@
+//! Tests of degraded reads.
+
+mod sources;
+mod tickets;
+
+use super::*;

@@ -1,0 +1,6 @@
+//! Tests of scrubbing and block reports.
+
+mod reports;
+mod scrubbing;
+
+use super::*;

@@ -1,0 +1,9 @@
+//! Tests of the write pipeline.
+
+mod appends;
+mod commits;
+mod opening;
+mod quorum;
+mod tails;
+
+use super::*;

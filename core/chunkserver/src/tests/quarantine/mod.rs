@@ -1,0 +1,6 @@
+//! Tests of the quarantine.
+
+mod duplicates;
+mod purges;
+
+use super::*;

@@ -1,0 +1,6 @@
+//! Tests of the store.
+
+mod status;
+mod write_back;
+
+use super::*;

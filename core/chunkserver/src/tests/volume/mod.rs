@@ -1,0 +1,6 @@
+//! Tests of volumes.
+
+mod faults;
+mod space;
+
+use super::*;
