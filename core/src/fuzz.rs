@@ -85,14 +85,14 @@ pub fn log_scan(input: &[u8]) {
     let _ = FileHeader::decode(input).map(|header| assert_eq!(header.encode()[..], input[..36]));
     let Some((&piece, bytes)) = input.split_first() else { return };
     let bytes = with_checksums(bytes);
-    let whole = scanned([bytes.as_slice()].into_iter());
-    let pieces = scanned(bytes.chunks(usize::from(piece) + 1));
+    let whole = scan_pieces([bytes.as_slice()].into_iter());
+    let pieces = scan_pieces(bytes.chunks(usize::from(piece) + 1));
     assert_eq!(whole, pieces, "pieces of {} bytes", usize::from(piece) + 1);
 }
 
 type Records = Vec<(u64, u8, Vec<u8>)>;
 
-fn scanned<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> (Records, Result<ScanEnd, LogDamage>) {
+fn scan_pieces<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> (Records, Result<ScanEnd, LogDamage>) {
     let mut scan = Scan::new(0);
     let mut records = Vec::new();
     for piece in pieces {
@@ -115,8 +115,9 @@ fn with_checksums(mut input: &[u8]) -> Vec<u8> {
         bytes.extend_from_slice(&[head[0], head[1], 0, 0, 0]);
         bytes.extend_from_slice(payload);
         // Corrupt about one checksum in five.
-        let wrong = u32::from(head[2] % 5 == 1);
-        bytes.extend_from_slice(&(crate::log::record_crc(offset, head[0], payload) ^ wrong).to_le_bytes());
+        let crc_error = u32::from(head[2] % 5 == 1);
+        bytes
+            .extend_from_slice(&(crate::log::record_crc(offset, head[0], payload) ^ crc_error).to_le_bytes());
         input = &input[5 + length..];
     }
     bytes.extend_from_slice(input);
@@ -127,62 +128,74 @@ fn with_checksums(mut input: &[u8]) -> Vec<u8> {
 /// must distinguish corruption of durable data from a torn tail, and a hole from the truncation that a
 /// process crash leaves.
 pub fn log_damage(input: &[u8]) {
-    let Some((how, script)) = input.split_first_chunk::<4>() else { return };
-    let log = Written::new(script);
-    let whole = scanned([log.bytes.as_slice()].into_iter());
+    let Some((fault, script)) = input.split_first_chunk::<4>() else { return };
+    let log = GeneratedLog::new(script);
+    let whole = scan_pieces([log.bytes.as_slice()].into_iter());
     assert_eq!(whole.0, log.records, "an intact log is read completely");
     assert!(whole.1.is_ok_and(|end| end.torn == 0), "an intact log is not torn: {:?}", whole.1);
 
-    let at = usize::from(u16::from_le_bytes([how[1], how[2]])) % log.bytes.len();
+    let at = usize::from(u16::from_le_bytes([fault[1], fault[2]])) % log.bytes.len();
     let mut bytes = log.bytes.clone();
-    let cut = how[0] & 1 == 0;
-    if cut {
+    let is_truncated = fault[0] & 1 == 0;
+    if is_truncated {
         bytes.truncate(at);
     } else {
-        bytes[at] ^= how[3].max(1);
+        bytes[at] ^= fault[3].max(1);
     }
-    let (records, end) = scanned([bytes.as_slice()].into_iter());
-    let sound = log.ends.iter().take_while(|(end, _)| *end <= at).count();
-    let bad = HEADER_BYTES + sound.checked_sub(1).map_or(0, |last| log.ends[last].0) as u64;
-    let kept = log.ends[..sound].iter().filter(|(_, group)| group.is_none()).count();
-    assert_eq!(records[..], log.records[..kept], "exactly the records before byte {at} are read");
-    let later = &log.ends[sound + 1..];
-    let witnessed = later.iter().any(|(_, group)| group.is_some_and(|durable| durable > bad));
+    let (records, end) = scan_pieces([bytes.as_slice()].into_iter());
+    let intact_entries = log.ends.iter().take_while(|(end, _)| *end <= at).count();
+    let damage_offset =
+        HEADER_BYTES + intact_entries.checked_sub(1).map_or(0, |last| log.ends[last].0) as u64;
+    let intact_records =
+        log.ends[..intact_entries].iter().filter(|(_, durable_end)| durable_end.is_none()).count();
+    assert_eq!(records[..], log.records[..intact_records], "exactly the records before byte {at} are read");
+    let later = &log.ends[intact_entries + 1..];
+    let is_proven_durable =
+        later.iter().any(|(_, durable_end)| durable_end.is_some_and(|durable| durable > damage_offset));
     match end {
         Err(damage) => {
-            assert!(!cut && witnessed, "{damage} was reported, but nothing shows that it was durable");
-            assert_eq!(damage.offset, bad);
+            assert!(
+                !is_truncated && is_proven_durable,
+                "{damage} was reported, but nothing shows that it was durable"
+            );
+            assert_eq!(damage.offset, damage_offset);
         }
         Ok(end) => {
-            assert!(cut || !witnessed, "damage at {bad} was mistaken for a torn tail: {end:?}");
-            assert_eq!(end.valid_end, bad);
+            assert!(
+                is_truncated || !is_proven_durable,
+                "damage at {damage_offset} was mistaken for a torn tail: {end:?}"
+            );
+            assert_eq!(end.valid_end, damage_offset);
             // A process crash truncates the log. A corrupt length field that points past the end of the file
             // looks the same.
-            let grew = (1..5).contains(&(HEADER_BYTES + at as u64 - bad));
-            assert!(if cut { !end.holed } else { end.holed || grew }, "byte {at}, cut: {cut}: {end:?}");
+            let is_length_damaged = (1..5).contains(&(HEADER_BYTES + at as u64 - damage_offset));
+            assert!(
+                if is_truncated { !end.holed } else { end.holed || is_length_damaged },
+                "byte {at}, cut: {is_truncated}: {end:?}"
+            );
         }
     }
 }
 
 /// A generated log of a few batches.
-struct Written {
+struct GeneratedLog {
     bytes: Vec<u8>,
     records: Records,
     /// The end offset of each record and, for a batch header, its `durable_end`.
     ends: Vec<(usize, Option<u64>)>,
 }
 
-impl Written {
-    fn new(script: &[u8]) -> Written {
-        let mut log = Written { bytes: Vec::new(), records: Vec::new(), ends: Vec::new() };
+impl GeneratedLog {
+    fn new(script: &[u8]) -> GeneratedLog {
+        let mut log = GeneratedLog { bytes: Vec::new(), records: Vec::new(), ends: Vec::new() };
         let mut durable = HEADER_BYTES;
-        for group in script.chunks(7).take(20) {
+        for batch in script.chunks(7).take(20) {
             let start = HEADER_BYTES + log.bytes.len() as u64;
             // The input selects whether the previous batch was already synced.
-            durable = if group[0] & 1 == 1 { start } else { durable };
+            durable = if batch[0] & 1 == 1 { start } else { durable };
             let mut writer = BatchWriter::new(start, durable, log.records.len() as u64);
             log.ends.push((log.bytes.len() + writer.len(), Some(durable)));
-            for &byte in &group[1..] {
+            for &byte in &batch[1..] {
                 let payload = alloc::vec![byte; usize::from(byte % 40)];
                 let index = writer.push(byte | 1, &payload);
                 log.ends.push((log.bytes.len() + writer.len(), None));
@@ -191,9 +204,9 @@ impl Written {
             log.bytes.extend_from_slice(&writer.finish());
         }
         if log.ends.is_empty() {
-            let mark = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 0);
-            log.ends.push((mark.len(), Some(HEADER_BYTES)));
-            log.bytes = mark.finish();
+            let end_marker = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 0);
+            log.ends.push((end_marker.len(), Some(HEADER_BYTES)));
+            log.bytes = end_marker.finish();
         }
         log
     }

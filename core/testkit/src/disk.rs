@@ -12,7 +12,7 @@ use cairn_core_types::payload::Payload;
 
 #[derive(Clone, Debug, Default)]
 struct File {
-    now: Vec<u8>,
+    cached: Vec<u8>,
     durable: Vec<u8>,
     /// Ranges that a failed sync marked clean. No later sync persists them.
     lost: Vec<(usize, usize)>,
@@ -22,11 +22,11 @@ struct File {
 
 impl File {
     fn fail_sync(&mut self) {
-        self.lost.push((self.durable.len(), self.now.len()));
+        self.lost.push((self.durable.len(), self.cached.len()));
     }
 
     fn sync(&mut self) {
-        let mut durable = self.now.clone();
+        let mut durable = self.cached.clone();
         for (from, to) in &self.lost {
             for at in *from..(*to).min(durable.len()) {
                 durable[at] = self.durable.get(at).copied().unwrap_or(0);
@@ -42,7 +42,7 @@ pub struct MemoryDisk {
     files: BTreeMap<u64, File>,
     names: BTreeMap<(u16, String), u64>,
     durable_names: BTreeMap<(u16, String), u64>,
-    next: u64,
+    last_file_id: u64,
     /// Operations on paths that contain this fail.
     pub failing: Option<(&'static str, DiskError)>,
     /// Whether writes that extend a file fail with `NoSpace`.
@@ -74,8 +74,8 @@ impl MemoryDisk {
     }
 
     pub fn perform(&mut self, request: &DiskRequest) -> DiskResult {
-        if let Some((part, error)) = &self.failing
-            && alloc::format!("{request:?}").contains(part)
+        if let Some((pattern, error)) = &self.failing
+            && alloc::format!("{request:?}").contains(pattern)
         {
             let error = error.clone();
             if let DiskRequest::Sync(path) = request
@@ -93,31 +93,32 @@ impl MemoryDisk {
             DiskRequest::Stamp(_) => return Ok(DiskOk::Stamp(None)),
             DiskRequest::Read { path, offset, length } => {
                 let file = self.file(path)?;
-                let start = (*offset as usize).min(file.now.len());
-                let end = (start + *length as usize).min(file.now.len());
+                let start = (*offset as usize).min(file.cached.len());
+                let end = (start + *length as usize).min(file.cached.len());
                 return Ok(DiskOk::Data(Payload::new(
                     *offset,
-                    Bytes::copy_from_slice(&file.now[start..end]),
+                    Bytes::copy_from_slice(&file.cached[start..end]),
                 )));
             }
             DiskRequest::Write { path, offset, data, create } => {
                 let bytes = data.concat();
                 let end = *offset as usize + bytes.len();
-                if self.full && self.file(path).map_or(0, |file| file.now.len()) < end {
+                if self.full && self.file(path).map_or(0, |file| file.cached.len()) < end {
                     return Err(DiskError::NoSpace);
                 }
                 if *create && !self.names.contains_key(&key(path)) {
-                    self.next += 1;
-                    self.names.insert(key(path), self.next);
-                    self.files.insert(self.next, File::default());
+                    self.last_file_id += 1;
+                    self.names.insert(key(path), self.last_file_id);
+                    self.files.insert(self.last_file_id, File::default());
                 }
                 let file = self.file(path)?;
                 // Rewritten bytes are dirty again.
                 let start = *offset as usize;
-                let left = |(from, to): &(usize, usize)| [(*from, start.min(*to)), (end.max(*from), *to)];
-                file.lost = file.lost.iter().flat_map(left).filter(|(from, to)| from < to).collect();
-                file.now.resize(file.now.len().max(end), 0);
-                file.now[*offset as usize..end].copy_from_slice(&bytes);
+                let outside_write =
+                    |(from, to): &(usize, usize)| [(*from, start.min(*to)), (end.max(*from), *to)];
+                file.lost = file.lost.iter().flat_map(outside_write).filter(|(from, to)| from < to).collect();
+                file.cached.resize(file.cached.len().max(end), 0);
+                file.cached[*offset as usize..end].copy_from_slice(&bytes);
             }
             DiskRequest::Sync(path) => {
                 self.syncs += 1;
@@ -127,7 +128,7 @@ impl MemoryDisk {
                 }
                 file.sync();
             }
-            DiskRequest::Truncate { path, length } => self.file(path)?.now.resize(*length as usize, 0),
+            DiskRequest::Truncate { path, length } => self.file(path)?.cached.resize(*length as usize, 0),
             DiskRequest::Rename { from, to } => {
                 let id = self.names.remove(&key(from)).ok_or(DiskError::NotFound)?;
                 self.names.insert(key(to), id);
@@ -151,10 +152,11 @@ impl MemoryDisk {
     }
 
     fn sync_dir(&mut self, path: &DiskPath) {
-        let within =
+        let is_in_directory =
             |key: &(u16, String)| key.0 == path.volume && parent(key.1.trim_end_matches('/')) == &*path.name;
-        self.durable_names.retain(|key, _| !within(key));
-        let synced = self.names.iter().filter(|(key, _)| within(key)).map(|(key, id)| (key.clone(), *id));
+        self.durable_names.retain(|key, _| !is_in_directory(key));
+        let synced =
+            self.names.iter().filter(|(key, _)| is_in_directory(key)).map(|(key, id)| (key.clone(), *id));
         self.durable_names.extend(synced);
     }
 
@@ -170,10 +172,10 @@ impl MemoryDisk {
                 Some((dir, _)) => (dir.to_string(), true),
                 None => (rest.to_string(), false),
             };
-            if self.unlisted.is_some_and(|part| name.contains(part)) {
+            if self.unlisted.is_some_and(|pattern| name.contains(pattern)) {
                 continue;
             }
-            let length = self.files.get(id).filter(|_| !directory).map_or(0, |f| f.now.len() as u64);
+            let length = self.files.get(id).filter(|_| !directory).map_or(0, |f| f.cached.len() as u64);
             entries.insert(name.clone(), Entry { name, length, directory });
         }
         entries.into_values().collect()
@@ -183,17 +185,17 @@ impl MemoryDisk {
     pub fn crash(&mut self) {
         self.names = self.durable_names.clone();
         for file in self.files.values_mut() {
-            file.now = file.durable.clone();
+            file.cached = file.durable.clone();
         }
     }
 
-    /// Simulates a power loss that preserves all names and the first `kept` unsynced bytes of each file.
-    pub fn tear(&mut self, kept: usize) {
+    /// Simulates a power loss that preserves all names and the first `surviving_bytes` unsynced bytes of each file.
+    pub fn tear(&mut self, surviving_bytes: usize) {
         for file in self.files.values_mut() {
-            file.now.truncate(file.durable.len() + kept);
+            file.cached.truncate(file.durable.len() + surviving_bytes);
             for (from, to) in file.lost.drain(..) {
-                let to = to.min(file.now.len());
-                file.now[from.min(to)..to].fill(0);
+                let to = to.min(file.cached.len());
+                file.cached[from.min(to)..to].fill(0);
             }
         }
     }
@@ -204,8 +206,8 @@ impl MemoryDisk {
     }
 
     /// Makes the matching files and their names survive the next power loss, although they were not synced.
-    pub fn keep(&mut self, spared: impl Fn(&str) -> bool) {
-        for (key, id) in self.names.iter().filter(|(key, _)| spared(&key.1)) {
+    pub fn keep(&mut self, survives: impl Fn(&str) -> bool) {
+        for (key, id) in self.names.iter().filter(|(key, _)| survives(&key.1)) {
             self.durable_names.insert(key.clone(), *id);
             if let Some(file) = self.files.get_mut(id) {
                 file.sync();
@@ -214,15 +216,15 @@ impl MemoryDisk {
     }
 
     /// Makes the unsynced removal of the matching names survive the next power loss.
-    pub fn lose(&mut self, gone: impl Fn(&str) -> bool) {
+    pub fn lose(&mut self, is_removed: impl Fn(&str) -> bool) {
         let names = &self.names;
-        self.durable_names.retain(|key, _| names.contains_key(key) || !gone(&key.1));
+        self.durable_names.retain(|key, _| names.contains_key(key) || !is_removed(&key.1));
     }
 
     /// Simulates a failed volume sync whose process died before it saw the error. The kernel treats the
     /// unwritten data of the matching files as clean.
-    pub fn fail_sync_unreported(&mut self, part: &str) {
-        for path in self.find(part) {
+    pub fn fail_sync_unreported(&mut self, pattern: &str) {
+        for path in self.find(pattern) {
             let file = self.file(&path).unwrap();
             file.fail_sync();
             file.has_unreported_error = true;
@@ -233,19 +235,19 @@ impl MemoryDisk {
     pub fn zero(&mut self, path: &DiskPath, range: core::ops::Range<usize>) {
         let file = self.file(path).unwrap();
         file.durable[range.clone()].fill(0);
-        file.now[range].fill(0);
+        file.cached[range].fill(0);
     }
 
-    /// Names of files that contain `part`.
-    pub fn find(&self, part: &str) -> Vec<DiskPath> {
-        let fits = self.names.keys().filter(|(_, name)| name.contains(part) && !name.ends_with('/'));
-        fits.map(|(volume, name)| DiskPath { volume: *volume, name: Arc::from(name.as_str()) }).collect()
+    /// Names of files that contain `pattern`.
+    pub fn find(&self, pattern: &str) -> Vec<DiskPath> {
+        let matching = self.names.keys().filter(|(_, name)| name.contains(pattern) && !name.ends_with('/'));
+        matching.map(|(volume, name)| DiskPath { volume: *volume, name: Arc::from(name.as_str()) }).collect()
     }
 
     /// Flips a bit of the stored byte at `at`.
     pub fn flip(&mut self, path: &DiskPath, at: usize) {
         let file = self.file(path).unwrap();
-        file.now[at] ^= 1;
+        file.cached[at] ^= 1;
         if at < file.durable.len() {
             file.durable[at] ^= 1;
         }
@@ -258,18 +260,18 @@ impl MemoryDisk {
     }
 
     pub fn contents(&self, path: &DiskPath) -> Vec<u8> {
-        self.files[&self.names[&key(path)]].now.clone()
+        self.files[&self.names[&key(path)]].cached.clone()
     }
 
-    /// Returns the first file whose name contains `part`. For a chunk, this is the data file, not the
+    /// Returns the first file whose name contains `pattern`. For a chunk, this is the data file, not the
     /// sidecar.
-    pub fn first(&self, part: &str) -> DiskPath {
-        self.find(part).remove(0)
+    pub fn first(&self, pattern: &str) -> DiskPath {
+        self.find(pattern).remove(0)
     }
 
-    /// Returns the contents of the first file whose name contains `part`, for modification.
-    pub fn edit(&mut self, part: &str) -> &mut Vec<u8> {
-        &mut self.file(&self.first(part)).unwrap().now
+    /// Returns the contents of the first file whose name contains `pattern`, for modification.
+    pub fn edit(&mut self, pattern: &str) -> &mut Vec<u8> {
+        &mut self.file(&self.first(pattern)).unwrap().cached
     }
 
     /// Writes to a file, creating it if necessary, without syncing.

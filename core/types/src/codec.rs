@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 use bincode::config;
 use bincode::enc::write::Writer;
-use bincode::error::{DecodeError as Inner, EncodeError};
+use bincode::error::{DecodeError as BincodeError, EncodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -28,7 +28,7 @@ pub enum DecodeError {
 /// Encodes a record: little-endian, fixed-width integers, lengths as u64 (bincode 1.x).
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     // Most records are short. Preallocating avoids several reallocations.
-    let mut record = Record(Vec::with_capacity(INITIAL_CAPACITY));
+    let mut record = VecWriter(Vec::with_capacity(INITIAL_CAPACITY));
     bincode::serde::encode_into_writer(value, &mut record, config::legacy())
         .expect("records contain only encodable types");
     record.0
@@ -38,9 +38,9 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 const INITIAL_CAPACITY: usize = 128;
 
 /// A record being written.
-struct Record(Vec<u8>);
+struct VecWriter(Vec<u8>);
 
-impl Writer for Record {
+impl Writer for VecWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.0.extend_from_slice(bytes);
         Ok(())
@@ -56,8 +56,8 @@ pub fn decode<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<T
     match bincode::serde::decode_from_slice(bytes, config) {
         Ok((value, used)) if used == bytes.len() => Ok(value),
         Ok((_, used)) => Err(DecodeError::Trailing(bytes.len() - used)),
-        Err(Inner::UnexpectedEnd { .. }) => Err(DecodeError::Short),
-        Err(Inner::LimitExceeded) => Err(DecodeError::TooLarge),
+        Err(BincodeError::UnexpectedEnd { .. }) => Err(DecodeError::Short),
+        Err(BincodeError::LimitExceeded) => Err(DecodeError::TooLarge),
         Err(_) => Err(DecodeError::Malformed),
     }
 }

@@ -40,11 +40,11 @@ impl Code {
         usize::from(self.data) + usize::from(self.parity)
     }
 
-    /// Returns the generator matrix coefficient of data shard `data` in shard `member`.
-    fn weight(self, member: usize, data: usize) -> u8 {
-        match member.checked_sub(self.data.into()) {
+    /// Returns the generator matrix coefficient of data shard `data` in shard `shard`.
+    fn coefficient(self, shard: usize, data: usize) -> u8 {
+        match shard.checked_sub(self.data.into()) {
             Some(parity) => (0..parity * data).fold(1, |power, _| times(power, 2)),
-            None => u8::from(member == data),
+            None => u8::from(shard == data),
         }
     }
 
@@ -56,7 +56,8 @@ impl Code {
             return None;
         }
         // One equation per data shard, solved by Gauss-Jordan elimination.
-        let equation = |data| from.iter().chain([&wanted]).map(|member| self.weight(*member, data)).collect();
+        let equation =
+            |data| from.iter().chain([&wanted]).map(|shard| self.coefficient(*shard, data)).collect();
         let mut rows: Vec<Vec<u8>> = (0..k).map(equation).collect();
         for column in 0..k {
             let pivot = (column..k).find(|row| rows[*row][column] != 0)?;
@@ -75,10 +76,10 @@ impl Code {
     /// Builds the trailer that follows the parity bytes in parity chunk number `parity` of a stripe. It
     /// contains everything needed to use the chunk without a master
     /// (`docs/internals/on-disk-format.md#parity-chunks`).
-    pub fn trailer(self, group: ChunkId, parity: u8, data: &[SealedChunk]) -> Vec<u8> {
+    pub fn trailer(self, stripe: ChunkId, parity: u8, data: &[SealedChunk]) -> Vec<u8> {
         let mut bytes = Vec::from(*MAGIC);
         bytes.extend([TRAILER_VERSION, self.data, self.parity, parity]);
-        bytes.extend(group.0.to_le_bytes());
+        bytes.extend(stripe.0.to_le_bytes());
         for SealedChunk { chunk, version, length, crc } in data {
             bytes.extend(chunk.0.to_le_bytes());
             bytes.extend(version.0.to_le_bytes());
@@ -164,10 +165,9 @@ mod tests {
         (0..=8).flat_map(|data| (0..=4).map(move |parity| Code { data, parity })).filter(Code::is_valid)
     }
 
-    fn derive(code: Code, members: &[Vec<u8>], wanted: usize, from: &[usize], length: usize) -> Vec<u8> {
+    fn reconstruct(code: Code, shards: &[Vec<u8>], wanted: usize, from: &[usize], length: usize) -> Vec<u8> {
         let factors = code.factors(wanted, from).expect("factors");
-        let terms: Vec<(u8, &[u8])> =
-            factors.into_iter().zip(from.iter().map(|i| &members[*i][..])).collect();
+        let terms: Vec<(u8, &[u8])> = factors.into_iter().zip(from.iter().map(|i| &shards[*i][..])).collect();
         GfKernel::PLAIN.sum(&terms, length)
     }
 
@@ -176,19 +176,19 @@ mod tests {
         let mut rng = Rng::new(1);
         for code in codes() {
             let k = usize::from(code.data);
-            let mut members: Vec<Vec<u8>> =
+            let mut shards: Vec<Vec<u8>> =
                 (0..k).map(|i| (0..40 - i).map(|_| rng.u64() as u8).collect()).collect();
             for parity in k..code.width() {
-                members.push(derive(code, &members, parity, &Vec::from_iter(0..k), 40));
+                shards.push(reconstruct(code, &shards, parity, &Vec::from_iter(0..k), 40));
             }
-            for there in (0_u32..1 << code.width()).filter(|set| set.count_ones() as usize == k) {
+            for source_mask in (0_u32..1 << code.width()).filter(|set| set.count_ones() as usize == k) {
                 let (from, lost): (Vec<usize>, Vec<usize>) =
-                    (0..code.width()).partition(|i| there >> i & 1 == 1);
+                    (0..code.width()).partition(|i| source_mask >> i & 1 == 1);
                 for wanted in lost {
-                    let length = members[wanted].len();
+                    let length = shards[wanted].len();
                     assert_eq!(
-                        derive(code, &members, wanted, &from, length),
-                        members[wanted],
+                        reconstruct(code, &shards, wanted, &from, length),
+                        shards[wanted],
                         "{code} {from:?}"
                     );
                     let factors = code.factors(wanted, &from).unwrap();
@@ -214,7 +214,7 @@ mod tests {
     fn parity_and_its_trailer_are_the_documented_bytes() {
         let code = Code { data: 3, parity: 3 };
         let data = [[1, 0x80], [1, 0x80], [1, 0x80]].map(Vec::from);
-        let parity = [3, 4, 5].map(|j| derive(code, &data, j, &[0, 1, 2], 2));
+        let parity = [3, 4, 5].map(|j| reconstruct(code, &data, j, &[0, 1, 2], 2));
         assert_eq!(parity, [[1, 0x80], [7, 0xa7], [21, 0x52]].map(Vec::from));
         let chunk = |id| SealedChunk { chunk: ChunkId(id), version: ChunkVersion(2), length: 5, crc: 0xaabb };
         let trailer = Code { data: 2, parity: 2 }.trailer(ChunkId(9), 1, &[chunk(3), chunk(4)]);

@@ -53,8 +53,8 @@ impl From<UnixMs> for SystemTime {
 impl From<SystemTime> for UnixMs {
     /// Times before 1970 are clamped to the Unix epoch.
     fn from(time: SystemTime) -> UnixMs {
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        UnixMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        UnixMs(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
@@ -62,8 +62,11 @@ impl From<UnixNs> for SystemTime {
     /// A time that the system cannot represent becomes the Unix epoch.
     fn from(time: UnixNs) -> SystemTime {
         let (epoch, seconds) = (SystemTime::UNIX_EPOCH, Duration::from_secs(time.seconds.unsigned_abs()));
-        let whole = if time.seconds < 0 { epoch.checked_sub(seconds) } else { epoch.checked_add(seconds) };
-        whole.and_then(|whole| whole.checked_add(Duration::from_nanos(time.nanos.into()))).unwrap_or(epoch)
+        let whole_seconds =
+            if time.seconds < 0 { epoch.checked_sub(seconds) } else { epoch.checked_add(seconds) };
+        whole_seconds
+            .and_then(|whole_seconds| whole_seconds.checked_add(Duration::from_nanos(time.nanos.into())))
+            .unwrap_or(epoch)
     }
 }
 

@@ -139,12 +139,12 @@ pub struct Incarnation {
 
 impl Incarnation {
     /// Returns whether data acknowledged under `self` with `durability` is still guaranteed on a server whose
-    /// incarnation is `now`.
-    pub fn stands(self, durability: Durability, now: Incarnation) -> bool {
-        self.volume == now.volume
+    /// incarnation is `current`.
+    pub fn stands(self, durability: Durability, current: Incarnation) -> bool {
+        self.volume == current.volume
             && match durability {
                 Durability::Sync => true,
-                Durability::Async => self.boot == now.boot,
+                Durability::Async => self.boot == current.boot,
             }
     }
 }
@@ -197,26 +197,26 @@ impl ChunkUuid {
     pub fn parse(text: &str) -> Option<ChunkUuid> {
         let text: &[u8; 36] = text.as_bytes().try_into().ok()?;
         let mut halves = [0_u64; 2];
-        let mut seen = 0;
-        for (half, places) in halves.iter_mut().zip(&DIGITS) {
-            for at in places {
-                let digit = VALUES[usize::from(text[usize::from(*at)])];
-                seen |= digit;
+        let mut all_bits = 0;
+        for (half, positions) in halves.iter_mut().zip(&DIGIT_POSITIONS) {
+            for at in positions {
+                let digit = DIGIT_VALUES[usize::from(text[usize::from(*at)])];
+                all_bits |= digit;
                 *half = *half << 4 | u64::from(digit & 0xf);
             }
         }
-        let is_one = seen != NO_DIGIT && HYPHENS.iter().all(|at| text[*at] == b'-');
-        is_one.then_some(ChunkUuid(u128::from(halves[0]) << 64 | u128::from(halves[1])))
+        let is_valid = all_bits != INVALID_DIGIT && HYPHEN_POSITIONS.iter().all(|at| text[*at] == b'-');
+        is_valid.then_some(ChunkUuid(u128::from(halves[0]) << 64 | u128::from(halves[1])))
     }
 
     /// Writes the hyphenated form into `text` and returns it.
     pub fn encode(self, text: &mut [u8; 36]) -> &str {
-        for (half, places) in [(self.0 >> 64) as u64, self.0 as u64].into_iter().zip(&DIGITS) {
-            for (place, at) in places.iter().enumerate() {
-                text[usize::from(*at)] = b"0123456789abcdef"[(half >> (60 - 4 * place) & 0xf) as usize];
+        for (half, positions) in [(self.0 >> 64) as u64, self.0 as u64].into_iter().zip(&DIGIT_POSITIONS) {
+            for (nibble, at) in positions.iter().enumerate() {
+                text[usize::from(*at)] = b"0123456789abcdef"[(half >> (60 - 4 * nibble) & 0xf) as usize];
             }
         }
-        HYPHENS.iter().for_each(|at| text[*at] = b'-');
+        HYPHEN_POSITIONS.iter().for_each(|at| text[*at] = b'-');
         core::str::from_utf8(text).expect("digits and hyphens")
     }
 }
@@ -225,16 +225,16 @@ impl ChunkUuid {
 // for speed.
 
 /// The positions of the hex digits of each half of a UUID in its text form.
-const DIGITS: [[u8; 16]; 2] = [
+const DIGIT_POSITIONS: [[u8; 16]; 2] = [
     [0, 1, 2, 3, 4, 5, 6, 7, 9, 10, 11, 12, 14, 15, 16, 17],
     [19, 20, 21, 22, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35],
 ];
-const HYPHENS: [usize; 4] = [8, 13, 18, 23];
+const HYPHEN_POSITIONS: [usize; 4] = [8, 13, 18, 23];
 /// Marks an invalid digit. All bits are set, so it survives being ORed with valid digits.
-const NO_DIGIT: u8 = 0xff;
+const INVALID_DIGIT: u8 = 0xff;
 /// The value of each character as a hex digit.
-const VALUES: [u8; 256] = {
-    let mut values = [NO_DIGIT; 256];
+const DIGIT_VALUES: [u8; 256] = {
+    let mut values = [INVALID_DIGIT; 256];
     let mut value = 0;
     while value < 16 {
         values[b"0123456789abcdef"[value as usize] as usize] = value;
@@ -259,8 +259,8 @@ mod tests {
         #[test]
         fn chunk_uuid_round_trips_cluster_and_chunk_ids(cluster in 0_u64..1 << 58, chunk in 0_u64..1 << 62) {
             let uuid = ChunkUuid::new(ClusterId(cluster), ChunkId(chunk));
-            let read = ChunkUuid::parse(&uuid.to_string()).unwrap();
-            prop_assert_eq!(read.parts(), Some((ClusterId(cluster), ChunkId(chunk))));
+            let parsed = ChunkUuid::parse(&uuid.to_string()).unwrap();
+            prop_assert_eq!(parsed.parts(), Some((ClusterId(cluster), ChunkId(chunk))));
             prop_assert_eq!(&uuid.to_string()[14..15], "8");
             prop_assert!(matches!(&uuid.to_string()[19..20], "8" | "9" | "a" | "b"));
         }
@@ -275,7 +275,7 @@ mod tests {
             let mut changed = text.clone().into_bytes();
             changed[at] = other;
             let changed = alloc::string::String::from_utf8(changed).unwrap();
-            let same = ChunkUuid::parse(&changed).is_none_or(|read| read.to_string() == changed);
+            let same = ChunkUuid::parse(&changed).is_none_or(|parsed| parsed.to_string() == changed);
             prop_assert!(same, "{changed}");
             prop_assert_eq!(ChunkUuid::parse(&text[1..]), None);
         }

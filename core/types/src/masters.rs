@@ -12,48 +12,48 @@ pub const MAX_MASTER_ADDRESSES: usize = 16;
 /// Addresses to try.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Masters {
-    named: Vec<Address>,
-    told: Vec<Address>,
+    seeds: Vec<Address>,
+    learned: Vec<Address>,
 }
 
 impl Masters {
     /// Creates the list from the configured addresses.
-    pub fn new(named: Vec<Address>) -> Masters {
-        Masters { named, told: Vec::new() }
+    pub fn new(seeds: Vec<Address>) -> Masters {
+        Masters { seeds, learned: Vec::new() }
     }
 
     /// Stores the list that a master reported, and returns whether it has changed. An empty list, from a
     /// single master or an earlier release, is ignored.
     pub fn learn(&mut self, masters: Vec<Address>) -> bool {
-        let mut told: Vec<Address> = Vec::new();
+        let mut learned: Vec<Address> = Vec::new();
         // A lost master and its successor share an address for a while.
         for address in masters {
-            if told.len() < MAX_MASTER_ADDRESSES && !told.contains(&address) {
-                told.push(address);
+            if learned.len() < MAX_MASTER_ADDRESSES && !learned.contains(&address) {
+                learned.push(address);
             }
         }
-        let is_news = !told.is_empty() && told != self.told;
-        if is_news {
-            self.told = told;
+        let has_changed = !learned.is_empty() && learned != self.learned;
+        if has_changed {
+            self.learned = learned;
         }
-        is_news
+        has_changed
     }
 
     /// Adds one address, unless it is known or the list is full.
     pub fn add(&mut self, address: &Address) {
-        if !self.iter().any(|known| known == address) && self.told.len() < MAX_MASTER_ADDRESSES {
-            self.told.push(address.clone());
+        if !self.iter().any(|known| known == address) && self.learned.len() < MAX_MASTER_ADDRESSES {
+            self.learned.push(address.clone());
         }
     }
 
     /// Returns the addresses learned from masters.
     pub fn told(&self) -> &[Address] {
-        &self.told
+        &self.learned
     }
 
     /// Returns all addresses without duplicates, the learned ones first.
     pub fn iter(&self) -> impl Iterator<Item = &Address> {
-        self.told.iter().chain(self.named.iter().filter(|named| !self.told.contains(named)))
+        self.learned.iter().chain(self.seeds.iter().filter(|seeds| !self.learned.contains(seeds)))
     }
 
     /// Returns the number of addresses.
@@ -63,7 +63,7 @@ impl Masters {
 
     /// Returns whether no address is known.
     pub fn is_empty(&self) -> bool {
-        self.named.is_empty() && self.told.is_empty()
+        self.seeds.is_empty() && self.learned.is_empty()
     }
 
     /// Returns the address to try after `address`, in round-robin order.
@@ -86,17 +86,21 @@ mod tests {
         let mut masters = Masters::new(addresses("a b"));
         assert!(masters.learn(addresses("c b d")));
         assert!(!masters.learn(addresses("c b b d c")) && !masters.learn(Vec::new()));
-        let round = |from: &str| {
-            let mut at = Address::new(from);
+        let rotation_from = |from: &str| {
+            let mut current = Address::new(from);
             let mut names = Vec::new();
             for _ in 0..masters.len() {
-                at = masters.after(&at).unwrap().clone();
-                names.push(at.clone());
+                current = masters.after(&current).unwrap().clone();
+                names.push(current.clone());
             }
             names
         };
-        assert_eq!(round("b"), addresses("d a c b"));
-        assert_eq!(round("of old"), addresses("c b d a"), "an unknown address is followed by the first");
+        assert_eq!(rotation_from("b"), addresses("d a c b"));
+        assert_eq!(
+            rotation_from("of old"),
+            addresses("c b d a"),
+            "an unknown address is followed by the first"
+        );
     }
 
     #[test]

@@ -69,10 +69,10 @@ impl Payload {
         let crcs = pieces(offset, length)
             .enumerate()
             .map(|(i, (at, piece))| {
-                let whole_start = at == 0 && !offset.is_multiple_of(BLOCK_BYTES) && offset != self.offset;
+                let is_start_cut = at == 0 && !offset.is_multiple_of(BLOCK_BYTES) && offset != self.offset;
                 let end = offset + at + piece;
-                let cut_end = !end.is_multiple_of(BLOCK_BYTES) && end != self.end();
-                if whole_start || cut_end {
+                let is_end_cut = !end.is_multiple_of(BLOCK_BYTES) && end != self.end();
+                if is_start_cut || is_end_cut {
                     crc32fast::hash(&bytes[at as usize..(at + piece) as usize])
                 } else {
                     self.crcs[first_piece as usize + i]
@@ -123,13 +123,13 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn a_slice_has_the_checksums_of_its_bytes(
-            offset in 0_u64..300_000, length in 1_u64..200_000, cut in 0.0..1.0_f64, keep in 0.0..1.0_f64,
+            offset in 0_u64..300_000, length in 1_u64..200_000, start_fraction in 0.0..1.0_f64, length_fraction in 0.0..1.0_f64,
         ) {
             let bytes: Vec<u8> = (0..length).map(|i| (i * 31 % 251) as u8).collect();
             let whole = Payload::new(offset, Bytes::from(bytes));
-            let start = (length as f64 * cut) as u64;
-            let kept = ((length - start) as f64 * keep) as u64;
-            let part = whole.slice(offset + start, kept);
+            let start = (length as f64 * start_fraction) as u64;
+            let slice_length = ((length - start) as f64 * length_fraction) as u64;
+            let part = whole.slice(offset + start, slice_length);
             prop_assert!(part.is_intact());
             prop_assert_eq!(whole.crc(), crc32fast::hash(&whole.bytes));
         }

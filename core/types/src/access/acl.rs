@@ -158,12 +158,12 @@ impl Acl {
 
     /// Returns the mask, if the ACL has one.
     pub fn mask(&self) -> Option<u8> {
-        self.extended.as_ref().map(|_| class(self.mode, 3))
+        self.extended.as_ref().map(|_| class_bits(self.mode, 3))
     }
 
     /// Returns the entry of the owning group, before the mask is applied.
     pub fn owning_group(&self) -> u8 {
-        self.extended.as_ref().map_or(class(self.mode, 3), |extended| extended.group)
+        self.extended.as_ref().map_or(class_bits(self.mode, 3), |extended| extended.group)
     }
 
     /// Checks the names, the permission bits and the size limits.
@@ -176,7 +176,7 @@ impl Acl {
 }
 
 /// Returns the three bits of `mode` that start at bit `shift`.
-fn class(mode: u16, shift: u32) -> u8 {
+fn class_bits(mode: u16, shift: u32) -> u8 {
     (mode >> shift & 7) as u8
 }
 
@@ -236,19 +236,19 @@ impl Permissions<'_> {
         if user == self.owner {
             return Some(grants(self.mode >> 6, needs));
         }
-        let bits = self.consulted_acl()?.users.get(user)?;
+        let bits = self.effective_acl()?.users.get(user)?;
         Some(grants(u16::from(*bits) & self.mode >> 3, needs))
     }
 
     /// Returns the owning group and the named groups with their effective permissions.
     fn group_entries(&self) -> impl Iterator<Item = (&str, u16)> {
-        let named = self.consulted_acl().into_iter().flat_map(|acl| &acl.groups);
+        let named = self.effective_acl().into_iter().flat_map(|acl| &acl.groups);
         let named = named.map(|(name, bits)| (name.as_str(), u16::from(*bits) & self.mode >> 3));
         core::iter::once((self.group, self.owning_group_bits())).chain(named)
     }
 
     /// Linux ignores an ACL whose mask is empty, so named users and groups then count as others.
-    fn consulted_acl(&self) -> Option<&ExtendedAcl> {
+    fn effective_acl(&self) -> Option<&ExtendedAcl> {
         self.acl.filter(|_| self.mode & 0o070 != 0)
     }
 }

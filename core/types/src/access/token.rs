@@ -89,9 +89,9 @@ impl Token {
             Some(window) => (flags | WINDOW, u64::from(window.start) | u64::from(window.end) << 32),
             None => (flags, number),
         };
-        let whole = mac(secret, &[&[flags, right.purpose], &right.covered]).finalize().into_bytes();
+        let full_mac = mac(secret, &[&[flags, right.purpose], &right.covered]).finalize().into_bytes();
         let mut mac = [0; 16];
-        mac.copy_from_slice(&whole[..16]);
+        mac.copy_from_slice(&full_mac[..16]);
         Token { flags, key: number, server, mac }
     }
 
@@ -138,11 +138,11 @@ impl Token {
 
     /// See [`Token::to_bytes`]. All zeros stand for no token.
     fn from_bytes(bytes: &[u8; TOKEN_BYTES]) -> Option<Token> {
-        let number =
+        let read_u64 =
             |at: usize| bytes[at..at + 8].iter().rev().fold(0_u64, |n, byte| n << 8 | u64::from(*byte));
         let mut mac = [0; 16];
         mac.copy_from_slice(&bytes[17..]);
-        let token = Token { flags: bytes[0], key: number(1), server: ServerId(number(9)), mac };
+        let token = Token { flags: bytes[0], key: read_u64(1), server: ServerId(read_u64(9)), mac };
         (*bytes != [0; TOKEN_BYTES]).then_some(token)
     }
 }
@@ -161,9 +161,9 @@ impl fmt::Debug for Token {
 pub struct Tokens(Vec<Option<Token>>);
 
 impl Tokens {
-    /// Returns the token for the server at index `place`.
-    pub fn at(&self, place: usize) -> Option<Token> {
-        self.0.get(place).copied().flatten()
+    /// Returns the token for the server at index `index`.
+    pub fn at(&self, index: usize) -> Option<Token> {
+        self.0.get(index).copied().flatten()
     }
 
     /// Returns whether there are no tokens.
@@ -184,8 +184,8 @@ impl Tokens {
 
     /// The inverse of [`Tokens::to_bytes`]. Returns `None` if the length is not a multiple of the token size.
     pub fn from_bytes(bytes: &[u8]) -> Option<Tokens> {
-        let (each, rest) = bytes.as_chunks::<TOKEN_BYTES>();
-        rest.is_empty().then(|| each.iter().map(Token::from_bytes).collect())
+        let (encodings, rest) = bytes.as_chunks::<TOKEN_BYTES>();
+        rest.is_empty().then(|| encodings.iter().map(Token::from_bytes).collect())
     }
 }
 
@@ -244,19 +244,19 @@ mod tests {
     use alloc::format;
     use proptest::prelude::*;
 
-    const ANYWHERE: ServerId = ServerId(7);
+    const SERVER: ServerId = ServerId(7);
 
     fn token(chunk: u64, is_private: bool) -> (Secret, Token) {
-        let secret = derive_server_key(&Secret([3; 32]), 9, ANYWHERE);
+        let secret = derive_server_key(&Secret([3; 32]), 9, SERVER);
         let right = Right::read(ChunkId(chunk), ChunkVersion(2));
-        let token = Token::sign(&secret, 9, ANYWHERE, is_private, &right);
+        let token = Token::sign(&secret, 9, SERVER, is_private, &right);
         (secret, token)
     }
 
     #[test]
     fn key_derivation_matches_the_documented_formula() {
         // python3: hmac.new(hmac.new(b'\x03'*32, (9).to_bytes(8,'little'), 'sha256').digest(), (7).to_bytes(8,'little'), 'sha256')
-        let hex: alloc::string::String = derive_server_key(&Secret([3; 32]), 9, ANYWHERE)
+        let hex: alloc::string::String = derive_server_key(&Secret([3; 32]), 9, SERVER)
             .0
             .iter()
             .map(|byte| format!("{byte:02x}"))
@@ -269,7 +269,7 @@ mod tests {
         let (secret, token) = token(1, false);
         let key = TokenKey { number: 9, secret, left_ms: 5 };
         assert_eq!(format!("{key:?}"), "TokenKey { number: 9, secret: Secret, left_ms: 5 }");
-        assert_eq!(format!("{token:?}"), format!("Token(key 9, {ANYWHERE})"));
+        assert_eq!(format!("{token:?}"), format!("Token(key 9, {SERVER})"));
     }
 
     proptest! {
@@ -279,7 +279,7 @@ mod tests {
             let right = Right::read(ChunkId(other), ChunkVersion(version));
             prop_assert_eq!(token.allows(&secret, &right), chunk == other && version == 2);
             prop_assert!(!token.allows(&derive_server_key(&Secret([3; 32]), 9, ServerId(8)), &right));
-            prop_assert!(!token.allows(&derive_server_key(&Secret([3; 32]), 10, ANYWHERE), &right));
+            prop_assert!(!token.allows(&derive_server_key(&Secret([3; 32]), 10, SERVER), &right));
         }
 
         #[test]

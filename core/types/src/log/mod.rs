@@ -138,10 +138,10 @@ impl BatchHeader {
     }
 
     fn decode(payload: &[u8]) -> Option<BatchHeader> {
-        let number = |at: usize| payload.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-        let is_one = BATCH_HEADER_BYTES.contains(&payload.len());
-        let (durable_end, first_index) = (number(0)?, number(8)?);
-        is_one.then(|| BatchHeader { durable_end, first_index, decided: number(16) })
+        let read_u64 = |at: usize| payload.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
+        let has_valid_length = BATCH_HEADER_BYTES.contains(&payload.len());
+        let (durable_end, first_index) = (read_u64(0)?, read_u64(8)?);
+        has_valid_length.then(|| BatchHeader { durable_end, first_index, decided: read_u64(16) })
     }
 }
 

@@ -53,7 +53,7 @@ pub struct Scan {
     /// File offset of `buffer[0]`.
     base: u64,
     records: VecDeque<(u64, u8, Vec<u8>)>,
-    bad_at: Option<u64>,
+    first_invalid_offset: Option<u64>,
     damage: Option<LogDamage>,
     end: ScanEnd,
 }
@@ -65,7 +65,7 @@ impl Scan {
             buffer: Vec::new(),
             base: HEADER_BYTES,
             records: VecDeque::new(),
-            bad_at: None,
+            first_invalid_offset: None,
             damage: None,
             end: ScanEnd {
                 valid_end: HEADER_BYTES,
@@ -101,36 +101,39 @@ impl Scan {
     }
 
     fn advance(&mut self, at_end: bool) {
-        let mut at = 0;
-        while at < self.buffer.len() && self.damage.is_none() {
-            let offset = self.base + at as u64;
-            match (parse(&self.buffer[at..], offset), self.bad_at) {
+        let mut position = 0;
+        while position < self.buffer.len() && self.damage.is_none() {
+            let offset = self.base + position as u64;
+            match (parse(&self.buffer[position..], offset), self.first_invalid_offset) {
                 (Parsed::Record { op, payload }, None) => {
                     self.accept(offset, op, payload.to_vec());
-                    at = (self.end.valid_end - self.base) as usize;
+                    position = (self.end.valid_end - self.base) as usize;
                 }
                 (Parsed::Incomplete, None) if !at_end => break,
                 (parsed @ (Parsed::Incomplete | Parsed::Invalid), None) => {
-                    self.bad_at = Some(offset);
+                    self.first_invalid_offset = Some(offset);
                     self.end.holed = matches!(parsed, Parsed::Invalid);
-                    at += 1;
+                    position += 1;
                 }
-                (Parsed::Record { op: OP_BATCH, payload }, Some(bad)) => {
+                (Parsed::Record { op: OP_BATCH, payload }, Some(invalid_offset)) => {
                     self.end.holed = true;
-                    if BatchHeader::decode(payload).is_some_and(|header| header.durable_end > bad) {
-                        self.damage = Some(LogDamage { offset: bad, witness: offset });
+                    if BatchHeader::decode(payload).is_some_and(|header| header.durable_end > invalid_offset)
+                    {
+                        self.damage = Some(LogDamage { offset: invalid_offset, witness: offset });
                     }
-                    at += 1;
+                    position += 1;
                 }
-                (Parsed::Incomplete, Some(_)) if !at_end && maybe_batch_header(&self.buffer[at..]) => break,
-                (_, Some(_)) => at += 1,
+                (Parsed::Incomplete, Some(_)) if !at_end && maybe_batch_header(&self.buffer[position..]) => {
+                    break;
+                }
+                (_, Some(_)) => position += 1,
             }
         }
-        if at_end && self.bad_at.is_some() {
+        if at_end && self.first_invalid_offset.is_some() {
             self.end.torn = self.base + self.buffer.len() as u64 - self.end.valid_end;
         }
-        self.buffer.drain(..at);
-        self.base += at as u64;
+        self.buffer.drain(..position);
+        self.base += position as u64;
     }
 
     fn accept(&mut self, offset: u64, op: u8, payload: Vec<u8>) {

@@ -5,30 +5,30 @@ use super::*;
 use alloc::vec::Vec;
 use proptest::prelude::*;
 
-fn log(groups: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u64>) {
+fn write_log(batches: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u64>) {
     let mut file = Vec::new();
     let mut starts = Vec::new();
     let (mut index, mut end) = (7, HEADER_BYTES);
-    for (at, records) in groups.iter().enumerate() {
+    for (at, records) in batches.iter().enumerate() {
         // The scanner accepts both kinds of batch header in any order.
-        let mut group = match at % 2 {
+        let mut batch = match at % 2 {
             0 => BatchWriter::new(end, end, index),
             _ => BatchWriter::deciding(end, end, index, index - 1),
         };
         for record in records {
-            index = group.push(1, record) + 1;
+            index = batch.push(1, record) + 1;
         }
         starts.push(end);
-        file.extend(group.finish());
+        file.extend(batch.finish());
         end = HEADER_BYTES + file.len() as u64;
     }
     (file, starts)
 }
 
-fn scan(file: &[u8], step: usize) -> (Vec<Vec<u8>>, Result<ScanEnd, LogDamage>) {
+fn scan(file: &[u8], feed_bytes: usize) -> (Vec<Vec<u8>>, Result<ScanEnd, LogDamage>) {
     let mut scan = Scan::new(7);
     let mut records = Vec::new();
-    for part in file.chunks(step.max(1)) {
+    for part in file.chunks(feed_bytes.max(1)) {
         scan.feed(part);
         records.extend(core::iter::from_fn(|| scan.next_record()).map(|(_, _, payload)| payload));
     }
@@ -37,41 +37,41 @@ fn scan(file: &[u8], step: usize) -> (Vec<Vec<u8>>, Result<ScanEnd, LogDamage>) 
     (records, end)
 }
 
-fn groups() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {
+fn batches() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {
     let record = proptest::collection::vec(any::<u8>(), 0..60);
     proptest::collection::vec(proptest::collection::vec(record, 0..5), 1..6)
 }
 
 proptest! {
     #[test]
-    fn scan_returns_all_written_records(groups in groups(), step in 1_usize..200) {
-        let (file, _) = log(&groups);
-        let (records, end) = scan(&file, step);
-        prop_assert_eq!(records, groups.concat());
+    fn scan_returns_all_written_records(batches in batches(), feed_bytes in 1_usize..200) {
+        let (file, _) = write_log(&batches);
+        let (records, end) = scan(&file, feed_bytes);
+        prop_assert_eq!(records, batches.concat());
         let end = end.unwrap();
         prop_assert_eq!(end.valid_end, HEADER_BYTES + file.len() as u64);
-        let before = |count: usize| 6 + groups[..count].concat().len() as u64;
-        let decided = if groups.len() < 2 { 0 } else { before(groups.len() / 2 * 2 - 1) };
+        let before = |count: usize| 6 + batches[..count].concat().len() as u64;
+        let decided = if batches.len() < 2 { 0 } else { before(batches.len() / 2 * 2 - 1) };
         prop_assert_eq!(end.decided, decided);
     }
 
     #[test]
-    fn truncated_log_yields_a_prefix_of_its_records(groups in groups(), cut in 0.0..1.0_f64, step in 1_usize..200) {
-        let (file, _) = log(&groups);
-        let kept = &file[..(file.len() as f64 * cut) as usize];
-        let (records, end) = scan(kept, step);
+    fn truncated_log_yields_a_prefix_of_its_records(batches in batches(), cut in 0.0..1.0_f64, feed_bytes in 1_usize..200) {
+        let (file, _) = write_log(&batches);
+        let prefix = &file[..(file.len() as f64 * cut) as usize];
+        let (records, end) = scan(prefix, feed_bytes);
         let end = end.unwrap();
-        prop_assert!(groups.concat().starts_with(&records));
-        prop_assert_eq!(end.valid_end + end.torn, HEADER_BYTES + kept.len() as u64);
+        prop_assert!(batches.concat().starts_with(&records));
+        prop_assert_eq!(end.valid_end + end.torn, HEADER_BYTES + prefix.len() as u64);
         prop_assert!(!end.holed, "a truncated log is not holed");
     }
 
     #[test]
-    fn flipped_bit_before_the_last_batch_is_reported_as_damage(groups in groups(), place in 0.0..1.0_f64, bit in 0_u32..8, step in 1_usize..200) {
-        let (mut file, starts) = log(&groups);
-        let at = (file.len() as f64 * place) as usize;
+    fn flipped_bit_before_the_last_batch_is_reported_as_damage(batches in batches(), fraction in 0.0..1.0_f64, bit in 0_u32..8, feed_bytes in 1_usize..200) {
+        let (mut file, starts) = write_log(&batches);
+        let at = (file.len() as f64 * fraction) as usize;
         file[at] ^= 1_u8 << bit;
-        let (records, end) = scan(&file, step);
+        let (records, end) = scan(&file, feed_bytes);
         let last = *starts.last().unwrap();
         if HEADER_BYTES + (at as u64) < last {
             let damage = end.unwrap_err();
@@ -83,12 +83,12 @@ proptest! {
             let length = end.valid_end + 1..end.valid_end + 5;
             prop_assert!(end.holed || length.contains(&(HEADER_BYTES + at as u64)));
         }
-        prop_assert!(groups.concat().starts_with(&records));
+        prop_assert!(batches.concat().starts_with(&records));
     }
 
     #[test]
-    fn no_bytes_make_the_scan_panic(file in proptest::collection::vec(any::<u8>(), 0..500), step in 1_usize..100) {
-        let _ = scan(&file, step);
+    fn no_bytes_make_the_scan_panic(file in proptest::collection::vec(any::<u8>(), 0..500), feed_bytes in 1_usize..100) {
+        let _ = scan(&file, feed_bytes);
         let _ = FileHeader::decode(&file);
     }
 }

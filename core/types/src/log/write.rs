@@ -28,9 +28,9 @@ impl BatchWriter {
     fn begin(start: u64, header: BatchHeader) -> BatchWriter {
         let BatchHeader { durable_end, first_index, .. } = header;
         assert!(durable_end <= start, "durable end {durable_end} is beyond the batch's start {start}");
-        let mut group = BatchWriter { start, first_index, records: 0, bytes: Vec::new() };
-        group.put(OP_BATCH, &header.encode());
-        group
+        let mut batch = BatchWriter { start, first_index, records: 0, bytes: Vec::new() };
+        batch.write_record(OP_BATCH, &header.encode());
+        batch
     }
 
     /// Adds a record and returns its index.
@@ -40,7 +40,7 @@ impl BatchWriter {
     pub fn push(&mut self, op: u8, payload: &[u8]) -> u64 {
         assert!(op != OP_BATCH, "op 0 is reserved for batch headers");
         assert!(payload.len() <= MAX_RECORD, "record of {} bytes", payload.len());
-        self.put(op, payload);
+        self.write_record(op, payload);
         self.records += 1;
         self.first_index + self.records - 1
     }
@@ -70,7 +70,7 @@ impl BatchWriter {
         self.bytes
     }
 
-    fn put(&mut self, op: u8, payload: &[u8]) {
+    fn write_record(&mut self, op: u8, payload: &[u8]) {
         let offset = self.start + self.bytes.len() as u64;
         self.bytes.reserve(payload.len() + RECORD_OVERHEAD);
         self.bytes.push(op);

@@ -130,7 +130,7 @@ impl Step {
     /// Returns an upper bound on the step's size in a request or log record, in bytes.
     #[doc(hidden)]
     pub fn weight(&self) -> usize {
-        let texts = match &self.change {
+        let text_bytes = match &self.change {
             DelegatedChange::Borrow { path, host: other, .. }
             | DelegatedChange::Make { path, target: other, .. }
             | DelegatedChange::Move { from: path, to: other, .. } => path.len() + other.len(),
@@ -142,7 +142,7 @@ impl Step {
             }
             DelegatedChange::Edits { edits } => edits.len() * 64,
         };
-        texts + 128
+        text_bytes + 128
     }
 }
 

@@ -29,18 +29,18 @@ impl Display for Message {
 }
 
 /// Formats a chunk id and version as `chunk=7 v=1`, which follows the message name in most lines.
-pub(super) struct At(pub(super) ChunkId, pub(super) ChunkVersion);
+pub(super) struct ChunkAtVersion(pub(super) ChunkId, pub(super) ChunkVersion);
 
-impl Display for At {
+impl Display for ChunkAtVersion {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "chunk={} v={}", self.0.0, self.1.0)
     }
 }
 
 /// Formats each `WriterMark` as `writer:number@end`.
-struct Ends<'a>(&'a [WriterMark]);
+struct WriterMarks<'a>(&'a [WriterMark]);
 
-impl Display for Ends<'_> {
+impl Display for WriterMarks<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str("[")?;
         for (at, mark) in self.0.iter().enumerate() {
@@ -53,7 +53,7 @@ impl Display for Ends<'_> {
 
 impl Display for SealedChunk {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "{} len={} crc={:08x}", At(self.chunk, self.version), self.length, self.crc)
+        write!(f, "{} len={} crc={:08x}", ChunkAtVersion(self.chunk, self.version), self.length, self.crc)
     }
 }
 
@@ -62,7 +62,7 @@ impl Display for Grant {
         write!(
             f,
             "{} w={}/{} {} on",
-            At(self.chunk, self.version),
+            ChunkAtVersion(self.chunk, self.version),
             self.quorum,
             self.replication,
             self.durability
@@ -100,7 +100,7 @@ impl Display for MasterReply {
             }
             MasterReply::Tail { grant, offset } => write!(f, "Tail {grant} at={offset}"),
             MasterReply::TailEnd { sealed, offset, mark } => {
-                write!(f, "TailEnd {sealed} at={offset} mark={}", Ends(mark.as_slice()))
+                write!(f, "TailEnd {sealed} at={offset} mark={}", WriterMarks(mark.as_slice()))
             }
             MasterReply::Taken(term) => write!(f, "Taken term={}", term.0),
             MasterReply::Cluster(status) => write!(
@@ -125,7 +125,9 @@ impl Display for MasterReply {
                 write!(f, "Differences count={} more={}", differences.len(), next.is_some())
             }
             MasterReply::Changed(changed) => match &changed.loan {
-                Some(loan) => write!(f, "Changed lent={} holder={}", loan.status.node.0, loan.holder.0),
+                Some(delegation) => {
+                    write!(f, "Changed lent={} holder={}", delegation.status.node.0, delegation.holder.0)
+                }
                 None => write!(f, "Changed done={} refusal={:?}", changed.done, changed.refusal),
             },
             MasterReply::Usage(usage) => write!(f, "Usage bytes={} inodes={}", usage.bytes, usage.inodes()),
@@ -179,31 +181,37 @@ impl Display for FromServer {
             FromServer::BlockReport { report, replicas, last } => {
                 write!(f, "BlockReport report={report} replicas={} last={last}", replicas.len())?;
                 let unsealed = replicas.iter().filter(|replica| replica.state != ReplicaState::Sealed);
-                unsealed
-                    .into_iter()
-                    .try_for_each(|r| write!(f, " {:?} {} len={}", r.state, At(r.chunk, r.version), r.length))
+                unsealed.into_iter().try_for_each(|replica| {
+                    write!(
+                        f,
+                        " {:?} {} len={}",
+                        replica.state,
+                        ChunkAtVersion(replica.chunk, replica.version),
+                        replica.length
+                    )
+                })
             }
             FromServer::ReplicaChanged(replica) => write!(
                 f,
                 "ReplicaChanged {} len={} crc={:08x} {:?}",
-                At(replica.chunk, replica.version),
+                ChunkAtVersion(replica.chunk, replica.version),
                 replica.length,
                 replica.crc,
                 replica.state
             ),
             FromServer::Vote { chunk, version, vote, .. } => {
-                write!(f, "Vote {} {vote:?}", At(*chunk, *version))
+                write!(f, "Vote {} {vote:?}", ChunkAtVersion(*chunk, *version))
             }
             FromServer::Measured { chunk, version, committed, .. } => {
-                write!(f, "Measured {} committed={committed:?}", At(*chunk, *version))
+                write!(f, "Measured {} committed={committed:?}", ChunkAtVersion(*chunk, *version))
             }
-            FromServer::Retire { chunk, version } => write!(f, "Retire {}", At(*chunk, *version)),
+            FromServer::Retire { chunk, version } => write!(f, "Retire {}", ChunkAtVersion(*chunk, *version)),
             FromServer::CopyDone { target, error } => write!(f, "CopyDone {target} error={error:?}"),
             FromServer::Checked { group, chunk, error } => {
                 write!(f, "Checked {chunk} for={group} error={error:?}")
             }
             FromServer::DropDone { chunk, version, dropped } => {
-                write!(f, "DropDone {} dropped={dropped}", At(*chunk, *version))
+                write!(f, "DropDone {} dropped={dropped}", ChunkAtVersion(*chunk, *version))
             }
             FromServer::TurnedAway { peer, chunk, reason, others } => {
                 write!(f, "TurnedAway {peer} {chunk} reason={reason:?} others={others}")
@@ -226,16 +234,18 @@ impl Display for ToServer {
             }
             ToServer::RequestReport => f.write_str("RequestReport"),
             ToServer::EmptyQuarantine => f.write_str("EmptyQuarantine"),
-            ToServer::Fence { chunk, version, .. } => write!(f, "Fence {}", At(*chunk, *version)),
+            ToServer::Fence { chunk, version, .. } => write!(f, "Fence {}", ChunkAtVersion(*chunk, *version)),
             ToServer::Complete { chunk, version, length, crc, sources, .. } => {
                 write!(
                     f,
                     "Complete {} len={length} crc={crc:08x} sources={}",
-                    At(*chunk, *version),
+                    ChunkAtVersion(*chunk, *version),
                     sources.len()
                 )
             }
-            ToServer::Measure { chunk, version, .. } => write!(f, "Measure {}", At(*chunk, *version)),
+            ToServer::Measure { chunk, version, .. } => {
+                write!(f, "Measure {}", ChunkAtVersion(*chunk, *version))
+            }
             ToServer::Seal { base, sealed } => write!(f, "Seal {sealed} base={}", base.0),
             ToServer::Copy { sealed, sources, volume, moves, .. } => {
                 let verb = if *moves { "Move" } else { "Copy" };
@@ -248,9 +258,9 @@ impl Display for ToServer {
                 write!(f, "Try {sealed} for={group} terms={}", terms.len())
             }
             ToServer::Confirm { group, sealed } => write!(f, "Confirm {sealed} for={group}"),
-            ToServer::Verify { chunk, version } => write!(f, "Verify {}", At(*chunk, *version)),
+            ToServer::Verify { chunk, version } => write!(f, "Verify {}", ChunkAtVersion(*chunk, *version)),
             ToServer::Drop { chunk, version, volume, reason } => {
-                write!(f, "Drop {} on={volume} {reason:?}", At(*chunk, *version))
+                write!(f, "Drop {} on={volume} {reason:?}", ChunkAtVersion(*chunk, *version))
             }
         }
     }
@@ -265,45 +275,49 @@ impl Display for AppendMessage {
             AppendMessage::Data { chunk, version, record, committed, payload, .. } => write!(
                 f,
                 "ChunkAppend {} record={record} at={} len={} committed={committed}",
-                At(*chunk, *version),
+                ChunkAtVersion(*chunk, *version),
                 payload.offset,
                 payload.len()
             ),
             AppendMessage::Ready { chunk, version, ends } => {
-                write!(f, "ChunkReady {} ends={ends:?}", At(*chunk, *version))
+                write!(f, "ChunkReady {} ends={ends:?}", ChunkAtVersion(*chunk, *version))
             }
             AppendMessage::Committed { chunk, version, end, record, everywhere } => {
                 write!(
                     f,
                     "ChunkCommitted {} record={record} end={end} everywhere={everywhere}",
-                    At(*chunk, *version)
+                    ChunkAtVersion(*chunk, *version)
                 )
             }
             AppendMessage::Failed { chunk, version, server, error } => {
-                write!(f, "ChunkFailed {} on={server} error={error:?}", At(*chunk, *version))
+                write!(f, "ChunkFailed {} on={server} error={error:?}", ChunkAtVersion(*chunk, *version))
             }
             AppendMessage::Join { grant, writer } => write!(f, "TailJoin {grant} {writer}"),
             AppendMessage::OpenTail { grant, position } => write!(f, "TailOpen {grant} position={position}"),
             AppendMessage::Batch { chunk, version, writer, number, length, payload, .. } => write!(
                 f,
                 "TailBatch {} {writer} number={number} part={}+{}/{length}",
-                At(*chunk, *version),
+                ChunkAtVersion(*chunk, *version),
                 payload.offset,
                 payload.len()
             ),
             AppendMessage::Merged { chunk, version, record, committed, marks, payload } => write!(
                 f,
                 "TailAppend {} record={record} at={} len={} committed={committed} marks={}",
-                At(*chunk, *version),
+                ChunkAtVersion(*chunk, *version),
                 payload.offset,
                 payload.len(),
-                Ends(marks)
+                WriterMarks(marks)
             ),
             AppendMessage::Placed { chunk, version, mark } => {
-                write!(f, "TailPlaced {} mark={}", At(*chunk, *version), Ends(&[*mark]))
+                write!(f, "TailPlaced {} mark={}", ChunkAtVersion(*chunk, *version), WriterMarks(&[*mark]))
             }
             AppendMessage::Declined { chunk, version, writer, number, error } => {
-                write!(f, "TailDeclined {} {writer} number={number} error={error:?}", At(*chunk, *version))
+                write!(
+                    f,
+                    "TailDeclined {} {writer} number={number} error={error:?}",
+                    ChunkAtVersion(*chunk, *version)
+                )
             }
         }
     }
@@ -313,17 +327,25 @@ impl Display for ReadMessage {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             ReadMessage::Request { read, chunk, version, offset, length, .. } => {
-                write!(f, "ChunkRead {} at={offset} len={length} read={read}", At(*chunk, *version))
+                write!(
+                    f,
+                    "ChunkRead {} at={offset} len={length} read={read}",
+                    ChunkAtVersion(*chunk, *version)
+                )
             }
             ReadMessage::Next { read, chunk, version, offset, length, .. } => {
-                write!(f, "ChunkNext {} at={offset} len={length} read={read}", At(*chunk, *version))
+                write!(
+                    f,
+                    "ChunkNext {} at={offset} len={length} read={read}",
+                    ChunkAtVersion(*chunk, *version)
+                )
             }
             ReadMessage::Decode { read, offset, length, ticket, .. } => {
                 let shard = ticket.wanted_shard();
                 write!(
                     f,
                     "ChunkDecode {} at={offset} len={length} read={read}",
-                    At(shard.chunk, shard.version)
+                    ChunkAtVersion(shard.chunk, shard.version)
                 )
             }
             ReadMessage::Reply { read, result: Ok(payload) } => {

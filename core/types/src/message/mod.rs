@@ -1,6 +1,7 @@
 //! All messages that the state machines exchange, grouped by protocol.
 
-mod control;
+mod attributes;
+mod chunks;
 mod creation_mode;
 mod data;
 mod degraded;
@@ -9,15 +10,19 @@ mod display;
 mod edit;
 mod log_recovery;
 mod quotas;
+mod reply;
 mod request;
 mod session;
 mod small_files;
 mod snapshots;
 mod space;
 mod status;
+mod storage;
 mod stripes;
+mod trash;
 
-pub use control::*;
+pub use attributes::*;
+pub use chunks::*;
 pub use creation_mode::*;
 pub use data::*;
 pub use degraded::*;
@@ -25,13 +30,16 @@ pub use delegations::*;
 pub use edit::*;
 pub use log_recovery::*;
 pub use quotas::*;
+pub use reply::*;
 pub use request::*;
 pub use session::*;
 pub use small_files::*;
 pub use snapshots::*;
 pub use space::*;
 pub use status::*;
+pub use storage::*;
 pub use stripes::*;
+pub use trash::*;
 // The released names.
 #[doc(hidden)]
 pub use {DelegatedChange as LentChange, Delegation as Loan, UnauthenticatedPeer as Stranger};

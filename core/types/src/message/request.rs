@@ -17,7 +17,7 @@ use core::fmt::{self, Debug, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
 use self::expand::requests;
-use super::display::At;
+use super::display::ChunkAtVersion;
 use super::{
     CreationMode, DiffPlace, Edit, FileKind, FileToDelete, Lock, NodeAcls, PartPlace, QuotaLimits, Replaces,
     Schedule, StorageClass, StorageOptions,
@@ -158,7 +158,7 @@ requests! { $
         files: Vec<FileToDelete>,
     } => {
         rpc: DeleteFiles(DeleteFilesRequest) -> DeleteFilesReply, delete_files_reply { Deleted },
-        line: ("DeleteFiles count={}{}", files.len(), First(files.first().map(|file| &file.path))),
+        line: ("DeleteFiles count={}{}", files.len(), FirstItem(files.first().map(|file| &file.path))),
         rules: CHANGE,
         paths: files.iter().map(|file| &file.path),
     }
@@ -242,7 +242,7 @@ requests! { $
         length: Option<u64>,
     } => {
         rpc: SealChunk(SealChunkRequest) -> SealChunkReply, seal_chunk_reply { Sealed },
-        line: ("SealChunk {} upload={} len={}", At(*chunk, *version), upload.0, length.unwrap_or(0)),
+        line: ("SealChunk {} upload={} len={}", ChunkAtVersion(*chunk, *version), upload.0, length.unwrap_or(0)),
         rules: Rules { upload: Some(*upload), ..REPEATABLE },
         paths: [],
     }
@@ -349,7 +349,7 @@ requests! { $
         writer: WriterId,
     } => {
         rpc: SealTail(SealTailRequest) -> SealTailReply, seal_tail_reply { TailEnd },
-        line: ("SealTail {} id={} {writer}", At(*chunk, *version), file.0),
+        line: ("SealTail {} id={} {writer}", ChunkAtVersion(*chunk, *version), file.0),
         rules: Rules { pack: Some(*file), ..REPEATABLE },
         paths: [],
     }
@@ -388,7 +388,7 @@ requests! { $
         server: ServerId,
     } => {
         rpc: ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaReply, report_bad_replica_reply { Done },
-        line: ("ReportBadReplica {} on={server}", At(*chunk, *version)),
+        line: ("ReportBadReplica {} on={server}", ChunkAtVersion(*chunk, *version)),
         rules: READ,
         paths: [],
     }
@@ -564,7 +564,7 @@ requests! { $
         edits: Vec<Edit>,
     } => {
         rpc: Edit(EditRequest) -> EditReply, edit_reply { Edited },
-        line: ("Edit pack={} count={}{}", pack.0, edits.len(), First(edits.first().map(Edit::redacted))),
+        line: ("Edit pack={} count={}{}", pack.0, edits.len(), FirstItem(edits.first().map(Edit::redacted))),
         rules: Rules { pack: Some(*pack), source: Source::Edits(edits), ..CHANGE },
         paths: edits.iter().filter_map(Edit::created_path),
     }
@@ -1001,7 +1001,7 @@ requests! { $
         rpc: Changes(ChangesRequest) -> ChangesReply, changes_reply { Changed, Status },
         line: (
             "Changes holder={} pack={} after={first} count={}{}",
-            holder.0, pack.0, steps.len(), First(steps.first())
+            holder.0, pack.0, steps.len(), FirstItem(steps.first())
         ),
         rules: Rules { pack: Some(*pack), ..CHANGE },
         paths: [],
@@ -1173,7 +1173,7 @@ requests! { $
         release: Vec<FileId>,
     } => {
         rpc: HoldFiles(HoldFilesRequest) -> HoldFilesReply, hold_files_reply { Held },
-        line: ("HoldFiles holder={} hold={} release={}{}", holder.0, hold.len(), release.len(), First(hold.first())),
+        line: ("HoldFiles holder={} hold={} release={}{}", holder.0, hold.len(), release.len(), FirstItem(hold.first())),
         rules: Rules { pack: Some(*holder), ..CHANGE },
         paths: [],
     }
@@ -1252,9 +1252,9 @@ fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str
 }
 
 /// Formats the first element of a list, if there is one.
-struct First<T>(Option<T>);
+struct FirstItem<T>(Option<T>);
 
-impl<T: Debug> Display for First<T> {
+impl<T: Debug> Display for FirstItem<T> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.0.as_ref().map_or(Ok(()), |first| write!(f, " first={first:?}"))
     }

@@ -68,20 +68,21 @@ impl SmallFiles {
     /// Keeps the wanted files that have a replica to read. Drops whatever the plan does not cover or exceeds the limits.
     #[doc(hidden)]
     pub fn retain(self, mut is_wanted: impl FnMut(FileId) -> bool) -> SmallFiles {
-        let (mut at, mut kept) = (0, Vec::new());
+        let (mut offset, mut selected) = (0, Vec::new());
         for FileVersion { content, length } in self.files.into_iter().take(Self::MAX_ENTRIES as usize) {
-            if !(1..=Self::MAX_FILE_BYTES).contains(&length) || at + length > Self::MAX_BYTES {
+            if !(1..=Self::MAX_FILE_BYTES).contains(&length) || offset + length > Self::MAX_BYTES {
                 break;
             }
-            let covers =
-                |run: &&ExtentPlan| run.file_offset <= at && at + length - run.file_offset <= run.length;
-            let Some(run) = self.plan.extents.iter().find(covers) else { break };
-            if !run.replicas.is_empty() && is_wanted(content) {
-                let chunk_offset = run.chunk_offset + (at - run.file_offset);
-                kept.push((content, ExtentPlan { chunk_offset, length, ..run.clone() }));
+            let covers = |extent: &&ExtentPlan| {
+                extent.file_offset <= offset && offset + length - extent.file_offset <= extent.length
+            };
+            let Some(extent) = self.plan.extents.iter().find(covers) else { break };
+            if !extent.replicas.is_empty() && is_wanted(content) {
+                let chunk_offset = extent.chunk_offset + (offset - extent.file_offset);
+                selected.push((content, ExtentPlan { chunk_offset, length, ..extent.clone() }));
             }
-            at += length;
+            offset += length;
         }
-        SmallFiles::from_extents(kept)
+        SmallFiles::from_extents(selected)
     }
 }

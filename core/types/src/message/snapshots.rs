@@ -1,12 +1,50 @@
-//! Message types for snapshot schedules, snapshot diffs, and the progress of storage class changes.
+//! Snapshots, their schedules and their diffs.
 
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-use crate::id::FileId;
 use crate::time::UnixMs;
 
 const HOUR_MS: u64 = 3_600_000;
+
+/// A snapshot retention schedule: how many automatic snapshots of a directory the master retains.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Schedule {
+    /// The number of hourly snapshots.
+    pub hourly: u8,
+    /// The number of daily snapshots.
+    pub daily: u8,
+    /// The number of weekly snapshots.
+    pub weekly: u8,
+}
+
+/// A directory and its snapshot retention schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "building"), non_exhaustive)]
+pub struct ScheduleStatus {
+    /// The path of the directory.
+    pub path: String,
+    /// The retention schedule.
+    pub schedule: Schedule,
+}
+
+/// Describes a snapshot of a directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "building"), non_exhaustive)]
+pub struct SnapshotStatus {
+    /// The path of the directory. The snapshot's contents are under `.snapshot/NAME` in it.
+    pub path: String,
+    /// The name of the snapshot.
+    pub name: String,
+    /// When the snapshot was created.
+    pub at: UnixMs,
+    /// Whether a schedule created the snapshot and will delete it.
+    pub by_schedule: bool,
+    /// An estimate of the disk space that deleting the snapshot would free, in bytes.
+    pub frees: u64,
+    /// The period for which a schedule created the snapshot.
+    pub period: Option<Period>,
+}
 
 /// How often a schedule creates a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -107,35 +145,4 @@ pub struct DiffPlace {
     pub diff: u64,
     /// The number of differences already returned.
     pub line: u64,
-}
-
-/// Counts how far the chunks of some files match their storage class. A chunk that several files share is
-/// counted once per file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "building"), non_exhaustive)]
-pub struct ClassProgress {
-    /// Chunks whose replicas still have to be created, moved or dropped.
-    pub pending: u64,
-    /// Pending chunks that should be on disk but would currently be lost in a power failure.
-    pub in_memory: u64,
-    /// Chunks that no live chunkserver holds.
-    pub missing: u64,
-    /// Chunks that stay in a more demanding class because snapshots reference them.
-    pub held: u64,
-    /// The total bytes that the files reference.
-    pub bytes: u64,
-    /// The bytes that the files reference in erasure-coded chunks.
-    pub coded_bytes: u64,
-    /// Bytes that are not erasure-coded because their files have another class.
-    pub other_class_bytes: u64,
-    /// Bytes that are not erasure-coded because their chunks are not old enough, or are still being written.
-    pub young_bytes: u64,
-    /// Bytes that are not erasure-coded because a file of another class, a younger file or a snapshot needs the replicas of their chunks.
-    pub shared_bytes: u64,
-    /// Bytes that are not erasure-coded because their chunks are shorter than `cold_least_bytes`.
-    pub short_bytes: u64,
-    /// Bytes that are not erasure-coded because too few cold chunks of similar length are left to fill a stripe.
-    pub unmatched_bytes: u64,
-    /// Continue after this; `None` at the end.
-    pub next: Option<FileId>,
 }

@@ -126,13 +126,14 @@ pub struct Prefix {
     payload: u32,
     crc: u32,
     /// CRC32 of bytes 0..16, on which the header's continues.
-    start: u32,
+    prefix_crc: u32,
 }
 
 impl Prefix {
     /// Reads the first [`PREFIX_BYTES`] of a frame.
     pub fn parse(bytes: &[u8; PREFIX_BYTES]) -> Result<Prefix, FrameError> {
-        let number = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
+        let read_u32 =
+            |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         if bytes[..4] != MAGIC {
             return Err(FrameError::Magic);
         }
@@ -140,7 +141,7 @@ impl Prefix {
             return Err(FrameError::Version(bytes[4]));
         }
         let kind = Kind::parse(bytes[5])?;
-        let (header, payload) = (number(8), number(12));
+        let (header, payload) = (read_u32(8), read_u32(12));
         if header as usize > MAX_HEADER {
             return Err(FrameError::HeaderTooLarge(header));
         }
@@ -150,7 +151,13 @@ impl Prefix {
         if bytes[6..8] != [0, 0] || (payload > 0 && !kind.has_payload()) {
             return Err(FrameError::Malformed);
         }
-        Ok(Prefix { kind, header, payload, crc: number(CRC_AT), start: crc32fast::hash(&bytes[..CRC_AT]) })
+        Ok(Prefix {
+            kind,
+            header,
+            payload,
+            crc: read_u32(CRC_AT),
+            prefix_crc: crc32fast::hash(&bytes[..CRC_AT]),
+        })
     }
 
     /// Bytes of the header that follows.
@@ -177,62 +184,82 @@ pub fn encode(message: &Message) -> Result<(Bytes, Bytes), FrameError> {
 fn encode_append(message: &AppendMessage) -> Result<(Bytes, Bytes), FrameError> {
     match message {
         AppendMessage::Open { grant, position, writer } => {
-            with_tokens(Kind::AppendOpen, &grant.tokens, (grant, position, writer))
+            encode_with_tokens(Kind::AppendOpen, &grant.tokens, (grant, position, writer))
         }
         AppendMessage::Data { chunk, version, writer, record, committed, payload } => {
-            with_payload(Kind::AppendData, (chunk, version, writer, record, committed), payload)
+            encode_with_payload(Kind::AppendData, (chunk, version, writer, record, committed), payload)
         }
-        AppendMessage::Ready { chunk, version, ends } => plain(Kind::AppendReady, (chunk, version, ends)),
+        AppendMessage::Ready { chunk, version, ends } => {
+            encode_plain(Kind::AppendReady, (chunk, version, ends))
+        }
         AppendMessage::Committed { chunk, version, end, record, everywhere } => {
-            plain(Kind::AppendCommitted, (chunk, version, end, record, everywhere))
+            encode_plain(Kind::AppendCommitted, (chunk, version, end, record, everywhere))
         }
         AppendMessage::Failed { chunk, version, server, error } => {
-            plain(Kind::AppendFailed, (chunk, version, server, error))
+            encode_plain(Kind::AppendFailed, (chunk, version, server, error))
         }
         AppendMessage::Join { grant, writer } => {
-            with_tokens(Kind::AppendJoin, &grant.tokens, (grant, writer))
+            encode_with_tokens(Kind::AppendJoin, &grant.tokens, (grant, writer))
         }
         AppendMessage::OpenTail { grant, position } => {
-            with_tokens(Kind::AppendOpenTail, &grant.tokens, (grant, position))
+            encode_with_tokens(Kind::AppendOpenTail, &grant.tokens, (grant, position))
         }
         AppendMessage::Batch { chunk, version, writer, number, length, expected, payload } => {
-            with_payload(Kind::AppendBatch, (chunk, version, writer, number, length, expected), payload)
+            encode_with_payload(
+                Kind::AppendBatch,
+                (chunk, version, writer, number, length, expected),
+                payload,
+            )
         }
         AppendMessage::Merged { chunk, version, record, committed, marks, payload } => {
-            with_payload(Kind::AppendMerged, (chunk, version, record, committed, marks), payload)
+            encode_with_payload(Kind::AppendMerged, (chunk, version, record, committed, marks), payload)
         }
-        AppendMessage::Placed { chunk, version, mark } => plain(Kind::AppendPlaced, (chunk, version, mark)),
+        AppendMessage::Placed { chunk, version, mark } => {
+            encode_plain(Kind::AppendPlaced, (chunk, version, mark))
+        }
         AppendMessage::Declined { chunk, version, writer, number, error } => {
-            plain(Kind::AppendDeclined, (chunk, version, writer, number, error))
+            encode_plain(Kind::AppendDeclined, (chunk, version, writer, number, error))
         }
     }
 }
 
 fn encode_read(message: &ReadMessage) -> Result<(Bytes, Bytes), FrameError> {
     match message {
-        ReadMessage::Request { read, chunk, version, offset, length, token } => {
-            with_tokens(Kind::ReadRequest, &Tokens::from(*token), (read, chunk, version, offset, length))
-        }
+        ReadMessage::Request { read, chunk, version, offset, length, token } => encode_with_tokens(
+            Kind::ReadRequest,
+            &Tokens::from(*token),
+            (read, chunk, version, offset, length),
+        ),
         ReadMessage::Next { read, chunk, version, offset, length, token } => {
-            with_tokens(Kind::ReadNext, &Tokens::from(*token), (read, chunk, version, offset, length))
+            encode_with_tokens(Kind::ReadNext, &Tokens::from(*token), (read, chunk, version, offset, length))
         }
         ReadMessage::Decode { read, offset, length, token, key, ticket } => {
-            with_tokens(Kind::ReadDecode, &Tokens::from(*token), (read, offset, length, key, ticket))
+            encode_with_tokens(Kind::ReadDecode, &Tokens::from(*token), (read, offset, length, key, ticket))
         }
-        ReadMessage::Reply { read, result: Ok(payload) } => with_payload(Kind::ReadData, read, payload),
-        ReadMessage::Reply { read, result: Err(error) } => plain(Kind::ReadFailed, (read, error)),
+        ReadMessage::Reply { read, result: Ok(payload) } => {
+            encode_with_payload(Kind::ReadData, read, payload)
+        }
+        ReadMessage::Reply { read, result: Err(error) } => encode_plain(Kind::ReadFailed, (read, error)),
     }
 }
 
-fn plain(kind: Kind, body: impl Serialize) -> Result<(Bytes, Bytes), FrameError> {
-    with_tokens(kind, &Tokens::default(), body)
+fn encode_plain(kind: Kind, body: impl Serialize) -> Result<(Bytes, Bytes), FrameError> {
+    encode_with_tokens(kind, &Tokens::default(), body)
 }
 
-fn with_tokens(kind: Kind, tokens: &Tokens, body: impl Serialize) -> Result<(Bytes, Bytes), FrameError> {
+fn encode_with_tokens(
+    kind: Kind,
+    tokens: &Tokens,
+    body: impl Serialize,
+) -> Result<(Bytes, Bytes), FrameError> {
     assemble(kind, &codec::encode(&(tokens.to_bytes(), body)), Bytes::new())
 }
 
-fn with_payload(kind: Kind, body: impl Serialize, payload: &Payload) -> Result<(Bytes, Bytes), FrameError> {
+fn encode_with_payload(
+    kind: Kind,
+    body: impl Serialize,
+    payload: &Payload,
+) -> Result<(Bytes, Bytes), FrameError> {
     let header = (Tokens::default().to_bytes(), body, payload.offset, &payload.crcs);
     assemble(kind, &codec::encode(&header), payload.bytes.clone())
 }
@@ -257,9 +284,9 @@ fn assemble(kind: Kind, header: &[u8], payload: Bytes) -> Result<(Bytes, Bytes),
     Ok((Bytes::from(bytes), payload))
 }
 
-/// CRC32 of the prefix's first bytes (whose own CRC is `start`) and the header.
-fn checksum(start: u32, header: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new_with_initial(start);
+/// CRC32 of the prefix's first bytes (whose own CRC is `prefix_crc`) and the header.
+fn checksum(prefix_crc: u32, header: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(prefix_crc);
     hasher.update(header);
     hasher.finalize()
 }
@@ -269,56 +296,59 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
     if header.len() != prefix.header_length() || payload.len() != prefix.payload_length() {
         return Err(FrameError::Malformed);
     }
-    if checksum(prefix.start, header) != prefix.crc {
+    if checksum(prefix.prefix_crc, header) != prefix.crc {
         return Err(FrameError::HeaderCrc);
     }
     let message = match prefix.kind {
         Kind::AppendOpen => {
-            let (tokens, (grant, position, writer)) = opening(header)?;
-            AppendMessage::Open { grant: granted(grant, tokens, position)?, position, writer }.into()
+            let (tokens, (grant, position, writer)) = decode_with_tokens(header)?;
+            AppendMessage::Open { grant: validated_grant(grant, tokens, position)?, position, writer }.into()
         }
         Kind::AppendData => {
-            let ((chunk, version, writer, record, committed), payload) = carrying(header, payload)?;
+            let ((chunk, version, writer, record, committed), payload) =
+                decode_with_payload(header, payload)?;
             AppendMessage::Data { chunk, version, writer, record, committed, payload }.into()
         }
         Kind::AppendReady => {
-            let (chunk, version, ends) = body(header)?;
+            let (chunk, version, ends) = decode_body(header)?;
             AppendMessage::Ready { chunk, version, ends }.into()
         }
         Kind::AppendCommitted => {
-            let (chunk, version, end, record, everywhere) = body(header)?;
+            let (chunk, version, end, record, everywhere) = decode_body(header)?;
             AppendMessage::Committed { chunk, version, end, record, everywhere }.into()
         }
         Kind::AppendFailed => {
-            let (chunk, version, server, error) = body(header)?;
+            let (chunk, version, server, error) = decode_body(header)?;
             AppendMessage::Failed { chunk, version, server, error }.into()
         }
         Kind::AppendJoin => {
-            let (tokens, (grant, writer)) = opening(header)?;
-            AppendMessage::Join { grant: granted(grant, tokens, 0)?, writer }.into()
+            let (tokens, (grant, writer)) = decode_with_tokens(header)?;
+            AppendMessage::Join { grant: validated_grant(grant, tokens, 0)?, writer }.into()
         }
         Kind::AppendOpenTail => {
-            let (tokens, (grant, position)) = opening(header)?;
-            AppendMessage::OpenTail { grant: granted(grant, tokens, position)?, position }.into()
+            let (tokens, (grant, position)) = decode_with_tokens(header)?;
+            AppendMessage::OpenTail { grant: validated_grant(grant, tokens, position)?, position }.into()
         }
         Kind::AppendBatch => {
-            let ((chunk, version, writer, number, length, expected), payload) = carrying(header, payload)?;
+            let ((chunk, version, writer, number, length, expected), payload) =
+                decode_with_payload(header, payload)?;
             AppendMessage::Batch { chunk, version, writer, number, length, expected, payload }.into()
         }
         Kind::AppendMerged => {
-            let ((chunk, version, record, committed, marks), payload) = carrying(header, payload)?;
+            let ((chunk, version, record, committed, marks), payload) = decode_with_payload(header, payload)?;
             AppendMessage::Merged { chunk, version, record, committed, marks, payload }.into()
         }
         Kind::AppendPlaced => {
-            let (chunk, version, mark) = body(header)?;
+            let (chunk, version, mark) = decode_body(header)?;
             AppendMessage::Placed { chunk, version, mark }.into()
         }
         Kind::AppendDeclined => {
-            let (chunk, version, writer, number, error) = body(header)?;
+            let (chunk, version, writer, number, error) = decode_body(header)?;
             AppendMessage::Declined { chunk, version, writer, number, error }.into()
         }
         Kind::ReadRequest | Kind::ReadNext => {
-            let (tokens, (read, chunk, version, offset, length)) = opening::<(_, _, _, u64, u32)>(header)?;
+            let (tokens, (read, chunk, version, offset, length)) =
+                decode_with_tokens::<(_, _, _, u64, u32)>(header)?;
             let token = read_token(&tokens, offset, length)?;
             match prefix.kind {
                 Kind::ReadNext => ReadMessage::Next { read, chunk, version, offset, length, token }.into(),
@@ -326,7 +356,8 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
             }
         }
         Kind::ReadDecode => {
-            let (tokens, (read, offset, length, key, ticket)) = opening::<(_, _, _, _, Box<Ticket>)>(header)?;
+            let (tokens, (read, offset, length, key, ticket)) =
+                decode_with_tokens::<(_, _, _, _, Box<Ticket>)>(header)?;
             let token = read_token(&tokens, offset, length)?;
             if !ticket.is_valid() {
                 return Err(FrameError::Malformed);
@@ -334,11 +365,11 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
             ReadMessage::Decode { read, offset, length, token, key, ticket }.into()
         }
         Kind::ReadData => {
-            let (read, payload) = carrying(header, payload)?;
+            let (read, payload) = decode_with_payload(header, payload)?;
             ReadMessage::Reply { read, result: Ok(payload) }.into()
         }
         Kind::ReadFailed => {
-            let (read, error) = body(header)?;
+            let (read, error) = decode_body(header)?;
             ReadMessage::Reply { read, result: Err(error) }.into()
         }
     };
@@ -354,24 +385,24 @@ fn read_token(tokens: &Tokens, offset: u64, length: u32) -> Result<Option<Token>
 }
 
 /// Decodes the header of a message that needs no token.
-fn body<B: DeserializeOwned>(header: &[u8]) -> Result<B, FrameError> {
-    Ok(parts(header)?.1)
+fn decode_body<B: DeserializeOwned>(header: &[u8]) -> Result<B, FrameError> {
+    Ok(decode_header(header)?.1)
 }
 
 /// Decodes the header and tokens of a message that opens a chunk. The chunkserver verifies the tokens.
-fn opening<B: DeserializeOwned>(header: &[u8]) -> Result<(Tokens, B), FrameError> {
-    let (tokens, body) = parts(header)?;
+fn decode_with_tokens<B: DeserializeOwned>(header: &[u8]) -> Result<(Tokens, B), FrameError> {
+    let (tokens, body) = decode_header(header)?;
     Ok((Tokens::from_bytes(&tokens).ok_or(FrameError::Malformed)?, body))
 }
 
-fn parts<B: DeserializeOwned>(header: &[u8]) -> Result<(Vec<u8>, B), FrameError> {
+fn decode_header<B: DeserializeOwned>(header: &[u8]) -> Result<(Vec<u8>, B), FrameError> {
     codec::decode::<_, MAX_HEADER>(header).map_err(|_| FrameError::Malformed)
 }
 
 /// Decodes the header of a message with a payload, and verifies the payload against the checksums in the
 /// header.
-fn carrying<B: DeserializeOwned>(header: &[u8], bytes: Bytes) -> Result<(B, Payload), FrameError> {
-    let (body, offset, crcs): (B, u64, Vec<u32>) = body(header)?;
+fn decode_with_payload<B: DeserializeOwned>(header: &[u8], bytes: Bytes) -> Result<(B, Payload), FrameError> {
+    let (body, offset, crcs): (B, u64, Vec<u32>) = decode_body(header)?;
     if offset.checked_add(bytes.len() as u64 + 1).is_none() {
         return Err(FrameError::Malformed);
     }
@@ -380,10 +411,10 @@ fn carrying<B: DeserializeOwned>(header: &[u8], bytes: Bytes) -> Result<(B, Payl
 }
 
 /// Attaches the tokens to a grant, and checks that the grant is consistent and has a replica at `position`.
-fn granted(grant: Grant, tokens: Tokens, position: u8) -> Result<Grant, FrameError> {
+fn validated_grant(grant: Grant, tokens: Tokens, position: u8) -> Result<Grant, FrameError> {
     let grant = Grant { tokens, ..grant };
-    let fits = shape::grant(&grant) && usize::from(position) < grant.members.len();
-    fits.then_some(grant).ok_or(FrameError::Malformed)
+    let is_valid = shape::is_valid_grant(&grant) && usize::from(position) < grant.members.len();
+    if is_valid { Ok(grant) } else { Err(FrameError::Malformed) }
 }
 
 /// Decodes a frame in the form that [`encode`] returns. The payload is not copied.

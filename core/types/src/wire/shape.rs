@@ -6,22 +6,22 @@ use crate::message::{ExtentPlan, Grant, GroupPlan};
 
 /// Checks that a grant has 1 to [`MAX_REPLICATION`] replicas, one address per replica, one token per replica
 /// or none at all, and an attainable quorum.
-pub(super) fn grant(grant: &Grant) -> bool {
-    let members = grant.members.len();
-    (1..=usize::from(MAX_REPLICATION)).contains(&members)
-        && grant.addresses.len() == members
-        && (grant.tokens.is_empty() || grant.tokens.len() == members)
-        && (1..=members).contains(&usize::from(grant.quorum))
+pub(super) fn is_valid_grant(grant: &Grant) -> bool {
+    let replicas = grant.members.len();
+    (1..=usize::from(MAX_REPLICATION)).contains(&replicas)
+        && grant.addresses.len() == replicas
+        && (grant.tokens.is_empty() || grant.tokens.len() == replicas)
+        && (1..=replicas).contains(&usize::from(grant.quorum))
 }
 
 /// Checks that an extent's end does not overflow and lies within its chunk.
-pub(super) fn extent(extent: &ExtentPlan) -> bool {
+pub(super) fn is_valid_extent(extent: &ExtentPlan) -> bool {
     extent.file_offset.checked_add(extent.length).is_some()
         && extent.chunk_offset.checked_add(extent.length).is_some_and(|end| end <= extent.chunk.length)
 }
 
 /// Checks that the shard index is within the stripe, and that either all shards or none are listed.
-pub(super) fn group(group: &GroupPlan) -> bool {
-    usize::from(group.place) < group.code.width()
-        && (group.members.is_empty() || group.members.len() == group.code.width())
+pub(super) fn is_valid_stripe(stripe: &GroupPlan) -> bool {
+    usize::from(stripe.place) < stripe.code.width()
+        && (stripe.members.is_empty() || stripe.members.len() == stripe.code.width())
 }

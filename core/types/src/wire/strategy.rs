@@ -20,12 +20,12 @@ use crate::rng::Rng;
 
 /// Any message of the control plane.
 pub(super) fn control() -> impl Strategy<Value = Message> {
-    invented(|inventor| {
+    generated(|generator| {
         loop {
-            let mut message = inventor.any();
+            let mut message = generator.any();
             match &mut message {
                 Message::Append(_) | Message::Read(_) => continue,
-                Message::MasterReply { result: Ok(reply), .. } => inventor.fit_reply(reply),
+                Message::MasterReply { result: Ok(reply), .. } => generator.fit_reply(reply),
                 Message::ToServer(order) => fit_order(order),
                 _ => {}
             }
@@ -34,21 +34,21 @@ pub(super) fn control() -> impl Strategy<Value = Message> {
     })
 }
 
-/// Any message of the data plane, payloads up to `longest` bytes.
-pub(super) fn data(longest: u64) -> impl Strategy<Value = Message> {
-    invented(move |inventor| match inventor.0.chance(2, 3) {
-        true => inventor.append(longest).into(),
-        false => inventor.read(longest).into(),
+/// Any message of the data plane, payloads up to `max_payload` bytes.
+pub(super) fn data(max_payload: u64) -> impl Strategy<Value = Message> {
+    generated(move |generator| match generator.0.chance(2, 3) {
+        true => generator.append(max_payload).into(),
+        false => generator.read(max_payload).into(),
     })
 }
 
-fn invented(invent: impl Fn(&mut RandomDeserializer) -> Message) -> impl Strategy<Value = Message> {
+fn generated(generate: impl Fn(&mut RandomDeserializer) -> Message) -> impl Strategy<Value = Message> {
     // Shrinking the seed would not shrink the message.
-    any::<u64>().no_shrink().prop_map(move |seed| invent(&mut RandomDeserializer(Rng::new(seed))))
+    any::<u64>().no_shrink().prop_map(move |seed| generate(&mut RandomDeserializer(Rng::new(seed))))
 }
 
 impl RandomDeserializer {
-    fn append(&mut self, longest: u64) -> AppendMessage {
+    fn append(&mut self, max_payload: u64) -> AppendMessage {
         let mut message = self.any();
         match &mut message {
             AppendMessage::Open { grant, position, .. } | AppendMessage::OpenTail { grant, position } => {
@@ -58,13 +58,13 @@ impl RandomDeserializer {
             AppendMessage::Join { grant, .. } => self.fit_grant(grant),
             AppendMessage::Data { payload, .. }
             | AppendMessage::Batch { payload, .. }
-            | AppendMessage::Merged { payload, .. } => *payload = self.payload(longest),
+            | AppendMessage::Merged { payload, .. } => *payload = self.payload(max_payload),
             _ => {}
         }
         message
     }
 
-    fn read(&mut self, longest: u64) -> ReadMessage {
+    fn read(&mut self, max_payload: u64) -> ReadMessage {
         let mut message = self.any();
         match &mut message {
             ReadMessage::Request { offset, length, .. } | ReadMessage::Next { offset, length, .. } => {
@@ -76,15 +76,15 @@ impl RandomDeserializer {
                 *length %= MAX_PAYLOAD + 1;
                 self.fit_ticket(ticket);
             }
-            ReadMessage::Reply { result: Ok(payload), .. } => *payload = self.payload(longest),
+            ReadMessage::Reply { result: Ok(payload), .. } => *payload = self.payload(max_payload),
             ReadMessage::Reply { result: Err(_), .. } => {}
         }
         message
     }
 
-    fn payload(&mut self, longest: u64) -> Payload {
+    fn payload(&mut self, max_payload: u64) -> Payload {
         let seed: u8 = self.any();
-        let bytes = (0..self.0.between(0, longest)).map(|i| (i as u8).wrapping_mul(31) ^ seed).collect();
+        let bytes = (0..self.0.between(0, max_payload)).map(|i| (i as u8).wrapping_mul(31) ^ seed).collect();
         Payload::new(self.0.below(1 << 40), bytes)
     }
 
@@ -104,10 +104,11 @@ impl RandomDeserializer {
             }
             MasterReply::Changed(changed) => {
                 changed.recall = self.any();
-                if let Some(loan) = &mut changed.loan {
-                    loan.below
+                if let Some(delegation) = &mut changed.loan {
+                    delegation
+                        .below
                         .iter_mut()
-                        .chain([&mut loan.status])
+                        .chain([&mut delegation.status])
                         .for_each(|status| self.fit_status(status));
                 }
             }
@@ -162,11 +163,11 @@ impl RandomDeserializer {
         }
     }
 
-    fn fit_stripe(&mut self, group: &mut GroupPlan) {
-        group.code = self.code();
-        group.place %= group.code.width() as u8;
-        if !group.members.is_empty() {
-            group.members.resize_with(group.code.width(), || self.any());
+    fn fit_stripe(&mut self, stripe: &mut GroupPlan) {
+        stripe.code = self.code();
+        stripe.place %= stripe.code.width() as u8;
+        if !stripe.members.is_empty() {
+            stripe.members.resize_with(stripe.code.width(), || self.any());
         }
     }
 
@@ -178,7 +179,7 @@ impl RandomDeserializer {
 
 /// Normalizes token lists: a list without any token must be empty.
 fn fit_order(order: &mut ToServer) {
-    let collect = |tokens: &mut Tokens| *tokens = (0..tokens.len()).map(|place| tokens.at(place)).collect();
+    let collect = |tokens: &mut Tokens| *tokens = (0..tokens.len()).map(|index| tokens.at(index)).collect();
     match order {
         ToServer::Complete { tokens, .. } | ToServer::Copy { tokens, .. } => collect(tokens),
         ToServer::Derive { terms, .. } | ToServer::Try { terms, .. } => {

@@ -22,7 +22,7 @@ use crate::message::{
 };
 use crate::payload::{MAX_PAYLOAD, Payload};
 
-fn whole(message: &Message) -> Vec<u8> {
+fn frame_bytes(message: &Message) -> Vec<u8> {
     let (head, payload) = frame::encode(message).unwrap();
     [head.as_ref(), payload.as_ref()].concat()
 }
@@ -46,12 +46,12 @@ proptest! {
     fn every_frame_round_trips(message in strategy::data(200_000)) {
         let (head, payload) = frame::encode(&message).unwrap();
         prop_assert_eq!(frame::decode_parts(&head, payload), Ok(message.clone()));
-        prop_assert_eq!(frame::decode(&whole(&message)), Ok(message));
+        prop_assert_eq!(frame::decode(&frame_bytes(&message)), Ok(message));
     }
 
     #[test]
     fn any_flipped_bit_of_a_frame_is_noticed(message in strategy::data(64), at in any::<prop::sample::Index>()) {
-        let mut bytes = whole(&message);
+        let mut bytes = frame_bytes(&message);
         let bit = at.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
         prop_assert!(frame::decode(&bytes).is_err());
@@ -59,7 +59,7 @@ proptest! {
 
     #[test]
     fn truncated_or_extended_frame_is_rejected(message in strategy::data(64), at in any::<prop::sample::Index>()) {
-        let mut bytes = whole(&message);
+        let mut bytes = frame_bytes(&message);
         prop_assert!(frame::decode(&bytes[..at.index(bytes.len())]).is_err());
         bytes.push(0);
         prop_assert!(frame::decode(&bytes).is_err());
@@ -188,7 +188,7 @@ fn reply(result: Result<MasterReply, MasterError>) -> Message {
 }
 
 /// A few control messages, covering each protocol.
-fn controls() -> Vec<(&'static str, Message)> {
+fn control_messages() -> Vec<(&'static str, Message)> {
     let sealed = SealedChunk { chunk: ChunkId(7), version: ChunkVersion(2), length: 5, crc: 0x1234_5678 };
     let incarnation = Incarnation { volume: VolumeId(1), boot: BootId(2), process: ProcessId(3) };
     let request = Message::MasterRequest {
@@ -266,13 +266,13 @@ fn hex(bytes: &[u8]) -> String {
 #[test]
 fn the_frame_format_has_not_changed() {
     let text: String =
-        frames().iter().map(|(name, message)| format!("{name}\n{}", hex(&whole(message)))).collect();
+        frames().iter().map(|(name, message)| format!("{name}\n{}", hex(&frame_bytes(message)))).collect();
     insta::assert_snapshot!(text);
 }
 
 #[test]
 fn the_control_format_has_not_changed() {
-    let text: String = controls()
+    let text: String = control_messages()
         .iter()
         .map(|(name, message)| format!("{name}\n{}", hex(&control::encode_control(message).unwrap())))
         .collect();
@@ -292,14 +292,14 @@ fn the_format_of_tokens_has_not_changed() {
     let request = ReadMessage::Request { read: 1, chunk, version, offset: 2, length: 3, token }.into();
     assert_eq!([&open, &request].map(Message::private_to), [Some(ServerId(0x11)); 2]);
     let keys = vec![TokenKey { number: 0x88, secret, left_ms: 5 }];
-    let controls: [Message; 3] = [
+    let control_messages: [Message; 3] = [
         reply(Ok(MasterReply::Grant(grant))),
         ToServer::Keys { keys, closed: true }.into(),
         FromServer::TurnedAway { peer: "p".into(), chunk, reason: "r".into(), others: 3 }.into(),
     ];
-    let frames = [open, request].map(|message| hex(&whole(&message)));
-    let controls = controls.map(|message| hex(&control::encode_control(&message).unwrap()));
-    insta::assert_snapshot!([&frames[..], &controls[..]].concat().join("\n"));
+    let frames = [open, request].map(|message| hex(&frame_bytes(&message)));
+    let control_messages = control_messages.map(|message| hex(&control::encode_control(&message).unwrap()));
+    insta::assert_snapshot!([&frames[..], &control_messages[..]].concat().join("\n"));
 }
 
 /// Pins the bincode number of every variant. Reordering the enum would make older peers misread it.
@@ -331,7 +331,7 @@ fn chunk_errors_keep_their_numbers() {
 
 /// Encodes `message`, modifies the bytes with `change`, and recomputes the header checksum.
 fn forged(message: &Message, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut bytes = whole(message);
+    let mut bytes = frame_bytes(message);
     change(&mut bytes);
     let header_end = 20 + u32::from_le_bytes(bytes[8..12].try_into().unwrap()) as usize;
     let crc = crc32fast::hash(&[&bytes[..16], &bytes[20..header_end]].concat());
@@ -350,14 +350,14 @@ fn invalid_frame_is_rejected_with_the_specific_error() {
     assert_eq!(decode(&|b| b[6] = 1), E::Malformed);
     assert_eq!(decode(&|b| *b.last_mut().unwrap() ^= 1), E::PayloadCrc);
     let prefix = |header: u32, payload: u32| {
-        let mut bytes: [u8; frame::PREFIX_BYTES] = whole(data)[..20].try_into().unwrap();
+        let mut bytes: [u8; frame::PREFIX_BYTES] = frame_bytes(data)[..20].try_into().unwrap();
         bytes[8..12].copy_from_slice(&header.to_le_bytes());
         bytes[12..16].copy_from_slice(&payload.to_le_bytes());
         frame::Prefix::parse(&bytes).map(|_| ()).unwrap_err()
     };
     assert_eq!(prefix(64 * 1024 + 1, 0), E::HeaderTooLarge(64 * 1024 + 1));
     assert_eq!(prefix(10, MAX_PAYLOAD + 1), E::PayloadTooLarge(MAX_PAYLOAD + 1));
-    assert_eq!(frame::encode(&controls()[0].1), Err(E::WrongPlane));
+    assert_eq!(frame::encode(&control_messages()[0].1), Err(E::WrongPlane));
     let large = Payload { bytes: Bytes::from(vec![0; MAX_PAYLOAD as usize + 1]), ..Payload::default() };
     let reply = ReadMessage::Reply { read: 1, result: Ok(large) };
     assert_eq!(frame::encode(&reply.into()), Err(E::PayloadTooLarge(MAX_PAYLOAD + 1)));
@@ -378,44 +378,44 @@ fn inconsistent_grant_is_rejected_on_both_planes() {
         let mut grant = grant();
         change(&mut grant);
         let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(1) }.into();
-        assert_eq!(frame::decode(&whole(&open)), Err(frame::FrameError::Malformed));
+        assert_eq!(frame::decode(&frame_bytes(&open)), Err(frame::FrameError::Malformed));
         let reply = reply(Ok(MasterReply::Grant(grant)));
         let bytes = control::encode_control(&reply).unwrap();
         assert!(matches!(control::decode_control(&bytes), Err(ConvertError::Inconsistent(_))));
     }
     let open = AppendMessage::Open { grant: grant(), position: 1, writer: WriterId(1) }.into();
-    assert_eq!(frame::decode(&whole(&open)), Err(frame::FrameError::Malformed));
+    assert_eq!(frame::decode(&frame_bytes(&open)), Err(frame::FrameError::Malformed));
 }
 
 #[test]
 fn invalid_control_message_is_rejected_with_the_specific_error() {
     use proto::envelope::Body;
     use proto::master_request::Body as Request;
-    let refused = |body: Body| {
+    let decode_error = |body: Body| {
         let bytes = proto::Envelope { body: Some(body) }.encode_to_vec();
         control::decode_control(&bytes).unwrap_err()
     };
-    let ask = |body| Body::MasterRequest(proto::MasterRequest { body });
+    let request_body = |body| Body::MasterRequest(proto::MasterRequest { body });
     let header = Some(proto::RequestHeader::default());
 
     assert_eq!(control::decode_control(&[]), Err(ConvertError::Missing("message")));
-    assert_eq!(refused(ask(None)), ConvertError::Missing("request"));
+    assert_eq!(decode_error(request_body(None)), ConvertError::Missing("request"));
     let stat = proto::StatRequest { header: None, path: "/".into() };
-    assert_eq!(refused(ask(Some(Request::Stat(stat)))), ConvertError::Missing("header"));
+    assert_eq!(decode_error(request_body(Some(Request::Stat(stat)))), ConvertError::Missing("header"));
     let chmod = proto::ChmodRequest { header: header.clone(), path: "/".into(), mode: 65_536 };
     assert_eq!(
-        refused(ask(Some(Request::Chmod(chmod)))),
+        decode_error(request_body(Some(Request::Chmod(chmod)))),
         ConvertError::OutOfRange { field: "mode", value: 65_536 }
     );
     let stat = proto::StatRequest { header: header.clone(), path: "x".repeat(8 * 1024 + 1) };
     assert_eq!(
-        refused(ask(Some(Request::Stat(stat)))),
+        decode_error(request_body(Some(Request::Stat(stat)))),
         ConvertError::TooLong { field: "path", length: 8 * 1024 + 1 }
     );
     let assign =
         proto::AssignChunkRequest { header: header.clone(), upload: 1, ordinal: 0, avoid: vec![0; 1_025] };
     assert_eq!(
-        refused(ask(Some(Request::AssignChunk(assign)))),
+        decode_error(request_body(Some(Request::AssignChunk(assign)))),
         ConvertError::TooLong { field: "avoid", length: 1_025 }
     );
     let begin = |options| proto::BeginUploadRequest {
@@ -425,11 +425,14 @@ fn invalid_control_message_is_rejected_with_the_specific_error() {
         mode: 0,
         options,
     };
-    assert_eq!(refused(ask(Some(Request::BeginUpload(begin(None))))), ConvertError::Missing("options"));
+    assert_eq!(
+        decode_error(request_body(Some(Request::BeginUpload(begin(None))))),
+        ConvertError::Missing("options")
+    );
     for durability in [0, 3, -1] {
         let options = proto::StorageOptions { durability, ..Default::default() };
         assert_eq!(
-            refused(ask(Some(Request::BeginUpload(begin(Some(options)))))),
+            decode_error(request_body(Some(Request::BeginUpload(begin(Some(options)))))),
             ConvertError::UnknownEnum { field: "durability", value: durability }
         );
     }
@@ -451,13 +454,13 @@ struct OlderHeartbeat {
 fn heartbeat_is_compatible_with_peers_without_traffic_counters() {
     use proto::from_server::{Body, Heartbeat};
     let older = OlderHeartbeat { sequence: 2, load: 3, acked: 1 };
-    let heard = Heartbeat::decode(older.encode_to_vec().as_slice()).unwrap();
-    let heard = proto::FromServer { body: Some(Body::Heartbeat(heard)) };
-    assert_eq!(control::from_server_from_proto(heard), Ok(heartbeat(None)));
-    let told = control::from_server_to_proto(&heartbeat(Some(Traffic::default())));
-    let Some(Body::Heartbeat(told)) = told.body else { panic!("a heartbeat") };
-    assert!(told.traffic.is_some());
-    assert_eq!(OlderHeartbeat::decode(told.encode_to_vec().as_slice()), Ok(older));
+    let received = Heartbeat::decode(older.encode_to_vec().as_slice()).unwrap();
+    let received = proto::FromServer { body: Some(Body::Heartbeat(received)) };
+    assert_eq!(control::from_server_from_proto(received), Ok(heartbeat(None)));
+    let sent = control::from_server_to_proto(&heartbeat(Some(Traffic::default())));
+    let Some(Body::Heartbeat(sent)) = sent.body else { panic!("a heartbeat") };
+    assert!(sent.traffic.is_some());
+    assert_eq!(OlderHeartbeat::decode(sent.encode_to_vec().as_slice()), Ok(older));
 }
 
 #[test]

@@ -55,20 +55,20 @@ struct Draft {
 }
 
 impl Draft {
-    fn of(acl: Option<&Acl>) -> Draft {
+    fn from_acl(acl: Option<&Acl>) -> Draft {
         Draft { entries: acl.into_iter().flat_map(Acl::entries).collect(), ..Draft::default() }
     }
 
-    fn change(&mut self, entry: &Entry, removes: bool, is_directory: bool) {
+    fn change(&mut self, entry: &Entry, is_removal: bool, is_directory: bool) {
         self.is_edited = true;
         self.is_mask_given |= entry.tag == Tag::Mask;
-        if removes {
+        if is_removal {
             self.entries.remove(&entry.tag);
             return;
         }
-        let executes =
+        let grants_execute =
             entry.conditional_execute && (is_directory || self.entries.values().any(|bits| bits & 1 != 0));
-        self.entries.insert(entry.tag.clone(), entry.bits | u8::from(executes));
+        self.entries.insert(entry.tag.clone(), entry.bits | u8::from(grants_execute));
     }
 
     /// Reduces the ACL to a mode, without giving the owning group more than it had.
@@ -121,16 +121,18 @@ pub fn apply(
     (access, default): (&Acl, Option<&Acl>),
     is_directory: bool,
 ) -> Result<(Acl, Option<Acl>), AclError> {
-    let (mut access, mut default) = (Draft::of(Some(access)), Draft::of(default));
+    let (mut access, mut default) = (Draft::from_acl(Some(access)), Draft::from_acl(default));
     for edit in edits {
         match edit {
             Edit::Modify(entries) | Edit::Remove(entries) | Edit::Set(entries) => {
                 for (draft, is_default) in [(&mut access, false), (&mut default, true)] {
-                    let mut own = entries.iter().filter(|entry| entry.is_default == is_default).peekable();
-                    if matches!(edit, Edit::Set(_)) && own.peek().is_some() {
+                    let mut selected =
+                        entries.iter().filter(|entry| entry.is_default == is_default).peekable();
+                    if matches!(edit, Edit::Set(_)) && selected.peek().is_some() {
                         draft.entries.clear();
                     }
-                    own.for_each(|entry| draft.change(entry, matches!(edit, Edit::Remove(_)), is_directory));
+                    selected
+                        .for_each(|entry| draft.change(entry, matches!(edit, Edit::Remove(_)), is_directory));
                 }
             }
             Edit::RemoveAll => {

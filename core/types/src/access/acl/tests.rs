@@ -91,14 +91,14 @@ fn set_group_id_directory_passes_on_its_group() {
 
 #[test]
 fn oversized_and_invalid_acls_are_rejected() {
-    let with = |count: usize, width: usize| {
+    let validate_users = |count: usize, width: usize| {
         let users = (0..count).map(|index| (format!("{index:0width$}"), 4)).collect();
         ExtendedAcl { users, ..ExtendedAcl::default() }.validate()
     };
-    assert_eq!(with(32, 32), Ok(()));
-    assert_eq!(with(33, 2), Err(AclError::TooManyEntries));
-    assert_eq!(with(32, 33), Err(AclError::TooLarge));
-    assert_eq!(with(1, 256), Err(AclError::InvalidName(Qualifier::User)));
+    assert_eq!(validate_users(32, 32), Ok(()));
+    assert_eq!(validate_users(33, 2), Err(AclError::TooManyEntries));
+    assert_eq!(validate_users(32, 33), Err(AclError::TooLarge));
+    assert_eq!(validate_users(1, 256), Err(AclError::InvalidName(Qualifier::User)));
     assert_eq!(
         ExtendedAcl { group: 8, ..ExtendedAcl::default() }.validate(),
         Err(AclError::InvalidPermissions)
@@ -177,12 +177,13 @@ fn attribute_has_the_layout_of_linux_and_hides_unknown_names() {
     xattr::keep_unmapped(&mut written, &stored, id_of);
     assert_eq!(written, stored);
 
-    let of = |order: &[usize]| decode(&order.iter().flat_map(|at| entries[*at]).copied().collect::<Vec<_>>());
-    assert_eq!(of(&[0]), Ok(None));
-    assert_eq!(of(&[0, 1, 2, 3, 5]), Err(AclError::MissingEntry("mask::")));
-    assert_eq!(of(&[0, 1, 2, 2, 3, 4, 5]), Err(AclError::DuplicateEntry(Qualifier::User)));
-    assert_eq!(of(&[0, 3, 1, 5]), Err(AclError::MalformedAttribute));
-    assert_eq!(of(&[0, 0]), Err(AclError::MalformedAttribute));
+    let decode_entries =
+        |order: &[usize]| decode(&order.iter().flat_map(|at| entries[*at]).copied().collect::<Vec<_>>());
+    assert_eq!(decode_entries(&[0]), Ok(None));
+    assert_eq!(decode_entries(&[0, 1, 2, 3, 5]), Err(AclError::MissingEntry("mask::")));
+    assert_eq!(decode_entries(&[0, 1, 2, 2, 3, 4, 5]), Err(AclError::DuplicateEntry(Qualifier::User)));
+    assert_eq!(decode_entries(&[0, 3, 1, 5]), Err(AclError::MalformedAttribute));
+    assert_eq!(decode_entries(&[0, 0]), Err(AclError::MalformedAttribute));
     assert_eq!(decode(b"\x01\0\0\0"), Err(AclError::UnsupportedVersion(1)));
 }
 
@@ -221,7 +222,7 @@ proptest! {
     #[test]
     fn could_allow_is_true_exactly_if_some_membership_allows(acl in acls("[abc]"), needs in 0..8u16) {
         let memberships = ["a", "a grp", "a a", "a b", "a c"].map(identity);
-        let some = memberships.iter().any(|caller| permissions(&acl).allows("a", &caller.groups, needs));
-        prop_assert_eq!(permissions(&acl).could_allow("a", needs), some);
+        let is_allowed = memberships.iter().any(|caller| permissions(&acl).allows("a", &caller.groups, needs));
+        prop_assert_eq!(permissions(&acl).could_allow("a", needs), is_allowed);
     }
 }

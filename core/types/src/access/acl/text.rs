@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::{self, Write};
 
-use super::{Acl, ExtendedAcl, Qualifier, class};
+use super::{Acl, ExtendedAcl, Qualifier, class_bits};
 
 /// The longest part of an invalid entry that an error quotes, in characters.
 const MAX_QUOTED: usize = 80;
@@ -83,11 +83,11 @@ pub fn parse_removals(text: &str) -> Result<Vec<Entry>, SyntaxError> {
 fn parse(text: &str, has_permissions: bool) -> Result<Vec<Entry>, SyntaxError> {
     let lines = text.lines().map(|line| line.split_once('#').map_or(line, |(before, _)| before));
     let entries = lines.flat_map(|line| line.split(',')).map(str::trim_ascii);
-    let one = |entry: &str| {
+    let parse_one = |entry: &str| {
         parse_entry(entry, has_permissions)
             .map_err(|problem| SyntaxError { entry: entry.chars().take(MAX_QUOTED).collect(), problem })
     };
-    entries.filter(|entry| !entry.is_empty()).map(one).collect()
+    entries.filter(|entry| !entry.is_empty()).map(parse_one).collect()
 }
 
 fn parse_entry(text: &str, has_permissions: bool) -> Result<Entry, SyntaxProblem> {
@@ -123,8 +123,8 @@ fn parse_permissions(text: &str) -> Option<(u8, bool)> {
         return text.parse().ok().filter(|bits| *bits <= 7).map(|bits| (bits, false));
     }
     let mut bits = 0;
-    for letter in text.chars() {
-        let bit = match letter {
+    for symbol in text.chars() {
+        let bit = match symbol {
             'r' => 4,
             'w' => 2,
             'x' => 1,
@@ -175,10 +175,10 @@ pub struct Bits(pub u8);
 
 impl fmt::Display for Bits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let letters = [(4, 'r'), (2, 'w'), (1, 'x')];
-        letters
+        let symbols = [(4, 'r'), (2, 'w'), (1, 'x')];
+        symbols
             .iter()
-            .try_for_each(|(bit, letter)| f.write_char(if self.0 & bit != 0 { *letter } else { '-' }))
+            .try_for_each(|(bit, symbol)| f.write_char(if self.0 & bit != 0 { *symbol } else { '-' }))
     }
 }
 
@@ -207,9 +207,9 @@ impl Acl {
     /// Returns all entries with their permission bits, in the order of their tags.
     pub fn entries(&self) -> Vec<(Tag, u8)> {
         let mut entries = Vec::from([
-            (Tag::Owner, class(self.mode, 6)),
+            (Tag::Owner, class_bits(self.mode, 6)),
             (Tag::OwningGroup, self.owning_group()),
-            (Tag::Other, class(self.mode, 0)),
+            (Tag::Other, class_bits(self.mode, 0)),
         ]);
         entries.extend(self.mask().map(|mask| (Tag::Mask, mask)));
         let named = self.extended.iter().flat_map(ExtendedAcl::named);

@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{Acl, AclError, ExtendedAcl, MAX_NAMED_ENTRIES, Qualifier, class};
+use super::{Acl, AclError, ExtendedAcl, MAX_NAMED_ENTRIES, Qualifier, class_bits};
 
 /// The name of the attribute that holds the access ACL.
 pub const ACCESS_NAME: &str = "system.posix_acl_access";
@@ -30,9 +30,9 @@ const OTHER: u16 = 0x20;
 /// the first one is shown.
 pub fn encode(acl: &Acl, mut id_of: impl FnMut(Qualifier, &str) -> Option<u32>) -> Vec<u8> {
     let mut entries = BTreeMap::from([
-        ((OWNER, UNDEFINED_ID), class(acl.mode, 6)),
+        ((OWNER, UNDEFINED_ID), class_bits(acl.mode, 6)),
         ((OWNING_GROUP, UNDEFINED_ID), acl.owning_group()),
-        ((OTHER, UNDEFINED_ID), class(acl.mode, 0)),
+        ((OTHER, UNDEFINED_ID), class_bits(acl.mode, 0)),
     ]);
     entries.extend(acl.mask().map(|mask| ((MASK, UNDEFINED_ID), mask)));
     for (qualifier, name, bits) in acl.extended.iter().flat_map(ExtendedAcl::named) {

@@ -4,7 +4,7 @@
 macro_rules! requests {
     ($d:tt $(
         $(#[$doc:meta])* $name:ident $({ $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })? => {
-            rpc: $rpc:ident($request:ident) -> $reply:ident, $module:ident { $($answer:ident),* },
+            rpc: $rpc:ident($request:ident) -> $reply:ident, $module:ident { $($reply_variant:ident),* },
             line: ($($line:tt)*),
             rules: $rules:expr,
             paths: $paths:expr,
@@ -57,7 +57,7 @@ macro_rules! requests {
             ($d then:ident, $d dollar:tt) => {
                 $d then! {
                     $d dollar
-                    $($rpc = $name { $($($field),*)? }, $request -> $reply: $module { $($answer),* };)*
+                    $($rpc = $name { $($($field),*)? }, $request -> $reply: $module { $($reply_variant),* };)*
                 }
             };
         }

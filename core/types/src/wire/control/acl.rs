@@ -15,19 +15,21 @@ record!(Acl = proto::Acl { mode, extended });
 record!(NodeAcls = proto::NodeAcls { access, default });
 
 impl Wire<Vec<proto::AclEntry>> for BTreeMap<String, u8> {
-    fn put(&self) -> Vec<proto::AclEntry> {
+    fn to_proto(&self) -> Vec<proto::AclEntry> {
         self.iter()
-            .map(|(name, bits)| proto::AclEntry { name: name.clone(), permissions: bits.put() })
+            .map(|(name, bits)| proto::AclEntry { name: name.clone(), permissions: bits.to_proto() })
             .collect()
     }
 
-    fn take(proto: Vec<proto::AclEntry>, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: Vec<proto::AclEntry>, field: &'static str) -> Result<Self, ConvertError> {
         if proto.len() > <Self as Wire<Vec<proto::AclEntry>>>::MAX_LIST_LEN {
             return Err(ConvertError::TooLong { field, length: proto.len() });
         }
         let mut entries = BTreeMap::new();
         for entry in proto {
-            if entries.insert(Wire::take(entry.name, field)?, Wire::take(entry.permissions, field)?).is_some()
+            if entries
+                .insert(Wire::from_proto(entry.name, field)?, Wire::from_proto(entry.permissions, field)?)
+                .is_some()
             {
                 return Err(ConvertError::Inconsistent(field));
             }

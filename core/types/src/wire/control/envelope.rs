@@ -25,8 +25,8 @@ pub fn encode_control(message: &Message) -> Result<Vec<u8>, ConvertError> {
             ))
         }
         Message::MasterReply { request, result } => Body::MasterReply(reply_to_proto(*request, result)),
-        Message::FromServer(message) => Body::FromServer(message.put()),
-        Message::ToServer(message) => Body::ToServer(message.put()),
+        Message::FromServer(message) => Body::FromServer(message.to_proto()),
+        Message::ToServer(message) => Body::ToServer(message.to_proto()),
         Message::Masters(peer_message) => Body::Masters(peer_message.to_vec()),
         Message::Append(_) | Message::Read(_) => return Err(ConvertError::WrongPlane),
     };
@@ -75,16 +75,16 @@ fn decode<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, ConvertError> 
 
 fn reply_to_proto(request: RequestId, result: &Result<MasterReply, MasterError>) -> Reply {
     let outcome = match result {
-        Ok(reply) => Outcome::Reply(Wire::put(reply)),
-        Err(error) => Outcome::Error(Wire::put(error)),
+        Ok(reply) => Outcome::Reply(Wire::to_proto(reply)),
+        Err(error) => Outcome::Error(Wire::to_proto(error)),
     };
-    Reply { request: request.put(), outcome: Some(outcome) }
+    Reply { request: request.to_proto(), outcome: Some(outcome) }
 }
 
 fn reply_from_proto(reply: Reply) -> Result<Message, ConvertError> {
     let result = match reply.outcome.ok_or(ConvertError::Missing("outcome"))? {
-        Outcome::Reply(reply) => Ok(Wire::take(reply, "reply")?),
-        Outcome::Error(error) => Err(Wire::take(error, "error")?),
+        Outcome::Reply(reply) => Ok(Wire::from_proto(reply, "reply")?),
+        Outcome::Error(error) => Err(Wire::from_proto(error, "error")?),
     };
-    Ok(Message::MasterReply { request: Wire::take(reply.request, "request")?, result })
+    Ok(Message::MasterReply { request: Wire::from_proto(reply.request, "request")?, result })
 }

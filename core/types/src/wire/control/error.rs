@@ -26,12 +26,12 @@ plain_enum!(
 );
 
 /// The part of the message that every release understands.
-struct Plain {
+struct ErrorBody {
     body: Option<proto::master_error::Body>,
 }
 
 variants! {
-    MasterError = Plain, proto::master_error::Body;
+    MasterError = ErrorBody, proto::master_error::Body;
     unit ;
     value NotFound, Changed, AlreadyExists, NotADirectory, IsADirectory, NotEmpty, InvalidArgument, ChunkNotOpen, UploadGone,
         Unavailable, Busy, Protocol, Outdated, NotAdmitted, Behind;
@@ -43,15 +43,15 @@ variants! {
 }
 
 impl Wire<proto::MasterError> for MasterError {
-    fn put(&self) -> proto::MasterError {
-        let Plain { body } = Wire::put(self);
-        let reason = self.reason().map_or(0, |reason| reason.put());
+    fn to_proto(&self) -> proto::MasterError {
+        let ErrorBody { body } = Wire::to_proto(self);
+        let reason = self.reason().map_or(0, |reason| reason.to_proto());
         proto::MasterError { body, reason, leader: self.leader().map(|leader| leader.to_string()) }
     }
 
-    fn take(proto: proto::MasterError, field: &'static str) -> Result<Self, ConvertError> {
-        let error: MasterError = Wire::take(Plain { body: proto.body }, field)?;
-        Ok(match Reason::take(proto.reason, field) {
+    fn from_proto(proto: proto::MasterError, field: &'static str) -> Result<Self, ConvertError> {
+        let error: MasterError = Wire::from_proto(ErrorBody { body: proto.body }, field)?;
+        Ok(match Reason::from_proto(proto.reason, field) {
             Ok(reason) => error.with_reason(reason, proto.leader.as_deref()),
             // The sender is of an earlier or a later release.
             Err(_) => error,
@@ -67,12 +67,12 @@ mod tests {
 
     fn received(reason: i32) -> MasterError {
         let body = Some(proto::master_error::Body::InvalidArgument("reworded".into()));
-        Wire::take(proto::MasterError { body, reason, leader: None }, "error").unwrap()
+        Wire::from_proto(proto::MasterError { body, reason, leader: None }, "error").unwrap()
     }
 
     #[test]
     fn reason_is_sent_and_does_not_depend_on_the_wording() {
-        let sent: proto::MasterError = MasterError::invalid(Reason::HasSnapshots, "/a").put();
+        let sent: proto::MasterError = MasterError::invalid(Reason::HasSnapshots, "/a").to_proto();
         assert_eq!(sent.reason(), proto::ErrorReason::HasSnapshots);
         assert_eq!(received(sent.reason).reason(), Some(Reason::HasSnapshots));
     }

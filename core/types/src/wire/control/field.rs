@@ -14,28 +14,28 @@ use crate::id::{
 use crate::message::PackKey;
 use crate::time::UnixMs;
 
-macro_rules! same {
+macro_rules! identical {
     ($($type:ty),*) => {$(
         impl Wire<$type> for $type {
-            fn put(&self) -> $type {
+            fn to_proto(&self) -> $type {
                 *self
             }
 
-            fn take(proto: $type, _field: &'static str) -> Result<Self, ConvertError> {
+            fn from_proto(proto: $type, _field: &'static str) -> Result<Self, ConvertError> {
                 Ok(proto)
             }
         }
     )*};
 }
 
-macro_rules! narrow {
+macro_rules! narrowed {
     ($($type:ty),*) => {$(
         impl Wire<u32> for $type {
-            fn put(&self) -> u32 {
+            fn to_proto(&self) -> u32 {
                 u32::from(*self)
             }
 
-            fn take(proto: u32, field: &'static str) -> Result<Self, ConvertError> {
+            fn from_proto(proto: u32, field: &'static str) -> Result<Self, ConvertError> {
                 <$type>::try_from(proto).map_err(|_| ConvertError::OutOfRange { field, value: proto.into() })
             }
         }
@@ -45,19 +45,19 @@ macro_rules! narrow {
 macro_rules! newtypes {
     ($inner:ty: $($type:ident),*) => {$(
         impl Wire<$inner> for $type {
-            fn put(&self) -> $inner {
+            fn to_proto(&self) -> $inner {
                 self.0
             }
 
-            fn take(proto: $inner, _field: &'static str) -> Result<Self, ConvertError> {
+            fn from_proto(proto: $inner, _field: &'static str) -> Result<Self, ConvertError> {
                 Ok($type(proto))
             }
         }
     )*};
 }
 
-same!(u32, u64, i64, bool);
-narrow!(u8, u16);
+identical!(u32, u64, i64, bool);
+narrowed!(u8, u16);
 newtypes!(u32: ChunkVersion);
 newtypes!(u64: PackKey);
 newtypes!(u64: BootId, ChunkId, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId, RequestId, ServerId, SessionId, TrashId,
@@ -67,41 +67,41 @@ newtypes!(u64: BootId, ChunkId, ClientId, ClusterId, ExclusiveWriter, FileId, Pr
 impl Wire<u8> for u8 {
     const MAX_LIST_LEN: usize = 16 * 1024;
 
-    fn put(&self) -> u8 {
+    fn to_proto(&self) -> u8 {
         *self
     }
 
-    fn take(proto: u8, _field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: u8, _field: &'static str) -> Result<Self, ConvertError> {
         Ok(proto)
     }
 }
 
 impl Wire<Vec<u8>> for [u8; 32] {
-    fn put(&self) -> Vec<u8> {
+    fn to_proto(&self) -> Vec<u8> {
         self.to_vec()
     }
 
-    fn take(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
         proto.try_into().map_err(|_| ConvertError::Missing(field))
     }
 }
 
 impl Wire<Vec<u8>> for Secret {
-    fn put(&self) -> Vec<u8> {
-        self.0.put()
+    fn to_proto(&self) -> Vec<u8> {
+        self.0.to_proto()
     }
 
-    fn take(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
-        Wire::take(proto, field).map(Secret)
+    fn from_proto(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
+        Wire::from_proto(proto, field).map(Secret)
     }
 }
 
 impl Wire<String> for String {
-    fn put(&self) -> String {
+    fn to_proto(&self) -> String {
         self.clone()
     }
 
-    fn take(proto: String, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: String, field: &'static str) -> Result<Self, ConvertError> {
         if proto.len() > MAX_STRING_BYTES {
             return Err(ConvertError::TooLong { field, length: proto.len() });
         }
@@ -110,53 +110,53 @@ impl Wire<String> for String {
 }
 
 impl Wire<String> for Box<str> {
-    fn put(&self) -> String {
+    fn to_proto(&self) -> String {
         String::from(&**self)
     }
 
-    fn take(proto: String, field: &'static str) -> Result<Self, ConvertError> {
-        <String as Wire<String>>::take(proto, field).map(String::into_boxed_str)
+    fn from_proto(proto: String, field: &'static str) -> Result<Self, ConvertError> {
+        <String as Wire<String>>::from_proto(proto, field).map(String::into_boxed_str)
     }
 }
 
 impl Wire<Vec<u8>> for Tokens {
-    fn put(&self) -> Vec<u8> {
+    fn to_proto(&self) -> Vec<u8> {
         self.to_bytes()
     }
 
-    fn take(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
         Tokens::from_bytes(&proto).ok_or(ConvertError::Inconsistent(field))
     }
 }
 
 impl Wire<Vec<u8>> for Option<Token> {
-    fn put(&self) -> Vec<u8> {
+    fn to_proto(&self) -> Vec<u8> {
         Tokens::from(*self).to_bytes()
     }
 
-    fn take(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
         let tokens = Tokens::from_bytes(&proto).filter(|tokens| tokens.len() <= 1);
         Ok(tokens.ok_or(ConvertError::Inconsistent(field))?.at(0))
     }
 }
 
 impl Wire<Vec<u8>> for Ticket {
-    fn put(&self) -> Vec<u8> {
+    fn to_proto(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    fn take(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
         let ticket = codec::decode::<Ticket, MAX_TICKET_BYTES>(&proto).ok();
         ticket.filter(Ticket::is_valid).ok_or(ConvertError::Inconsistent(field))
     }
 }
 
 impl Wire<String> for Address {
-    fn put(&self) -> String {
+    fn to_proto(&self) -> String {
         String::from(&*self.0)
     }
 
-    fn take(proto: String, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: String, field: &'static str) -> Result<Self, ConvertError> {
         // A DNS name has at most 253 bytes.
         if proto.len() > 300 {
             return Err(ConvertError::TooLong { field, length: proto.len() });
@@ -166,34 +166,34 @@ impl Wire<String> for Address {
 }
 
 impl<P, T: Wire<P>> Wire<P> for Box<T> {
-    fn put(&self) -> P {
-        (**self).put()
+    fn to_proto(&self) -> P {
+        (**self).to_proto()
     }
 
-    fn take(proto: P, field: &'static str) -> Result<Self, ConvertError> {
-        T::take(proto, field).map(Box::new)
+    fn from_proto(proto: P, field: &'static str) -> Result<Self, ConvertError> {
+        T::from_proto(proto, field).map(Box::new)
     }
 }
 
 impl<P, T: Wire<P>> Wire<Option<P>> for Option<T> {
-    fn put(&self) -> Option<P> {
-        self.as_ref().map(Wire::put)
+    fn to_proto(&self) -> Option<P> {
+        self.as_ref().map(Wire::to_proto)
     }
 
-    fn take(proto: Option<P>, field: &'static str) -> Result<Self, ConvertError> {
-        proto.map(|proto| Wire::take(proto, field)).transpose()
+    fn from_proto(proto: Option<P>, field: &'static str) -> Result<Self, ConvertError> {
+        proto.map(|proto| Wire::from_proto(proto, field)).transpose()
     }
 }
 
 impl<P, T: Wire<P>> Wire<Vec<P>> for Vec<T> {
-    fn put(&self) -> Vec<P> {
-        self.iter().map(Wire::put).collect()
+    fn to_proto(&self) -> Vec<P> {
+        self.iter().map(Wire::to_proto).collect()
     }
 
-    fn take(proto: Vec<P>, field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(proto: Vec<P>, field: &'static str) -> Result<Self, ConvertError> {
         if proto.len() > T::MAX_LIST_LEN {
             return Err(ConvertError::TooLong { field, length: proto.len() });
         }
-        proto.into_iter().map(|item| Wire::take(item, field)).collect()
+        proto.into_iter().map(|item| Wire::from_proto(item, field)).collect()
     }
 }

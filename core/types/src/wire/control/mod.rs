@@ -76,29 +76,29 @@ trait Wire<P>: Sized {
     /// The maximum length of a list of this type.
     const MAX_LIST_LEN: usize = 1_024;
 
-    fn put(&self) -> P;
-    fn take(proto: P, field: &'static str) -> Result<Self, ConvertError>;
+    fn to_proto(&self) -> P;
+    fn from_proto(proto: P, field: &'static str) -> Result<Self, ConvertError>;
 }
 
 /// Implements `Wire` for a struct whose Protobuf fields have the same names. `if check` rejects decoded
-/// values that fail `check`. `as out, back` names functions that adjust the Protobuf value after encoding and
+/// values that fail `check`. `as encode, decode` names functions that adjust the Protobuf value after encoding and
 /// before decoding, for fields that have a different meaning on the wire. `and field` names a Protobuf field that
 /// only these functions use.
 macro_rules! record {
-    ($core:ident = $proto:path { $($field:ident),* } $(and $derived:ident)? $(max $max:literal)? $(if $check:path)? $(as $out:ident, $back:ident)?) => {
+    ($core:ident = $proto:path { $($field:ident),* } $(and $derived:ident)? $(max $max:literal)? $(if $check:path)? $(as $encode:ident, $decode:ident)?) => {
         impl Wire<$proto> for $core {
             $(const MAX_LIST_LEN: usize = $max;)?
 
-            fn put(&self) -> $proto {
+            fn to_proto(&self) -> $proto {
                 use $proto as Proto;
-                let proto = Proto { $($field: Wire::put(&self.$field),)* $($derived: Default::default())? };
-                $(let proto = $out(proto);)?
+                let proto = Proto { $($field: Wire::to_proto(&self.$field),)* $($derived: Default::default())? };
+                $(let proto = $encode(proto);)?
                 proto
             }
 
-            fn take(proto: $proto, _field: &'static str) -> Result<Self, ConvertError> {
-                $(let proto = $back(proto);)?
-                let value = $core { $($field: Wire::take(proto.$field, stringify!($field))?),* };
+            fn from_proto(proto: $proto, _field: &'static str) -> Result<Self, ConvertError> {
+                $(let proto = $decode(proto);)?
+                let value = $core { $($field: Wire::from_proto(proto.$field, stringify!($field))?),* };
                 $(if !$check(&value) {
                     return Err(ConvertError::Inconsistent(_field));
                 })?
@@ -114,12 +114,12 @@ macro_rules! record {
 macro_rules! required {
     ($core:ident = $proto:path) => {
         impl Wire<Option<$proto>> for $core {
-            fn put(&self) -> Option<$proto> {
-                Some(Wire::put(self))
+            fn to_proto(&self) -> Option<$proto> {
+                Some(Wire::to_proto(self))
             }
 
-            fn take(proto: Option<$proto>, field: &'static str) -> Result<Self, ConvertError> {
-                Wire::take(proto.ok_or(ConvertError::Missing(field))?, field)
+            fn from_proto(proto: Option<$proto>, field: &'static str) -> Result<Self, ConvertError> {
+                Wire::from_proto(proto.ok_or(ConvertError::Missing(field))?, field)
             }
         }
     };
@@ -129,12 +129,12 @@ macro_rules! required {
 macro_rules! plain_enum {
     ($core:ident = $proto:path { $($variant:ident),* }) => {
         impl Wire<i32> for $core {
-            fn put(&self) -> i32 {
+            fn to_proto(&self) -> i32 {
                 use $proto as Proto;
                 (match self { $($core::$variant => Proto::$variant),* }) as i32
             }
 
-            fn take(proto: i32, field: &'static str) -> Result<Self, ConvertError> {
+            fn from_proto(proto: i32, field: &'static str) -> Result<Self, ConvertError> {
                 use $proto as Proto;
                 match Proto::try_from(proto) {
                     $(Ok(Proto::$variant) => Ok($core::$variant),)*
@@ -156,27 +156,27 @@ macro_rules! variants {
         $($variant:ident($message:path) { $($field:ident),* })*
     ) => {
         impl Wire<$proto> for $core {
-            fn put(&self) -> $proto {
+            fn to_proto(&self) -> $proto {
                 use $body as Body;
                 let body = match self {
                     $($core::$unit => Body::$unit(super::proto::Empty {}),)*
-                    $($core::$value(value) => Body::$value(Wire::put(value)),)*
+                    $($core::$value(value) => Body::$value(Wire::to_proto(value)),)*
                     $($core::$variant { $($field),* } => {
                         use $message as Message;
-                        Body::$variant(Message { $($field: Wire::put($field)),* })
+                        Body::$variant(Message { $($field: Wire::to_proto($field)),* })
                     })*
                 };
                 use $proto as Proto;
                 Proto { body: Some(body) }
             }
 
-            fn take(proto: $proto, field: &'static str) -> Result<Self, ConvertError> {
+            fn from_proto(proto: $proto, field: &'static str) -> Result<Self, ConvertError> {
                 use $body as Body;
                 Ok(match proto.body.ok_or(ConvertError::Missing(field))? {
                     $(Body::$unit(_) => $core::$unit,)*
-                    $(Body::$value(value) => $core::$value(Wire::take(value, stringify!($value))?),)*
+                    $(Body::$value(value) => $core::$value(Wire::from_proto(value, stringify!($value))?),)*
                     $(Body::$variant(message) => {
-                        $core::$variant { $($field: Wire::take(message.$field, stringify!($field))?),* }
+                        $core::$variant { $($field: Wire::from_proto(message.$field, stringify!($field))?),* }
                     })*
                 })
             }
@@ -190,20 +190,20 @@ use {plain_enum, record, required, variants};
 
 /// Converts a chunkserver's session message to Protobuf.
 pub fn from_server_to_proto(message: &FromServer) -> proto::FromServer {
-    Wire::put(message)
+    Wire::to_proto(message)
 }
 
 /// The inverse of [`from_server_to_proto`].
 pub fn from_server_from_proto(message: proto::FromServer) -> Result<FromServer, ConvertError> {
-    Wire::take(message, "FromServer")
+    Wire::from_proto(message, "FromServer")
 }
 
 /// Converts a master's session message to Protobuf.
 pub fn to_server_to_proto(message: &ToServer) -> proto::ToServer {
-    Wire::put(message)
+    Wire::to_proto(message)
 }
 
 /// The inverse of [`to_server_to_proto`].
 pub fn to_server_from_proto(message: proto::ToServer) -> Result<ToServer, ConvertError> {
-    Wire::take(message, "ToServer")
+    Wire::from_proto(message, "ToServer")
 }

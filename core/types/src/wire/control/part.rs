@@ -67,13 +67,13 @@ fn decode_status(mut status: proto::FileStatus) -> proto::FileStatus {
 
 /// The default is omitted, so that all releases remember the same bytes for a response.
 impl Wire<Option<proto::WriteAccess>> for WriteAccess {
-    fn put(&self) -> Option<proto::WriteAccess> {
+    fn to_proto(&self) -> Option<proto::WriteAccess> {
         let WriteAccess { is_denied, is_blocked, quota: FileId(quota), room, has_writer } = *self;
         Some(proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer })
             .filter(|access| *access != Default::default())
     }
 
-    fn take(access: Option<proto::WriteAccess>, _field: &'static str) -> Result<Self, ConvertError> {
+    fn from_proto(access: Option<proto::WriteAccess>, _field: &'static str) -> Result<Self, ConvertError> {
         let proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer } =
             access.unwrap_or_default();
         Ok(WriteAccess { is_denied, is_blocked, quota: FileId(quota), room, has_writer })
@@ -134,7 +134,7 @@ fn class_if_cold(mut status: proto::ClassStatus, class: proto::StorageClass) -> 
 record!(Code = proto::Code { data, parity } if Code::is_valid);
 record!(Term = proto::Term { factor, chunk, sources, tokens } max 16);
 record!(GroupMember = proto::GroupMember { chunk, replicas } max 16);
-record!(GroupPlan = proto::GroupPlan { code, place, there, members } if shape::group);
+record!(GroupPlan = proto::GroupPlan { code, place, there, members } if shape::is_valid_stripe);
 plain_enum!(GroupProblem = proto::GroupProblem { Lost, SharedServer });
 record!(
     ColdStatus = proto::ColdStatus {
@@ -183,7 +183,7 @@ record!(Recall = proto::Recall { host, user, waiter, waited_ms });
 record!(Member = proto::Member { server, session, volume, boot, process });
 record!(Grant = proto::Grant {
     cluster, chunk, version, members, addresses, replication, quorum, durability, capacity, tokens
-} if shape::grant);
+} if shape::is_valid_grant);
 record!(SealedChunk = proto::SealedChunk { chunk, version, length, crc });
 record!(ChunkUser = proto::ChunkUser { kind, path, bytes } max 1_000);
 record!(ChunkUsers = proto::Users { length, replicas, needed, users, count, group });
@@ -193,7 +193,7 @@ record!(SmallFiles = proto::SmallFiles { files, plan });
 record!(FileVersion = proto::FileVersion { content, length } max 10_000);
 record!(WriterMark = proto::WriterMark { writer, number, end } max 10_000);
 record!(ExtentPlan = proto::ExtentPlan { index, is_hole, file_offset, chunk_offset, length, chunk, replicas, group, corrupt, decode }
-    max 10_000 if shape::extent);
+    max 10_000 if shape::is_valid_extent);
 record!(ReplicaPlace = proto::ReplicaPlace { server, address, rack, token, slow, medium });
 record!(DecodePlan = proto::DecodePlan { ticket, decoders });
 record!(Decoder = proto::Decoder { place, key });

@@ -26,36 +26,21 @@ pub trait Rpc: prost::Message + Default + 'static {
     fn reply_from_proto(reply: Self::Reply) -> Result<Result<MasterReply, MasterError>, ConvertError>;
 }
 
-fn header(
-    client: ClientId,
-    request: RequestId,
-    identity: &Identity,
-    (stale_ms, time, age_ms): (u64, Option<UnixNs>, u64),
-) -> proto::RequestHeader {
-    proto::RequestHeader {
-        client_id: client.put(),
-        request_id: request.put(),
-        user: identity.user.put(),
-        groups: identity.groups.put(),
-        stale_ms,
-        masked_bits: Default::default(),
-        time: time.put(),
-        age_ms,
-    }
-}
-
-fn message(header: Option<proto::RequestHeader>, mut body: MasterRequest) -> Result<Message, ConvertError> {
+fn request_message(
+    header: Option<proto::RequestHeader>,
+    mut body: MasterRequest,
+) -> Result<Message, ConvertError> {
     let header = header.ok_or(ConvertError::Missing("header"))?;
     join_umasks(&mut body, &header.masked_bits)?;
     Ok(Message::MasterRequest {
-        client: Wire::take(header.client_id, "client_id")?,
-        request: Wire::take(header.request_id, "request_id")?,
+        client: Wire::from_proto(header.client_id, "client_id")?,
+        request: Wire::from_proto(header.request_id, "request_id")?,
         identity: Identity {
-            user: Wire::take(header.user, "user")?,
-            groups: Wire::take(header.groups, "groups")?,
+            user: Wire::from_proto(header.user, "user")?,
+            groups: Wire::from_proto(header.groups, "groups")?,
         },
         stale_ms: header.stale_ms,
-        time: Wire::take(header.time, "time")?,
+        time: Wire::from_proto(header.time, "time")?,
         age_ms: header.age_ms,
         body,
     })
@@ -64,7 +49,7 @@ fn message(header: Option<proto::RequestHeader>, mut body: MasterRequest) -> Res
 /// Defines the RPCs. Each entry has the form `RpcName = CoreVariant { fields }, Request -> Reply:
 /// reply_module { reply variants };`. The leading `$` is needed to define the nested macro.
 macro_rules! rpcs {
-    ($d:tt $($rpc:ident = $core:ident { $($field:ident),* }, $request:ident -> $reply:ident: $module:ident { $($answer:ident),* };)*) => {
+    ($d:tt $($rpc:ident = $core:ident { $($field:ident),* }, $request:ident -> $reply:ident: $module:ident { $($reply_variant:ident),* };)*) => {
         /// Invokes a macro with the name and the [`proto`] request type of every RPC of the service `Master`.
         #[macro_export]
         macro_rules! each_rpc {
@@ -83,10 +68,19 @@ macro_rules! rpcs {
         ) -> proto::MasterRequest {
             use proto::master_request::Body;
             let (body, masked_bits) = split_umasks(body);
-            let header = Some(proto::RequestHeader { masked_bits, ..header(client, request, identity, (stale_ms, time, age_ms)) });
+            let header = Some(proto::RequestHeader {
+                client_id: client.to_proto(),
+                request_id: request.to_proto(),
+                user: identity.user.to_proto(),
+                groups: identity.groups.to_proto(),
+                stale_ms,
+                masked_bits,
+                time: time.to_proto(),
+                age_ms,
+            });
             let body = match &*body {
                 $(MasterRequest::$core { $($field),* } => {
-                    Body::$rpc(proto::$request { header, $($field: Wire::put($field)),* })
+                    Body::$rpc(proto::$request { header, $($field: Wire::to_proto($field)),* })
                 })*
             };
             proto::MasterRequest { body: Some(body) }
@@ -105,20 +99,20 @@ macro_rules! rpcs {
             const PATH: &'static str = concat!("/cairn.v1.Master/", stringify!($rpc));
 
             fn into_message(self) -> Result<Message, ConvertError> {
-                let body = MasterRequest::$core { $($field: Wire::take(self.$field, stringify!($field))?),* };
-                message(self.header, body)
+                let body = MasterRequest::$core { $($field: Wire::from_proto(self.$field, stringify!($field))?),* };
+                request_message(self.header, body)
             }
 
             fn reply_to_proto(result: &Result<MasterReply, MasterError>) -> proto::$reply {
                 use proto::{$module::Outcome, master_reply::Body};
                 let outcome = match result {
-                    Ok(reply) => match Wire::<proto::MasterReply>::put(reply).body {
-                        $(Some(Body::$answer(value)) => Outcome::$answer(value),)*
+                    Ok(reply) => match Wire::<proto::MasterReply>::to_proto(reply).body {
+                        $(Some(Body::$reply_variant(value)) => Outcome::$reply_variant(value),)*
                         _ => Outcome::Error(
-                            MasterError::Protocol(ConvertError::WrongReply(stringify!($rpc)).to_string()).put(),
+                            MasterError::Protocol(ConvertError::WrongReply(stringify!($rpc)).to_string()).to_proto(),
                         ),
                     },
-                    Err(error) => Outcome::Error(error.put()),
+                    Err(error) => Outcome::Error(error.to_proto()),
                 };
                 proto::$reply { outcome: Some(outcome) }
             }
@@ -128,10 +122,10 @@ macro_rules! rpcs {
             ) -> Result<Result<MasterReply, MasterError>, ConvertError> {
                 use proto::{$module::Outcome, master_reply::Body};
                 let body = match reply.outcome.ok_or(ConvertError::Missing("outcome"))? {
-                    $(Outcome::$answer(value) => Body::$answer(value),)*
-                    Outcome::Error(error) => return Ok(Err(Wire::take(error, "error")?)),
+                    $(Outcome::$reply_variant(value) => Body::$reply_variant(value),)*
+                    Outcome::Error(error) => return Ok(Err(Wire::from_proto(error, "error")?)),
                 };
-                Ok(Ok(Wire::take(proto::MasterReply { body: Some(body) }, "reply")?))
+                Ok(Ok(Wire::from_proto(proto::MasterReply { body: Some(body) }, "reply")?))
             }
         })*
     };

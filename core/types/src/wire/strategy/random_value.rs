@@ -8,7 +8,7 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
 use crate::rng::Rng;
 
 /// Lists are shorter than this.
-const ITEMS: u64 = 5;
+const MAX_ITEMS: u64 = 5;
 
 /// A deserializer that yields random numbers, random enum variants and short lists.
 pub(super) struct RandomDeserializer(pub(super) Rng);
@@ -59,17 +59,17 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let length = self.0.below(ITEMS) as usize;
+        let length = self.0.below(MAX_ITEMS) as usize;
         self.deserialize_tuple(length, visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Items { inventor: self, left: length })
+        visitor.visit_seq(Items { generator: self, remaining: length })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let left = self.0.below(ITEMS) as usize;
-        visitor.visit_map(Items { inventor: self, left })
+        let remaining = self.0.below(MAX_ITEMS) as usize;
+        visitor.visit_map(Items { generator: self, remaining })
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
@@ -93,7 +93,7 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
     ) -> Result<V::Value, Error> {
         // Select the variant by name rather than by index, because the list includes aliases.
         let name = *self.0.pick(names).expect("an enum with variants");
-        visitor.visit_enum(Variant { inventor: self, name })
+        visitor.visit_enum(Variant { generator: self, name })
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -110,17 +110,17 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
 
 /// The items of a list, or the fields of a struct.
 struct Items<'a> {
-    inventor: &'a mut RandomDeserializer,
-    left: usize,
+    generator: &'a mut RandomDeserializer,
+    remaining: usize,
 }
 
 impl<'de> de::SeqAccess<'de> for Items<'_> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
-        seed.deserialize(&mut *self.inventor).map(Some)
+        let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
+        self.remaining = remaining;
+        seed.deserialize(&mut *self.generator).map(Some)
     }
 }
 
@@ -132,13 +132,13 @@ impl<'de> de::MapAccess<'de> for Items<'_> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(&mut *self.inventor)
+        seed.deserialize(&mut *self.generator)
     }
 }
 
 /// The randomly selected variant.
 struct Variant<'a> {
-    inventor: &'a mut RandomDeserializer,
+    generator: &'a mut RandomDeserializer,
     name: &'a str,
 }
 
@@ -159,14 +159,14 @@ impl<'de> de::VariantAccess<'de> for Variant<'_> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self.inventor)
+        seed.deserialize(self.generator)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
-        self.inventor.deserialize_tuple(length, visitor)
+        self.generator.deserialize_tuple(length, visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
-        self.inventor.deserialize_tuple(fields.len(), visitor)
+        self.generator.deserialize_tuple(fields.len(), visitor)
     }
 }
