@@ -3,9 +3,9 @@
 //!
 //! A master uses its [`Member`] through the [`Consensus`] trait, which defines the calls and their order.
 
-mod group;
 mod log_tail;
 mod messages;
+mod raft_node;
 mod record;
 mod unanimity;
 mod validate;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use cairn_core_types::consensus::{Alone, Consensus, Entry, Standing, Start, Trust, Work};
 use raft::eraftpb::MessageType;
 
-use self::group::Group;
+use self::raft_node::RaftNode;
 
 /// State that must be durable before the Raft message that reports it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub enum Promise {
 
 /// Returns the state that a message claims to be durable, if any, so that a checker can verify it.
 pub fn promise(peer_message: &[u8]) -> Option<Promise> {
-    let message = messages::read(peer_message).filter(|message| !message.reject)?;
+    let message = messages::decode(peer_message).filter(|message| !message.reject)?;
     match message.msg_type {
         MessageType::MsgRequestVoteResponse => Some(Promise::Vote { term: message.term, vote: message.to }),
         MessageType::MsgAppendResponse => Some(Promise::Records { term: message.term, index: message.index }),
@@ -39,19 +39,19 @@ pub fn promise(peer_message: &[u8]) -> Option<Promise> {
 
 /// Summarizes a message for traces. Returns `None` if it is malformed.
 pub fn describe(peer_message: &[u8]) -> Option<String> {
-    let message = messages::read(peer_message)?;
+    let message = messages::decode(peer_message)?;
     let (term, index, log_term, count) =
         (message.term, message.index, message.log_term, message.entries.len());
-    let answer = if message.reject { "no" } else { "yes" };
+    let verdict = if message.reject { "no" } else { "yes" };
     Some(match message.msg_type {
         MessageType::MsgAppend => {
             format!("Append term={term} after={log_term}.{index} records={count} decided={}", message.commit)
         }
-        MessageType::MsgAppendResponse => format!("Appended term={term} up-to={index} {answer}"),
+        MessageType::MsgAppendResponse => format!("Appended term={term} up-to={index} {verdict}"),
         MessageType::MsgRequestPreVote => format!("WouldVote? term={term} log={log_term}.{index}"),
-        MessageType::MsgRequestPreVoteResponse => format!("WouldVote term={term} {answer}"),
+        MessageType::MsgRequestPreVoteResponse => format!("WouldVote term={term} {verdict}"),
         MessageType::MsgRequestVote => format!("Vote? term={term} log={log_term}.{index}"),
-        MessageType::MsgRequestVoteResponse => format!("Vote term={term} {answer}"),
+        MessageType::MsgRequestVoteResponse => format!("Vote term={term} {verdict}"),
         MessageType::MsgHeartbeat => format!("Heartbeat term={term} decided={}", message.commit),
         MessageType::MsgHeartbeatResponse => format!("Heard term={term}"),
         other => format!("{other:?} term={term}"),
@@ -65,25 +65,25 @@ pub struct Member {
     /// Seeds the randomized election timeout.
     seed: u64,
     alone: Alone,
-    group: Option<Group>,
+    raft: Option<RaftNode>,
 }
 
 impl Member {
     /// Creates a member. `seed` determines its randomized election timeouts.
     pub fn new(seed: u64) -> Member {
-        Member { seed, alone: Alone::default(), group: None }
+        Member { seed, alone: Alone::default(), raft: None }
     }
 
     fn inner(&self) -> &dyn Consensus {
-        match &self.group {
-            Some(group) => group,
+        match &self.raft {
+            Some(raft) => raft,
             None => &self.alone,
         }
     }
 
     fn inner_mut(&mut self) -> &mut dyn Consensus {
-        match &mut self.group {
-            Some(group) => group,
+        match &mut self.raft {
+            Some(raft) => raft,
             None => &mut self.alone,
         }
     }
@@ -91,11 +91,11 @@ impl Member {
 
 impl Consensus for Member {
     fn begin(&mut self, start: Start) {
-        self.group = None;
+        self.raft = None;
         if start.members.is_empty() {
             self.alone.begin(start);
         } else {
-            self.group = Some(Group::new(self.seed, start));
+            self.raft = Some(RaftNode::new(self.seed, start));
         }
     }
 
@@ -177,7 +177,7 @@ impl Consensus for Member {
 
     /// Returns a copy without the Raft state: the model checker does not explore Raft groups.
     fn copied(&self) -> Box<dyn Consensus> {
-        Box::new(Member { seed: self.seed, alone: self.alone.clone(), group: None })
+        Box::new(Member { seed: self.seed, alone: self.alone.clone(), raft: None })
     }
 
     fn fingerprint(&self, state: &mut dyn Hasher) {

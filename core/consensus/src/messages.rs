@@ -48,7 +48,7 @@ const KINDS: [MessageType; 9] = [
     MessageType::MsgTimeoutNow,
 ];
 
-pub(crate) fn write(message: &Message) -> Vec<u8> {
+pub(crate) fn encode(message: &Message) -> Vec<u8> {
     let entry = |entry: &eraftpb::Entry| {
         let Entry { term, op, payload, .. } = record::read(entry);
         (term, op, payload)
@@ -70,7 +70,7 @@ pub(crate) fn write(message: &Message) -> Vec<u8> {
 }
 
 /// Decodes a message. Returns `None` if it is malformed.
-pub(crate) fn read(bytes: &[u8]) -> Option<Message> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<Message> {
     let peer_message: PeerMessage = codec::decode::<PeerMessage, MAX_DECODED_BYTES>(bytes).ok()?;
     let PeerMessage { term, log_term, index, commit, commit_term, reject_hint, .. } = peer_message;
     let terms = peer_message.entries.iter().map(|(term, ..)| *term);
@@ -102,21 +102,24 @@ mod tests {
     proptest! {
         #[test]
         fn raft_message_round_trips_and_corrupt_input_does_not_panic(
-            (kind, term, index, commit) in (0..KINDS.len(), 0..=MAX_TERM_OR_INDEX, any::<u32>(), 0..=MAX_TERM_OR_INDEX),
+            kind in 0..KINDS.len(),
+            numbers in proptest::array::uniform3(0..=MAX_TERM_OR_INDEX),
             entries in proptest::collection::vec((0..=MAX_TERM_OR_INDEX, 1..40_u8, proptest::collection::vec(any::<u8>(), 0..9)), 0..4),
-            (at, bit) in (any::<prop::sample::Index>(), 0..8),
+            at in any::<prop::sample::Index>(),
+            bit in 0..8,
         ) {
+            let [term, index, commit] = numbers;
             let peer_message = PeerMessage {
-                kind: KINDS[kind].value() as u8, to: 1, from: 2, term, log_term: 3, index: index.into(), commit, commit_term: 4,
+                kind: KINDS[kind].value() as u8, to: 1, from: 2, term, log_term: 3, index, commit, commit_term: 4,
                 reject: true, reject_hint: 6, context: vec![7].into(),
                 entries: entries.into_iter().map(|(term, op, payload)| (term, op, payload.into())).collect(),
             };
             let bytes = codec::encode(&peer_message);
-            prop_assert_eq!(write(&read(&bytes).expect("a valid message")), bytes.clone());
+            prop_assert_eq!(encode(&decode(&bytes).expect("a valid message")), bytes.clone());
             let mut flipped = bytes.clone();
             flipped[at.index(bytes.len())] ^= 1_u8 << bit;
-            read(&flipped);
-            read(&bytes[..at.index(bytes.len())]);
+            decode(&flipped);
+            decode(&bytes[..at.index(bytes.len())]);
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn change(op: u8, payload: &[u8]) -> Option<ConfChange> {
 pub(crate) fn change_in(entry: &eraftpb::Entry) -> Option<ConfChange> {
     let is_change = entry.get_entry_type() == EntryType::EntryConfChange;
     // These bytes always come from `write` below, never from the network.
-    is_change.then(|| ConfChange::parse_from_bytes(&entry.data).ok()).flatten()
+    if is_change { ConfChange::parse_from_bytes(&entry.data).ok() } else { None }
 }
 
 pub(crate) fn read(entry: &eraftpb::Entry) -> Entry {
@@ -76,11 +76,11 @@ mod tests {
     #[test]
     fn records_round_trip_and_membership_changes_are_recognized() {
         let address = Address::new("m2:7400");
-        let seat = |role| Change::SeatMaster { master: 7, address: address.clone(), role };
+        let set_master = |role| Change::SeatMaster { master: 7, address: address.clone(), role };
         for (change, kind) in [
             (Change::Start {}, None),
-            (seat(Role::Votes), Some(ConfChangeType::AddNode)),
-            (seat(Role::Joins), Some(ConfChangeType::AddLearnerNode)),
+            (set_master(Role::Votes), Some(ConfChangeType::AddNode)),
+            (set_master(Role::Joins), Some(ConfChangeType::AddLearnerNode)),
             (Change::UnseatMaster { master: 7 }, Some(ConfChangeType::RemoveNode)),
         ] {
             let (op, payload) = Command { origin: None, at: UnixMs(3), change, time: None }.encode();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{Message, MessageType};
 
-use crate::group::Group;
+use crate::raft_node::RaftNode;
 
 /// The responses of one term that wait for those of the other voters.
 #[derive(Debug, Default)]
@@ -25,9 +25,9 @@ pub(crate) struct Withheld {
     heartbeats: BTreeMap<u64, Message>,
 }
 
-impl Group {
-    /// Processes a message. With `needs_all`, a vote or acknowledgement counts only once every voter has sent it.
-    pub(crate) fn receive(&mut self, mut message: Message, needs_all: bool) {
+impl RaftNode {
+    /// Processes a message. With `needs_unanimity`, a vote or acknowledgement counts only once every voter has sent it.
+    pub(crate) fn receive(&mut self, mut message: Message, needs_unanimity: bool) {
         let raft = &self.node.raft;
         if self.withheld.term != raft.term {
             self.withheld = Withheld { term: raft.term, ..Withheld::default() };
@@ -37,19 +37,19 @@ impl Group {
         match message.get_msg_type() {
             MessageType::MsgRequestVoteResponse if agrees => {
                 let is_new = self.withheld.granted.insert(message.from);
-                if !needs_all {
-                    self.take(message);
+                if !needs_unanimity {
+                    self.validate_and_step(message);
                 } else if is_new {
                     self.withheld.votes.push(message);
                 }
             }
-            MessageType::MsgAppendResponse if agrees && needs_all => {
+            MessageType::MsgAppendResponse if agrees && needs_unanimity => {
                 let known = self.withheld.acknowledgements.get(&message.from);
                 if known.is_none_or(|known| known.index < message.index) {
                     self.withheld.acknowledgements.insert(message.from, message);
                 }
             }
-            MessageType::MsgHeartbeatResponse if agrees && needs_all => {
+            MessageType::MsgHeartbeatResponse if agrees && needs_unanimity => {
                 // Without its context, the response cannot confirm a read.
                 message.context.clear();
                 self.withheld.responded.insert(message.from);
@@ -57,9 +57,9 @@ impl Group {
             }
             MessageType::MsgHeartbeatResponse if agrees && !self.withheld.heartbeats.is_empty() => {
                 self.withheld.responded.insert(message.from);
-                self.take(message);
+                self.validate_and_step(message);
             }
-            _ => self.take(message),
+            _ => self.validate_and_step(message),
         }
         self.release_unanimous();
     }
@@ -75,12 +75,12 @@ impl Group {
         }
         let voters = raft.prs().conf().voters().ids();
         let mut released = Vec::new();
-        let are_all =
+        let has_all_voters =
             |masters: &BTreeSet<u64>| voters.iter().all(|voter| voter == raft.id || masters.contains(&voter));
-        if are_all(&withheld.granted) {
+        if has_all_voters(&withheld.granted) {
             released.append(&mut withheld.votes);
         }
-        if are_all(&withheld.responded) {
+        if has_all_voters(&withheld.responded) {
             withheld.responded.clear();
             released.extend(std::mem::take(&mut withheld.heartbeats).into_values());
         }
@@ -88,13 +88,13 @@ impl Group {
         let acknowledged = |master: u64| {
             withheld.acknowledgements.get(&master).map_or(0, |ack| ack.index).max(matched(master))
         };
-        let everywhere = voters.iter().map(acknowledged).min().unwrap_or(0);
+        let unanimous_index = voters.iter().map(acknowledged).min().unwrap_or(0);
         withheld.acknowledgements.retain(|master, ack| {
-            if everywhere > matched(*master) {
-                released.push(Message { index: everywhere, ..ack.clone() });
+            if unanimous_index > matched(*master) {
+                released.push(Message { index: unanimous_index, ..ack.clone() });
             }
-            ack.index > everywhere.max(matched(*master))
+            ack.index > unanimous_index.max(matched(*master))
         });
-        released.into_iter().for_each(|message| self.take(message));
+        released.into_iter().for_each(|message| self.validate_and_step(message));
     }
 }

@@ -7,21 +7,21 @@
 use cairn_core_types::consensus::DivergedLeader;
 use raft::eraftpb::{Message, MessageType};
 
-use crate::group::Group;
+use crate::raft_node::RaftNode;
 
-impl Group {
-    pub(crate) fn take(&mut self, message: Message) {
+impl RaftNode {
+    pub(crate) fn validate_and_step(&mut self, message: Message) {
         // A message from an earlier term is passed on unchecked, so that the response tells its sender the
         // current term.
-        let is_present = message.term >= self.node.raft.term;
+        let is_current_term = message.term >= self.node.raft.term;
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if !self.vouched && !self.trust.votes_for.contains(&message.from) => {}
+                if !self.is_confirmed && !self.trust.votes_for.contains(&message.from) => {}
             MessageType::MsgTimeoutNow if !self.trust.stands => {}
             MessageType::MsgHeartbeat | MessageType::MsgAppend
-                if is_present && self.has_diverged(&message) => {}
-            MessageType::MsgHeartbeat if is_present => self.on_heartbeat(message),
-            MessageType::MsgAppend if is_present => self.on_append(message),
+                if is_current_term && self.has_diverged(&message) => {}
+            MessageType::MsgHeartbeat if is_current_term => self.on_heartbeat(message),
+            MessageType::MsgAppend if is_current_term => self.on_append(message),
             MessageType::MsgHeartbeatResponse => self.on_heartbeat_response(message),
             _ => self.step(message),
         }
@@ -34,34 +34,40 @@ impl Group {
     }
 
     fn has_diverged(&self, message: &Message) -> bool {
-        self.parted.is_some_and(|parted| (parted.leader, parted.term) == (message.from, message.term))
+        self.diverged_leader.is_some_and(|diverged_leader| {
+            (diverged_leader.leader, diverged_leader.term) == (message.from, message.term)
+        })
     }
 
     /// Returns whether the local entry at `index` is known to have a different term.
-    fn differs(&self, index: u64, term: u64) -> bool {
-        self.node.raft.raft_log.term(index).is_ok_and(|own| own != 0 && term != 0 && own != term)
+    fn has_other_term_at(&self, index: u64, term: u64) -> bool {
+        self.node
+            .raft
+            .raft_log
+            .term(index)
+            .is_ok_and(|local_term| local_term != 0 && term != 0 && local_term != term)
     }
 
     /// Records that the leader's log diverges after index `same`, at an entry that this master knows to be
     /// committed.
     fn mark_diverged(&mut self, from: &Message, same: u64) {
-        self.parted = Some(DivergedLeader { leader: from.from, term: from.term, same });
+        self.diverged_leader = Some(DivergedLeader { leader: from.from, term: from.term, same });
     }
 
     /// Handles a heartbeat. Its commit index never exceeds what this master has acknowledged to the leader.
     fn on_heartbeat(&mut self, mut message: Message) {
         let (log, commit) = (&self.node.raft.raft_log, message.commit);
-        let is_other = self.differs(commit, message.commit_term);
-        if is_other && commit <= log.committed {
+        let has_other_term = self.has_other_term_at(commit, message.commit_term);
+        if has_other_term && commit <= log.committed {
             return self.mark_diverged(&message, commit - 1);
         }
-        if is_other || commit > log.last_index() {
-            self.forgot = true;
+        if has_other_term || commit > log.last_index() {
+            self.has_lost_entries = true;
             return;
         }
         // A leader of the previous release does not send the term of the committed entry. Only entries of the
         // leader's own term are then certain to match.
-        if message.commit_term == 0 && !self.vouched && !log.match_term(commit, message.term) {
+        if message.commit_term == 0 && !self.is_confirmed && !log.match_term(commit, message.term) {
             message.commit = commit.min(log.committed);
         }
         self.follow(message);
@@ -75,14 +81,14 @@ impl Group {
         let first = [(message.index, message.log_term)];
         let all = first.into_iter().chain(message.entries.iter().map(|entry| (entry.index, entry.term)));
         let mut known = all.take_while(|(index, _)| *index <= committed);
-        if let Some((index, _)) = known.find(|(index, term)| self.differs(*index, *term)) {
+        if let Some((index, _)) = known.find(|(index, term)| self.has_other_term_at(*index, *term)) {
             return self.mark_diverged(&message, index.saturating_sub(1));
         }
-        let has = message.index + message.entries.len() as u64;
+        let last_index = message.index + message.entries.len() as u64;
         if message.index >= committed {
             return self.follow(message);
         }
-        if has >= committed {
+        if last_index >= committed {
             let rest = message.entries.iter().skip((committed - message.index) as usize).cloned().collect();
             message.entries = rest;
             message.log_term = self.node.raft.raft_log.term(committed).unwrap_or(message.log_term);
@@ -92,20 +98,20 @@ impl Group {
         // Entries that were compacted into a checkpoint can no longer be compared. The leader gets past them
         // in `on_heartbeat_response`.
         let term = message.entries.last().map_or(message.log_term, |entry| entry.term);
-        let is_known = self.node.raft.raft_log.match_term(has, term);
+        let is_known = self.node.raft.raft_log.match_term(last_index, term);
         // Acknowledge only what the leader sent.
-        let mut answer = Message::default();
-        answer.set_msg_type(MessageType::MsgAppendResponse);
-        (answer.from, answer.to) = (message.to, message.from);
-        (answer.index, answer.commit, answer.term) = (has, committed, message.term);
+        let mut response = Message::default();
+        response.set_msg_type(MessageType::MsgAppendResponse);
+        (response.from, response.to) = (message.to, message.from);
+        (response.index, response.commit, response.term) = (last_index, committed, message.term);
         message.set_msg_type(MessageType::MsgHeartbeat);
-        (message.commit, message.entries) = (message.commit.min(has), Vec::new().into());
+        (message.commit, message.entries) = (message.commit.min(last_index), Vec::new().into());
         let queued = self.node.raft.msgs.len();
         self.follow(message);
         // A heartbeat response would make the leader resend these entries at once, without end.
         self.node.raft.msgs.truncate(queued);
         if is_known {
-            self.node.raft.msgs.push(answer);
+            self.node.raft.msgs.push(response);
         }
     }
 
@@ -128,10 +134,10 @@ impl Group {
         self.step(message);
         let raft = &self.node.raft;
         if (raft.leader_id, raft.term) == (from, term) {
-            (self.parted, self.silence) = (None, 0);
+            (self.diverged_leader, self.silent_ticks) = (None, 0);
             // An entry of the leader's term is committed and present here, so all earlier committed entries
             // are too.
-            self.vouched |=
+            self.is_confirmed |=
                 self.trust.trusted_leaders.contains(&from) && raft.raft_log.match_term(commit, term);
         }
     }

@@ -53,15 +53,15 @@ impl Disk {
 
 #[derive(Default)]
 struct Master {
-    group: Option<Member>,
+    raft: Option<Member>,
     disk: Disk,
     /// An earlier state of the disk, for rollbacks.
-    copy: Disk,
+    disk_snapshot: Disk,
     /// Writes in flight, with the time at which each becomes durable.
-    writing: VecDeque<(Time, Work)>,
+    pending_writes: VecDeque<(Time, Work)>,
     /// The last index that this master has applied.
     decided: u64,
-    cut_off: bool,
+    is_partitioned: bool,
 }
 
 struct World {
@@ -70,101 +70,123 @@ struct World {
     now: Time,
     defect: Defect,
     /// Whether disks are rolled back.
-    old_disks: bool,
+    rolls_back_disks: bool,
     /// Whether masters leave and rejoin the group.
-    changes: bool,
+    changes_membership: bool,
     masters: Vec<Master>,
     /// Messages in flight, by arrival time.
-    post: BTreeMap<(Time, u64), (u64, RaftMessage)>,
-    peer_messages: u64,
+    network: BTreeMap<(Time, u64), (u64, RaftMessage)>,
+    messages_sent: u64,
     /// The committed entries, as first reported by any master.
     log: BTreeMap<u64, Entry>,
     leaders: BTreeMap<u64, u64>,
     count: u64,
     /// Masters that were removed from the group.
-    gone: BTreeSet<u64>,
+    removed: BTreeSet<u64>,
 }
 
 /// Returns the next membership change: a follower leaves, as long as a majority of all masters remains, or
 /// rejoins. In the fault-free phase all rejoin.
-fn seat(gone: &BTreeSet<u64>, id: u64, leader: u64, calm: bool) -> Option<Change> {
-    let master = if calm { *gone.first()? } else { id };
+fn next_membership_change(
+    removed: &BTreeSet<u64>,
+    id: u64,
+    leader: u64,
+    is_fault_free: bool,
+) -> Option<Change> {
+    let master = if is_fault_free { *removed.first()? } else { id };
     let address = Address::new("m");
-    match gone.contains(&master) {
+    match removed.contains(&master) {
         true => Some(Change::SeatMaster { master, address, role: Role::Votes }),
-        false if master != leader && gone.len() < 2 => Some(Change::UnseatMaster { master }),
+        false if master != leader && removed.len() < 2 => Some(Change::UnseatMaster { master }),
         false => None,
     }
 }
 
 impl World {
-    fn new(seed: u64, count: u64, defect: Defect, old_disks: bool) -> World {
+    fn new(seed: u64, count: u64, defect: Defect, rolls_back_disks: bool) -> World {
         let mut world = World {
             rng: Rng::stream(seed, "masters"),
             seed,
             now: 0,
             defect,
-            old_disks,
-            changes: false,
+            rolls_back_disks,
+            changes_membership: false,
             masters: (0..count).map(|_| Master::default()).collect(),
-            post: BTreeMap::new(),
-            peer_messages: 0,
+            network: BTreeMap::new(),
+            messages_sent: 0,
             log: BTreeMap::new(),
             leaders: BTreeMap::new(),
             count,
-            gone: BTreeSet::new(),
+            removed: BTreeSet::new(),
         };
-        (0..count as usize).for_each(|at| world.start(at));
+        (0..count as usize).for_each(|index| world.start(index));
         world
     }
 
-    fn start(&mut self, at: usize) {
+    fn start(&mut self, index: usize) {
         let members = (1..=self.masters.len() as u64).map(|id| (id, true)).collect();
         let count = self.masters.len() as u64;
-        let master = &mut self.masters[at];
-        let forgets = self.defect == Defect::VoteForgotten;
-        let ballot = Ballot { vote: if forgets { 0 } else { master.disk.ballot.vote }, ..master.disk.ballot };
+        let master = &mut self.masters[index];
+        let forgets_vote = self.defect == Defect::VoteForgotten;
+        let ballot =
+            Ballot { vote: if forgets_vote { 0 } else { master.disk.ballot.vote }, ..master.disk.ballot };
         master.decided = 0;
-        let mut group = Member::new(self.seed ^ self.now << 8 ^ at as u64);
+        let mut raft = Member::new(self.seed ^ self.now << 8 ^ index as u64);
         let Disk { entries, decided, .. } = master.disk.clone();
-        let vouched = !self.old_disks || self.defect == Defect::VotesUnconfirmed;
-        group.begin(Start { me: at as u64 + 1, members, ballot, applied: (0, 0), entries, decided, vouched });
-        group.trust(Trust { stands: vouched, votes_for: Vec::new(), trusted_leaders: (1..=count).collect() });
-        master.group = Some(group);
+        let vouched = !self.rolls_back_disks || self.defect == Defect::VotesUnconfirmed;
+        raft.begin(Start {
+            me: index as u64 + 1,
+            members,
+            ballot,
+            applied: (0, 0),
+            entries,
+            decided,
+            vouched,
+        });
+        raft.trust(Trust { stands: vouched, votes_for: Vec::new(), trusted_leaders: (1..=count).collect() });
+        master.raft = Some(raft);
     }
 
     /// Crashes a master. A prefix of its writes in flight may have reached the disk.
-    fn kill(&mut self, at: usize) {
-        let master = &mut self.masters[at];
-        master.group = None;
-        let count = self.rng.below(master.writing.len() as u64 + 1) as usize;
-        for (_, work) in master.writing.drain(..).take(count) {
+    fn kill(&mut self, index: usize) {
+        let master = &mut self.masters[index];
+        master.raft = None;
+        let count = self.rng.below(master.pending_writes.len() as u64 + 1) as usize;
+        for (_, work) in master.pending_writes.drain(..).take(count) {
             master.disk.write(&work);
         }
     }
 
     /// Models the startup quorum check: if all masters are present, those with the newest log may lead.
     fn check_startup_quorum(&mut self) {
-        let standings: Vec<_> =
-            self.masters.iter().filter(|master| !master.cut_off).filter_map(|m| m.group.as_ref()).collect();
+        let standings: Vec<_> = self
+            .masters
+            .iter()
+            .filter(|master| !master.is_partitioned)
+            .filter_map(|master| master.raft.as_ref())
+            .collect();
         let standings: Vec<_> = standings.into_iter().map(Consensus::standing).collect();
-        let all_here = standings.len() == self.masters.len();
-        if !all_here || standings.iter().any(|s| s.leads) || standings.iter().all(|s| s.vouched) {
+        let are_all_present = standings.len() == self.masters.len();
+        if !are_all_present
+            || standings.iter().any(|standing| standing.leads)
+            || standings.iter().all(|standing| standing.vouched)
+        {
             return;
         }
-        let newest = standings.iter().map(|s| s.end).max().unwrap_or_default();
-        let term = standings.iter().map(|s| s.term).max().unwrap_or_default();
+        let newest = standings.iter().map(|standing| standing.end).max().unwrap_or_default();
+        let term = standings.iter().map(|standing| standing.term).max().unwrap_or_default();
         // A master whose term differs missed the last jump in terms, so jump again.
-        let is_even = standings.iter().all(|s| s.term == term);
-        let term = if is_even && term > 1 << 20 { term } else { term + (1 << 20) + self.rng.below(1 << 20) };
-        let ids = standings.iter().zip(1..).filter(|(s, _)| s.end == newest).map(|(_, id)| id);
+        let have_same_term = standings.iter().all(|standing| standing.term == term);
+        let term =
+            if have_same_term && term > 1 << 20 { term } else { term + (1 << 20) + self.rng.below(1 << 20) };
+        let ids = standings.iter().zip(1..).filter(|(standing, _)| standing.end == newest).map(|(_, id)| id);
         let votes_for: Vec<u64> = ids.collect();
         let count = self.masters.len() as u64;
         for (master, id) in self.masters.iter_mut().zip(1..) {
-            if let Some(group) = &mut master.group {
-                group.go_ahead(term);
+            if let Some(raft) = &mut master.raft {
+                raft.go_ahead(term);
                 let trusted_leaders = (1..=count).collect();
-                group.trust(Trust {
+                raft.trust(Trust {
                     stands: votes_for.contains(&id),
                     votes_for: votes_for.clone(),
                     trusted_leaders,
@@ -173,112 +195,118 @@ impl World {
         }
     }
 
-    fn send(&mut self, from: usize, peer_messages: Vec<RaftMessage>, calm: bool) {
+    fn send(&mut self, from: usize, peer_messages: Vec<RaftMessage>, is_fault_free: bool) {
         for peer_message in peer_messages {
-            let copies = if calm { 1 } else { [0, 1, 1, 1, 1, 1, 1, 2][self.rng.below(8) as usize] };
+            let copies = if is_fault_free { 1 } else { [0, 1, 1, 1, 1, 1, 1, 2][self.rng.below(8) as usize] };
             for _ in 0..copies {
-                let delay =
-                    1 + if !calm && self.rng.chance(1, 10) { self.rng.below(200) } else { self.rng.below(3) };
-                self.peer_messages += 1;
-                self.post
-                    .insert((self.now + delay, self.peer_messages), (from as u64 + 1, peer_message.clone()));
+                let delay = 1 + if !is_fault_free && self.rng.chance(1, 10) {
+                    self.rng.below(200)
+                } else {
+                    self.rng.below(3)
+                };
+                self.messages_sent += 1;
+                self.network
+                    .insert((self.now + delay, self.messages_sent), (from as u64 + 1, peer_message.clone()));
             }
         }
     }
 
-    fn step(&mut self, calm: bool) -> Result<(), String> {
+    fn step(&mut self, is_fault_free: bool) -> Result<(), String> {
         self.now += 1;
-        while let Some(first) = self.post.first_entry().filter(|first| first.key().0 <= self.now) {
+        while let Some(first) = self.network.first_entry().filter(|first| first.key().0 <= self.now) {
             let (from, peer_message) = first.remove();
-            let is_cut = |id: u64| self.masters[id as usize - 1].cut_off;
-            let passes = !is_cut(from) && !is_cut(peer_message.to);
-            if let Some(group) = self.masters[peer_message.to as usize - 1].group.as_mut().filter(|_| passes)
+            let is_unreachable = |id: u64| self.masters[id as usize - 1].is_partitioned;
+            let is_delivered = !is_unreachable(from) && !is_unreachable(peer_message.to);
+            if let Some(raft) =
+                self.masters[peer_message.to as usize - 1].raft.as_mut().filter(|_| is_delivered)
             {
-                group.hear(&peer_message.body);
+                raft.hear(&peer_message.body);
             }
         }
-        if self.old_disks && self.now.is_multiple_of(20 * TICK) {
+        if self.rolls_back_disks && self.now.is_multiple_of(20 * TICK) {
             self.check_startup_quorum();
         }
-        for at in 0..self.masters.len() {
-            self.run(at, calm)?;
+        for index in 0..self.masters.len() {
+            self.run(index, is_fault_free)?;
         }
         Ok(())
     }
 
     /// Restores the disk from its earlier copy.
-    fn roll_back(&mut self, at: usize) {
-        self.kill(at);
-        self.masters[at].disk = self.masters[at].copy.clone();
+    fn roll_back(&mut self, index: usize) {
+        self.kill(index);
+        self.masters[index].disk = self.masters[index].disk_snapshot.clone();
     }
 
     /// Copies the leader's log to a master that has lost entries which it acknowledged.
-    fn refill(&mut self, at: usize) {
-        let leads = |master: &&Master| master.group.as_ref().is_some_and(|group| group.standing().leads);
+    fn copy_leaders_log(&mut self, index: usize) {
+        let leads = |master: &&Master| master.raft.as_ref().is_some_and(|raft| raft.standing().leads);
         if let Some(leader) = self.masters.iter().find(leads) {
             let disk = Disk { ballot: Ballot::default(), ..leader.disk.clone() };
-            self.kill(at);
-            self.masters[at].disk = disk;
-            self.start(at);
+            self.kill(index);
+            self.masters[index].disk = disk;
+            self.start(index);
         }
     }
 
-    fn run(&mut self, at: usize, calm: bool) -> Result<(), String> {
-        let early = self.defect == Defect::AcknowledgedEarly;
-        let master = &mut self.masters[at];
-        let Some(group) = &mut master.group else { return Ok(()) };
-        if self.now % TICK == at as u64 {
-            group.tick();
+    fn run(&mut self, index: usize, is_fault_free: bool) -> Result<(), String> {
+        let acknowledges_early = self.defect == Defect::AcknowledgedEarly;
+        let master = &mut self.masters[index];
+        let Some(raft) = &mut master.raft else { return Ok(()) };
+        if self.now % TICK == index as u64 {
+            raft.tick();
         }
-        let mut post = Vec::new();
-        while master.writing.front().is_some_and(|(durable, _)| *durable <= self.now) {
-            let Some((_, work)) = master.writing.pop_front() else { break };
+        let mut outgoing = Vec::new();
+        while master.pending_writes.front().is_some_and(|(durable, _)| *durable <= self.now) {
+            let Some((_, work)) = master.pending_writes.pop_front() else { break };
             master.disk.write(&work);
-            group.done(work.number);
-            post.extend(if early { Vec::new() } else { work.promises });
+            raft.done(work.number);
+            outgoing.extend(if acknowledges_early { Vec::new() } else { work.promises });
         }
-        let standing = group.standing();
-        if standing.vouched && self.old_disks {
-            group.trust(Trust { stands: true, ..Trust::default() });
+        let standing = raft.standing();
+        if standing.vouched && self.rolls_back_disks {
+            raft.trust(Trust { stands: true, ..Trust::default() });
         }
         if standing.forgot {
-            self.refill(at);
+            self.copy_leaders_log(index);
             return Ok(());
         }
         if standing.leads {
-            let leader = *self.leaders.entry(standing.term).or_insert(at as u64 + 1);
-            if leader != at as u64 + 1 {
+            let leader = *self.leaders.entry(standing.term).or_insert(index as u64 + 1);
+            if leader != index as u64 + 1 {
                 return Err(format!(
                     "masters {leader} and {} are both leaders in term {}",
-                    at + 1,
+                    index + 1,
                     standing.term
                 ));
             }
-            if self.changes && (calm || self.rng.chance(1, 60)) {
+            if self.changes_membership && (is_fault_free || self.rng.chance(1, 60)) {
                 let id = 1 + self.rng.below(self.count);
-                if let Some(change) = seat(&self.gone, id, at as u64 + 1, calm) {
+                if let Some(change) =
+                    next_membership_change(&self.removed, id, index as u64 + 1, is_fault_free)
+                {
                     let (op, payload) = Command { origin: None, at: UnixMs(0), change, time: None }.encode();
-                    group.propose(op, payload.into());
+                    raft.propose(op, payload.into());
                 }
             }
             if self.rng.chance(1, 5) {
-                group.propose(1 + self.rng.below(200) as u8, self.now.to_le_bytes().to_vec().into());
+                raft.propose(1 + self.rng.below(200) as u8, self.now.to_le_bytes().to_vec().into());
             }
         }
-        while let Some(work) = group.work() {
-            post.extend(work.peer_messages.iter().cloned());
-            if early {
-                post.extend(work.promises.iter().cloned());
+        while let Some(work) = raft.work() {
+            outgoing.extend(work.peer_messages.iter().cloned());
+            if acknowledges_early {
+                outgoing.extend(work.promises.iter().cloned());
             }
-            let last = master.writing.back().map_or(self.now, |(durable, _)| *durable);
-            let takes = if calm { 1 } else { self.rng.below(15) };
-            master.writing.push_back((last.max(self.now + takes), work));
+            let last = master.pending_writes.back().map_or(self.now, |(durable, _)| *durable);
+            let latency = if is_fault_free { 1 } else { self.rng.below(15) };
+            master.pending_writes.push_back((last.max(self.now + latency), work));
         }
-        for entry in group.decided() {
+        for entry in raft.decided() {
             if entry.index != master.decided + 1 {
                 return Err(format!(
                     "master {} skips from record {} to {}",
-                    at + 1,
+                    index + 1,
                     master.decided,
                     entry.index
                 ));
@@ -287,17 +315,17 @@ impl World {
             master.disk.decided = master.disk.decided.max(entry.index);
             if !self.log.contains_key(&entry.index) {
                 match membership_change(entry.op, &entry.payload) {
-                    Some(MembershipChange::Gone { master }) => drop(self.gone.insert(master)),
-                    Some(MembershipChange::Seated { master, .. }) => drop(self.gone.remove(&master)),
+                    Some(MembershipChange::Gone { master }) => drop(self.removed.insert(master)),
+                    Some(MembershipChange::Seated { master, .. }) => drop(self.removed.remove(&master)),
                     None => {}
                 }
             }
             let known = self.log.entry(entry.index).or_insert_with(|| entry.clone());
             if *known != entry {
-                return Err(format!("master {} has {entry:?}, another had {known:?}", at + 1));
+                return Err(format!("master {} has {entry:?}, another had {known:?}", index + 1));
             }
         }
-        self.send(at, post, calm);
+        self.send(index, outgoing, is_fault_free);
         Ok(())
     }
 }
@@ -314,35 +342,35 @@ fn simulate_disk_rollbacks(seed: u64, count: u64, defect: Defect) -> Result<u64,
 
 /// Runs one simulation in which masters leave and rejoin the group.
 fn simulate_membership_changes(seed: u64, count: u64) -> Result<u64, String> {
-    run(World { changes: true, ..World::new(seed, count, Defect::None, false) })
+    run(World { changes_membership: true, ..World::new(seed, count, Defect::None, false) })
 }
 
 fn run(mut world: World) -> Result<u64, String> {
     let count = world.masters.len() as u64;
     while world.now < FAULT_PHASE {
-        if world.old_disks && world.rng.chance(1, 400) {
+        if world.rolls_back_disks && world.rng.chance(1, 400) {
             // Only the first master's disk: two rolled-back disks could lose a committed entry.
             match world.rng.below(2) {
-                0 => world.masters[0].copy = world.masters[0].disk.clone(),
+                0 => world.masters[0].disk_snapshot = world.masters[0].disk.clone(),
                 _ => world.roll_back(0),
             }
         }
         if world.rng.chance(1, 150) {
-            let at = world.rng.below(count) as usize;
+            let index = world.rng.below(count) as usize;
             match world.rng.below(4) {
-                0 if world.masters[at].group.is_some() => world.kill(at),
-                0 | 1 if world.masters[at].group.is_none() => world.start(at),
-                2 => world.masters[at].cut_off ^= true,
+                0 if world.masters[index].raft.is_some() => world.kill(index),
+                0 | 1 if world.masters[index].raft.is_none() => world.start(index),
+                2 => world.masters[index].is_partitioned ^= true,
                 _ => {}
             }
         }
         world.step(false)?;
     }
     let committed_during_faults = world.log.len() as u64;
-    for at in 0..count as usize {
-        world.masters[at].cut_off = false;
-        if world.masters[at].group.is_none() {
-            world.start(at);
+    for index in 0..count as usize {
+        world.masters[index].is_partitioned = false;
+        if world.masters[index].raft.is_none() {
+            world.start(index);
         }
     }
     while world.now < FAULT_PHASE + RECOVERY_PHASE {
@@ -353,17 +381,23 @@ fn run(mut world: World) -> Result<u64, String> {
         return Err("nothing is committed after the faults end".into());
     }
     match world.masters.iter().position(|master| master.decided + 50 < newest) {
-        Some(at) => Err(format!("master {} has {} of {newest} records", at + 1, world.masters[at].decided)),
+        Some(index) => {
+            Err(format!("master {} has {} of {newest} records", index + 1, world.masters[index].decided))
+        }
         None => Ok(newest),
     }
 }
 
-/// Runs each `(number of masters, number of seeds)` in `groups`, and asserts that more than `min` records
+/// Runs each `(number of masters, number of seeds)` in `sizes_and_seeds`, and asserts that more than `min` records
 /// are committed in total.
 #[track_caller]
-fn assert_runs_pass(groups: &[(u64, u64)], min: u64, simulate: impl Fn(u64, u64) -> Result<u64, String>) {
+fn assert_runs_pass(
+    sizes_and_seeds: &[(u64, u64)],
+    min: u64,
+    simulate: impl Fn(u64, u64) -> Result<u64, String>,
+) {
     let mut records = 0;
-    for &(count, seeds) in groups {
+    for &(count, seeds) in sizes_and_seeds {
         for seed in 0..seeds {
             match simulate(seed, count) {
                 Ok(decided) => records += decided,
@@ -403,11 +437,11 @@ fn same_seed_gives_the_same_run() {
 fn injected_bugs_are_detected() {
     for defect in [Defect::VoteForgotten, Defect::AcknowledgedEarly] {
         // The `raft` crate panics if it finds its log inconsistent.
-        let is_noticed = |seed| !matches!(catch_unwind(|| simulate(seed, 3, defect)), Ok(Ok(_)));
-        assert!((0..300).any(is_noticed), "{defect:?} was not detected");
+        let is_detected = |seed| !matches!(catch_unwind(|| simulate(seed, 3, defect)), Ok(Ok(_)));
+        assert!((0..300).any(is_detected), "{defect:?} was not detected");
     }
-    let is_noticed = |seed| {
+    let is_detected = |seed| {
         !matches!(catch_unwind(|| simulate_disk_rollbacks(seed, 3, Defect::VotesUnconfirmed)), Ok(Ok(_)))
     };
-    assert!((0..300).any(is_noticed), "a vote lost in a disk rollback was not detected");
+    assert!((0..300).any(is_detected), "a vote lost in a disk rollback was not detected");
 }

@@ -9,12 +9,12 @@ const FOLLOWER: usize = 1;
 const CHECKPOINT: u64 = 20;
 
 /// Starts one of three voters, from a checkpoint at `applied` (index and term).
-fn start(at: usize, applied: (u64, u64), term: u64) -> Member {
+fn start(position: usize, applied: (u64, u64), term: u64) -> Member {
     let members = (1..=3).map(|id| (id, true)).collect();
-    let (me, ballot, entries) = (at as u64 + 1, Ballot { term, vote: 0 }, Vec::<Entry>::new());
+    let (me, ballot, entries) = (position as u64 + 1, Ballot { term, vote: 0 }, Vec::<Entry>::new());
     let mut member = Member::new(me);
     member.begin(Start { me, members, ballot, applied, entries, decided: applied.0, vouched: true });
-    member.trust(Trust { stands: at == LEADER, ..Trust::default() });
+    member.trust(Trust { stands: position == LEADER, ..Trust::default() });
     member
 }
 
@@ -75,7 +75,7 @@ fn a_leader_with_an_outdated_log_gets_no_acknowledgement_and_does_not_flood() {
 
 /// Makes the leader go back to entries that the follower has committed. Also returns the leader's last index.
 fn lose_acknowledgements(is_compacted: bool) -> ([Member; 3], u64) {
-    let mut members = [0, 1, 2].map(|at| start(at, (0, 0), 0));
+    let mut members = [0, 1, 2].map(|position| start(position, (0, 0), 0));
     members[LEADER].stand();
     settle(&mut members, |_, _| false);
     let propose = |members: &mut [Member; 3]| {

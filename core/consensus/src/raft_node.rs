@@ -24,26 +24,26 @@ const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 /// Maximum number of unacknowledged append messages per follower.
 const MAX_INFLIGHT_MESSAGES: usize = 64;
 
-pub(crate) struct Group {
+pub(crate) struct RaftNode {
     pub(crate) node: RawNode<LogTail>,
     seed: u64,
-    decided: Vec<Entry>,
+    committed: Vec<Entry>,
     /// Number of [`Work`] items that were handed out and are not durable yet.
     in_flight: u64,
     confirmed: u64,
-    pub(crate) forgot: bool,
-    pub(crate) vouched: bool,
+    pub(crate) has_lost_entries: bool,
+    pub(crate) is_confirmed: bool,
     pub(crate) trust: Trust,
     /// Ticks since the last message from a leader. Counted only while this master may not campaign, so that
     /// the `raft` crate is not ticked.
-    pub(crate) silence: usize,
+    pub(crate) silent_ticks: usize,
     /// A leader whose log conflicts with entries that this master knows to be committed, with its term and
     /// the last common index.
-    pub(crate) parted: Option<DivergedLeader>,
+    pub(crate) diverged_leader: Option<DivergedLeader>,
     pub(crate) withheld: Withheld,
 }
 
-impl std::fmt::Debug for Group {
+impl std::fmt::Debug for RaftNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
@@ -51,20 +51,20 @@ impl std::fmt::Debug for Group {
     }
 }
 
-impl Group {
-    pub(crate) fn new(seed: u64, start: Start) -> Group {
+impl RaftNode {
+    pub(crate) fn new(seed: u64, start: Start) -> RaftNode {
         let Start { me, members, ballot, applied: checkpoint, entries, decided, vouched } = start;
-        let mut kept = LogTail { before: checkpoint, applied: checkpoint, ..LogTail::default() };
-        kept.append(&entries.iter().map(record::write).collect::<Vec<_>>());
+        let mut log_tail = LogTail { compacted: checkpoint, applied: checkpoint, ..LogTail::default() };
+        log_tail.append(&entries.iter().map(record::write).collect::<Vec<_>>());
         let ids_with_vote =
             |votes| members.iter().filter(move |member| member.1 == votes).map(|member| member.0);
-        (kept.members.voters, kept.members.learners) =
-            (ids_with_vote(true).collect(), ids_with_vote(false).collect());
-        let is_lone = kept.members.voters == [me];
-        let newest = entries.last().map_or(checkpoint.1, |entry| entry.term);
+        log_tail.members.voters = ids_with_vote(true).collect();
+        log_tail.members.learners = ids_with_vote(false).collect();
+        let is_sole_voter = log_tail.members.voters == [me];
+        let last_term = entries.last().map_or(checkpoint.1, |entry| entry.term);
         // A log entry proves that this master has reached the entry's term. Everything in the checkpoint is
         // committed.
-        let vote = if ballot.term >= newest { ballot.vote } else { 0 };
+        let vote = if ballot.term >= last_term { ballot.vote } else { 0 };
         // A membership change is proposed only after the previous one is committed. So all but the last are
         // committed, even if the log does not record that. Without the last one, any two majorities still
         // overlap.
@@ -72,8 +72,10 @@ impl Group {
             entries.iter().rev().filter(|entry| record::change(entry.op, &entry.payload).is_some());
         let commit = changes.nth(1).map_or(checkpoint.0, |entry| entry.index).max(decided);
         let commit = commit.min(entries.last().map_or(checkpoint.0, |entry| entry.index));
-        kept.hard = HardState::default();
-        (kept.hard.term, kept.hard.vote, kept.hard.commit) = (ballot.term.max(newest), vote, commit);
+        log_tail.hard_state = HardState::default();
+        log_tail.hard_state.term = ballot.term.max(last_term);
+        log_tail.hard_state.vote = vote;
+        log_tail.hard_state.commit = commit;
         let config = Config {
             id: me,
             election_tick: ELECTION_TICKS,
@@ -87,26 +89,26 @@ impl Group {
             ..Config::default()
         };
         let logger = Logger::root(Discard, o!());
-        let node = RawNode::new(&config, kept, &logger).expect("the Raft configuration is valid");
-        let mut group = Group {
+        let node = RawNode::new(&config, log_tail, &logger).expect("the Raft configuration is valid");
+        let mut raft_node = RaftNode {
             node,
             seed,
-            decided: Vec::new(),
+            committed: Vec::new(),
             in_flight: 0,
             confirmed: 0,
-            forgot: false,
-            vouched,
+            has_lost_entries: false,
+            is_confirmed: vouched,
             trust: Trust { stands: vouched, ..Trust::default() },
-            silence: 0,
-            parted: None,
+            silent_ticks: 0,
+            diverged_leader: None,
             withheld: Withheld::default(),
         };
-        if is_lone && vouched {
+        if is_sole_voter && vouched {
             // No other master can be the leader.
-            let _ = group.node.campaign();
+            let _ = raft_node.node.campaign();
         }
-        group.set_election_timeout();
-        group
+        raft_node.set_election_timeout();
+        raft_node
     }
 
     /// Sets the randomized election timeout from the seed. The `raft` crate would use system randomness, and
@@ -117,7 +119,7 @@ impl Group {
         raft.set_randomized_election_timeout(ELECTION_TICKS + timeout);
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
@@ -126,13 +128,13 @@ impl Group {
     }
 
     /// Decodes a message that another master sent to this one.
-    fn read(&self, peer_message: &[u8]) -> Option<Message> {
+    fn decode_message(&self, peer_message: &[u8]) -> Option<Message> {
         let id = self.node.raft.id;
-        messages::read(peer_message).filter(|message| message.to == id && message.from != id)
+        messages::decode(peer_message).filter(|message| message.to == id && message.from != id)
     }
 
     /// Encodes outgoing messages. Followers that need a checkpoint are added to `lacking` instead.
-    fn post(&self, messages: Vec<Message>, lacking: &mut Vec<u64>) -> Vec<RaftMessage> {
+    fn encode_messages(&self, messages: Vec<Message>, lacking: &mut Vec<u64>) -> Vec<RaftMessage> {
         let mut peer_messages = Vec::with_capacity(messages.len());
         for mut message in messages {
             match message.get_msg_type() {
@@ -145,31 +147,31 @@ impl Group {
                     message.commit_term = self.node.raft.raft_log.term(message.commit).unwrap_or(0);
                 }
                 MessageType::MsgHeartbeatResponse => {
-                    (message.index, message.log_term) = self.node.store().before
+                    (message.index, message.log_term) = self.node.store().compacted
                 }
                 _ => {}
             }
-            peer_messages.push(RaftMessage { to: message.to, body: messages::write(&message).into() });
+            peer_messages.push(RaftMessage { to: message.to, body: messages::encode(&message).into() });
         }
         peer_messages
     }
 }
 
-impl Consensus for Group {
+impl Consensus for RaftNode {
     fn begin(&mut self, start: Start) {
-        *self = Group::new(self.seed, start);
+        *self = RaftNode::new(self.seed, start);
     }
 
     fn tick(&mut self) {
         // A sole voter must not elect itself while a write is in flight.
         let may_lead = self.trust.stands && (self.in_flight == 0 || !self.is_sole_voter());
-        if self.leads() || may_lead {
+        if self.is_leader() || may_lead {
             self.node.tick();
         } else {
             // The `raft` crate forgets a silent leader only when it campaigns, so do that here.
-            self.silence += 1;
+            self.silent_ticks += 1;
             let raft = &self.node.raft;
-            if self.silence >= ELECTION_TICKS && raft.leader_id != 0 {
+            if self.silent_ticks >= ELECTION_TICKS && raft.leader_id != 0 {
                 let term = raft.term;
                 self.node.raft.become_follower(term, 0);
             }
@@ -178,19 +180,19 @@ impl Consensus for Group {
     }
 
     fn hear(&mut self, peer_message: &[u8]) {
-        if let Some(message) = self.read(peer_message) {
+        if let Some(message) = self.decode_message(peer_message) {
             self.receive(message, false);
         }
     }
 
     fn receive_if_unanimous(&mut self, peer_message: &[u8]) {
-        if let Some(message) = self.read(peer_message) {
+        if let Some(message) = self.decode_message(peer_message) {
             self.receive(message, true);
         }
     }
 
     fn receive_unverified(&mut self, peer_message: &[u8]) {
-        let speaks_for_itself = |message: &Message| {
+        let is_no_vote_or_acknowledgement = |message: &Message| {
             !matches!(
                 message.get_msg_type(),
                 MessageType::MsgRequestVote
@@ -201,7 +203,7 @@ impl Consensus for Group {
                     | MessageType::MsgHeartbeatResponse
             )
         };
-        if let Some(message) = self.read(peer_message).filter(speaks_for_itself) {
+        if let Some(message) = self.decode_message(peer_message).filter(is_no_vote_or_acknowledgement) {
             self.receive(message, false);
         }
     }
@@ -212,24 +214,24 @@ impl Consensus for Group {
         Standing {
             term: raft.term,
             leader: raft.leader_id,
-            leads: self.leads(),
-            forgot: self.forgot,
-            parted: self.parted,
-            vouched: self.vouched,
+            leads: self.is_leader(),
+            forgot: self.has_lost_entries,
+            parted: self.diverged_leader,
+            vouched: self.is_confirmed,
             end: (log.last_term(), log.last_index()),
         }
     }
 
     fn propose(&mut self, op: u8, payload: Bytes) -> Option<u64> {
-        if !self.leads() {
+        if !self.is_leader() {
             return None;
         }
-        let taken = match record::change(op, &payload) {
+        let result = match record::change(op, &payload) {
             Some(_) if self.node.raft.has_pending_conf() => return None,
             Some(change) => self.node.propose_conf_change(Vec::new(), change),
             None => self.node.propose(Vec::new(), record::data(op, &payload)),
         };
-        taken.ok().map(|()| self.node.raft.raft_log.last_index())
+        result.ok().map(|()| self.node.raft.raft_log.last_index())
     }
 
     fn work(&mut self) -> Option<Work> {
@@ -237,16 +239,16 @@ impl Consensus for Group {
             return None;
         }
         let mut ready = self.node.ready();
-        let ballot = ready.hs().filter(|_| ready.must_sync());
-        let ballot = ballot.map(|state| Ballot { term: state.term, vote: state.vote });
+        let hard_state = if ready.must_sync() { ready.hs() } else { None };
+        let ballot = hard_state.map(|state| Ballot { term: state.term, vote: state.vote });
         let mut lacking = Vec::new();
-        let peer_messages = self.post(ready.take_messages(), &mut lacking);
-        let promises = self.post(ready.take_persisted_messages(), &mut lacking);
+        let peer_messages = self.encode_messages(ready.take_messages(), &mut lacking);
+        let promises = self.encode_messages(ready.take_persisted_messages(), &mut lacking);
         for confirmed in ready.take_read_states() {
             let number = confirmed.request_ctx.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
             self.confirmed = self.confirmed.max(number);
         }
-        self.decided.extend(ready.take_committed_entries().iter().map(record::read));
+        self.committed.extend(ready.take_committed_entries().iter().map(record::read));
         let entries = ready.take_entries();
         let number = ready.number();
         self.node.mut_store().append(&entries);
@@ -263,8 +265,8 @@ impl Consensus for Group {
     }
 
     fn decided(&mut self) -> Vec<Entry> {
-        let decided = std::mem::take(&mut self.decided);
-        for entry in &decided {
+        let committed = std::mem::take(&mut self.committed);
+        for entry in &committed {
             if let Some(change) = record::change(entry.op, &entry.payload)
                 && let Ok(members) = self.node.apply_conf_change(&change)
             {
@@ -272,22 +274,22 @@ impl Consensus for Group {
                 self.set_election_timeout();
             }
         }
-        if let Some(last) = decided.last() {
+        if let Some(last) = committed.last() {
             // The caller applies these entries immediately.
             self.node.advance_apply_to(last.index);
             self.node.mut_store().on_applied(last.index);
             // A leader that has committed an entry of its own term has all committed entries.
-            self.vouched |= self.leads() && last.term == self.node.raft.term;
+            self.is_confirmed |= self.is_leader() && last.term == self.node.raft.term;
         }
         let raft = &self.node.raft;
-        if self.leads() && raft.prs().get(raft.id).is_none() {
+        if self.is_leader() && raft.prs().get(raft.id).is_none() {
             // The `raft` crate would keep a removed master as the leader, and rely on its missing progress
             // entry.
             let term = raft.term;
             self.hand_over(&[]);
             self.node.raft.become_follower(term, 0);
         }
-        decided
+        committed
     }
 
     fn forget(&mut self, index: u64) {
@@ -307,14 +309,14 @@ impl Consensus for Group {
     }
 
     fn go_ahead(&mut self, term: u64) {
-        if !self.leads() && term > self.node.raft.term {
+        if !self.is_leader() && term > self.node.raft.term {
             self.node.raft.become_follower(term, 0);
             self.set_election_timeout();
         }
     }
 
     fn stand(&mut self) {
-        if !self.leads() && self.trust.stands && self.node.raft.promotable() {
+        if !self.is_leader() && self.trust.stands && self.node.raft.promotable() {
             let _ = self.node.campaign();
             self.set_election_timeout();
         }
@@ -325,8 +327,11 @@ impl Consensus for Group {
         let may_lead =
             |id: &u64| *id != raft.id && !unable.contains(id) && raft.prs().conf().voters().contains(*id);
         let voters = raft.prs().iter().filter(|(id, _)| may_lead(id));
-        let ablest = voters.max_by_key(|(id, progress)| (progress.recent_active, progress.matched, **id));
-        if let Some(id) = ablest.map(|(id, _)| *id).filter(|_| self.leads()) {
+        let best_candidate =
+            voters.max_by_key(|(id, progress)| (progress.recent_active, progress.matched, **id));
+        if self.is_leader()
+            && let Some((&id, _)) = best_candidate
+        {
             self.node.transfer_leader(id);
         }
     }
@@ -341,10 +346,10 @@ impl Consensus for Group {
     }
 
     fn progress(&self) -> Vec<(u64, u64)> {
-        let mut all: Vec<(u64, u64)> =
+        let mut matched: Vec<(u64, u64)> =
             self.node.raft.prs().iter().map(|(id, progress)| (*id, progress.matched)).collect();
-        all.sort_unstable();
-        all
+        matched.sort_unstable();
+        matched
     }
 
     fn copied(&self) -> Box<dyn Consensus> {
