@@ -8,32 +8,37 @@ use serde::{Deserialize, Serialize};
 
 use cairn_core_types::id::FileId;
 
+/// A content id and a length. Of two versions of one file, the greater is the later one.
+pub type ContentVersion = (FileId, u64);
+
 /// The state of one file in the kernel's page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cached {
     content: FileId,
     length: u64,
     /// The content id that resulted from this host's last change, which went through the page cache.
-    own: FileId,
+    own_content: FileId,
 }
 
 impl Cached {
     /// Creates the state for a file with no cached pages.
-    pub fn new((content, length): (FileId, u64)) -> Cached {
-        Cached { content, length, own: content }
+    pub fn new(version: ContentVersion) -> Cached {
+        let (content, length) = version;
+        Cached { content, length, own_content: content }
     }
 
     /// Returns the offset from which pages must be invalidated before the kernel learns of this content id
     /// and length, if any. `is_strict` is set on open and lock, which must also see changes that other
     /// clients made just before this host's own.
-    pub fn outdated(&mut self, (content, length): (FileId, u64), is_strict: bool) -> Option<u64> {
+    pub fn outdated(&mut self, version: ContentVersion, is_strict: bool) -> Option<u64> {
+        let (content, length) = version;
         if length < self.length && !is_strict {
             // The kernel invalidates everything itself when a file shrinks. Report the length at once: after
             // an explicit invalidation it ignores replies in flight.
             self.length = length;
             return None;
         }
-        let is_same = content == self.content || content == self.own && !is_strict;
+        let is_same = content == self.content || content == self.own_content && !is_strict;
         match is_same && length >= self.length {
             true => (length > self.length).then_some(self.length),
             false => Some(0),
@@ -41,7 +46,8 @@ impl Cached {
     }
 
     /// Records that the pages from `from` onwards were invalidated.
-    pub fn dropped(&mut self, from: u64, (content, length): (FileId, u64)) {
+    pub fn dropped(&mut self, from: u64, version: ContentVersion) {
+        let (content, length) = version;
         self.length = length;
         if from == 0 {
             self.content = content;
@@ -67,13 +73,14 @@ impl Cached {
     }
 
     /// Records the content id that resulted from the kernel's writes.
-    pub fn sent(&mut self, content: FileId) {
-        self.own = content;
+    pub fn on_own_write_stored(&mut self, content: FileId) {
+        self.own_content = content;
     }
 
     /// Marks the cached pages as invalid because the kernel's writes were rejected.
     pub fn spoil(&mut self) {
-        (self.content, self.own) = (FileId(0), FileId(0));
+        self.content = FileId(0);
+        self.own_content = FileId(0);
     }
 }
 
@@ -83,7 +90,7 @@ mod tests {
 
     #[test]
     fn growth_invalidates_the_tail_and_a_foreign_overwrite_invalidates_everything() {
-        let (first, second, third) = (FileId(5), FileId(6), FileId(7));
+        let [first, second, third] = [5, 6, 7].map(FileId);
         let mut cached = Cached::new((first, 10));
         assert_eq!(cached.outdated((first, 10), true), None);
         assert_eq!(cached.outdated((first, 15), false), Some(10));
@@ -95,7 +102,7 @@ mod tests {
         cached.dropped(10, (first, 15));
         cached.written(15..20);
         cached.written(30..40);
-        cached.sent(second);
+        cached.on_own_write_stored(second);
         assert_eq!(cached.outdated((second, 20), false), None);
         assert_eq!(cached.outdated((second, 20), true), Some(0));
         assert_eq!(cached.outdated((third, 20), false), Some(0));

@@ -140,10 +140,10 @@ impl SavedMount {
     /// Decodes a state.
     pub fn decode(bytes: &[u8]) -> Result<SavedMount, SavedMountError> {
         let (header, body) = bytes.split_at_checked(HEADER_BYTES).ok_or(SavedMountError::Damaged)?;
-        let word = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|index| header[at + index]));
-        match word(4) {
+        let read_u32 = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|index| header[at + index]));
+        match read_u32(4) {
             _ if header[..4] != MAGIC => Err(SavedMountError::Damaged),
-            VERSION if word(8) != crc32fast::hash(body) => Err(SavedMountError::Damaged),
+            VERSION if read_u32(8) != crc32fast::hash(body) => Err(SavedMountError::Damaged),
             VERSION => Ok(codec::decode::<_, MAX_SAVED_BYTES>(body)?),
             other => Err(SavedMountError::Version(other)),
         }
@@ -158,7 +158,7 @@ pub fn fuzz_saved_mount(input: &[u8]) {
 
     for saved in [input, &with_header(input)].into_iter().flat_map(SavedMount::decode) {
         let bytes = saved.encode();
-        assert_eq!(SavedMount::decode(&bytes).map(|again| again.encode()), Ok(bytes));
+        assert_eq!(SavedMount::decode(&bytes).map(|decoded| decoded.encode()), Ok(bytes));
         let status = cairn_core_types::message::FileStatus::default();
         let mut nodes = Nodes::new("/", super::Known::of(&status, (0, 0)));
         nodes.restore(saved.nodes);
@@ -194,8 +194,8 @@ mod tests {
             .take(["a", "b"].map(|name| FileStatus { path: name.into(), ..Default::default() }).into(), true);
         let lock = Lock { owner: 7, kind: LockKind::Exclusive, ..Lock::default() };
         let mut locks = Locks::default();
-        locks.heard(FileId(40), Time(5));
-        locks.asks(FileId(3), 11, &lock);
+        locks.on_holder_confirmed(FileId(40), Time(5));
+        locks.on_request(FileId(3), 11, &lock);
         let ann = Identity { user: "ann".into(), groups: vec![String::from("staff")] };
         let handle = SavedHandle { id: 11, opener: ann.clone(), reads: true, writes: true, is_direct: false };
         SavedMount {
@@ -234,7 +234,7 @@ mod tests {
 
         let mut locks = Locks::restore(saved.locks, Time(0));
         assert_eq!(locks.guard(FileId(3)), Some(FileId(40)));
-        assert_eq!(locks.orphans(FileId(3), 11).len(), 1);
+        assert_eq!(locks.on_handle_closed(FileId(3), 11).len(), 1);
         assert_eq!(saved.directories[0].1.at(2), Step::Ask(Some("b".into())));
     }
 

@@ -18,8 +18,8 @@ mod write_buffer;
 pub mod write_path;
 
 pub use addressing::Naming;
-pub use attribute_view::Sight;
-pub use cached::Cached;
+pub use attribute_view::OpenFileView;
+pub use cached::{Cached, ContentVersion};
 #[cfg(any(test, feature = "fuzz"))]
 pub use handover::fuzz_saved_mount;
 pub use handover::{

@@ -40,7 +40,7 @@ impl Page {
 
 /// The page that is held in full.
 #[derive(Clone, Debug)]
-struct Loaded {
+struct LoadedPage {
     /// The position that this page directly follows, if it was fetched as a continuation.
     follows: Option<u64>,
     /// Its key in [`Listing::pages`]; `None` if the directory has no entries there.
@@ -49,7 +49,7 @@ struct Loaded {
     is_last: bool,
 }
 
-/// The purpose of the request that the caller was told to make.
+/// The purpose of the request that the caller has to make.
 #[derive(Clone, Debug)]
 enum Request {
     /// The entries after a position, which is at this name.
@@ -73,9 +73,9 @@ pub struct Listing {
     pages: BTreeMap<u64, Page>,
     history_bytes: usize,
     /// The highest position handed out so far.
-    highest: u64,
+    highest_position: u64,
     #[serde(skip)]
-    loaded: Option<Loaded>,
+    loaded: Option<LoadedPage>,
     #[serde(skip)]
     request: Request,
 }
@@ -105,9 +105,9 @@ impl Listing {
             return self.entries_from(0);
         }
         if position == START {
-            return self.ask(Request::default());
+            return self.begin_request(Request::default());
         }
-        if position > self.highest {
+        if position > self.highest_position {
             return self.skip();
         }
         let Some((&base, page)) = self.pages.range(..position).next_back() else { return Step::Expired };
@@ -115,7 +115,8 @@ impl Listing {
         if position > end {
             return Step::Expired;
         }
-        let (after, last) = (page.after.clone(), page.last.clone());
+        let after = page.after.clone();
+        let last = page.last.clone();
         match self.loaded.as_ref().filter(|loaded| loaded.base == Some(base)) {
             Some(loaded) => {
                 let index = loaded.entries.partition_point(|(other, _)| *other <= position);
@@ -126,12 +127,12 @@ impl Listing {
             None if position < end => {
                 return match &self.request {
                     Request::Reload { base: other, after, .. } if *other == base => Step::Ask(after.clone()),
-                    _ => self.ask(Request::Reload { base, after, found: Vec::new() }),
+                    _ => self.begin_request(Request::Reload { base, after, found: Vec::new() }),
                 };
             }
             None => {}
         }
-        self.ask(Request::Continue { position, after: Some(last) })
+        self.begin_request(Request::Continue { position, after: Some(last) })
     }
 
     fn entries_from(&self, index: usize) -> Step<'_> {
@@ -144,17 +145,17 @@ impl Listing {
     /// A position from another handle of the directory is reached by counting entries.
     fn skip(&mut self) -> Step<'_> {
         let newest = self.pages.last_key_value();
-        let is_end = |loaded: &Loaded| {
+        let is_end = |loaded: &LoadedPage| {
             loaded.is_last && loaded.base.is_none_or(|base| newest.is_some_and(|(key, _)| *key == base))
         };
         if self.loaded.as_ref().is_some_and(is_end) {
             return Step::End;
         }
         let after = newest.map(|(_, page)| page.last.clone());
-        self.ask(Request::Skip { after })
+        self.begin_request(Request::Skip { after })
     }
 
-    fn ask(&mut self, request: Request) -> Step<'_> {
+    fn begin_request(&mut self, request: Request) -> Step<'_> {
         let (Request::Continue { after, .. } | Request::Skip { after } | Request::Reload { after, .. }) =
             &request;
         let after = after.clone();
@@ -165,7 +166,8 @@ impl Listing {
     /// Makes the next read fetch the directory's current entries. Positions that were handed out stay valid, because `seekdir` to the start cannot be
     /// told from `rewinddir`.
     pub fn rewind(&mut self) {
-        (self.loaded, self.request) = (None, Request::default());
+        self.loaded = None;
+        self.request = Request::default();
     }
 
     /// Whether the pending request continues a page of which a part has already arrived.
@@ -190,9 +192,9 @@ impl Listing {
         after: Option<String>,
         entries: Vec<FileStatus>,
         more: bool,
-    ) -> Loaded {
+    ) -> LoadedPage {
         let Some(last) = entries.last().map(|entry| entry.path.clone()) else {
-            return Loaded { follows, base: None, entries: Vec::new(), is_last: true };
+            return LoadedPage { follows, base: None, entries: Vec::new(), is_last: true };
         };
         let page = Page {
             after,
@@ -203,15 +205,15 @@ impl Listing {
         let known = follows.and_then(|_| self.pages.iter().rev().find(|(_, known)| **known == page));
         let base = match known {
             Some((base, _)) => *base,
-            None => self.remember(page),
+            None => self.assign_positions(page),
         };
-        Loaded { follows, base: Some(base), entries: (base + 1..).zip(entries).collect(), is_last: !more }
+        LoadedPage { follows, base: Some(base), entries: (base + 1..).zip(entries).collect(), is_last: !more }
     }
 
     /// Assigns new positions to a page, and returns its base.
-    fn remember(&mut self, page: Page) -> u64 {
-        let base = self.highest;
-        self.highest += page.fingerprints.len() as u64;
+    fn assign_positions(&mut self, page: Page) -> u64 {
+        let base = self.highest_position;
+        self.highest_position += page.fingerprints.len() as u64;
         self.history_bytes += page.bytes();
         while self.history_bytes > MAX_HISTORY_BYTES
             && let Some((_, oldest)) = self.pages.pop_first()
@@ -229,23 +231,24 @@ impl Listing {
         mut found: Vec<Entry>,
         entries: Vec<FileStatus>,
         more: bool,
-    ) -> Option<Loaded> {
+    ) -> Option<LoadedPage> {
         let page = self.pages.get(&base)?;
-        let rest = entries.last().filter(|last| more && last.path < page.last).map(|last| last.path.clone());
+        let continue_after =
+            entries.last().filter(|last| more && last.path < page.last).map(|last| last.path.clone());
         for entry in entries.into_iter().take_while(|entry| entry.path <= page.last) {
             // Both lists are ordered by name, so the search resumes behind the previous match.
             let matched = found.last().map_or(base, |(position, _)| *position);
-            let (wanted, unmatched) =
-                (fingerprint(&entry.path), &page.fingerprints[(matched - base) as usize..]);
+            let wanted = fingerprint(&entry.path);
+            let unmatched = &page.fingerprints[(matched - base) as usize..];
             if let Some(index) = unmatched.iter().position(|other| *other == wanted) {
                 found.push((matched + index as u64 + 1, entry));
             }
         }
-        if rest.is_some() {
-            self.request = Request::Reload { base, after: rest, found };
+        if continue_after.is_some() {
+            self.request = Request::Reload { base, after: continue_after, found };
             return None;
         }
-        Some(Loaded { follows: None, base: Some(base), entries: found, is_last: false })
+        Some(LoadedPage { follows: None, base: Some(base), entries: found, is_last: false })
     }
 }
 

@@ -66,9 +66,9 @@ impl Locks {
     }
 
     /// Takes over a predecessor's locks. The master must confirm the holder in response to a request sent at
-    /// `asked`, or else the caller must [end](Locks::end) them.
-    pub fn restore(saved: SavedLocks, asked: Time) -> Locks {
-        Locks { holder: saved.holder.map(|holder| (holder, asked)), locks: saved.locks }
+    /// `sent_at`, or else the caller must [end](Locks::end) them.
+    pub fn restore(saved: SavedLocks, sent_at: Time) -> Locks {
+        Locks { holder: saved.holder.map(|holder| (holder, sent_at)), locks: saved.locks }
     }
 
     /// Returns the pack whose end releases the locks, if one is open.
@@ -76,17 +76,17 @@ impl Locks {
         self.holder.map(|(holder, _)| holder)
     }
 
-    /// Records that the master responded to a request for `holder` sent at `asked`.
-    pub fn heard(&mut self, holder: FileId, asked: Time) {
-        self.holder = Some((holder, asked));
+    /// Records that the master responded to a request for `holder` sent at `sent_at`.
+    pub fn on_holder_confirmed(&mut self, holder: FileId, sent_at: Time) {
+        self.holder = Some((holder, sent_at));
     }
 
     /// Returns the keep-alive request for the holder, and the deadline for its response.
     pub fn keep_alive_request(&self) -> Option<(MasterRequest, Time)> {
-        let (holder, heard) = self.holder?;
+        let (holder, confirmed_at) = self.holder?;
         Some((
             MasterRequest::TestLock { holder, file: holder, lock: Lock::default() },
-            heard + HOLDER_TIMEOUT,
+            confirmed_at + HOLDER_TIMEOUT,
         ))
     }
 
@@ -99,7 +99,8 @@ impl Locks {
 
     /// Returns the holder if the file has any locks.
     pub fn guard(&self, file: FileId) -> Option<FileId> {
-        self.holder().filter(|_| self.locks.range(owners_of(file)).next().is_some())
+        let has_locks = self.locks.range(owners_of(file)).next().is_some();
+        if has_locks { self.holder() } else { None }
     }
 
     /// Returns whether an owner may hold locks.
@@ -109,18 +110,19 @@ impl Locks {
 
     /// Records a lock request before it is sent, because the response may be lost. Returns whether its owner
     /// already had locks.
-    pub fn asks(&mut self, file: FileId, handle: u64, lock: &Lock) -> bool {
-        let had_any = self.has(Owner::of(file, lock));
+    pub fn on_request(&mut self, file: FileId, handle: u64, lock: &Lock) -> bool {
+        let had_locks = self.has(Owner::of(file, lock));
         if lock.kind != LockKind::Free {
             self.locks.entry(Owner::of(file, lock)).or_default().insert(handle);
         }
-        had_any
+        had_locks
     }
 
     /// Records the master's response to a lock request.
-    pub fn answered(&mut self, file: FileId, lock: &Lock, had_any: bool, was_free: bool) {
-        let is_all = lock.kind == LockKind::Free && lock.place.from == 0 && lock.place.to >= i64::MAX as u64;
-        if is_all || !was_free && !had_any {
+    pub fn on_response(&mut self, file: FileId, lock: &Lock, had_locks: bool, is_granted: bool) {
+        let releases_all =
+            lock.kind == LockKind::Free && lock.place.from == 0 && lock.place.to >= i64::MAX as u64;
+        if releases_all || !is_granted && !had_locks {
             self.locks.remove(&Owner::of(file, lock));
         }
     }
@@ -132,7 +134,7 @@ impl Locks {
 
     /// Removes a closed handle, and returns the owners that locked through no other one. A process releases
     /// its locks on close, so these own open file description locks, which the kernel does not mark as such.
-    pub fn orphans(&mut self, file: FileId, handle: u64) -> Vec<Owner> {
+    pub fn on_handle_closed(&mut self, file: FileId, handle: u64) -> Vec<Owner> {
         let is_last = |(owner, handles): (&Owner, &mut BTreeSet<u64>)| {
             (handles.remove(&handle) && handles.is_empty()).then_some(*owner)
         };

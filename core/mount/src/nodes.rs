@@ -16,11 +16,11 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use self::dentries::{Dentries, Place};
+use self::dentries::{Dentries, DentryKey};
 use self::routes::FormerName;
 pub use self::routes::Route;
 pub use self::saved::SavedNodes;
-use super::Cached;
+use super::{Cached, ContentVersion};
 use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileKind, FileStatus};
@@ -88,15 +88,15 @@ impl Known {
         }
     }
 
-    /// Returns the content id and length. Of two observations, the greater is the later one.
-    pub fn version(&self) -> (FileId, u64) {
+    /// Returns the content id and length.
+    pub fn version(&self) -> ContentVersion {
         (self.content, self.length)
     }
 
     /// Merges two observations, keeping the newer contents: a listing may be older than the last lookup.
-    fn newest(self, before: Known) -> Known {
-        let is_older = !self.directory && self.version() < before.version();
-        let Known { content, length, modified, is_sparse, holes, .. } = before;
+    fn newest(self, previous: Known) -> Known {
+        let is_older = !self.directory && self.version() < previous.version();
+        let Known { content, length, modified, is_sparse, holes, .. } = previous;
         match is_older {
             true => Known {
                 content,
@@ -104,7 +104,7 @@ impl Known {
                 modified,
                 is_sparse,
                 holes,
-                changed: self.changed.max(before.changed),
+                changed: self.changed.max(previous.changed),
                 ..self
             },
             false => self,
@@ -114,7 +114,10 @@ impl Known {
 
 fn device(status: &FileStatus) -> Option<(u32, u32)> {
     let is_device = matches!(status.kind, FileKind::CharDevice | FileKind::BlockDevice);
-    let (major, minor) = status.notes.split_once(':').filter(|_| is_device)?;
+    if !is_device {
+        return None;
+    }
+    let (major, minor) = status.notes.split_once(':')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
@@ -164,8 +167,15 @@ impl Nodes {
     pub fn new(root: &str, known: Known) -> Nodes {
         let root: Arc<str> = root.trim_end_matches('/').into();
         let nodes = BTreeMap::from([(ROOT, Node::new(known, false))]);
-        let (dentries, now, snapshots, is_incomplete) = Default::default();
-        Nodes { root, nodes, dentries, entry_timeout: Span::from_ms(1_000), now, snapshots, is_incomplete }
+        Nodes {
+            root,
+            nodes,
+            dentries: Dentries::default(),
+            entry_timeout: Span::from_ms(1_000),
+            now: Time::ZERO,
+            snapshots: BTreeMap::new(),
+            is_incomplete: false,
+        }
     }
 
     /// Returns the number of inodes.
@@ -186,11 +196,15 @@ impl Nodes {
 
     /// Like [`Nodes::path`], but returns an empty string for the cluster's root.
     fn path_below(&self, number: u64) -> Option<String> {
-        let (mut names, mut at) = (Vec::new(), number);
-        while at != ROOT {
-            let ((above, name), _) = self.dentries.of(at).next().filter(|_| names.len() < MAX_DEPTH)?;
+        let mut names = Vec::new();
+        let mut current = number;
+        while current != ROOT {
+            if names.len() >= MAX_DEPTH {
+                return None;
+            }
+            let ((parent, name), _) = self.dentries.of(current).next()?;
             names.push(&**name);
-            at = *above;
+            current = *parent;
         }
         let mut path = String::from(&*self.root);
         for name in names.iter().rev() {
@@ -216,20 +230,20 @@ impl Nodes {
         if snapshot_of(number) == 0 || known.directory && name.is_none() {
             return number;
         }
-        let mut sum = Sha256::new_with_prefix(original(FileId(number)).to_le_bytes());
+        let mut hasher = Sha256::new_with_prefix(original(FileId(number)).to_le_bytes());
         match name.filter(|_| known.directory) {
-            Some(name) => sum.update(name.as_bytes()),
+            Some(name) => hasher.update(name.as_bytes()),
             None => {
                 // Backup tools compare the times themselves, and the numbers of existing snapshots must not change.
                 let [modified, changed] =
                     [known.modified, known.changed.max(known.modified)].map(|time| time.to_ms().0);
-                for figure in [original(known.content), known.length, modified, changed] {
-                    sum.update(figure.to_le_bytes());
+                for value in [original(known.content), known.length, modified, changed] {
+                    hasher.update(value.to_le_bytes());
                 }
             }
         }
-        let mixed = sum.finalize().iter().take(8).fold(0, |mixed, byte| mixed << 8 | u64::from(*byte));
-        mixed >> 2 | 1 << 62
+        let hash = hasher.finalize().iter().take(8).fold(0, |hash, byte| hash << 8 | u64::from(*byte));
+        hash >> 2 | 1 << 62
     }
 
     /// Returns the inode last found under a name.
@@ -244,7 +258,7 @@ impl Nodes {
 
     /// Returns the attributes to report for a file that was just seen, possibly in an outdated listing.
     pub fn newest(&self, number: u64, seen: Known) -> Known {
-        self.known(number).map_or(seen, |before| seen.newest(before))
+        self.known(number).map_or(seen, |previous| seen.newest(previous))
     }
 
     /// Records a lookup that resolved a name in a directory to this file.
@@ -258,7 +272,7 @@ impl Nodes {
         node.known = seen.newest(node.known);
         node.lookups += 1;
         let known = node.known;
-        self.put(number, (directory, name.into()));
+        self.insert_dentry(number, (directory, name.into()));
         known
     }
 
@@ -287,9 +301,9 @@ impl Nodes {
     }
 
     /// Records that a name refers to this file.
-    fn put(&mut self, number: u64, place: Place) {
-        if let Some(before) = self.dentries.remove(&place).filter(|before| before.number != number) {
-            self.displaced(place.clone(), before, false);
+    fn insert_dentry(&mut self, number: u64, key: DentryKey) {
+        if let Some(previous) = self.dentries.remove(&key).filter(|previous| previous.number != number) {
+            self.record_former_name(key.clone(), previous, false);
         }
         let Some(known) = self.known(number) else { return };
         // A directory has one name, so any earlier one is outdated. For a file, it may be another hard link.
@@ -297,9 +311,9 @@ impl Nodes {
             && let Some((old, dentry)) = self.dentries.pop(number)
         {
             // The kernel moves a directory's cached name, but keeps all those of a file.
-            self.displaced(old, dentry, !known.directory);
+            self.record_former_name(old, dentry, !known.directory);
         }
-        self.dentries.insert(place, number, self.now);
+        self.dentries.insert(key, number, self.now);
     }
 
     /// Records a rename, which replaces any existing target.
@@ -313,9 +327,9 @@ impl Nodes {
         let [first, second] = [first, second].map(|(directory, name)| (directory, Arc::from(name)));
         let swapped =
             [(self.dentries.remove(&first), second.clone()), (self.dentries.remove(&second), first)];
-        for (dentry, place) in swapped {
+        for (dentry, key) in swapped {
             if let Some(dentry) = dentry {
-                self.dentries.insert(place, dentry.number, self.now);
+                self.dentries.insert(key, dentry.number, self.now);
             }
         }
     }
@@ -330,8 +344,10 @@ impl Nodes {
 
     /// Records that another client removed a name. Returns whether it was known.
     pub fn vanished(&mut self, directory: u64, name: &str) -> bool {
-        let place: Place = (directory, name.into());
-        self.dentries.remove(&place).map(|dentry| self.displaced(place, dentry, false)).is_some()
+        let key: DentryKey = (directory, name.into());
+        let Some(dentry) = self.dentries.remove(&key) else { return false };
+        self.record_former_name(key, dentry, false);
+        true
     }
 
     /// Updates a file's attributes and returns the merged result.
@@ -345,7 +361,8 @@ impl Nodes {
     /// Records that changes to the file were lost, so that its next observed version counts as the latest.
     pub fn lost(&mut self, number: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
-            (node.known.content, node.known.length) = (FileId(0), 0);
+            node.known.content = FileId(0);
+            node.known.length = 0;
             node.cached.spoil();
         }
     }
@@ -359,10 +376,10 @@ impl Nodes {
 
     /// Records the stored version of a file, unless a later one is known. `written` is the time of the write
     /// if this host made it.
-    pub fn stored(&mut self, number: u64, version: (FileId, u64), written: Option<UnixNs>) {
+    pub fn stored(&mut self, number: u64, version: ContentVersion, written: Option<UnixNs>) {
         let Some(Node { known, cached, .. }) = self.nodes.get_mut(&number) else { return };
         if written.is_some() {
-            cached.sent(version.0);
+            cached.on_own_write_stored(version.0);
         }
         if version > known.version() {
             (known.content, known.length) = version;
@@ -372,11 +389,11 @@ impl Nodes {
     }
 
     /// Decreases the kernel's lookup count.
-    pub fn forget(&mut self, number: u64, times: u64) {
+    pub fn forget(&mut self, number: u64, lookups: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
-            node.lookups = node.lookups.saturating_sub(times);
+            node.lookups = node.lookups.saturating_sub(lookups);
         }
-        self.tidy(number);
+        self.remove_if_unused(number);
     }
 
     /// A handle was opened.
@@ -391,12 +408,12 @@ impl Nodes {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.open = node.open.saturating_sub(1);
         }
-        self.tidy(number);
+        self.remove_if_unused(number);
     }
 
-    fn tidy(&mut self, number: u64) {
-        let is_unused = |node: &&Node| number != ROOT && node.lookups == 0 && node.open == 0;
-        if self.nodes.get(&number).filter(is_unused).is_none() {
+    fn remove_if_unused(&mut self, number: u64) {
+        let is_unused = |node: &Node| node.lookups == 0 && node.open == 0;
+        if number == ROOT || !self.nodes.get(&number).is_some_and(is_unused) {
             return;
         }
         self.nodes.remove(&number);
@@ -498,9 +515,9 @@ mod tests {
         assert_eq!(nodes.found(7, ROOT, "log", known(60)).length, 100);
         assert_eq!(nodes.seen(7, Known { mode: 0o600, ..known(120) }), Known { mode: 0o600, ..known(120) });
         // The file was truncated.
-        let cut = Known { content: FileId(10), ..known(3) };
-        assert_eq!((nodes.seen(7, cut), nodes.newest(7, known(120)).length), (cut, 3));
+        let truncated = Known { content: FileId(10), ..known(3) };
+        assert_eq!((nodes.seen(7, truncated), nodes.newest(7, known(120)).length), (truncated, 3));
         nodes.stored(7, (FileId(11), 8), None);
-        assert_eq!(nodes.newest(7, cut).length, 8);
+        assert_eq!(nodes.newest(7, truncated).length, 8);
     }
 }

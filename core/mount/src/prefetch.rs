@@ -65,7 +65,7 @@ pub enum Prefetch {
 }
 
 #[derive(Debug)]
-struct Unread {
+struct UnreadFile {
     /// Only the master knows whether other users may read it.
     reader: Arc<Identity>,
     data: Bytes,
@@ -75,18 +75,19 @@ struct Unread {
 #[derive(Debug, Default)]
 pub struct Prefetcher {
     /// By content id. A file that was read stays as `None`, because the kernel has it and no batch should fetch it again.
-    files: BTreeMap<FileId, Option<Unread>>,
+    files: BTreeMap<FileId, Option<UnreadFile>>,
     /// The keys of `files`, oldest first.
     arrivals: VecDeque<(Time, FileId)>,
     unread_bytes: u64,
     /// The name after which each directory's batch begins.
     in_flight: BTreeMap<u64, Option<String>>,
     /// The directories that were fetched from their first entry, oldest first.
-    started: VecDeque<(Time, u64)>,
-    /// The number of misses in a row, and the time of the last one.
-    streak: (u32, Time),
-    /// The credit that is used up, and until when time has been credited.
-    debt: (u64, Time),
+    fetched_directories: VecDeque<(Time, u64)>,
+    consecutive_misses: u32,
+    last_miss: Time,
+    spent_credit: u64,
+    /// The time up to which credit has been earned.
+    credited_until: Time,
     paused_until: Time,
 }
 
@@ -113,34 +114,39 @@ impl Prefetcher {
         if end == length {
             *slot = None;
             self.unread_bytes -= length;
-            self.debt.0 = self.debt.0.saturating_sub(1);
+            self.spent_credit = self.spent_credit.saturating_sub(1);
         }
         Some(bytes)
     }
 
     /// Decides whether to prefetch the neighbours of a file.
-    pub fn on_miss(&mut self, now: Time, Miss { directory, entries, name }: Miss<'_>) -> Prefetch {
+    pub fn on_miss(&mut self, now: Time, miss: Miss<'_>) -> Prefetch {
+        let Miss { directory, entries, name } = miss;
         self.expire(now);
-        let before = if now < self.streak.1 + STREAK_GAP { self.streak.0 } else { 0 };
-        self.streak = (before.saturating_add(1), now);
+        let earlier_misses = if now < self.last_miss + STREAK_GAP { self.consecutive_misses } else { 0 };
+        self.consecutive_misses = earlier_misses.saturating_add(1);
+        self.last_miss = now;
         if let Some(after) = self.in_flight.get(&directory) {
             return if after.as_deref() < Some(name) { Prefetch::Wait } else { Prefetch::Nothing };
         }
-        let earned = now.since(self.debt.1).0 / CREDIT_INTERVAL.0;
-        self.debt = (self.debt.0.saturating_sub(earned), self.debt.1 + Span(earned * CREDIT_INTERVAL.0));
-        if self.streak.0 < MIN_STREAK
+        let earned = now.since(self.credited_until).0 / CREDIT_INTERVAL.0;
+        self.spent_credit = self.spent_credit.saturating_sub(earned);
+        self.credited_until = self.credited_until + Span(earned * CREDIT_INTERVAL.0);
+        if self.consecutive_misses < MIN_STREAK
             || now < self.paused_until
-            || self.debt.0 + BATCH_COST > MAX_CREDIT
+            || self.spent_credit + BATCH_COST > MAX_CREDIT
             || self.unread_bytes >= MAX_UNREAD_BYTES
             || self.in_flight.len() >= MAX_BATCHES_IN_FLIGHT
         {
             return Prefetch::Nothing;
         }
-        self.debt.0 += BATCH_COST;
+        self.spent_credit += BATCH_COST;
         // A directory that fits into one batch is fetched whole, which serves any order of reading.
         let is_whole = entries <= u64::from(SmallFiles::MAX_ENTRIES)
-            && !self.started.iter().any(|(_, other)| *other == directory);
-        self.started.extend(is_whole.then_some((now, directory)));
+            && !self.fetched_directories.iter().any(|(_, other)| *other == directory);
+        if is_whole {
+            self.fetched_directories.push_back((now, directory));
+        }
         let after = (!is_whole).then(|| String::from(name));
         self.in_flight.insert(directory, after.clone());
         Prefetch::Start { after }
@@ -179,11 +185,11 @@ impl Prefetcher {
         }
         let reader = Arc::new(reader);
         for (content, data) in fetched.unwrap_or_default() {
-            self.insert(now, content, Some(Unread { reader: reader.clone(), data }));
+            self.insert(now, content, Some(UnreadFile { reader: reader.clone(), data }));
         }
     }
 
-    fn insert(&mut self, now: Time, content: FileId, file: Option<Unread>) {
+    fn insert(&mut self, now: Time, content: FileId, file: Option<UnreadFile>) {
         if !self.files.contains_key(&content) {
             self.unread_bytes += file.as_ref().map_or(0, |file| file.data.len() as u64);
             self.files.insert(content, file);
@@ -201,10 +207,10 @@ impl Prefetcher {
             self.unread_bytes -=
                 self.files.remove(&content).flatten().map_or(0, |file| file.data.len() as u64);
         }
-        while let Some(&(since, _)) = self.started.front()
-            && (now >= since + TTL || self.started.len() > MAX_DIRECTORIES)
+        while let Some(&(since, _)) = self.fetched_directories.front()
+            && (now >= since + TTL || self.fetched_directories.len() > MAX_DIRECTORIES)
         {
-            self.started.pop_front();
+            self.fetched_directories.pop_front();
         }
     }
 }
@@ -234,10 +240,12 @@ pub async fn read_batch(
     let ClientResponse::Data(parts) = client.call(ClientRequest::Fetch(plan)).await? else {
         return unexpected();
     };
-    let (mut parts, mut read) = (VecDeque::from(parts), Vec::new());
+    let mut parts = VecDeque::from(parts);
+    let mut read = Vec::new();
     for file in files {
         // Each file gets a copy, because a slice would keep the whole batch in memory.
-        let (length, mut data) = (file.length as usize, Vec::with_capacity(file.length as usize));
+        let length = file.length as usize;
+        let mut data = Vec::with_capacity(length);
         while data.len() < length {
             let Some(part) = parts.front_mut() else { return unexpected() };
             let count = part.len().min(length - data.len());

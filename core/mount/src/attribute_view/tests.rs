@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::ROOT;
+use cairn_core_types::id::FileId;
 use cairn_core_types::message::FileStatus;
 use cairn_core_types::time::UnixMs;
 
@@ -19,12 +20,12 @@ fn table() -> (Nodes, Known) {
     (nodes, known)
 }
 
-fn stored(content: u64, length: u64, stamp: Option<u64>) -> Sight {
-    Sight { stored: (FileId(content), length), stamp: stamp.map(at), held: None }
+fn stored(content: u64, length: u64, stamp: Option<u64>) -> OpenFileView {
+    OpenFileView { stored: (FileId(content), length), stamp: stamp.map(at), held: None }
 }
 
-fn buffered(ms: u64, end: u64) -> Sight {
-    Sight { held: Some((at(ms), end)), ..stored(20, 10, None) }
+fn buffered(ms: u64, end: u64) -> OpenFileView {
+    OpenFileView { held: Some((at(ms), end)), ..stored(20, 10, None) }
 }
 
 #[test]

@@ -18,28 +18,28 @@ impl Directory {
         Directory { names: names.into_iter().collect(), page_size, listing: Listing::default(), requests: 0 }
     }
 
-    /// One `getdents` call with room for `room` entries. Returns their positions and names.
-    fn read(&mut self, position: u64, room: usize) -> Vec<(u64, u32)> {
-        let mut taken = Vec::new();
+    /// One `getdents` call with room for `capacity` entries. Returns their positions and names.
+    fn read(&mut self, position: u64, capacity: usize) -> Vec<(u64, u32)> {
+        let mut listed = Vec::new();
         let mut next = position;
         loop {
             match self.listing.at(next) {
                 // The mount fills its reply from the whole page, and the kernel discards what does not fit.
                 Step::Entries(entries) => {
-                    taken.extend(
+                    listed.extend(
                         entries
                             .iter()
                             .map(|(position, entry)| (*position, entry.path.parse::<u32>().unwrap())),
                     );
                     next = entries.last().unwrap().0;
                 }
-                Step::Ask(after) if taken.is_empty() => self.fetch(after),
+                Step::Ask(after) if listed.is_empty() => self.fetch(after),
                 Step::Ask(_) | Step::End => break,
                 Step::Expired => panic!("position {next} has expired"),
             }
         }
-        taken.truncate(room);
-        taken
+        listed.truncate(capacity);
+        listed
     }
 
     fn fetch(&mut self, after: Option<String>) {
@@ -135,13 +135,13 @@ proptest! {
         let mut directory = Directory::new(initial.clone(), page_size);
         let mut permanent = initial;
         // Every position that was handed out, with the name that it follows.
-        let mut told: Vec<(u64, Option<u32>)> = Vec::from([(0, None)]);
-        let mut current = told[0];
+        let mut positions: Vec<(u64, Option<u32>)> = Vec::from([(0, None)]);
+        let mut current = positions[0];
         for (operation, number) in operations {
             match operation {
                 0 => drop(directory.names.insert(number)),
                 1 | 2 => drop((directory.names.remove(&number), permanent.remove(&number))),
-                3 => current = told[number as usize % told.len()],
+                3 => current = positions[number as usize % positions.len()],
                 _ => {
                     if current.0 == 0 {
                         directory.listing.rewind();
@@ -151,7 +151,7 @@ proptest! {
                     prop_assert!(listed.is_sorted_by(|a, b| a < b) && listed.iter().all(|name| Some(*name) > after));
                     let is_due = |name: &&u32| Some(**name) > after && listed.last().is_none_or(|last| *name <= last);
                     prop_assert!(permanent.iter().filter(is_due).all(|name| listed.contains(name)));
-                    told.extend(entries.iter().map(|(position, name)| (*position, Some(*name))));
+                    positions.extend(entries.iter().map(|(position, name)| (*position, Some(*name))));
                     current = entries.last().map_or(current, |(position, name)| (*position, Some(*name)));
                 }
             }

@@ -1,4 +1,4 @@
-//! The names that the kernel may have cached, indexed by place and by inode. A file can have 65,000 of them.
+//! The names that the kernel may have cached, indexed by directory and name, and by inode. A file can have 65,000 of them.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use cairn_core_types::time::Time;
 
 /// A directory's inode number, and a name in it.
-pub(super) type Place = (u64, Arc<str>);
+pub(super) type DentryKey = (u64, Arc<str>);
 
 /// What a name refers to.
 #[derive(Clone, Copy, Debug)]
@@ -15,16 +15,16 @@ pub(super) struct Dentry {
     /// Its position among all insertions.
     pub(super) order: u64,
     /// When the kernel last got it.
-    pub(super) found: Time,
+    pub(super) found_at: Time,
     /// The cluster no longer has it, but the kernel has not asked again.
     pub(super) is_broken: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dentries {
-    by_place: BTreeMap<Place, Dentry>,
+    by_name: BTreeMap<DentryKey, Dentry>,
     /// By inode number and [`Dentry::order`].
-    by_inode: BTreeMap<(u64, u64), Place>,
+    by_inode: BTreeMap<(u64, u64), DentryKey>,
     insertions: u64,
 }
 
@@ -33,36 +33,36 @@ impl Dentries {
         self.insertions
     }
 
-    pub(super) fn get(&self, place: &Place) -> Option<Dentry> {
-        self.by_place.get(place).copied()
+    pub(super) fn get(&self, key: &DentryKey) -> Option<Dentry> {
+        self.by_name.get(key).copied()
     }
 
     /// The names of an inode, most recent first.
-    pub(super) fn of(&self, number: u64) -> impl Iterator<Item = (&Place, Dentry)> {
-        let places = self.by_inode.range((number, 0)..=(number, u64::MAX)).rev();
-        places.map(|(_, place)| (place, self.by_place[place]))
+    pub(super) fn of(&self, number: u64) -> impl Iterator<Item = (&DentryKey, Dentry)> {
+        let keys = self.by_inode.range((number, 0)..=(number, u64::MAX)).rev();
+        keys.map(|(_, key)| (key, self.by_name[key]))
     }
 
-    /// The place must be free.
-    pub(super) fn insert(&mut self, place: Place, number: u64, found: Time) {
+    /// The name must be free.
+    pub(super) fn insert(&mut self, key: DentryKey, number: u64, found_at: Time) {
         self.insertions += 1;
-        self.by_inode.insert((number, self.insertions), place.clone());
-        self.by_place.insert(place, Dentry { number, order: self.insertions, found, is_broken: false });
+        self.by_inode.insert((number, self.insertions), key.clone());
+        self.by_name.insert(key, Dentry { number, order: self.insertions, found_at, is_broken: false });
     }
 
-    pub(super) fn remove(&mut self, place: &Place) -> Option<Dentry> {
-        let dentry = self.by_place.remove(place)?;
+    pub(super) fn remove(&mut self, key: &DentryKey) -> Option<Dentry> {
+        let dentry = self.by_name.remove(key)?;
         self.by_inode.remove(&(dentry.number, dentry.order));
         Some(dentry)
     }
 
     /// Removes the most recent name of an inode.
-    pub(super) fn pop(&mut self, number: u64) -> Option<(Place, Dentry)> {
-        let place = self.of(number).next()?.0.clone();
-        self.remove(&place).map(|dentry| (place, dentry))
+    pub(super) fn pop(&mut self, number: u64) -> Option<(DentryKey, Dentry)> {
+        let key = self.of(number).next()?.0.clone();
+        self.remove(&key).map(|dentry| (key, dentry))
     }
 
-    pub(super) fn mark_broken(&mut self, place: &Place) {
-        self.by_place.entry(place.clone()).and_modify(|dentry| dentry.is_broken = true);
+    pub(super) fn mark_broken(&mut self, key: &DentryKey) {
+        self.by_name.entry(key.clone()).and_modify(|dentry| dentry.is_broken = true);
     }
 }

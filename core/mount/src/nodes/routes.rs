@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::dentries::{Dentry, Place};
+use super::dentries::{Dentry, DentryKey};
 use super::{MAX_DEPTH, Nodes};
 use cairn_core_types::time::{Span, Time};
 
@@ -20,7 +20,7 @@ const MAX_FORMER_ROUTES: u8 = 8;
 /// A name that another client has removed, but through which a path walk may still arrive.
 #[derive(Clone, Debug)]
 pub(super) struct FormerName {
-    pub(super) place: Place,
+    pub(super) key: DentryKey,
     pub(super) until: Time,
 }
 
@@ -59,8 +59,8 @@ impl Nodes {
 
     /// Returns the names by which the kernel last reached an inode.
     pub fn route(&self, number: u64) -> Route {
-        let valid = |number| self.dentries.of(number).next().filter(|(_, dentry)| !dentry.is_broken);
-        let mut route = self.route_by(number, |at| Some(valid(at)?.0));
+        let valid_dentry = |number| self.dentries.of(number).next().filter(|(_, dentry)| !dentry.is_broken);
+        let mut route = self.route_by(number, |inode| Some(valid_dentry(inode)?.0));
         let other_link = self.dentries.of(number).nth(1);
         route.is_ambiguous |= other_link.is_some_and(|(_, dentry)| self.now < self.expiry(dentry));
         route
@@ -72,12 +72,12 @@ impl Nodes {
         let mut routes = Vec::new();
         // Each bit chooses the name at one such directory.
         for mut choices in 0..MAX_FORMER_ROUTES {
-            let route = self.route_by(number, |at| {
-                match (self.former_name(at), self.dentries.of(at).next().map(|(place, _)| place)) {
+            let route = self.route_by(number, |inode| {
+                match (self.former_name(inode), self.dentries.of(inode).next().map(|(key, _)| key)) {
                     (Some(former), Some(current)) if former != current => {
-                        let place = if choices & 1 == 0 { former } else { current };
+                        let key = if choices & 1 == 0 { former } else { current };
                         choices >>= 1;
-                        Some(place)
+                        Some(key)
                     }
                     (former, current) => former.or(current),
                 }
@@ -92,14 +92,19 @@ impl Nodes {
         routes
     }
 
-    fn route_by<'a>(&self, number: u64, mut place: impl FnMut(u64) -> Option<&'a Place>) -> Route {
-        let (mut start, mut names, mut is_ambiguous) = (number, Vec::new(), false);
+    fn route_by<'a>(&self, number: u64, mut name_of: impl FnMut(u64) -> Option<&'a DentryKey>) -> Route {
+        let mut start = number;
+        let mut names = Vec::new();
+        let mut is_ambiguous = false;
         loop {
             is_ambiguous |= self.former_name(start).is_some();
             // Outdated names can form a cycle.
-            let Some((above, name)) = place(start).filter(|_| names.len() < MAX_DEPTH) else { break };
+            let Some((parent, name)) = name_of(start) else { break };
+            if names.len() >= MAX_DEPTH {
+                break;
+            }
             names.push((name.clone(), start));
-            start = *above;
+            start = *parent;
         }
         names.reverse();
         Route { start, names, is_ambiguous }
@@ -107,32 +112,34 @@ impl Nodes {
 
     /// Records that a cached name no longer refers to `number` in the cluster. Later routes start below it.
     pub fn broken(&mut self, number: u64, directory: u64, name: &str) {
-        let place: Place = (directory, name.into());
-        if let Some(dentry) = self.dentries.get(&place).filter(|dentry| dentry.number == number) {
-            self.dentries.mark_broken(&place);
-            self.displaced(place, dentry, true);
+        let key: DentryKey = (directory, name.into());
+        if let Some(dentry) = self.dentries.get(&key).filter(|dentry| dentry.number == number) {
+            self.dentries.mark_broken(&key);
+            self.record_former_name(key, dentry, true);
         }
     }
 
     /// Notes that another client has removed a name. With `is_still_cached`, the kernel keeps using it until it expires.
-    pub(super) fn displaced(&mut self, place: Place, dentry: Dentry, is_still_cached: bool) {
+    pub(super) fn record_former_name(&mut self, key: DentryKey, dentry: Dentry, is_still_cached: bool) {
         let expiry = self.expiry(dentry);
         let until = if is_still_cached { expiry } else { expiry.min(self.now + WALK_TIME) };
-        if let Some(node) = self.nodes.get_mut(&dentry.number).filter(|_| self.now < until) {
-            let outlasts = |former: &FormerName| former.place != place && former.until > until;
+        if self.now < until
+            && let Some(node) = self.nodes.get_mut(&dentry.number)
+        {
+            let outlasts = |former: &FormerName| former.key != key && former.until > until;
             if !node.former.as_deref().is_some_and(outlasts) {
-                node.former = Some(Box::new(FormerName { place, until }));
+                node.former = Some(Box::new(FormerName { key, until }));
             }
         }
     }
 
-    fn former_name(&self, number: u64) -> Option<&Place> {
+    fn former_name(&self, number: u64) -> Option<&DentryKey> {
         let former = self.nodes.get(&number)?.former.as_deref()?;
-        (self.now < former.until).then_some(&former.place)
+        (self.now < former.until).then_some(&former.key)
     }
 
     fn expiry(&self, dentry: Dentry) -> Time {
-        dentry.found + self.entry_timeout + WALK_TIME
+        dentry.found_at + self.entry_timeout + WALK_TIME
     }
 
     /// Returns a value that grows whenever the kernel learns a name.
@@ -142,7 +149,8 @@ impl Nodes {
 
     /// Returns whether an entry of a listing that was requested at `version` disagrees with what the kernel may have learned since. The kernel
     /// would then move a directory back to its old name, or detach the file that has the name now.
-    pub fn contradicts(&self, number: u64, (directory, name): (u64, &str), version: u64) -> bool {
+    pub fn contradicts(&self, number: u64, entry: (u64, &str), version: u64) -> bool {
+        let (directory, name) = entry;
         match self.dentries.get(&(directory, name.into())) {
             Some(dentry) if dentry.number == number => false,
             Some(dentry) if dentry.order > version => true,
@@ -165,7 +173,7 @@ mod tests {
     }
 
     /// `/run/latest/model`, with the inode numbers 2, 3 and 4.
-    fn cached() -> Nodes {
+    fn cached_tree() -> Nodes {
         let mut nodes = Nodes::new("/", known(true, 1));
         nodes.found(2, ROOT, "run", known(true, 1));
         nodes.found(3, 2, "latest", known(true, 1));
@@ -173,11 +181,11 @@ mod tests {
         nodes
     }
 
-    fn shown(route: Route) -> (u64, String, bool) {
+    fn summary(route: Route) -> (u64, String, bool) {
         (route.start, route.below(String::new()), route.is_ambiguous)
     }
 
-    fn after(nodes: &mut Nodes, ms: u64) {
+    fn advance_ms(nodes: &mut Nodes, ms: u64) {
         nodes.set_time(nodes.now + Span::from_ms(ms));
     }
 
@@ -187,7 +195,7 @@ mod tests {
 
     #[test]
     fn replaced_directory_is_sought_under_both_names_of_its_renamed_parent() {
-        let mut nodes = cached();
+        let mut nodes = cached_tree();
         nodes.broken(2, ROOT, "run");
         nodes.found(2, ROOT, "aside", known(true, 1));
         nodes.broken(3, 2, "latest");
@@ -196,55 +204,55 @@ mod tests {
 
     #[test]
     fn route_starts_below_a_broken_name_and_is_ambiguous_until_that_expires() {
-        let mut nodes = cached();
-        assert_eq!(shown(nodes.route(4)), (ROOT, "/run/latest/model".into(), false));
+        let mut nodes = cached_tree();
+        assert_eq!(summary(nodes.route(4)), (ROOT, "/run/latest/model".into(), false));
         assert_eq!(nodes.former_routes(3), []);
         nodes.broken(3, 2, "latest");
-        assert_eq!(shown(nodes.route(4)), (3, "/model".into(), true));
+        assert_eq!(summary(nodes.route(4)), (3, "/model".into(), true));
         assert_eq!(former_paths(&nodes, 3), ["/run/latest"]);
-        after(&mut nodes, 2_000);
-        assert_eq!((shown(nodes.route(4)), nodes.former_routes(3).len()), ((3, "/model".into(), false), 0));
+        advance_ms(&mut nodes, 2_000);
+        assert_eq!((summary(nodes.route(4)), nodes.former_routes(3).len()), ((3, "/model".into(), false), 0));
         nodes.found(3, 2, "previous", known(true, 1));
-        assert_eq!(shown(nodes.route(4)), (ROOT, "/run/previous/model".into(), false));
+        assert_eq!(summary(nodes.route(4)), (ROOT, "/run/previous/model".into(), false));
     }
 
     #[test]
     fn walk_in_flight_is_doubted_after_another_thread_has_seen_the_rename() {
-        let mut nodes = cached();
+        let mut nodes = cached_tree();
         nodes.set_entry_timeout(Span::from_ms(60_000));
         nodes.found(5, 2, "latest", known(true, 1));
         nodes.found(3, 2, "previous", known(true, 1));
-        assert_eq!(shown(nodes.route(4)), (ROOT, "/run/previous/model".into(), true));
+        assert_eq!(summary(nodes.route(4)), (ROOT, "/run/previous/model".into(), true));
         assert!(!nodes.route(5).is_ambiguous);
-        after(&mut nodes, 1_000);
+        advance_ms(&mut nodes, 1_000);
         assert!(!nodes.route(4).is_ambiguous);
     }
 
     #[test]
     fn other_cached_names_of_a_file_make_its_route_ambiguous() {
         for links in [1, 2] {
-            let mut nodes = cached();
+            let mut nodes = cached_tree();
             nodes.found(4, 2, "other", known(false, links));
-            after(&mut nodes, 1_500);
+            advance_ms(&mut nodes, 1_500);
             assert!(nodes.route(4).is_ambiguous, "{links}");
-            after(&mut nodes, 500);
-            assert_eq!(shown(nodes.route(4)), (ROOT, "/run/other".into(), false));
+            advance_ms(&mut nodes, 500);
+            assert_eq!(summary(nodes.route(4)), (ROOT, "/run/other".into(), false));
         }
     }
 
     #[test]
     fn own_renames_and_exchanges_leave_no_doubt() {
-        let mut nodes = cached();
+        let mut nodes = cached_tree();
         nodes.found(5, 2, "next", known(true, 1));
         nodes.exchanged((2, "next"), (2, "latest"));
         nodes.moved((2, "next"), (ROOT, "old"));
-        assert_eq!(shown(nodes.route(4)), (ROOT, "/old/model".into(), false));
-        assert_eq!(shown(nodes.route(5)), (ROOT, "/run/latest".into(), false));
+        assert_eq!(summary(nodes.route(4)), (ROOT, "/old/model".into(), false));
+        assert_eq!(summary(nodes.route(5)), (ROOT, "/run/latest".into(), false));
     }
 
     #[test]
     fn listing_is_contradicted_only_by_later_knowledge() {
-        let mut nodes = cached();
+        let mut nodes = cached_tree();
         let version = nodes.version();
         assert!(!nodes.contradicts(3, (2, "renamed-before"), version));
         assert!(!nodes.contradicts(9, (3, "model"), version));

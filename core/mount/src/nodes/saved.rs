@@ -35,8 +35,8 @@ impl Nodes {
     pub fn save(&self) -> SavedNodes {
         let node = |(&number, node): (&u64, &Node)| {
             let former = node.former.as_deref().filter(|former| self.now < former.until);
-            let former = former
-                .map(|FormerName { place, until }| (place.0, String::from(&*place.1), until.since(self.now)));
+            let former =
+                former.map(|FormerName { key, until }| (key.0, String::from(&*key.1), until.since(self.now)));
             let Node { known, lookups, open, cached, .. } = *node;
             SavedNode { number, known, lookups, open, cached, former }
         };
@@ -45,7 +45,7 @@ impl Nodes {
         names.sort_unstable_by_key(|(_, dentry)| dentry.order);
         SavedNodes {
             nodes: self.nodes.iter().map(node).collect(),
-            names: names.iter().map(|(place, dentry)| (place.0, (*place.1).into(), dentry.number)).collect(),
+            names: names.iter().map(|(key, dentry)| (key.0, (*key.1).into(), dentry.number)).collect(),
             snapshots: self
                 .snapshots
                 .iter()
@@ -58,16 +58,16 @@ impl Nodes {
     /// Fills a new table with a predecessor's contents. All names count as just found.
     pub fn restore(&mut self, saved: SavedNodes) {
         for SavedNode { number, known, lookups, open, cached, former } in saved.nodes {
-            let former = former.map(|(directory, name, left)| {
-                let until = Time(self.now.0.saturating_add(left.0));
-                Box::new(FormerName { place: (directory, name.into()), until })
+            let former = former.map(|(directory, name, remaining)| {
+                let until = Time(self.now.0.saturating_add(remaining.0));
+                Box::new(FormerName { key: (directory, name.into()), until })
             });
             self.nodes.insert(number, Node { lookups, open, cached, former, ..Node::new(known, false) });
         }
         for (directory, name, number) in saved.names {
-            let place = (directory, name.into());
-            self.dentries.remove(&place);
-            self.dentries.insert(place, number, self.now);
+            let key = (directory, name.into());
+            self.dentries.remove(&key);
+            self.dentries.insert(key, number, self.now);
         }
         self.snapshots.extend(saved.snapshots.into_iter().map(|(id, name, mask)| (id, (name.into(), mask))));
         self.is_incomplete = saved.is_incomplete;

@@ -85,7 +85,8 @@ impl DataSet {
         }
         assert!(self.prefetcher.unread_bytes < MAX_UNREAD_BYTES + SmallFiles::MAX_BYTES);
         assert!(
-            self.prefetcher.files.len() <= MAX_FILES && self.prefetcher.started.len() <= MAX_DIRECTORIES + 1
+            self.prefetcher.files.len() <= MAX_FILES
+                && self.prefetcher.fetched_directories.len() <= MAX_DIRECTORIES + 1
         );
     }
 }
@@ -136,16 +137,16 @@ fn only_the_same_version_is_served_and_only_to_the_same_user() {
 #[test]
 fn old_master_is_asked_once_a_minute() {
     let (mut cache, miss) = (Prefetcher::default(), Miss { directory: 1, entries: 9, name: "a" });
-    let mut asked = 0;
+    let mut requests = 0;
     for second in 0..120 {
         let now = Time::ZERO + Span::from_ms(second * 1_000);
         if cache.on_miss(now, miss) != Prefetch::Nothing {
             assert_eq!(cache.on_miss(now, miss), Prefetch::Wait);
-            asked += 1;
+            requests += 1;
             cache.finish(now, (1, user("ann")), unexpected());
         }
     }
-    assert_eq!(asked, 2);
+    assert_eq!(requests, 2);
 }
 
 #[test]
@@ -154,7 +155,11 @@ fn files_that_the_plan_does_not_cover_are_dropped() {
     let mut located = SmallFiles::from_extents((1..5).map(|file| set.extent(file)));
     located.plan.extents[0].length = 35;
     let selected = located.retain(|file| file != FileId(2));
-    let ranges: Vec<_> =
-        selected.plan.extents.iter().map(|it| (it.file_offset, it.chunk_offset, it.length)).collect();
+    let ranges: Vec<_> = selected
+        .plan
+        .extents
+        .iter()
+        .map(|extent| (extent.file_offset, extent.chunk_offset, extent.length))
+        .collect();
     assert_eq!((ranges, selected.files.len()), (vec![(0, 10, 10), (10, 30, 10)], 2));
 }

@@ -111,13 +111,13 @@ impl WritePath {
         if inode.buffer.is_empty() {
             inode.writer = inode.identity_of(target.handle);
         }
-        if inode.buffer.is_empty() || inode.flush_barrier == inode.accepted {
+        if inode.buffer.is_empty() || inode.flush_barrier == inode.accepted_bytes {
             inode.flush_at = self.now + self.settings.flush_delay;
         }
         let growth = growth_of(inode, write, data.len());
         inode.buffered_end = inode.end() + growth;
         inode.buffered_growth += growth;
-        inode.accepted += data.len() as u64;
+        inode.accepted_bytes += data.len() as u64;
         if write.kind == WriteKind::Partial {
             inode.partial = Some(PartialWrite {
                 thread: target.thread,
@@ -180,7 +180,7 @@ impl WritePath {
 
     /// Starts to flush the buffers of all other files, to free memory.
     pub(super) fn flush_others(&mut self) {
-        let unflushed = self.active_inodes().filter(|other| other.flush_barrier < other.accepted);
+        let unflushed = self.active_inodes().filter(|other| other.flush_barrier < other.accepted_bytes);
         for file in unflushed.map(|other| other.file).collect::<Vec<FileId>>() {
             self.update(file, |_, other| other.request_flush(0));
         }
@@ -193,9 +193,11 @@ impl WritePath {
     }
 
     pub(super) fn record_status(&self, inode: &mut Inode, status: &FileStatus, epoch: RoomEpoch) {
-        (inode.replication, inode.pack_key) = (status.replication, status.pack_key);
+        inode.replication = status.replication;
+        inode.pack_key = status.pack_key;
         if self.level >= levels::DURABILITY {
-            (inode.access, inode.access_epoch) = (status.write_access, epoch);
+            inode.access = status.write_access;
+            inode.access_epoch = epoch;
         }
     }
 }

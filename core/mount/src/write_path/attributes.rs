@@ -34,28 +34,32 @@ impl AttributeChanges {
     /// Returns the request that sets them.
     pub fn request(&self, file: FileId) -> MasterRequest {
         let [owner, group] =
-            [&self.owner, &self.group].map(|caller| caller.as_ref().map(|(_, name)| name.clone()));
+            [&self.owner, &self.group].map(|account| account.as_ref().map(|(_, name)| name.clone()));
         let mode = self.mode;
         match self.modified {
             Some(modified) if UnixNs::from(modified.to_ms()) != modified || modified.to_ms() >= NOW => {
                 MasterRequest::SetAttributesNs { file, mode, owner, group, modified }
             }
             // Older masters accept only this form.
-            whole => {
-                MasterRequest::SetAttributes { file, mode, owner, group, modified: whole.map(UnixNs::to_ms) }
-            }
+            whole_ms => MasterRequest::SetAttributes {
+                file,
+                mode,
+                owner,
+                group,
+                modified: whole_ms.map(UnixNs::to_ms),
+            },
         }
     }
 
     fn edit(&self) -> FileEdit {
         let [owner, group] =
-            [&self.owner, &self.group].map(|caller| caller.as_ref().map(|(_, name)| name.clone()));
+            [&self.owner, &self.group].map(|account| account.as_ref().map(|(_, name)| name.clone()));
         FileEdit::SetAttributes { mode: self.mode, owner, group, modified: self.modified }
     }
 
     /// Returns whether the changes can be deferred: the master cannot reject them for the file's creator, and
     /// the delay prolongs no user's access.
-    fn may_wait(&self, known: &Known, is_root: bool) -> bool {
+    fn may_be_deferred(&self, known: &Known, is_root: bool) -> bool {
         let mode = self.mode.unwrap_or(known.mode);
         let group_bits_equal_other_bits = (known.mode >> 3 ^ known.mode) & 7 == 0;
         known.mode & !mode == 0
@@ -130,7 +134,8 @@ impl WritePath {
     /// Allows the creator of a new file to defer changes of its attributes.
     pub fn begin_deferral(&mut self, file: FileId, creator: Identity) {
         self.with_inode(file, |_, inode| {
-            (inode.attributes.is_allowed, inode.attributes.creator) = (true, Arc::new(creator))
+            inode.attributes.is_allowed = true;
+            inode.attributes.creator = Arc::new(creator);
         });
     }
 
@@ -162,7 +167,7 @@ impl WritePath {
             let attributes = &mut inode.attributes;
             attributes.is_allowed &= *attributes.creator == *caller
                 && new != AttributeChanges::default()
-                && new.may_wait(known, caller.user == "root");
+                && new.may_be_deferred(known, caller.user == "root");
             if attributes.is_allowed {
                 let old = core::mem::take(&mut attributes.changes);
                 attributes.changes = AttributeChanges {
@@ -172,7 +177,7 @@ impl WritePath {
                     modified: new.modified.or(old.modified),
                 };
                 attributes.times = Some((attributes.times.map_or(path.now, |(since, _)| since), changed));
-                attributes.barrier = inode.accepted;
+                attributes.barrier = inode.accepted_bytes;
             }
             attributes.is_allowed
         });

@@ -7,15 +7,16 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::admission::{Admission, RoomEpoch, growth_of};
-use super::inode::{DescriptorState, Inode, Unlinked, stale};
+use super::inode::{DescriptorState, Inode, Unlinked, stale_error};
 use super::{FileCall, Output, Reply, Requester, Resize, Target, Write, WriteKind, WritePath};
-use crate::Owner;
+use crate::{ContentVersion, Owner};
 use cairn_core_client::delegation::DelegationCall;
 use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::ClientError;
 use cairn_core_types::id::{CallId, FileId};
 use cairn_core_types::message::{Lock, LockKind, MasterReply, MasterRequest};
 use cairn_core_types::time::{Span, Time, UnixNs};
+use cairn_core_types::violation;
 
 /// A call outlasts the timeout of its first request by at least this much, so that it fails with that request's error.
 const MIN_GRACE: Span = Span::from_ms(2_000);
@@ -28,8 +29,8 @@ pub(super) struct Task {
     pub(super) steps: VecDeque<Step>,
     /// The start of the call, or its last progress.
     pub(super) since: Time,
-    /// Set while the first step waits for a response: the file's version and the epoch when it sent the request.
-    pub(super) sent: Option<((FileId, u64), RoomEpoch)>,
+    /// Set while the first step waits for a response.
+    pub(super) sent: Option<SentState>,
     /// The reply if no step fails, or `None` once the caller is gone.
     pub(super) reply: Option<Reply>,
     /// The room that a synchronous change has claimed.
@@ -38,6 +39,13 @@ pub(super) struct Task {
     fails_fast: bool,
     /// A synchronous write was already repeated with the file's current length.
     pub(super) is_retry: bool,
+}
+
+/// The state in which a step sent its request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentState {
+    version: ContentVersion,
+    epoch: RoomEpoch,
 }
 
 #[derive(Clone, Debug)]
@@ -62,7 +70,7 @@ pub(super) enum Step {
     Admit(Write, Bytes),
     SendWrite(Write, Bytes),
     /// Claims the room to reach this length.
-    Claim(u64),
+    ReserveRoom(u64),
     SendResize(Resize, UnixNs),
     BeginSession,
     /// The flag says whether the owner had locks when the request was sent.
@@ -76,7 +84,7 @@ pub(super) enum Step {
 pub(super) enum Progress {
     Done,
     /// These steps replace it.
-    Then(Vec<Step>),
+    ReplaceWith(Vec<Step>),
     /// It has sent a request, and the response completes it.
     Sent,
     Waiting,
@@ -121,7 +129,7 @@ impl Task {
 
     /// Drops the steps that only the caller needed. Locks are still released, after the data is stored.
     fn detach(&mut self) {
-        let in_flight = self.sent.and_then(|_| self.steps.pop_front());
+        let in_flight = if self.sent.is_some() { self.steps.pop_front() } else { None };
         let unlocks = self.steps.iter().any(Step::is_unlock);
         self.steps.retain(|step| unlocks && (step.is_unlock() || matches!(step, Step::Await(_))));
         self.prepend(in_flight.into_iter().collect());
@@ -141,14 +149,14 @@ impl WritePath {
         self.update(target.file, |path, inode| {
             let fails_fast = matches!(call, FileCall::Release);
             let steps = path.plan(inode, target, call).into();
-            let (since, reply) = (path.now, Some(Reply::Done));
+
             inode.tasks.push(Task {
                 id,
                 target,
                 steps,
-                since,
+                since: path.now,
                 sent: None,
-                reply,
+                reply: Some(Reply::Done),
                 growth: 0,
                 fails_fast,
                 is_retry: false,
@@ -191,7 +199,7 @@ impl WritePath {
                     Step::CheckIo,
                     barrier,
                     Step::Stat,
-                    Step::Claim(length),
+                    Step::ReserveRoom(length),
                     Step::SendResize(resize, modified),
                 ]
             }
@@ -200,30 +208,46 @@ impl WritePath {
                 vec![flush(inode), Step::SetLock(lock, true), Step::CheckDescriptor]
             }
             FileCall::Lock(lock) => {
-                let may_yield = self.locks.has(Owner::of(file, &lock))
+                let may_release_access = self.locks.has(Owner::of(file, &lock))
                     && (lock.kind == LockKind::Shared || lock.place.whole);
-                let barrier = (may_yield || inode.expired_session.is_some()).then(|| flush(inode));
-                barrier.into_iter().chain([Step::CheckDescriptor, Step::SetLock(lock, false)]).collect()
+                let mut steps = Vec::new();
+                if may_release_access || inode.expired_session.is_some() {
+                    steps.push(flush(inode));
+                }
+                steps.extend([Step::CheckDescriptor, Step::SetLock(lock, false)]);
+                steps
             }
             FileCall::Close { process } => {
-                let owner =
-                    Some(Owner { file, id: process, whole: false }).filter(|owner| self.locks.has(*owner));
-                let barrier = (writes || owner.is_some()).then(|| flush(inode));
-                barrier.into_iter().chain(owner.map(unlock)).chain(writes.then_some(Step::CheckIo)).collect()
+                let owner = Owner { file, id: process, whole: false };
+                let has_locks = self.locks.has(owner);
+                let mut steps = Vec::new();
+                if writes || has_locks {
+                    steps.push(flush(inode));
+                }
+                if has_locks {
+                    steps.push(unlock(owner));
+                }
+                if writes {
+                    steps.push(Step::CheckIo);
+                }
+                steps
             }
             FileCall::Release => {
                 inode.set_state(handle, DescriptorState::Released);
                 if writes {
                     inode.attributes.end_deferral();
                 }
-                let owners = self.locks.orphans(file, handle);
-                // Mapped pages may have been written after the last close.
-                let barrier = (writes || !owners.is_empty()).then(|| flush(inode));
-                barrier
-                    .filter(|_| !owners.is_empty())
-                    .into_iter()
-                    .chain(owners.into_iter().map(unlock))
-                    .collect()
+                let owners = self.locks.on_handle_closed(file, handle);
+                if owners.is_empty() {
+                    if writes {
+                        // Mapped pages may have been written after the last close.
+                        inode.request_flush(thread);
+                    }
+                    return Vec::new();
+                }
+                let mut steps = vec![flush(inode)];
+                steps.extend(owners.into_iter().map(unlock));
+                steps
             }
             FileCall::Drain => vec![Step::CheckDeleted, Step::Drain],
             FileCall::Unlinked { is_restorable } => {
@@ -264,9 +288,10 @@ impl WritePath {
         {
             match self.run_step(inode, task, &mut step)? {
                 Progress::Done => {}
-                Progress::Then(steps) => task.prepend(steps),
+                Progress::ReplaceWith(steps) => task.prepend(steps),
                 Progress::Sent => {
-                    (task.sent, task.since) = (Some((inode.stored, self.room_epoch)), self.now);
+                    task.sent = Some(SentState { version: inode.stored, epoch: self.room_epoch });
+                    task.since = self.now;
                     task.steps.push_front(step);
                 }
                 Progress::Waiting => {
@@ -292,10 +317,10 @@ impl WritePath {
             Step::CheckIo => inode.check_io(handle).map(|()| Progress::Done)?,
             Step::CheckDescriptor => inode.check_descriptor(handle).map(|()| Progress::Done)?,
             Step::CheckLoss | Step::ReportLoss if inode.loss.is_none() => Progress::Done,
-            Step::CheckLoss => return Err(stale()),
+            Step::CheckLoss => return Err(stale_error()),
             Step::ReportLoss => {
                 inode.loss = None;
-                return Err(stale());
+                return Err(stale_error());
             }
             Step::Await(barrier) => done_if(is_stored(*barrier)),
             Step::TryAwait(barrier) => done_if(is_stored(*barrier) || inode.failure.is_some()),
@@ -318,9 +343,9 @@ impl WritePath {
                 Progress::Sent
             }
             Step::Admit(write, data) => self.run_admission(inode, task, *write, data)?,
-            Step::Claim(length) => {
+            Step::ReserveRoom(length) => {
                 task.growth = length.saturating_sub(inode.end());
-                Progress::Then(self.flush_competitors(inode, task.growth))
+                Progress::ReplaceWith(self.flush_competitors(inode, task.growth))
             }
             Step::SendWrite(..) | Step::SendResize(..) if inode.request.is_some() => Progress::Waiting,
             Step::SendWrite(write, data) => self.send_write(inode, task, write, data.clone())?,
@@ -357,8 +382,10 @@ impl WritePath {
                     Step::Await(inode.request_flush(target.thread)),
                     Step::SendWrite(write, data.clone()),
                 ]);
-                steps.extend((write.kind == WriteKind::Durable).then_some(Step::Commit));
-                return Ok(Progress::Then(steps));
+                if write.kind == WriteKind::Durable {
+                    steps.push(Step::Commit);
+                }
+                return Ok(Progress::ReplaceWith(steps));
             }
             Admission::Wait => {}
             Admission::WaitForFlush => _ = inode.request_flush(target.thread),
@@ -376,7 +403,9 @@ impl WritePath {
             return Ok(());
         }
         let timeout = self.settings.timeout;
-        if let Some(failure) = inode.failure.as_ref().filter(|_| task.needs_flush()) {
+        if task.needs_flush()
+            && let Some(failure) = &inode.failure
+        {
             let has_expired = task.fails_fast || self.now >= task.since + timeout;
             return if has_expired { Err(failure.error.clone()) } else { Ok(()) };
         }
@@ -407,10 +436,14 @@ impl WritePath {
         call: CallId,
         complete: impl FnOnce(&mut WritePath, &mut Inode, &mut Task, Step) -> Result<(), ClientError>,
     ) {
-        let Some(index) = inode.tasks.iter().position(|task| task.id == call) else { return };
+        let Some(index) = inode.tasks.iter().position(|task| task.id == call && task.sent.is_some()) else {
+            self.raise_alarm(inode.file, violation!("{call} is not waiting for a response"));
+            return;
+        };
         let mut task = inode.tasks.remove(index);
         let result = task.steps.pop_front().map(|step| complete(self, inode, &mut task, step));
-        (task.sent, task.since) = (None, self.now);
+        task.sent = None;
+        task.since = self.now;
         match result {
             Some(Err(error)) => self.reply(&mut task, Err(error)),
             _ if task.reply.is_none() => task.detach(),
@@ -425,11 +458,11 @@ impl WritePath {
                 Step::SetLock(lock, had_locks) => path.on_lock_response(task, lock, had_locks, result),
                 Step::CheckDeleted => inode.drop_if_deleted(&result),
                 _ => {
-                    if let (ClientResponse::Master(MasterReply::Status(status)), Some((before, epoch))) =
+                    if let (ClientResponse::Master(MasterReply::Status(status)), Some(sent)) =
                         (result?, task.sent)
                     {
-                        inode.observe_response(before, (status.id, status.length));
-                        path.record_status(inode, &status, epoch);
+                        inode.observe_response(sent.version, (status.id, status.length));
+                        path.record_status(inode, &status, sent.epoch);
                     }
                 }
             }

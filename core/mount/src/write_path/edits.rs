@@ -10,6 +10,7 @@ use super::calls::{Progress, Step, Task};
 use super::flush::{InFlight, may_be_outdated};
 use super::inode::Inode;
 use super::{Output, Reply, Requester, Resize, Stored, Write, WritePath};
+use crate::ContentVersion;
 use cairn_core_client::{BatchOutcome, ClientRequest, ClientResponse, ClientResult, FileEdit};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, FileId};
@@ -22,7 +23,7 @@ use cairn_core_types::time::UnixNs;
 #[derive(Debug)]
 pub(super) struct SentEdits {
     pub(super) edits: Vec<FileEdit>,
-    pub(super) before: (FileId, u64),
+    pub(super) previous_version: ContentVersion,
     writer: Arc<Identity>,
     modified: UnixNs,
     epoch: RoomEpoch,
@@ -30,7 +31,7 @@ pub(super) struct SentEdits {
 
 impl SentEdits {
     pub(super) fn has_appends(&self) -> bool {
-        extent_of(&self.edits).1 > 0
+        end_and_appended_bytes(&self.edits).1 > 0
     }
 
     pub(super) fn has_attributes(&self) -> bool {
@@ -48,7 +49,7 @@ pub(super) fn data_bytes(edits: &[FileEdit]) -> usize {
 }
 
 /// Returns the end of the furthest positioned edit, and the total length of the appends.
-fn extent_of(edits: &[FileEdit]) -> (u64, u64) {
+fn end_and_appended_bytes(edits: &[FileEdit]) -> (u64, u64) {
     edits.iter().fold((0, 0), |(end, appended), edit| match edit {
         FileEdit::Write { offset, data } => (end.max(offset + data.len() as u64), appended),
         FileEdit::Append { data } => (end, appended + data.len() as u64),
@@ -66,7 +67,7 @@ impl WritePath {
         is_buffered: bool,
         session: Option<FileId>,
     ) -> Vec<FileEdit> {
-        let admit = (self.level >= levels::DURABILITY).then(|| extent_of(changes));
+        let admit = (self.level >= levels::DURABILITY).then(|| end_and_appended_bytes(changes));
         let mut edits = vec![FileEdit::Batch { is_buffered, admit }];
         edits.extend(session.map(|holder| FileEdit::Guard { holder }));
         edits
@@ -89,10 +90,15 @@ impl WritePath {
         modified: UnixNs,
     ) -> SentEdits {
         invariant!(inode.request.is_none(), "{} has two changes in flight", inode.file);
-        let (file, storage, pack_key) = (inode.file, (inode.replication, 0), inode.pack_key);
-        let request = ClientRequest::Edit { file, storage, pack_key, edits: edits.clone() };
+        let file = inode.file;
+        let request = ClientRequest::Edit {
+            file,
+            storage: (inode.replication, 0),
+            pack_key: inode.pack_key,
+            edits: edits.clone(),
+        };
         self.request(Requester::Inode(file), Some(&writer), request);
-        SentEdits { edits, before: inode.stored, writer, modified, epoch: self.room_epoch }
+        SentEdits { edits, previous_version: inode.stored, writer, modified, epoch: self.room_epoch }
     }
 
     /// Updates the file's version and room from the response to its edits.
@@ -104,30 +110,33 @@ impl WritePath {
     ) -> BatchOutcome {
         let outcome = match response {
             ClientResponse::Batch(outcome) => outcome,
-            ClientResponse::Edited { offset, length, content } => {
-                let (stored_bytes, version) = (data_bytes(&sent.edits), Some((content, length)));
-                BatchOutcome { stored_bytes, offset, version, ..BatchOutcome::default() }
-            }
+            ClientResponse::Edited { offset, length, content } => BatchOutcome {
+                stored_bytes: data_bytes(&sent.edits),
+                offset,
+                version: Some((content, length)),
+                ..BatchOutcome::default()
+            },
             _ => {
                 let refusal = Some(MasterError::Protocol("unexpected response to edits".into()));
                 BatchOutcome { refusal, ..BatchOutcome::default() }
             }
         };
         let Some(version) = outcome.version else { return outcome };
-        let growth = self.charge(inode, &sent);
+        let growth = self.count_growth(inode, &sent);
         if let Some(access) = outcome.access {
-            (inode.access, inode.access_epoch) = (access, RoomEpoch(sent.epoch.0.wrapping_add(growth)));
+            inode.access = access;
+            inode.access_epoch = RoomEpoch(sent.epoch.0.wrapping_add(growth));
         }
-        inode.observe_response(sent.before, version);
+        inode.observe_response(sent.previous_version, version);
         if outcome.refusal.is_none() {
             self.last_progress = self.now;
             if inode.stored == version {
                 inode.stamp = Some(sent.modified);
             }
-            let SentEdits { edits, before, writer, .. } = sent;
+            let SentEdits { edits, previous_version, writer, .. } = sent;
             self.outputs.push(Output::Stored(Stored {
                 writer,
-                contents: (before.0, version.0),
+                contents: (previous_version.0, version.0),
                 offset: outcome.offset,
                 edits,
             }));
@@ -136,10 +145,13 @@ impl WritePath {
     }
 
     /// Counts edits that may have been applied against the room that other files have seen, and returns their growth.
-    fn charge(&mut self, inode: &Inode, sent: &SentEdits) -> u64 {
-        let (end, appended) = extent_of(&sent.edits);
-        let growth =
-            if inode.access.quota == FileId(0) { 0 } else { end.saturating_sub(sent.before.1) + appended };
+    fn count_growth(&mut self, inode: &Inode, sent: &SentEdits) -> u64 {
+        let (end, appended) = end_and_appended_bytes(&sent.edits);
+        let growth = if inode.access.quota == FileId(0) {
+            0
+        } else {
+            end.saturating_sub(sent.previous_version.1) + appended
+        };
         self.room_epoch.0 = self.room_epoch.0.wrapping_add(growth);
         growth
     }
@@ -174,12 +186,16 @@ impl WritePath {
             Resize::To(length) if length <= inode.buffer.end(from) => FileEdit::Cut { length },
             Resize::To(_) if !inode.buffer.is_empty() => {
                 let barrier = inode.request_flush(task.target.thread);
-                return Ok(Progress::Then(vec![Step::Await(barrier), Step::SendResize(resize, modified)]));
+                return Ok(Progress::ReplaceWith(vec![
+                    Step::Await(barrier),
+                    Step::SendResize(resize, modified),
+                ]));
             }
             Resize::AtLeast(length) if length <= from => return Ok(Progress::Done),
             Resize::To(length) | Resize::AtLeast(length) => FileEdit::Grow { from, length },
             Resize::Hole { offset, end, may_extend } => {
-                let (offset, end) = (offset.min(from), if may_extend { end } else { end.min(from) });
+                let offset = offset.min(from);
+                let end = if may_extend { end } else { end.min(from) };
                 if end <= offset {
                     return Ok(Progress::Done);
                 }
@@ -219,7 +235,7 @@ impl WritePath {
         self.complete_step(inode, call, |path, inode, task, step| {
             task.growth = 0;
             inode.needs_room |= inode.access.quota != FileId(0) && path.must_request_room();
-            let response = result.inspect_err(|_| _ = path.charge(inode, &sent))?;
+            let response = result.inspect_err(|_| _ = path.count_growth(inode, &sent))?;
             let outcome = path.record_outcome(inode, sent, response);
             match (outcome.refusal, step) {
                 (None, Step::SendResize(Resize::To(length), modified)) => {
@@ -235,7 +251,7 @@ impl WritePath {
                 }
                 (Some(refusal), _) => return Err(refusal.into()),
             }
-            inode.recount();
+            inode.on_buffer_shrunk();
             Ok(())
         });
     }
@@ -251,10 +267,11 @@ impl Inode {
             self.loss = None;
         }
         // The removed bytes need not be the oldest ones, so earlier barriers no longer say what is stored.
-        (self.flush_barrier, self.attributes.barrier) = (self.accepted, self.accepted);
+        self.flush_barrier = self.accepted_bytes;
+        self.attributes.barrier = self.accepted_bytes;
         for step in self.tasks.iter_mut().flat_map(|task| &mut task.steps) {
             if let Step::Await(barrier) | Step::TryAwait(barrier) = step {
-                *barrier = self.accepted;
+                *barrier = self.accepted_bytes;
             }
         }
     }

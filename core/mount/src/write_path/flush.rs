@@ -8,12 +8,14 @@ use super::edits::{SentEdits, data_bytes};
 use super::inode::Inode;
 use super::losses::{is_permanent, is_permanent_refusal};
 use super::{Output, REMAINDER_TIMEOUT, Requester, WritePath};
+use crate::ContentVersion;
 use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::{CallId, FileId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest};
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::violation;
 
 const MIN_RETRY_MS: u64 = 100;
 const MAX_RETRY_MS: u64 = 2_000;
@@ -30,7 +32,7 @@ pub(super) enum InFlight {
     Probe,
     Attributes,
     /// Fetches the length after a rejected batch. It has the version that was known before.
-    Length((FileId, u64)),
+    Length(ContentVersion),
     Room(RoomEpoch),
     /// The synchronous edit of a call.
     Direct(CallId, SentEdits),
@@ -70,8 +72,8 @@ impl Inode {
             self.finish_partial();
         }
         self.attributes.request_flush();
-        self.flush_barrier = self.accepted;
-        self.accepted
+        self.flush_barrier = self.accepted_bytes;
+        self.accepted_bytes
     }
 
     pub(super) fn is_refused(&self) -> bool {
@@ -88,7 +90,7 @@ impl WritePath {
             inode.request_flush(0);
         }
         if self.now >= inode.flush_at {
-            inode.flush_barrier = inode.accepted;
+            inode.flush_barrier = inode.accepted_bytes;
         }
         if inode.request.is_some() {
             return;
@@ -151,7 +153,10 @@ impl WritePath {
     }
 
     pub(super) fn on_inode_response(&mut self, inode: &mut Inode, id: CallId, result: ClientResult) {
-        let Some(request) = inode.request.take() else { return };
+        let Some(request) = inode.request.take() else {
+            self.raise_alarm(inode.file, violation!("{id} was sent for a file with no request in flight"));
+            return;
+        };
         match (request, result) {
             (InFlight::Obsolete, _) => {}
             (InFlight::Direct(call, sent), result) => self.on_direct_response(inode, call, sent, result),
@@ -173,9 +178,9 @@ impl WritePath {
             (InFlight::Batch(sent), Err(error))
                 if sent.has_appends() && error.reason() == Some(Reason::OutcomeUnknown) =>
             {
-                self.lose(inode, error);
+                self.lose_changes(inode, error);
             }
-            (_, Err(error)) if is_permanent(&error) => self.lose(inode, error),
+            (_, Err(error)) if is_permanent(&error) => self.lose_changes(inode, error),
             (_, Err(error)) => {
                 inode.buffer.complete(0);
                 self.record_failure(inode, id, error);
@@ -187,17 +192,19 @@ impl WritePath {
                 self.on_refusal(inode, id, refusal, MAX_RETRY_MS);
             }
             (InFlight::Probe, Ok(_)) => {
-                inode
-                    .failure
-                    .iter_mut()
-                    .for_each(|failure| (failure.needs_probe, failure.retry_at) = (false, self.now));
+                if let Some(failure) = &mut inode.failure {
+                    failure.needs_probe = false;
+                    failure.retry_at = self.now;
+                }
             }
-            (InFlight::Length(before), Ok(ClientResponse::Master(MasterReply::Status(status))))
-                if (status.id, status.length) != before || status.replication != inode.replication =>
+            (InFlight::Length(previous_version), Ok(ClientResponse::Master(MasterReply::Status(status))))
+                if (status.id, status.length) != previous_version
+                    || status.replication != inode.replication =>
             {
-                (inode.replication, inode.pack_key) = (status.replication, status.pack_key);
-                inode.observe_response(before, (status.id, status.length));
-                inode.recount();
+                inode.replication = status.replication;
+                inode.pack_key = status.pack_key;
+                inode.observe_response(previous_version, (status.id, status.length));
+                inode.on_buffer_shrunk();
             }
             (InFlight::Length(_), Ok(_)) => {
                 let refusal =
@@ -214,14 +221,26 @@ impl WritePath {
         sent: SentEdits,
         response: ClientResponse,
     ) {
-        let (before, batch_bytes, has_attributes) =
-            (sent.before, data_bytes(&sent.edits), sent.has_attributes());
+        let previous_version = sent.previous_version;
+        let batch_bytes = data_bytes(&sent.edits);
+        let has_attributes = sent.has_attributes();
         let outcome = self.record_outcome(inode, sent, response);
+        let in_flight = inode.buffer.batch_bytes();
+        if in_flight != batch_bytes || outcome.stored_bytes > batch_bytes {
+            // It is unknown which of the buffered bytes are stored, so all of them stay.
+            let stored = outcome.stored_bytes;
+            let violation = violation!(
+                "{stored} of {batch_bytes} bytes were stored, but the buffer has sent {in_flight}"
+            );
+            let error = self.raise_alarm(inode.file, violation);
+            inode.buffer.complete(0);
+            return self.record_failure(inode, id, error);
+        }
         inode.buffer.complete(outcome.stored_bytes);
-        inode.recount();
+        inode.on_buffer_shrunk();
         if outcome.stored_bytes > 0 {
             if inode.failure.take().is_some() {
-                inode.delayed_barrier = inode.accepted;
+                inode.delayed_barrier = inode.accepted_bytes;
             }
             inode.tasks.iter_mut().for_each(|task| task.since = self.now);
         }
@@ -232,7 +251,7 @@ impl WritePath {
             Some(_) if outcome.stored_bytes == batch_bytes => {}
             Some(refusal) if may_be_outdated(&refusal) => {
                 let request = MasterRequest::StatFile { file: inode.file };
-                self.send_to_master(inode, InFlight::Length(before), inode.writer.clone(), request);
+                self.send_to_master(inode, InFlight::Length(previous_version), inode.writer.clone(), request);
             }
             Some(refusal) => self.on_refusal(inode, id, refusal, MAX_RESEND_MS),
         }
@@ -241,9 +260,10 @@ impl WritePath {
     /// Keeps the data for when a quota is raised or an exclusive appender leaves. Calls need not wait for that.
     fn on_refusal(&mut self, inode: &mut Inode, attempt: CallId, refusal: MasterError, max_pause_ms: u64) {
         if is_permanent_refusal(&refusal) {
-            return self.lose(inode, refusal.into());
+            return self.lose_changes(inode, refusal.into());
         }
-        let (error, needs_probe) = (ClientError::Master(refusal), self.level >= levels::DURABILITY);
+        let error = ClientError::Master(refusal);
+        let needs_probe = self.level >= levels::DURABILITY;
         let failure = self.next_failure(inode, attempt, error.clone(), max_pause_ms);
         inode.failure = Some(Failure { is_refusal: true, needs_probe, ..failure });
         // The batch may have stored all that some of the calls are waiting for.

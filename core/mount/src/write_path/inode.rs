@@ -10,7 +10,7 @@ use super::attributes::DeferredAttributes;
 use super::calls::Task;
 use super::flush::{Failure, InFlight};
 use super::losses::LossMark;
-use crate::WriteBuffer;
+use crate::{ContentVersion, WriteBuffer};
 use cairn_core_types::error::ClientError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Identity, PackKey, WriteAccess};
@@ -24,7 +24,7 @@ pub(super) struct Inode {
     pub(super) tasks: Vec<Task>,
 
     /// The last known content id and length in the cluster.
-    pub(super) stored: (FileId, u64),
+    pub(super) stored: ContentVersion,
     /// The modification time of that version, if this mount wrote it.
     pub(super) stamp: Option<UnixNs>,
     pub(super) replication: u8,
@@ -47,7 +47,7 @@ pub(super) struct Inode {
     pub(super) attributes: DeferredAttributes,
 
     /// The number of bytes that were ever accepted. A value of this counter is a *barrier*: it is reached when those bytes have left the buffer.
-    pub(super) accepted: u64,
+    pub(super) accepted_bytes: u64,
     /// The barrier up to which a flush is wanted.
     pub(super) flush_barrier: u64,
     /// When to flush what is beyond that barrier.
@@ -97,7 +97,7 @@ pub(super) enum Unlinked {
     Permanently,
 }
 
-pub(super) fn stale() -> ClientError {
+pub(super) fn stale_error() -> ClientError {
     ClientError::Stale("a file that has lost writes or locks".into())
 }
 
@@ -115,7 +115,7 @@ impl Inode {
     }
 
     pub(super) fn has_reached(&self, barrier: u64) -> bool {
-        self.accepted - self.buffer.len() as u64 >= barrier
+        self.accepted_bytes - self.buffer.len() as u64 >= barrier
     }
 
     /// Returns the length with all buffered writes.
@@ -134,7 +134,7 @@ impl Inode {
 
     pub(super) fn check_descriptor(&self, handle: u64) -> Result<(), ClientError> {
         match self.descriptors.get(&handle) {
-            Some(descriptor) if descriptor.is_stale => Err(stale()),
+            Some(descriptor) if descriptor.is_stale => Err(stale_error()),
             Some(_) => Ok(()),
             None => Err(ClientError::BadHandle),
         }
@@ -143,20 +143,22 @@ impl Inode {
     /// Checks that a descriptor may read and write.
     pub(super) fn check_io(&self, handle: u64) -> Result<(), ClientError> {
         self.check_descriptor(handle)?;
-        if self.loss.as_ref().is_some_and(|loss| loss.blocks_io) { Err(stale()) } else { Ok(()) }
+        if self.loss.as_ref().is_some_and(|loss| loss.blocks_io) { Err(stale_error()) } else { Ok(()) }
     }
 
     /// Records a version unless a later one is known.
-    pub(super) fn observe(&mut self, version: (FileId, u64)) {
+    pub(super) fn observe(&mut self, version: ContentVersion) {
         if version > self.stored {
-            (self.stored, self.stamp) = (version, None);
+            self.stored = version;
+            self.stamp = None;
         }
     }
 
-    /// Records the version in the response to a request that was sent when `before` was current.
-    pub(super) fn observe_response(&mut self, before: (FileId, u64), version: (FileId, u64)) {
-        if self.stored == before && version != before {
-            (self.stored, self.stamp) = (version, None);
+    /// Records the version in the response to a request that was sent when `previous_version` was current.
+    pub(super) fn observe_response(&mut self, previous_version: ContentVersion, version: ContentVersion) {
+        if self.stored == previous_version && version != previous_version {
+            self.stored = version;
+            self.stamp = None;
         }
         self.observe(version);
     }
@@ -168,11 +170,12 @@ impl Inode {
     }
 
     /// Updates what depends on the buffer after data has left it.
-    pub(super) fn recount(&mut self) {
+    pub(super) fn on_buffer_shrunk(&mut self) {
         self.buffered_end = self.buffer.end(self.stored.1);
         self.buffered_growth = self.buffered_end - self.stored.1;
         if self.buffer.is_empty() {
-            (self.partial, self.expired_session) = (None, None);
+            self.partial = None;
+            self.expired_session = None;
         }
         if !self.is_dirty() {
             self.failure = None;

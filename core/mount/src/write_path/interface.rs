@@ -148,7 +148,7 @@ pub enum Output {
     Reply(CallId, Result<Reply, ClientError>),
     /// The cluster has applied these edits, so a read cache may keep them.
     Stored(Stored),
-    /// Log that flushing a file has begun to fail.
+    /// Log that flushing a file has begun to fail, or that an invariant was violated.
     Retrying(FileId, ClientError),
 }
 

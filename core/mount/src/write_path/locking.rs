@@ -44,7 +44,8 @@ impl WritePath {
         if !self.session.is_renewing
             && let Some((holder, (request, _))) = self.locks.holder().zip(self.locks.keep_alive_request())
         {
-            (self.session.is_renewing, self.session.is_in_doubt) = (true, true);
+            self.session.is_renewing = true;
+            self.session.is_in_doubt = true;
             self.request(Requester::RenewSession(holder), None, ClientRequest::Master(request));
         }
     }
@@ -55,7 +56,7 @@ impl WritePath {
             _ if self.locks.holder() != Some(holder) => {}
             Ok(_) => {
                 self.session.is_in_doubt = false;
-                self.locks.heard(holder, sent);
+                self.locks.on_holder_confirmed(holder, sent);
             }
             Err(ClientError::Master(MasterError::UploadGone(_))) => self.session.ended = Some(holder),
             Err(_) => {}
@@ -104,7 +105,9 @@ impl WritePath {
     pub(super) fn on_session_begun(&mut self, sent: Time, result: ClientResult) {
         self.session.is_beginning = false;
         match result {
-            Ok(ClientResponse::Master(MasterReply::Pack(pack))) => self.locks.heard(pack.file, sent),
+            Ok(ClientResponse::Master(MasterReply::Pack(pack))) => {
+                self.locks.on_holder_confirmed(pack.file, sent)
+            }
             _ => self.session.retry_at = self.now + TICK_INTERVAL,
         }
     }
@@ -128,7 +131,7 @@ impl WritePath {
             return Progress::Done;
         }
         let Some(holder) = self.session_for(file) else { return Progress::Waiting };
-        *had_locks = self.locks.asks(file, task.target.handle, lock);
+        *had_locks = self.locks.on_request(file, task.target.handle, lock);
         let request = MasterRequest::SetLock { holder, file, lock: lock.clone() };
         self.request(Requester::Task(file, task.id), None, ClientRequest::Master(request));
         Progress::Sent
@@ -143,9 +146,9 @@ impl WritePath {
     ) {
         let file = task.target.file;
         let reply = match result {
-            Ok(_) => return self.locks.answered(file, &lock, had_locks, true),
+            Ok(_) => return self.locks.on_response(file, &lock, had_locks, true),
             Err(ClientError::Master(MasterError::Taken { .. })) => {
-                self.locks.answered(file, &lock, had_locks, false);
+                self.locks.on_response(file, &lock, had_locks, false);
                 // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two holders of a
                 // shared lock would deadlock upgrading it.
                 if lock.place.whole && lock.kind != LockKind::Free {
@@ -162,7 +165,7 @@ impl WritePath {
             Err(error) => {
                 if let ClientError::Master(MasterError::UploadGone(session)) = &error {
                     self.session.ended = Some(FileId(session.0));
-                    self.locks.answered(file, &lock, had_locks, false);
+                    self.locks.on_response(file, &lock, had_locks, false);
                 }
                 Reply::LockFailed(error)
             }

@@ -99,7 +99,7 @@ impl WritePath {
     /// Returns how many bytes the file has ever buffered, provided that the handle may read the stored file directly: nothing is buffered or lost.
     pub fn accepted_if_clean(&self, target: Target) -> Option<u64> {
         let inode = self.inodes.get(&target.file)?;
-        (!inode.is_dirty() && inode.check_io(target.handle).is_ok()).then_some(inode.accepted)
+        (!inode.is_dirty() && inode.check_io(target.handle).is_ok()).then_some(inode.accepted_bytes)
     }
 
     /// Makes the open descriptors of a file fail permanently.
@@ -116,7 +116,7 @@ impl WritePath {
     pub fn stop_file(&mut self, file: FileId) {
         self.update(file, |path, inode| {
             if inode.is_dirty() || inode.waiting_pages().next().is_some() {
-                path.lose(inode, ClientError::Closed);
+                path.lose_changes(inode, ClientError::Closed);
             }
         });
     }
@@ -136,7 +136,7 @@ impl WritePath {
                     || inode.is_dirty()
                     || inode.descriptors.values().any(|descriptor| descriptor.writes)
                 {
-                    path.lose(inode, cause.clone());
+                    path.lose_changes(inode, cause.clone());
                 }
                 if is_affected(file) {
                     (inode.stored, inode.stamp) = Default::default();
@@ -146,7 +146,7 @@ impl WritePath {
     }
 
     /// Gives up all unstored changes of a file.
-    pub(super) fn lose(&mut self, inode: &mut Inode, cause: ClientError) {
+    pub(super) fn lose_changes(&mut self, inode: &mut Inode, cause: ClientError) {
         let unsent = inode.unstored();
         for task in
             inode.tasks.iter_mut().filter(|task| task.steps.front().and_then(Step::mapped_data).is_some())
@@ -163,7 +163,7 @@ impl WritePath {
 
     pub(super) fn lose_attributes(&mut self, inode: &mut Inode, cause: ClientError) {
         let attributes = core::mem::take(&mut inode.attributes).describe();
-        inode.recount();
+        inode.on_buffer_shrunk();
         let unsent = inode.describe(Vec::new(), attributes);
         self.record_loss(inode, cause, unsent, false);
     }
@@ -228,7 +228,7 @@ impl Inode {
         if let Some(request) = self.request.as_mut().filter(|request| !request.is_direct()) {
             *request = InFlight::Obsolete;
         }
-        self.recount();
+        self.on_buffer_shrunk();
     }
 
     /// Iterates over the mapped pages that are waiting for room in the buffer.
@@ -247,10 +247,11 @@ impl Inode {
             Some(offset) => format!("write {} bytes at offset {offset}", data.len()),
             None => format!("append {} bytes", data.len()),
         });
-        let doubt = matches!(self.request, Some(InFlight::Batch(_)))
+        let is_batch_in_flight = matches!(self.request, Some(InFlight::Batch(_)));
+        let warning = is_batch_in_flight
             .then(|| "the first of these writes were in flight, and may be stored".to_string());
         let operation = |action| Operation { action, locations: vec![location.clone()] };
-        let operations = actions.chain(attributes).chain(doubt).map(operation).collect();
+        let operations = actions.chain(attributes).chain(warning).map(operation).collect();
         let file = (!writes.is_empty()).then(|| UnsentFile {
             location,
             length: self.buffer.end(self.stored.1),

@@ -23,15 +23,17 @@ use alloc::vec::Vec;
 
 pub use self::admission::RoomEpoch;
 pub use self::attributes::AttributeChanges;
+use self::flush::InFlight;
 use self::inode::{Descriptor, DescriptorState, Inode};
 pub use self::interface::{FileCall, Output, Reply, Resize, Settings, Stored, Target, Write, WriteKind};
 use self::locking::Session;
 pub use self::losses::LostFile;
-use super::{Locks, Overlay, Sight};
+use super::{ContentVersion, Locks, OpenFileView, Overlay};
 use cairn_core_client::{ClientRequest, ClientResult};
 use cairn_core_types::error::ClientError;
 use cairn_core_types::id::{CallId, FileId};
 use cairn_core_types::invariant;
+use cairn_core_types::invariant::Violation;
 use cairn_core_types::message::{FileStatus, Identity};
 use cairn_core_types::time::{Span, Time};
 
@@ -135,7 +137,8 @@ impl WritePath {
         identity: Identity,
         writes: bool,
     ) {
-        let (file, identity) = (status.node, Arc::new(identity));
+        let file = status.node;
+        let identity = Arc::new(identity);
         self.inodes.entry(file).or_insert_with(|| Inode::new(file, identity.clone()));
         self.update(file, |path, inode| {
             inode.observe((status.id, status.length));
@@ -210,11 +213,11 @@ impl WritePath {
     }
 
     /// Records a content id and length that the master has reported, and returns the file's state with its buffered writes.
-    pub fn sight(&mut self, file: FileId, version: (FileId, u64)) -> Option<Sight> {
+    pub fn sight(&mut self, file: FileId, version: ContentVersion) -> Option<OpenFileView> {
         let inode = self.inodes.get_mut(&file)?;
         inode.observe(version);
         let held = (!inode.buffer.is_empty()).then(|| (inode.modified, inode.buffer.end(inode.stored.1)));
-        Some(Sight { stored: inode.stored, stamp: inode.stamp, held })
+        Some(OpenFileView { stored: inode.stored, stamp: inode.stamp, held })
     }
 
     /// After [`FileCall::Read`], returns the buffered data within a range, and the stored version to read below it unless the data covers that.
@@ -223,7 +226,7 @@ impl WritePath {
         target: Target,
         offset: u64,
         length: usize,
-    ) -> Result<(Overlay, Option<(FileId, u64)>), ClientError> {
+    ) -> Result<(Overlay, Option<ContentVersion>), ClientError> {
         let inode = self.inodes.get(&target.file).ok_or(ClientError::BadHandle)?;
         inode.check_io(target.handle)?;
         let shows_appends = inode.failure.is_some() || !inode.has_reached(inode.delayed_barrier);
@@ -262,6 +265,10 @@ impl WritePath {
         self.buffered_bytes -= inode.buffer.len();
         self.pending_growth -= inode.pending_growth();
         let result = change(self, &mut inode);
+        invariant!(
+            matches!(inode.request, Some(InFlight::Batch(_))) || inode.buffer.batch_bytes() == 0,
+            "{file} has a batch that is not in flight"
+        );
         self.buffered_bytes += inode.buffer.len();
         self.pending_growth += inode.pending_growth();
         let is_active = inode.is_dirty() || !inode.tasks.is_empty() || inode.request.is_some();
@@ -274,6 +281,13 @@ impl WritePath {
             self.inodes.insert(file, inode);
         }
         Some(result)
+    }
+
+    /// Has the runtime log a violated invariant, and returns the error for the abandoned operation. The file's buffer stays.
+    fn raise_alarm(&mut self, file: FileId, violation: Violation) -> ClientError {
+        let error = ClientError::Timeout(violation.0);
+        self.outputs.push(Output::Retrying(file, error.clone()));
+        error
     }
 
     fn next_id(&mut self) -> CallId {

@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use bytes::Bytes;
 
-use super::inode::stale;
+use super::inode::stale_error;
 use super::*;
 use crate::{Known, Owner};
 use cairn_core_client::{BatchOutcome, ClientResponse, FileEdit};
@@ -52,8 +52,13 @@ fn append(data: &'static str) -> FileCall {
 impl Fixture {
     fn at_level(level: u32) -> Fixture {
         let settings = Settings { max_buffered_bytes: 16, ..Settings::new(Span::from_ms(TIMEOUT_MS), false) };
-        let (now, handles, requests, replies) = Default::default();
-        Fixture { path: WritePath::new(settings, level), now, handles, requests, replies }
+        Fixture {
+            path: WritePath::new(settings, level),
+            now: Time::ZERO,
+            handles: 0,
+            requests: VecDeque::new(),
+            replies: BTreeMap::new(),
+        }
     }
 
     /// Returns a mount that has buffered an append of "data".
@@ -257,11 +262,11 @@ fn loss_is_rescued_and_fails_new_descriptors_until_fsync_reports_it() {
     let new = mount.open(&status(FILE));
     for call in [FileCall::Close { process: 1 }, append("x"), FileCall::Publish, FileCall::Sync] {
         assert!(mount.path.read(new, 0, 1).is_err());
-        assert_eq!(mount.result(new, call), Some(Err(stale())));
+        assert_eq!(mount.result(new, call), Some(Err(stale_error())));
     }
     for call in [FileCall::Sync, append("x")] {
         assert_eq!(mount.result(new, call.clone()), DONE);
-        assert_eq!(mount.result(old, call), Some(Err(stale())));
+        assert_eq!(mount.result(old, call), Some(Err(stale_error())));
     }
 }
 
@@ -273,7 +278,7 @@ fn stop_rescues_the_buffer_and_the_successor_keeps_the_mark_until_the_file_is_em
     let (mark, mut successor) = (mount.path.loss_marks().remove(0), Fixture::at_level(levels::LATEST));
     successor.path.restore_loss_mark(FileId(mark.number), mark.identity, mark.is_lost);
     let file = successor.open(&status(FILE));
-    assert_eq!(successor.result(file, append("x")), Some(Err(stale())));
+    assert_eq!(successor.result(file, append("x")), Some(Err(stale_error())));
     successor.call(file, FileCall::Resize(Resize::To(0), UnixNs::EPOCH));
     successor.store(0);
     assert_eq!(successor.result(file, FileCall::Sync), DONE);
@@ -306,12 +311,12 @@ fn master_decides_about_data_under_a_lock_that_may_have_expired() {
     mount.apply(0, None, Some(MasterError::Taken { path: "a lock".into(), term: 0 }));
     let new = mount.open(&status(FILE));
     assert_eq!((mount.rescued(), mount.result(new, append("x"))), (b"data".to_vec(), DONE));
-    assert_eq!(mount.result(new, FileCall::Sync), Some(Err(stale())));
+    assert_eq!(mount.result(new, FileCall::Sync), Some(Err(stale_error())));
 }
 
 #[test]
 fn unlinking_drops_the_buffer_only_with_the_last_name_of_a_closed_file() {
-    for (names, is_closed, is_restorable, left) in
+    for (names, is_closed, is_restorable, buffered_bytes) in
         [(0, true, false, 0), (1, true, false, 4), (0, false, false, 4), (0, true, true, 4)]
     {
         let (mut mount, file) = Fixture::dirty();
@@ -322,7 +327,7 @@ fn unlinking_drops_the_buffer_only_with_the_last_name_of_a_closed_file() {
         if mount.result(FILE.into(), FileCall::Unlinked { is_restorable }).is_none() {
             mount.respond_as_master(MasterReply::Status(FileStatus { names, ..status(FILE) }));
         }
-        assert_eq!((mount.path.buffered_bytes(), mount.rescued()), (left, vec![]));
+        assert_eq!((mount.path.buffered_bytes(), mount.rescued()), (buffered_bytes, vec![]));
     }
 }
 
@@ -356,7 +361,7 @@ fn attributes_that_are_rejected_in_the_background_are_a_loss() {
     mount.apply(4, Some(4), Some(denied.clone()));
     mount.respond(Err(denied.into()));
     assert_eq!(mount.path.take_lost()[0].unsent.operations[0].action, "set mode=0700");
-    assert_eq!(mount.result(file, FileCall::Close { process: 1 }), Some(Err(stale())));
+    assert_eq!(mount.result(file, FileCall::Close { process: 1 }), Some(Err(stale_error())));
 }
 
 #[test]
@@ -389,6 +394,14 @@ fn unanswered_append_does_not_hide_what_another_host_may_have_appended() {
     assert!(mount.path.read(file, 0, 4).is_ok());
     mount.path.sight(FILE, (FILE, 4));
     assert!(mount.path.read(file, 0, 4).is_err());
+}
+
+#[test]
+#[should_panic(expected = "invariant violated: 5 of 4 bytes were stored")]
+fn outcome_that_exceeds_its_batch_is_a_violation() {
+    let (mut mount, _) = Fixture::dirty();
+    mount.wait(5_000);
+    mount.apply(5, Some(5), None);
 }
 
 #[test]
