@@ -8,8 +8,10 @@ use alloc::vec::Vec;
 use super::ClientResult;
 use super::edits::small_files::Draft;
 use cairn_core_types::config::ClientConfig;
+use cairn_core_types::error::ClientError;
 use cairn_core_types::id::{CallId, HandleId, Peer};
-use cairn_core_types::machine::Level;
+use cairn_core_types::invariant::Violation;
+use cairn_core_types::machine::{Effects, Level};
 use cairn_core_types::message::{FileStatus, Identity, MasterRequest, Message};
 use cairn_core_types::rng::Rng;
 use cairn_core_types::time::{Span, Time};
@@ -23,7 +25,7 @@ pub(super) struct Context<'a> {
     /// The identity under which requests go to the master.
     pub(super) identity: Arc<Identity>,
     /// The requested actions, in order.
-    pub(super) out: Vec<Action>,
+    pub(super) actions: Vec<Action>,
 }
 
 impl<'a> Context<'a> {
@@ -33,23 +35,29 @@ impl<'a> Context<'a> {
         rng: &'a mut Rng,
         identity: &Arc<Identity>,
     ) -> Self {
-        Context { now, config, rng, identity: identity.clone(), out: Vec::new() }
+        Context { now, config, rng, identity: identity.clone(), actions: Vec::new() }
     }
 
     pub(super) fn send(&mut self, to: Peer, message: impl Into<Message>) {
-        self.out.push(Action::Send { to, message: message.into() });
+        self.actions.push(Action::Send { to, message: message.into() });
     }
 
-    pub(super) fn ask(&mut self, body: MasterRequest, then: Origin, deadline: Time) {
-        self.out.push(Action::Ask { identity: self.identity.clone(), body, then, deadline });
+    pub(super) fn request_master(&mut self, body: MasterRequest, origin: Origin, deadline: Time) {
+        self.actions.push(Action::RequestMaster { identity: self.identity.clone(), body, origin, deadline });
     }
 
     pub(super) fn reply(&mut self, call: CallId, result: ClientResult) {
-        self.out.push(Action::Reply { call, result });
+        self.actions.push(Action::Reply { call, result });
     }
 
     pub(super) fn note(&mut self, level: Level, text: String) {
-        self.out.push(Action::Note { level, text });
+        self.actions.push(Action::Note { level, text });
+    }
+
+    /// Like [`raise_alarm`].
+    pub(super) fn raise_alarm(&mut self, violation: Violation) -> ClientError {
+        self.note(Level::Alarm, violation.0.clone());
+        internal_error(violation)
     }
 
     /// Returns how long an operation may run without progress.
@@ -58,13 +66,31 @@ impl<'a> Context<'a> {
     }
 }
 
+/// A call, and the identity under which it runs.
+#[derive(Clone, Debug)]
+pub(super) struct Requester {
+    pub(super) call: CallId,
+    pub(super) identity: Arc<Identity>,
+}
+
+/// Raises the alarm for a violated invariant, and returns the error with which the affected calls fail.
+pub(super) fn raise_alarm(violation: Violation, effects: &mut Effects<ClientResult>) -> ClientError {
+    effects.note(Level::Alarm, violation.0.clone());
+    internal_error(violation)
+}
+
+/// The error for a call that was abandoned. Like a timeout, it leaves the outcome open, so a mount keeps its data.
+pub(super) fn internal_error(violation: Violation) -> ClientError {
+    ClientError::Timeout(violation.0)
+}
+
 /// An action requested by a component.
 #[derive(Debug)]
 pub(super) enum Action {
     /// Send a message to a chunkserver.
     Send { to: Peer, message: Message },
     /// Send a request to the master, retrying until it responds or the deadline passes.
-    Ask { identity: Arc<Identity>, body: MasterRequest, then: Origin, deadline: Time },
+    RequestMaster { identity: Arc<Identity>, body: MasterRequest, origin: Origin, deadline: Time },
     /// Close a connection, abandoning everything in flight on it. The next message opens a new one.
     Close { peer: Peer },
     /// Complete a call.
@@ -79,21 +105,21 @@ pub(super) enum Origin {
     /// The caller made the request directly.
     Call(CallId),
     /// A file is being created.
-    Begin { call: CallId, identity: Arc<Identity> },
+    BeginUpload(Requester),
     /// A writer opens or seals its chunk number `ordinal`.
     Chunk { handle: HandleId, ordinal: u32 },
     /// A writer keeps its upload alive.
-    Keep(HandleId),
+    KeepUpload(HandleId),
     /// A writer finishes its file.
     Complete(HandleId),
     /// A file is being opened for reading.
-    Open { call: CallId, path: Arc<str>, identity: Arc<Identity> },
+    Open { requester: Requester, path: Arc<str> },
     /// A read needs a location that is not cached.
     Locate { call: CallId },
     /// A file is being opened for appends.
-    OpenAppend { call: CallId, identity: Arc<Identity>, exclusive: bool },
+    OpenAppend { requester: Requester, exclusive: bool },
     /// A file is being acquired for an exclusive writer.
-    Take { call: CallId, identity: Arc<Identity>, status: Box<FileStatus> },
+    TakeTail { requester: Requester, status: Box<FileStatus> },
     /// An appender opens or seals its file's tail.
     Tail(HandleId),
     /// An exclusive writer releases the file.

@@ -4,6 +4,8 @@
 //! learns from the sealed tail that it was stored (chunk protocol, rules 10 to 12). Each record is therefore
 //! in the file exactly once, at a known offset.
 
+mod tail;
+
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,17 +16,16 @@ use bytes::Bytes;
 use super::action::{Context, Origin};
 use super::retry::pause;
 use super::suspects::{Suspects, suspects_after_timeout};
-use super::{ClientResponse, ClientResult, joined};
-use cairn_core_types::config::ms;
+use super::{ClientResponse, ClientResult, concatenate};
+use cairn_core_types::config::{ClientConfig, ms};
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
 use cairn_core_types::id::{
-    CallId, ChunkId, ChunkVersion, ExclusiveWriter, FileId, HandleId, Peer, ServerId, WriterId,
+    CallId, ChunkId, ChunkVersion, ExclusiveWriter, FileId, HandleId, Peer, WriterId,
 };
-use cairn_core_types::machine::Level;
 use cairn_core_types::message::{AppendMessage, Grant, Identity, MasterReply, MasterRequest, WriterMark};
 use cairn_core_types::payload::{MAX_BATCH, MAX_PAYLOAD, Payload};
-use cairn_core_types::reached;
-use cairn_core_types::time::{Span, Time};
+use cairn_core_types::time::Time;
+use cairn_core_types::{invariant, reached, violation};
 
 /// A record that is waiting to join a batch.
 #[derive(Debug)]
@@ -52,17 +53,29 @@ struct Batch {
 /// What the appender knows about the file's tail.
 #[derive(Debug)]
 enum Phase {
-    /// The tail's location is unknown.
-    Away { due: Time, asked: bool },
+    Unlocated {
+        due: Time,
+        is_requested: bool,
+    },
     /// The primary accepts batches. The tail starts at file offset `base` and holds at least `filled` bytes.
-    Open { grant: Grant, base: u64, filled: u64, rejoined: bool, again: Option<Time> },
+    Open {
+        grant: Grant,
+        base: u64,
+        filled: u64,
+        has_rejoined: bool,
+        resend_at: Option<Time>,
+    },
     /// The tail accepts no more batches, and its contents are unknown until it is sealed.
-    Ending { grant: Grant, due: Time, asked: bool },
+    Sealing {
+        grant: Grant,
+        due: Time,
+        is_requested: bool,
+    },
 }
 
 impl Default for Phase {
     fn default() -> Phase {
-        Phase::Away { due: Time::ZERO, asked: false }
+        Phase::Unlocated { due: Time::ZERO, is_requested: false }
     }
 }
 
@@ -72,11 +85,11 @@ pub(super) struct Appender {
     pub(super) identity: Arc<Identity>,
     pub(super) target: Target,
     /// The open call that is waiting for exclusive access to the tail.
-    opening: Option<CallId>,
+    open_call: Option<CallId>,
     waiting: VecDeque<Record>,
-    /// The number of records accepted, and the number completed.
-    taken: u64,
-    answered: u64,
+
+    accepted_records: u64,
+    completed_records: u64,
     /// Pending flushes, each with the number of records that must complete first.
     flushes: VecDeque<(u64, CallId)>,
     number: u64,
@@ -85,15 +98,15 @@ pub(super) struct Appender {
     attempt: u32,
     /// The number of consecutive tails that stored nothing.
     empty_tails: u32,
-    closing: Option<CallId>,
-    releasing: bool,
+    close_call: Option<CallId>,
+    is_releasing: bool,
     /// The fatal error, which every later call also returns.
-    failed: Option<ClientError>,
+    fatal_error: Option<ClientError>,
     /// The appender has finished and its handle can be removed.
-    pub(super) gone: bool,
+    pub(super) is_finished: bool,
     avoid: Suspects,
     /// When records were last committed, or the current batch was created.
-    progress: Time,
+    last_progress: Time,
     last_failure: Option<String>,
 }
 
@@ -110,16 +123,16 @@ pub(super) struct Target {
 }
 
 impl Appender {
-    /// Creates an appender. For an exclusive writer, `opening` completes with the file's length once other
+    /// Creates an appender. For an exclusive writer, `open_call` completes with the file's length once other
     /// writers are fenced.
     pub(super) fn new(
         target: Target,
         identity: Arc<Identity>,
-        opening: Option<CallId>,
+        open_call: Option<CallId>,
         now: Time,
     ) -> Appender {
-        let phase = Phase::Away { due: now, asked: false };
-        Appender { identity, target, opening, phase, progress: now, ..Appender::default() }
+        let phase = Phase::Unlocated { due: now, is_requested: false };
+        Appender { identity, target, open_call, phase, last_progress: now, ..Appender::default() }
     }
 
     pub(super) fn on_append(
@@ -129,10 +142,10 @@ impl Appender {
         bytes: Bytes,
         expected: Option<u64>,
     ) {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.fatal_error {
             return cx.reply(call, Err(error.clone()));
         }
-        if self.closing.is_some() {
+        if self.close_call.is_some() {
             return cx.reply(call, Err(ClientError::BadHandle));
         }
         let max = MAX_BATCH.min(self.target.chunk_bytes);
@@ -144,39 +157,47 @@ impl Appender {
             );
             return cx.reply(call, Err(ClientError::Master(MasterError::InvalidArgument(text))));
         }
-        self.taken += 1;
+        self.accepted_records += 1;
         self.waiting.push_back(Record { call, bytes, expected });
         self.pump(cx);
     }
 
     pub(super) fn on_flush(&mut self, cx: &mut Context<'_>, call: CallId) {
-        self.flushes.push_back((self.taken, call));
+        self.flushes.push_back((self.accepted_records, call));
         self.pump(cx);
     }
 
-    fn answer(&mut self, cx: &mut Context<'_>, call: CallId, result: ClientResult) {
-        self.answered += 1;
+    fn complete_record(&mut self, cx: &mut Context<'_>, call: CallId, result: ClientResult) {
+        self.completed_records += 1;
         cx.reply(call, result);
     }
 
     pub(super) fn on_close(&mut self, cx: &mut Context<'_>, call: CallId) {
-        if self.closing.is_some() {
+        if self.close_call.is_some() {
             return cx.reply(call, Err(ClientError::BadHandle));
         }
-        self.closing = Some(call);
+        self.close_call = Some(call);
         self.pump(cx);
     }
 
     /// Makes all progress that is currently possible.
     pub(super) fn pump(&mut self, cx: &mut Context<'_>) {
-        if self.failed.is_none() {
+        if self.fatal_error.is_none() {
             self.build_batch(cx);
             self.advance(cx);
         }
-        while let Some((_, call)) = self.flushes.pop_front_if(|(taken, _)| *taken <= self.answered) {
-            cx.reply(call, self.failed.clone().map_or(Ok(ClientResponse::Done), Err));
+        while let Some((_, call)) =
+            self.flushes.pop_front_if(|(accepted_records, _)| *accepted_records <= self.completed_records)
+        {
+            cx.reply(call, self.fatal_error.clone().map_or(Ok(ClientResponse::Done), Err));
         }
-        self.finish(cx);
+        let in_flight = self.batch.as_ref().map_or(0, |batch| batch.records.len());
+        invariant!(
+            self.completed_records + (in_flight + self.waiting.len()) as u64 == self.accepted_records,
+            "{} has lost a record",
+            self.target.handle
+        );
+        self.close_if_drained(cx);
     }
 
     /// Builds a batch from the waiting records, unless one is in flight.
@@ -185,12 +206,14 @@ impl Appender {
             return;
         }
         let max = u64::from(cx.config.frame_bytes.clamp(1, MAX_PAYLOAD)).min(self.target.chunk_bytes);
-        let (mut records, mut parts, mut length) = (Vec::new(), Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut parts = Vec::new();
+        let mut length = 0;
         let expected = self.waiting.front().and_then(|record| record.expected);
         while let Some(record) = self.waiting.front() {
             let size = record.bytes.len() as u64;
-            let joins = length + size <= max && record.expected.is_none() && expected.is_none();
-            if !records.is_empty() && !joins {
+            let fits = length + size <= max && record.expected.is_none() && expected.is_none();
+            if !records.is_empty() && !fits {
                 break;
             }
             let Some(record) = self.waiting.pop_front() else { break };
@@ -198,9 +221,9 @@ impl Appender {
             parts.push(record.bytes);
             length += size;
         }
-        let bytes = joined(parts);
+        let bytes = concatenate(parts);
         self.number += 1;
-        self.progress = cx.now;
+        self.last_progress = cx.now;
         self.batch =
             Some(Batch { number: self.number, records, bytes, expected, sent: false, waiting_since: cx.now });
     }
@@ -213,162 +236,77 @@ impl Appender {
             && *filled > grant.capacity.saturating_sub(batch.bytes.len() as u64)
         {
             // The primary would only report this after receiving all frames.
-            let why = format!("{} is full", grant.chunk);
-            self.end_tail(cx, None, why);
+            let reason = format!("{} is full", grant.chunk);
+            self.end_tail(cx, None, reason);
         }
-        let deadline = (self.progress + cx.timeout()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
-        let is_needed = self.batch.is_some() || self.opening.is_some();
+        let deadline =
+            (self.last_progress + cx.timeout()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
+        let is_needed = self.batch.is_some() || self.open_call.is_some();
         match &mut self.phase {
-            Phase::Away { due, asked } if is_needed && !*asked && *due <= cx.now => {
-                *asked = true;
-                let avoid = self.avoid.at(cx.now);
+            Phase::Unlocated { due, is_requested } if is_needed && !*is_requested && *due <= cx.now => {
+                *is_requested = true;
+                let avoid = self.avoid.active(cx.now);
                 let body = MasterRequest::OpenTail { file: self.target.file, term: self.target.term, avoid };
-                cx.ask(body, Origin::Tail(self.target.handle), deadline);
+                cx.request_master(body, Origin::Tail(self.target.handle), deadline);
             }
-            Phase::Ending { grant, due, asked } if !*asked && *due <= cx.now => {
-                *asked = true;
+            Phase::Sealing { grant, due, is_requested } if !*is_requested && *due <= cx.now => {
+                *is_requested = true;
                 let Target { file, writer, .. } = self.target;
                 let body =
                     MasterRequest::SealTail { file, chunk: grant.chunk, version: grant.version, writer };
-                cx.ask(body, Origin::Tail(self.target.handle), deadline);
+                cx.request_master(body, Origin::Tail(self.target.handle), deadline);
             }
-            Phase::Open { again, .. } if again.is_none_or(|at| at <= cx.now) => {
-                let rejoins = again.take().is_some();
-                if self.batch.as_ref().is_some_and(|batch| rejoins || !batch.sent) {
-                    self.send(cx);
+            Phase::Open { resend_at, .. } if resend_at.is_none_or(|at| at <= cx.now) => {
+                let is_resend = resend_at.take().is_some();
+                if self.batch.as_ref().is_some_and(|batch| is_resend || !batch.sent) {
+                    self.send_batch(cx);
                 }
             }
             _ => {}
         }
     }
 
-    fn send(&mut self, cx: &mut Context<'_>) {
-        let (Phase::Open { grant, base, .. }, Some(batch)) = (&self.phase, &mut self.batch) else { return };
-        let (chunk, version, writer, number) = (grant.chunk, grant.version, self.target.writer, batch.number);
+    fn send_batch(&mut self, cx: &mut Context<'_>) {
+        let (Phase::Open { grant, base, .. }, Some(batch)) = (&self.phase, &mut self.batch) else {
+            let error = cx.raise_alarm(violation!(
+                "{} is sending without an open tail and a batch",
+                self.target.handle
+            ));
+            return self.fail(cx, error);
+        };
+        let Grant { chunk, version, .. } = *grant;
+        let writer = self.target.writer;
+        let number = batch.number;
         let primary = Peer::Dial(grant.addresses[0].clone());
         // An expected offset before the tail can never match. The primary then reports where the file ends.
         let expected = batch.expected.map(|at| at.checked_sub(*base).unwrap_or(u64::MAX));
         batch.sent = true;
         batch.waiting_since = cx.now;
         let length = batch.bytes.len() as u32;
-        let piece = cx.config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize;
+        let frame_bytes = cx.config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize;
         let mut rest = batch.bytes.clone();
         let mut at = 0;
         while !rest.is_empty() {
-            let payload = Payload::new(at, rest.split_to(rest.len().min(piece)));
+            let payload = Payload::new(at, rest.split_to(rest.len().min(frame_bytes)));
             at = payload.end();
-            let part = AppendMessage::Batch { chunk, version, writer, number, length, expected, payload };
-            cx.send(primary.clone(), part);
+            let frame = AppendMessage::Batch { chunk, version, writer, number, length, expected, payload };
+            cx.send(primary.clone(), frame);
         }
     }
 
-    /// Handles the response to [`MasterRequest::OpenTail`] or [`MasterRequest::SealTail`].
-    pub(super) fn on_tail_reply(&mut self, cx: &mut Context<'_>, result: Result<MasterReply, ClientError>) {
-        match (result, &self.phase) {
-            (Ok(MasterReply::Tail { grant, offset }), Phase::Away { .. }) => self.on_tail(cx, grant, offset),
-            (Ok(MasterReply::TailEnd { sealed, offset, mark }), Phase::Ending { grant, .. })
-                if sealed.chunk == grant.chunk =>
-            {
-                self.phase = Phase::Away { due: cx.now, asked: false };
-                self.attempt = 0;
-                let number = self.batch.as_ref().map(|batch| batch.number);
-                if let Some(mark) = mark.filter(|mark| Some(mark.number) == number) {
-                    reached!("client.batch_found_in_tail");
-                    self.place(cx, offset, mark);
-                } else {
-                    self.on_batch_not_in_tail(cx);
-                }
-            }
-            (Err(ClientError::Master(error)), _) => self.on_refusal(cx, error),
-            (Err(error), _) => {
-                let error = self.last_failure.take().map_or(error, |why| self.unknown(why));
-                self.fail(cx, error);
-            }
-            (Ok(reply), phase) => {
-                let text = format!("unexpected response in tail state {phase:?}: {reply:?}");
-                self.fail(cx, ClientError::Master(MasterError::Protocol(text)));
-            }
-        }
-        self.pump(cx);
-    }
-
-    /// Handles a sealed tail that does not contain the batch. Backs off while consecutive tails store
-    /// nothing, for example because all chunkservers run a release without record append.
-    fn on_batch_not_in_tail(&mut self, cx: &mut Context<'_>) {
-        let Some(batch) = &mut self.batch else { return };
-        batch.sent = false;
-        if cx.now >= self.progress + cx.timeout()
-            && let Some(why) = self.last_failure.take()
-        {
-            return self
-                .fail(cx, ClientError::WriteRefused(format!("no chunkserver accepts the append: {why}")));
-        }
-        if let Some(before) = self.empty_tails.checked_sub(1) {
-            let due = cx.now + pause(before, cx.config.retry_ms, cx.rng);
-            self.phase = Phase::Away { due, asked: false };
-        }
-        self.empty_tails += 1;
-    }
-
-    fn on_tail(&mut self, cx: &mut Context<'_>, grant: Grant, base: u64) {
-        if grant.addresses.is_empty() {
-            let error = MasterError::Protocol(format!("the grant of {} is not usable", grant.chunk));
-            return self.fail(cx, ClientError::Master(error));
-        }
-        if let Some(call) = self.opening.take() {
-            let Target { handle, file, term, .. } = self.target;
-            cx.reply(call, Ok(ClientResponse::Appending { handle, file, length: base, term: term.0 }));
-        }
-        let join = AppendMessage::Join { grant: grant.clone(), writer: self.target.writer };
-        cx.send(Peer::Dial(grant.addresses[0].clone()), join);
-        self.phase = Phase::Open { grant, base, filled: 0, rejoined: false, again: None };
-        if let Some(batch) = &mut self.batch {
-            batch.sent = false;
-        }
-    }
-
-    fn on_refusal(&mut self, cx: &mut Context<'_>, error: MasterError) {
-        let passing = matches!(error, MasterError::NotEnoughServers { .. } | MasterError::QuorumLost { .. });
-        if !passing {
-            let error = match (&self.phase, error) {
-                (Phase::Ending { .. }, MasterError::ChunkNotOpen(_)) => {
-                    self.unknown("the tail was sealed too long ago".into())
-                }
-                (_, error) => ClientError::Master(error),
-            };
-            return self.fail(cx, error);
-        }
-        if cx.now >= self.progress + cx.timeout() {
-            reached!("client.append_refused");
-            let error = self.unknown(error.to_string());
-            return self.fail(cx, error);
-        }
-        if self.last_failure.is_none() {
-            cx.note(Level::Info, error.to_string());
-        }
-        self.last_failure = Some(error.to_string());
-        let again = cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng);
-        self.attempt += 1;
-        if let Phase::Away { due, asked } | Phase::Ending { due, asked, .. } = &mut self.phase {
-            (*due, *asked) = (again, false);
-        }
-    }
-
-    /// Returns the error for records that failed for reason `why`: a timeout if they may have been stored,
+    /// Returns the error for records that failed for `reason`: a timeout if they may have been stored,
     /// otherwise a rejection.
-    fn unknown(&self, why: String) -> ClientError {
-        match self.batch.as_ref().is_some_and(|batch| batch.sent)
-            || matches!(self.phase, Phase::Ending { .. })
-        {
-            true => {
-                ClientError::Timeout(format!("the last records may or may not have been appended: {why}"))
-            }
-            false => ClientError::WriteRefused(why),
+    fn failure_error(&self, reason: String) -> ClientError {
+        let is_sent = self.batch.as_ref().is_some_and(|batch| batch.sent);
+        if is_sent || matches!(self.phase, Phase::Sealing { .. }) {
+            ClientError::Timeout(format!("the last records may or may not have been appended: {reason}"))
+        } else {
+            ClientError::WriteRefused(reason)
         }
     }
 
     /// Returns whether a message about this chunk comes from the primary of the open tail.
-    pub(super) fn is_at(&self, chunk: ChunkId, version: ChunkVersion, from: &Peer) -> bool {
+    pub(super) fn is_from_primary_of(&self, chunk: ChunkId, version: ChunkVersion, from: &Peer) -> bool {
         let Phase::Open { grant, .. } = &self.phase else { return false };
         let is_primary = matches!(from, Peer::Dial(address) if grant.addresses.first() == Some(address));
         grant.chunk == chunk && grant.version == version && is_primary
@@ -378,31 +316,39 @@ impl Appender {
     pub(super) fn on_placed(&mut self, cx: &mut Context<'_>, mark: WriterMark) {
         let Phase::Open { base, .. } = self.phase else { return };
         if self.batch.as_ref().is_some_and(|batch| batch.number == mark.number) {
-            self.place(cx, base, mark);
+            self.complete_batch(cx, base, mark);
             self.pump(cx);
         }
     }
 
     /// Completes a batch that is stored in the chunk starting at file offset `base`.
-    fn place(&mut self, cx: &mut Context<'_>, base: u64, mark: WriterMark) {
-        let Some(batch) = self.batch.take() else { return };
+    fn complete_batch(&mut self, cx: &mut Context<'_>, base: u64, mark: WriterMark) {
+        let Some(batch) = self.batch.take() else {
+            let error = cx.raise_alarm(violation!(
+                "{} has no batch {} to acknowledge",
+                self.target.handle,
+                mark.number
+            ));
+            return self.fail(cx, error);
+        };
         let mut offset = base + mark.end - batch.bytes.len() as u64;
         for (call, length) in batch.records {
-            self.answer(cx, call, Ok(ClientResponse::Appended { offset }));
+            self.complete_record(cx, call, Ok(ClientResponse::Appended { offset }));
             offset += length;
         }
-        self.progress = cx.now;
+        self.last_progress = cx.now;
         self.last_failure = None;
         self.empty_tails = 0;
         self.attempt = 0;
-        if let Phase::Open { rejoined, filled, .. } = &mut self.phase {
-            (*rejoined, *filled) = (false, mark.end);
+        if let Phase::Open { has_rejoined, filled, .. } = &mut self.phase {
+            *has_rejoined = false;
+            *filled = mark.end;
         }
     }
 
     /// Handles the primary's rejection of the batch.
     pub(super) fn on_declined(&mut self, cx: &mut Context<'_>, number: u64, error: &ChunkError) {
-        let Phase::Open { base, again, .. } = &mut self.phase else { return };
+        let Phase::Open { base, resend_at, .. } = &mut self.phase else { return };
         if self.batch.as_ref().is_none_or(|batch| batch.number != number) {
             return;
         }
@@ -411,78 +357,32 @@ impl Appender {
                 let length = *base + end;
                 let error = ClientError::LengthDiffers { path: String::from(&*self.target.path), length };
                 for (call, _) in self.batch.take().map(|batch| batch.records).unwrap_or_default() {
-                    self.answer(cx, call, Err(error.clone()));
+                    self.complete_record(cx, call, Err(error.clone()));
                 }
             }
             // After the deadline, the seal shows whether an earlier attempt was stored.
-            ChunkError::Busy(_) if cx.now < self.progress + cx.timeout() => {
-                *again = Some(cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng));
+            ChunkError::Busy(_) if cx.now < self.last_progress + cx.timeout() => {
+                *resend_at = Some(cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng));
                 self.attempt += 1;
             }
             error => {
-                let why = error.to_string();
-                self.end_tail(cx, None, why);
+                let reason = error.to_string();
+                self.end_tail(cx, None, reason);
             }
-        }
-        self.pump(cx);
-    }
-
-    /// Handles a failure reported by one of the tail's servers.
-    pub(super) fn on_failed(&mut self, cx: &mut Context<'_>, server: ServerId, error: &ChunkError) {
-        let culprit = match error {
-            ChunkError::ReplicaLost { server, .. } => Some(*server),
-            // The master is sealing the tail, so the reporting server is not at fault.
-            ChunkError::Fenced { .. } | ChunkError::WrongVersion { .. } => None,
-            _ => Some(server),
-        };
-        self.end_tail(cx, culprit, error.to_string());
-        self.pump(cx);
-    }
-
-    /// Stops using the tail. It only has to be sealed if a batch is in flight.
-    fn end_tail(&mut self, cx: &mut Context<'_>, culprit: Option<ServerId>, why: String) {
-        let away = Phase::Away { due: cx.now, asked: false };
-        let Phase::Open { grant, .. } = core::mem::replace(&mut self.phase, away) else { return };
-        self.avoid.add(cx, culprit);
-        if self.batch.is_some() {
-            cx.note(Level::Debug, format!("{}: sealing tail {}: {why}", self.target.path, grant.chunk));
-            self.last_failure = Some(why);
-            self.phase = Phase::Ending { grant, due: cx.now, asked: false };
-        }
-    }
-
-    /// Handles a lost connection to a chunkserver.
-    pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
-        let Phase::Open { grant, rejoined, again, .. } = &mut self.phase else { return };
-        let is_primary = matches!(peer, Peer::Dial(address) if grant.addresses.first() == Some(address));
-        if !is_primary {
-            return;
-        }
-        let primary = grant.members.first().map(|member| member.server);
-        if self.batch.is_none() {
-            self.phase = Phase::Away { due: cx.now, asked: false };
-        } else if *rejoined {
-            reached!("client.tail_primary_lost");
-            self.end_tail(cx, primary, format!("connection to {peer} was lost"));
-        } else {
-            // Only the connection may have failed, which does not justify sealing the tail.
-            reached!("client.tail_rejoined");
-            *rejoined = true;
-            *again = Some(cx.now + Span::from_ms(cx.config.retry_ms.min(10)));
-            let join = AppendMessage::Join { grant: grant.clone(), writer: self.target.writer };
-            cx.send(peer.clone(), join);
         }
         self.pump(cx);
     }
 
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>) {
-        let limit = ms(cx.config.append_timeout_ms.max(1));
-        let stuck = matches!(&self.phase, Phase::Open { again: None, .. })
-            && self.batch.as_ref().is_some_and(|batch| batch.sent && cx.now >= batch.waiting_since + limit);
-        if stuck {
+        let append_timeout = ms(cx.config.append_timeout_ms.max(1));
+        if let Phase::Open { grant, resend_at: None, .. } = &self.phase
+            && self
+                .batch
+                .as_ref()
+                .is_some_and(|batch| batch.sent && cx.now >= batch.waiting_since + append_timeout)
+        {
             reached!("client.batch_timed_out");
             let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
-            let Phase::Open { grant, .. } = &self.phase else { return };
             self.avoid.add(cx, suspects_after_timeout(grant));
             self.end_tail(cx, None, text);
         }
@@ -490,12 +390,14 @@ impl Appender {
     }
 
     /// When to call [`Appender::on_wake`].
-    pub(super) fn next_wake(&self, config: &cairn_core_types::config::ClientConfig) -> Option<Time> {
-        let batch = self.batch.as_ref().filter(|_| self.failed.is_none());
+    pub(super) fn next_wake(&self, config: &ClientConfig) -> Option<Time> {
+        let batch = if self.fatal_error.is_none() { self.batch.as_ref() } else { None };
         match &self.phase {
-            Phase::Away { due, asked: false } => (batch.is_some() || self.opening.is_some()).then_some(*due),
-            Phase::Ending { due, asked: false, .. } => batch.map(|_| *due),
-            Phase::Open { again: Some(at), .. } => batch.map(|_| *at),
+            Phase::Unlocated { due, is_requested: false } => {
+                (batch.is_some() || self.open_call.is_some()).then_some(*due)
+            }
+            Phase::Sealing { due, is_requested: false, .. } => batch.map(|_| *due),
+            Phase::Open { resend_at: Some(at), .. } => batch.map(|_| *at),
             Phase::Open { .. } => batch
                 .filter(|batch| batch.sent)
                 .map(|batch| batch.waiting_since + ms(config.append_timeout_ms.max(1))),
@@ -505,32 +407,32 @@ impl Appender {
 
     /// Fails all waiting and later calls with `error`.
     fn fail(&mut self, cx: &mut Context<'_>, error: ClientError) {
-        if self.failed.is_some() {
+        if self.fatal_error.is_some() {
             return;
         }
         let in_flight = self.batch.take().map(|batch| batch.records).unwrap_or_default();
         let calls = in_flight.into_iter().map(|(call, _)| call);
         let calls: Vec<CallId> = calls.chain(self.waiting.drain(..).map(|record| record.call)).collect();
         for call in calls {
-            self.answer(cx, call, Err(error.clone()));
+            self.complete_record(cx, call, Err(error.clone()));
         }
-        if let Some(call) = self.opening.take() {
+        if let Some(call) = self.open_call.take() {
             cx.reply(call, Err(error.clone()));
-            self.gone = true;
+            self.is_finished = true;
         }
-        self.failed = Some(error);
+        self.fatal_error = Some(error);
     }
 
     /// Completes the close once all records are appended. An exclusive writer first releases the file.
-    fn finish(&mut self, cx: &mut Context<'_>) {
-        let is_busy = self.batch.is_some() || !self.waiting.is_empty() || self.opening.is_some();
-        if self.closing.is_none() || is_busy || self.releasing {
+    fn close_if_drained(&mut self, cx: &mut Context<'_>) {
+        let is_busy = self.batch.is_some() || !self.waiting.is_empty() || self.open_call.is_some();
+        if self.close_call.is_none() || is_busy || self.is_releasing {
             return;
         }
         if self.target.term != ExclusiveWriter::NONE {
-            self.releasing = true;
+            self.is_releasing = true;
             let body = MasterRequest::ReleaseTail { file: self.target.file, term: self.target.term };
-            return cx.ask(body, Origin::Released(self.target.handle), cx.now + cx.timeout());
+            return cx.request_master(body, Origin::Released(self.target.handle), cx.now + cx.timeout());
         }
         self.respond_to_close(cx, Ok(ClientResponse::Done));
     }
@@ -541,9 +443,9 @@ impl Appender {
     }
 
     fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult) {
-        if let Some(call) = self.closing.take() {
-            cx.reply(call, self.failed.clone().map_or(result, Err));
+        if let Some(call) = self.close_call.take() {
+            cx.reply(call, self.fatal_error.clone().map_or(result, Err));
         }
-        self.gone = true;
+        self.is_finished = true;
     }
 }

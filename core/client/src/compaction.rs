@@ -22,9 +22,9 @@ use cairn_core_types::message::{ExtentPlan, FilePlan, LivePart, MasterReply, Mas
 /// The maximum total size of the extents that are moved together, unless a single one is larger.
 const MAX_BATCH_BYTES: u64 = 32 << 20;
 /// The number of extents listed per request.
-const PAGE: u32 = 1_000;
+const PAGE_EXTENTS: u32 = 1_000;
 /// A file that changes this many times between a stat and a locate is left for a later pass.
-const LOCATE_TRIES: u32 = 20;
+const MAX_LOCATE_ATTEMPTS: u32 = 20;
 
 /// The result of a compaction or defragmentation pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,28 +75,30 @@ async fn compact<C: Caller>(
     max_bytes: u64,
     keep: bool,
 ) -> Result<Cleaned, ClientError> {
-    let (mut cleaned, mut after) = (Cleaned::default(), None);
+    let mut total = Cleaned::default();
+    let mut after = None;
     // A chunk with an unmovable extent cannot be freed anyway, and must not delay the chunks after it.
-    let mut stuck = BTreeSet::new();
-    let mut before = cleaned;
+    let mut stuck_chunks = BTreeSet::new();
+    let mut total_at_round_start = total;
     // Do not stop in the middle of a stripe: a partly written one could not be encoded.
     let mut is_in_stripe = false;
     loop {
         let (parts, next) =
-            page(caller, MasterRequest::ListParts { after, limit: PAGE, dead_percent }).await?;
+            list_extents(caller, MasterRequest::ListParts { after, limit: PAGE_EXTENTS, dead_percent })
+                .await?;
         let mut rest = &parts[..];
-        while !rest.is_empty() && (cleaned.bytes < max_bytes || is_in_stripe) {
-            let left = if is_in_stripe { u64::MAX } else { max_bytes - cleaned.bytes };
+        while !rest.is_empty() && (total.bytes < max_bytes || is_in_stripe) {
+            let budget = if is_in_stripe { u64::MAX } else { max_bytes - total.bytes };
             let mut bytes = 0;
             let fits = |part: &&LivePart| {
                 bytes += u64::from(part.length);
-                bytes <= MAX_BATCH_BYTES.min(left)
+                bytes <= MAX_BATCH_BYTES.min(budget)
             };
             let (batch, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
             rest = later;
             is_in_stripe = batch.last().is_some_and(|part| part.is_continued);
-            let copies = read_batch(caller, batch, &mut stuck).await?;
-            cleaned.left += (batch.len() - copies.len()) as u64;
+            let copies = read_batch(caller, batch, &mut stuck_chunks).await?;
+            total.left += (batch.len() - copies.len()) as u64;
             // Move shared data for one file first, so that the other files can share the new copy.
             let mut moved_end = (ChunkId(0), 0);
             let (first, others): (Vec<ExtentCopy>, Vec<ExtentCopy>) =
@@ -107,22 +109,26 @@ async fn compact<C: Caller>(
                     is_first
                 });
             for copies in [first, others] {
-                commit_all(caller, &copies, keep, &mut cleaned, &mut stuck).await?;
+                commit_all(caller, &copies, keep, &mut total, &mut stuck_chunks).await?;
             }
         }
         match next {
             // The master has more candidates than it listed. Stop if the last round moved nothing.
-            Some(place) if place.offset == u64::MAX && cleaned.parts == before.parts => return Ok(cleaned),
-            Some(place) if cleaned.bytes < max_bytes || is_in_stripe => {
-                before = if place.offset == u64::MAX { cleaned } else { before };
+            Some(cursor) if cursor.offset == u64::MAX && total.parts == total_at_round_start.parts => {
+                return Ok(total);
+            }
+            Some(cursor) if total.bytes < max_bytes || is_in_stripe => {
+                if cursor.offset == u64::MAX {
+                    total_at_round_start = total;
+                }
                 after = next;
             }
-            _ => return Ok(cleaned),
+            _ => return Ok(total),
         }
     }
 }
 
-async fn page<C: Caller>(
+async fn list_extents<C: Caller>(
     caller: &C,
     request: MasterRequest,
 ) -> Result<(Vec<LivePart>, Option<PartPlace>), ClientError> {
@@ -139,13 +145,13 @@ fn unexpected(response: &ClientResponse) -> ClientError {
 }
 
 /// Reads the extents by chunk and range, so that concurrent changes of their files do not matter. Omits those that
-/// are gone, and adds unreadable chunks to `stuck`.
+/// are gone, and adds unreadable chunks to `stuck_chunks`.
 async fn read_batch<C: Caller>(
     caller: &C,
     batch: &[LivePart],
-    stuck: &mut BTreeSet<ChunkId>,
+    stuck_chunks: &mut BTreeSet<ChunkId>,
 ) -> Result<Vec<ExtentCopy>, ClientError> {
-    let by_chunk = || batch.chunk_by(|one, next| one.chunk == next.chunk);
+    let by_chunk = || batch.chunk_by(|previous, next| previous.chunk == next.chunk);
     let chunks = by_chunk().map(|parts| parts[0].chunk).collect();
     let located: Option<BTreeMap<ChunkId, ExtentPlan>> =
         match caller.call(ClientRequest::Master(MasterRequest::LocateChunks { chunks })).await {
@@ -160,7 +166,7 @@ async fn read_batch<C: Caller>(
     for parts in by_chunk() {
         let chunk = parts[0].chunk;
         let read = match located.as_ref().map(|located| located.get(&chunk)) {
-            _ if stuck.contains(&chunk) => continue,
+            _ if stuck_chunks.contains(&chunk) => continue,
             Some(None) => continue,
             Some(Some(whole)) => read_chunk(caller, whole, parts).await,
             None => read_through_files(caller, parts).await,
@@ -168,7 +174,7 @@ async fn read_batch<C: Caller>(
         match read {
             Ok(read) => copies.extend(read),
             Err(ClientError::Closed) => return Err(ClientError::Closed),
-            Err(_) => drop(stuck.insert(chunk)),
+            Err(_) => drop(stuck_chunks.insert(chunk)),
         }
     }
     Ok(copies)
@@ -205,14 +211,14 @@ pub async fn gather<C: Caller>(
     from: Option<PartPlace>,
     rest_ms: u64,
     keep: bool,
-    gathered: &mut Cleaned,
+    total: &mut Cleaned,
 ) -> Result<Option<PartPlace>, ClientError> {
-    let (stretches, next) = page(caller, MasterRequest::ListScattered { from, rest_ms }).await?;
-    for stretch in stretches {
-        match defragment_range(caller, stretch, keep).await {
-            Ok(moved) => gathered.add(moved),
+    let (ranges, next) = list_extents(caller, MasterRequest::ListScattered { from, rest_ms }).await?;
+    for range in ranges {
+        match defragment_range(caller, range, keep).await {
+            Ok(moved) => total.add(moved),
             Err(ClientError::Closed) => return Err(ClientError::Closed),
-            Err(_) => gathered.left += 1,
+            Err(_) => total.left += 1,
         }
     }
     Ok(next)
@@ -227,14 +233,16 @@ async fn defragment_range<C: Caller>(
 ) -> Result<Cleaned, ClientError> {
     let mut extents = locate(caller, range).await?.extents;
     // Writes since the listing may have split extents, and those at either end may have become large ones.
-    extents.truncate(PAGE as usize);
+    extents.truncate(PAGE_EXTENTS as usize);
     if extents.len() < 2 || extents.iter().map(|extent| extent.length).sum::<u64>() > MAX_BATCH_BYTES {
         return Ok(Cleaned::default());
     }
     let mut rest = fetch(caller, extents.clone()).await?;
     let copy = |extent: &ExtentPlan| {
         let place = PartPlace { offset: extent.file_offset, ..range.place };
-        let (chunk, at, length) = (extent.chunk.chunk, extent.chunk_offset as u32, extent.length as u32);
+        let chunk = extent.chunk.chunk;
+        let at = extent.chunk_offset as u32;
+        let length = extent.length as u32;
         let data = rest.split_to(length as usize);
         // A hole repeats one small block of zeros. If that stayed shared, it would never merge with its
         // neighbours.
@@ -246,9 +254,9 @@ async fn defragment_range<C: Caller>(
 
 /// Returns the current locations of a range. Retries because the content id of a file that is being written
 /// keeps changing.
-async fn locate<C: Caller>(caller: &C, stretch: LivePart) -> Result<FilePlan, ClientError> {
-    let LivePart { place: PartPlace { file: node, offset }, mut content, length, .. } = stretch;
-    let mut tries = 0..LOCATE_TRIES;
+async fn locate<C: Caller>(caller: &C, range: LivePart) -> Result<FilePlan, ClientError> {
+    let LivePart { place: PartPlace { file: node, offset }, mut content, length, .. } = range;
+    let mut attempts = 0..MAX_LOCATE_ATTEMPTS;
     loop {
         let request = MasterRequest::LocateFile { file: content, offset, length: length.into() };
         match caller.call(ClientRequest::Master(request)).await {
@@ -259,7 +267,7 @@ async fn locate<C: Caller>(caller: &C, stretch: LivePart) -> Result<FilePlan, Cl
                 return Ok(plan);
             }
             Ok(other) => return Err(unexpected(&other)),
-            Err(ClientError::Master(MasterError::NotFound(_))) if tries.next().is_some() => {}
+            Err(ClientError::Master(MasterError::NotFound(_))) if attempts.next().is_some() => {}
             Err(error) => return Err(error),
         }
         match caller.call(ClientRequest::Master(MasterRequest::StatFile { file: node })).await? {

@@ -24,22 +24,24 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use self::acquire::{DelegationRequest, Streak};
+use self::acquire::{Burst, DelegationRequest};
 use self::backoff::Backoff;
 use self::blocked::Shortage;
-use self::clock::Reading;
-use self::losses::{Losses, lost};
-use self::memory::{Answer, Memory, Reach};
-use self::queue::{Queue, QueueCall};
+use self::clock::ClockReading;
+use self::losses::{Losses, loss_error};
+use self::memory::{Answer, Dependency, Memory};
+use self::queue::{Queue, QueueCall, QueueRequest};
 use self::routes::RouteCheck;
 pub use self::unsent::{Location, Loss, Operation, QueueReport, Unsent, UnsentFile, describe_attributes};
+use crate::action::internal_error;
 use crate::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, FileId};
+use cairn_core_types::invariant::Violation;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest, Pack, StorageOptions};
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixNs};
+use cairn_core_types::{reached, violation};
 
 /// The first call id used for internal calls.
 const FIRST_INTERNAL_CALL: u64 = 1 << 62;
@@ -104,9 +106,9 @@ struct Call {
 #[derive(Debug)]
 enum Wait {
     /// The call is then forwarded to the client.
-    Ask(u64),
+    Forward(u64),
     /// The call then completes with this response.
-    Tell(u64, ClientResponse),
+    Respond(u64, ClientResponse),
     Settle(u64),
     /// Room in the queue, or the return of the delegations.
     Change,
@@ -115,7 +117,7 @@ enum Wait {
 /// The purpose of an internal call.
 #[derive(Debug)]
 enum InternalCall {
-    Borrow(Box<DelegationRequest>),
+    RequestDelegation(Box<DelegationRequest>),
     FeatureLevel,
     Route(Box<RouteCheck>),
     Renew(FileId, Time),
@@ -134,8 +136,8 @@ struct Holding {
     /// `None` while a renewal is in flight.
     renew_at: Option<Time>,
     /// The master's wall clock.
-    clock: Reading,
-    used: Time,
+    clock: ClockReading,
+    last_used: Time,
     state: State,
     shortage: Shortage,
 }
@@ -160,10 +162,10 @@ pub struct Delegated {
     timeout: Span,
     holding: Option<Holding>,
     waiting: VecDeque<(Call, Wait)>,
-    own: BTreeMap<CallId, InternalCall>,
-    last: u64,
-    uses_delegations: bool,
-    streak: Streak,
+    internal_calls: BTreeMap<CallId, InternalCall>,
+    last_call: u64,
+    is_requesting: bool,
+    burst: Burst,
     options: StorageOptions,
     /// Files with a change in flight to the master, and those that had one while the last delegation was
     /// requested. Its listing may show their old state.
@@ -177,12 +179,20 @@ pub struct Delegated {
     is_upgraded: bool,
     backoff: Backoff,
     losses: Losses,
+    /// Alarms that the client has yet to raise.
+    violations: Vec<Violation>,
     out: VecDeque<Out>,
 }
 
 impl Delegated {
     pub fn new(host: String, timeout: Span, options: StorageOptions) -> Delegated {
-        Delegated { host: Some(host), timeout, last: FIRST_INTERNAL_CALL, options, ..Delegated::default() }
+        Delegated {
+            host: Some(host),
+            timeout,
+            last_call: FIRST_INTERNAL_CALL,
+            options,
+            ..Delegated::default()
+        }
     }
 
     /// Returns the next action.
@@ -190,20 +200,30 @@ impl Delegated {
         self.out.pop_front()
     }
 
+    pub(crate) fn take_violations(&mut self) -> Vec<Violation> {
+        core::mem::take(&mut self.violations)
+    }
+
+    /// Fails a call that has run into an impossible state.
+    fn abandon(&mut self, call: &Call, violation: Violation) {
+        self.violations.push(violation.clone());
+        self.out.push_back(Out::Reply(call.id, Err(internal_error(violation))));
+    }
+
     /// See [`Client::unsent`](crate::Client::unsent).
     pub fn unsent(&self) -> (u64, u64) {
         (
-            self.holding.as_ref().map_or(0, |holding| holding.queue.end() - holding.queue.done()),
+            self.holding.as_ref().map_or(0, |holding| holding.queue.end() - holding.queue.committed_steps()),
             self.losses.count,
         )
     }
 
     pub(crate) fn next_wake(&self) -> Option<Time> {
-        let late = self.waiting.iter().map(|(call, _)| call.since + self.timeout).min();
+        let first_timeout = self.waiting.iter().map(|(call, _)| call.since + self.timeout).min();
         let holding = self.holding.iter().filter(|holding| holding.state < State::Ended);
         holding
             .flat_map(|holding| [holding.renew_at, holding.queue.next_wake()])
-            .chain([late])
+            .chain([first_timeout])
             .flatten()
             .min()
     }
@@ -214,15 +234,15 @@ impl Delegated {
             ClientRequest::As { identity, request } => {
                 return self.on_call(now, id, Arc::new(identity), *request);
             }
-            request => self.take(now, Call { id, identity, request, since: now }),
+            request => self.dispatch(now, Call { id, identity, request, since: now }),
         }
         self.go_on(now);
     }
 
     /// Serves a call from memory, forwards it, or makes it wait.
-    fn take(&mut self, now: Time, call: Call) {
-        if let ClientRequest::Delegations(asked) = &call.request {
-            return self.on_delegation_call(asked.clone(), call);
+    fn dispatch(&mut self, now: Time, call: Call) {
+        if let ClientRequest::Delegations(request) = &call.request {
+            return self.on_delegation_call(request.clone(), call);
         }
         if let Err(error) = self.losses.check()
             && memory::depends_on_earlier_changes(&call.request)
@@ -230,21 +250,21 @@ impl Delegated {
             return self.out.push_back(Out::Reply(call.id, Err(error)));
         }
         let at = self.moment(now);
-        let Some(holding) = &mut self.holding else { return self.ask(now, call) };
+        let Some(holding) = &mut self.holding else { return self.forward_or_request_delegation(now, call) };
         if holding.is_blocked() {
-            return self.take_while_blocked(now, call);
+            return self.dispatch_while_blocked(now, call);
         }
         if now >= holding.serves_until {
-            holding.leave();
+            holding.stop_serving();
         }
         if holding.state == State::Serving && call.identity == holding.identity {
-            match holding.memory.answer(&call.request, holding.queue.room(), at) {
+            match holding.memory.answer(&call.request, holding.queue.next_free_id(), at) {
                 Some(Answer::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
                 Some(Answer::Done { response, entry, removes_permissions }) => {
-                    holding.used = now;
+                    holding.last_used = now;
                     holding.queue.push(now, entry);
                     return match removes_permissions {
-                        true => self.waiting.push_back((call, Wait::Tell(holding.queue.end(), response))),
+                        true => self.waiting.push_back((call, Wait::Respond(holding.queue.end(), response))),
                         false => self.out.push_back(Out::Reply(call.id, Ok(response))),
                     };
                 }
@@ -253,35 +273,36 @@ impl Delegated {
             }
         }
         if let Some(call) = self.check_route(call, 0) {
-            self.forward(now, call);
+            self.forward_in_order(now, call);
         }
     }
 
     /// Sends a call to the master as soon as the queue allows.
-    fn forward(&mut self, now: Time, call: Call) {
-        let Some(holding) = &mut self.holding else { return self.ask(now, call) };
-        match holding.memory.reach(&call.request) {
-            Reach::Apart => self.ask(now, call),
-            Reach::Behind => self.waiting.push_back((call, Wait::Ask(holding.queue.end()))),
-            Reach::Names => {
+    fn forward_in_order(&mut self, now: Time, call: Call) {
+        let Some(holding) = &mut self.holding else { return self.forward_or_request_delegation(now, call) };
+        match holding.memory.dependency(&call.request) {
+            Dependency::Independent => self.forward_or_request_delegation(now, call),
+            Dependency::EarlierChanges => self.waiting.push_back((call, Wait::Forward(holding.queue.end()))),
+            Dependency::DelegationReturn => {
                 if holding.state == State::Serving && holding.memory.is_delegation_removed_by(&call.request) {
-                    self.streak.removed(holding);
+                    self.burst.on_directory_removed(holding);
                 }
-                holding.leave();
+                holding.stop_serving();
                 self.waiting.push_back((call, Wait::Change));
             }
         }
     }
 
-    fn on_delegation_call(&mut self, asked: DelegationCall, call: Call) {
+    fn on_delegation_call(&mut self, request: DelegationCall, call: Call) {
         let mut result = Ok(ClientResponse::Done);
-        match asked {
+        match request {
             DelegationCall::Begin { host, options } => (self.host, self.options) = (Some(host), options),
             DelegationCall::Poll { copy } => result = Ok(ClientResponse::Queue(self.report(copy))),
-            DelegationCall::Saved => self
-                .holding
-                .iter_mut()
-                .for_each(|holding| holding.shortage.is_saved = holding.state > State::Serving),
+            DelegationCall::Saved => {
+                if let Some(holding) = &mut self.holding {
+                    holding.shortage.is_saved = holding.state > State::Serving;
+                }
+            }
             DelegationCall::Acknowledge => result = self.losses.acknowledge().and(result),
             DelegationCall::Settle(file) => {
                 let holding = self
@@ -305,41 +326,41 @@ impl Delegated {
 
     fn stop(&mut self) {
         self.host = None;
-        self.holding.iter_mut().for_each(Holding::leave);
+        self.holding.iter_mut().for_each(Holding::stop_serving);
     }
 
     fn report(&mut self, copy: bool) -> QueueReport {
         if let Some(loss) = self.losses.report() {
             return QueueReport::Lost(loss);
         }
-        match self.holding.as_ref().filter(|holding| holding.queue.done() < holding.queue.end()) {
+        match self.holding.as_ref().filter(|holding| !holding.queue.is_empty()) {
             None => QueueReport::Empty,
             Some(holding) if copy || holding.needs_copy() => QueueReport::Copy(holding.unsent()),
             Some(_) => QueueReport::Pending,
         }
     }
 
-    fn number(&mut self, own: InternalCall) -> CallId {
-        self.last += 1;
-        self.own.insert(CallId(self.last), own);
-        CallId(self.last)
+    fn register_call(&mut self, purpose: InternalCall) -> CallId {
+        self.last_call += 1;
+        self.internal_calls.insert(CallId(self.last_call), purpose);
+        CallId(self.last_call)
     }
 
-    fn call(&mut self, identity: Arc<Identity>, request: ClientRequest, own: InternalCall) {
-        let id = self.number(own);
+    fn call(&mut self, identity: Arc<Identity>, request: ClientRequest, purpose: InternalCall) {
+        let id = self.register_call(purpose);
         self.out.push_back(Out::Call(id, identity, request));
     }
 
     /// Handles the result of a call to the client.
     pub fn on_reply(&mut self, now: Time, id: CallId, result: ClientResult) {
-        let Some(own) = self.own.remove(&id) else {
+        let Some(purpose) = self.internal_calls.remove(&id) else {
             self.backoff.on_reply(id);
-            let is_open = matches!(
+            let is_outcome_unknown = matches!(
                 result,
                 Err(ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_)))
             );
-            if self.changing.remove(&id).is_some() && is_open {
-                self.streak.doubt(now);
+            if self.changing.remove(&id).is_some() && is_outcome_unknown {
+                self.burst.on_unknown_outcome(now);
             }
             if let Some((path, holding)) = self.deleting.remove(&id).zip(self.holding.as_mut())
                 && result.is_ok()
@@ -348,8 +369,10 @@ impl Delegated {
             }
             return self.out.push_back(Out::Reply(id, result));
         };
-        match (own, &mut self.holding) {
-            (InternalCall::Borrow(asked), _) => self.on_delegation_response(now, *asked, result),
+        match (purpose, &mut self.holding) {
+            (InternalCall::RequestDelegation(request), _) => {
+                self.on_delegation_response(now, *request, result)
+            }
             (InternalCall::FeatureLevel, _) => {
                 if let Ok(ClientResponse::Master(MasterReply::FeatureLevel { level })) = result {
                     self.is_upgraded |= level >= levels::SAFETY;
@@ -369,7 +392,7 @@ impl Delegated {
                 } else if is_recall && holding.state == State::Serving {
                     // The reply has made room in the queue, but not in the allowance.
                     reached!("loans.recalled_for_quota");
-                    holding.leave();
+                    holding.stop_serving();
                     self.backoff.on_recall(now);
                 }
             }
@@ -385,14 +408,24 @@ impl Delegated {
             }
             // If a stopping mount did not reach the master, that revokes the delegations when a client needs them.
             (InternalCall::ReturnDelegation(holder), _) => {
-                if let Some(holding) = self.holding.take_if(|holding| holding.holder == holder) {
-                    self.streak.ended(&holding);
-                    self.backoff.on_returned();
-                }
+                self.on_returned(holder);
             }
             (InternalCall::Renew(..) | InternalCall::Queue(..), _) => {}
         }
         self.go_on(now);
+    }
+
+    fn on_returned(&mut self, holder: FileId) {
+        let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == holder) else { return };
+        if !holding.queue.is_empty() {
+            // Dropping the queue would lose its changes silently. This way they are rescued and reported.
+            self.violations.push(violation!("the delegations of {holder} were returned with queued steps"));
+            holding.state = State::Ended;
+            return;
+        }
+        self.burst.on_returned(holding);
+        self.backoff.on_returned();
+        self.holding = None;
     }
 
     /// Makes all progress that is currently possible.
@@ -402,27 +435,27 @@ impl Delegated {
             .as_ref()
             .is_some_and(|holding| holding.state == State::Ended && !holding.queue.is_sending())
         {
-            self.lose();
+            self.lose_queue();
         }
         self.holding.iter_mut().for_each(|holding| holding.update_shortage(now));
         let is_blocked = self.holding.as_ref().is_some_and(Holding::is_blocked);
         for (call, wait) in core::mem::take(&mut self.waiting) {
-            let is_sent =
-                |end: &u64| self.holding.as_ref().is_none_or(|holding| holding.queue.has_sent(*end));
+            let is_committed =
+                |end: &u64| self.holding.as_ref().is_none_or(|holding| holding.queue.has_committed(*end));
             let result = match wait {
-                Wait::Tell(end, response) if is_sent(&end) => Ok(response),
-                Wait::Settle(end) if is_sent(&end) => self.losses.check().map(|()| ClientResponse::Done),
-                Wait::Ask(end) if is_sent(&end) => {
-                    self.ask(now, call);
+                Wait::Respond(end, response) if is_committed(&end) => Ok(response),
+                Wait::Settle(end) if is_committed(&end) => self.losses.check().map(|()| ClientResponse::Done),
+                Wait::Forward(end) if is_committed(&end) => {
+                    self.forward_or_request_delegation(now, call);
                     continue;
                 }
-                _ if now >= call.since + self.timeout => Err(self.timeout()),
-                Wait::Ask(_) if is_blocked => {
-                    self.take(now, call);
+                _ if now >= call.since + self.timeout => Err(self.timeout_error()),
+                Wait::Forward(_) if is_blocked => {
+                    self.dispatch(now, call);
                     continue;
                 }
                 Wait::Change => {
-                    self.take(now, call);
+                    self.dispatch(now, call);
                     continue;
                 }
                 wait => {
@@ -432,37 +465,38 @@ impl Delegated {
             };
             self.out.push_back(Out::Reply(call.id, result));
         }
-        self.tend(now);
+        self.drive_holding(now);
     }
 
     /// The error of a call that has waited for the queue for too long.
-    fn timeout(&self) -> ClientError {
+    fn timeout_error(&self) -> ClientError {
         let holding = self.holding.as_ref();
         if let Some(full) = holding.and_then(|holding| holding.shortage.error.clone()) {
             return ClientError::Master(full);
         }
         let last_failure = holding.and_then(|holding| holding.queue.last_failure());
-        let why = last_failure.as_deref().unwrap_or("the cluster has not responded");
-        ClientError::Timeout(format!("earlier changes of this mount are not stored yet: {why}"))
+        let reason = last_failure.as_deref().unwrap_or("the cluster has not responded");
+        ClientError::Timeout(format!("earlier changes of this mount are not stored yet: {reason}"))
     }
 
     /// The master accepts no further steps. The rest of the queue is lost, and so are the changes that wait behind it.
-    fn lose(&mut self) {
-        let Some(holding) =
-            self.holding.as_mut().filter(|holding| holding.queue.done() < holding.queue.end())
-        else {
+    fn lose_queue(&mut self) {
+        let Some(holding) = self.holding.as_mut().filter(|holding| !holding.queue.is_empty()) else {
             return;
         };
         reached!("loans.changes_lost");
-        let (sent, unsent) = (holding.queue.done(), holding.unsent());
+        let committed = holding.queue.committed_steps();
+        let unsent = holding.unsent();
         let reason =
             holding.queue.last_failure().unwrap_or_else(|| "the master has ended the delegation".into());
-        self.losses.add(Loss { reason, affected: holding.queue.give_up(), unsent });
+        self.losses.add(Loss { reason, affected: holding.queue.discard(), unsent });
         for (call, wait) in core::mem::take(&mut self.waiting) {
             match wait {
-                Wait::Tell(end, _) if end > sent => self.out.push_back(Out::Reply(call.id, Err(lost()))),
-                Wait::Ask(_) | Wait::Change if memory::depends_on_earlier_changes(&call.request) => {
-                    self.out.push_back(Out::Reply(call.id, Err(lost())));
+                Wait::Respond(end, _) if end > committed => {
+                    self.out.push_back(Out::Reply(call.id, Err(loss_error())))
+                }
+                Wait::Forward(_) | Wait::Change if memory::depends_on_earlier_changes(&call.request) => {
+                    self.out.push_back(Out::Reply(call.id, Err(loss_error())));
                 }
                 wait => self.waiting.push_back((call, wait)),
             }
@@ -470,34 +504,39 @@ impl Delegated {
     }
 
     /// Flushes the queue, renews the delegations and returns them when due.
-    fn tend(&mut self, now: Time) {
+    fn drive_holding(&mut self, now: Time) {
         let Some(holding) = self.holding.as_mut().filter(|holding| holding.state != State::Returning) else {
             return;
         };
-        if holding.state == State::Serving && (now >= holding.used + IDLE_TIMEOUT || holding.memory.is_full())
+        if holding.state == State::Serving
+            && (now >= holding.last_used + IDLE_TIMEOUT || holding.memory.is_full())
         {
             self.backoff.reset();
-            holding.leave();
+            holding.stop_serving();
         }
-        let (holder, identity, mut own) = (holding.holder, holding.identity.clone(), None);
+        let holder = holding.holder;
+        let identity = holding.identity.clone();
+        let mut holder_request = None;
         let is_awaited = holding.state > State::Serving || !self.waiting.is_empty();
         let mut actions =
             if holding.state < State::Ended { holding.queue.actions(now, is_awaited) } else { Vec::new() };
-        if holding.state > State::Serving && holding.queue.has_sent(holding.queue.end()) {
+        if holding.state > State::Serving && holding.queue.has_committed(holding.queue.end()) {
             holding.state = State::Returning;
-            own = Some((MasterRequest::EndPack { pack: holder }, InternalCall::ReturnDelegation(holder)));
+            holder_request =
+                Some((MasterRequest::EndPack { pack: holder }, InternalCall::ReturnDelegation(holder)));
             actions.extend(holding.queue.end_pack());
         } else if holding.state < State::Ended && holding.renew_at.take_if(|at| *at <= now).is_some() {
-            own = Some((MasterRequest::Renew { holder }, InternalCall::Renew(holder, now)));
+            holder_request = Some((MasterRequest::Renew { holder }, InternalCall::Renew(holder, now)));
         }
-        if let Some((request, own)) = own {
-            self.call(identity.clone(), ClientRequest::Master(request), own);
+        self.violations.append(&mut holding.queue.violations);
+        if let Some((request, purpose)) = holder_request {
+            self.call(identity.clone(), ClientRequest::Master(request), purpose);
         }
         for (purpose, request) in actions {
-            let id = self.number(InternalCall::Queue(holder, purpose));
+            let id = self.register_call(InternalCall::Queue(holder, purpose));
             self.out.push_back(match request {
-                Ok(request) => Out::Call(id, identity.clone(), request),
-                Err(pack) => Out::Open(id, identity.clone(), pack),
+                QueueRequest::Call(request) => Out::Call(id, identity.clone(), request),
+                QueueRequest::OpenPack(pack) => Out::Open(id, identity.clone(), pack),
             });
         }
     }
@@ -505,7 +544,7 @@ impl Delegated {
 
 impl Holding {
     /// Stops serving from memory. The delegations are returned once the queue is flushed.
-    fn leave(&mut self) {
+    fn stop_serving(&mut self) {
         self.state = self.state.max(State::Flushing);
     }
 
@@ -515,13 +554,14 @@ impl Holding {
         self.shortage.error = None;
         match result {
             Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
-                (self.serves_until, self.clock) = (sent + RENEWAL_TTL, self.clock.updated(clock, now));
+                self.serves_until = sent + RENEWAL_TTL;
+                self.clock = self.clock.updated(clock, now);
                 false
             }
             Ok(_) => {
-                let is_news = self.state == State::Serving;
-                self.leave();
-                is_news
+                let is_new_recall = self.state == State::Serving;
+                self.stop_serving();
+                is_new_recall
             }
             Err(ClientError::Master(MasterError::UploadGone(_))) => {
                 self.state = self.state.max(State::Ended);
@@ -529,7 +569,7 @@ impl Holding {
             }
             Err(ClientError::Master(full @ MasterError::NotEnoughServers { .. })) => {
                 self.shortage.error = Some(full);
-                self.leave();
+                self.stop_serving();
                 false
             }
             Err(_) => false,

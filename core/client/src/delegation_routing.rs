@@ -2,14 +2,13 @@
 
 use alloc::boxed::Box;
 
-use super::appender::{Appender, Target};
-use super::machine::{Client, Fx};
+use super::action::Requester;
+use super::machine::{Client, ClientEffects};
 use super::{ClientRequest, ClientResponse};
 use crate::delegation::{Delegated, DelegationCall, Out, QueueReport};
 use cairn_core_types::config::ms;
-use cairn_core_types::id::{CallId, ExclusiveWriter, WriterId};
-use cairn_core_types::machine::{Effect, Effects, Input};
-use cairn_core_types::time::Time;
+use cairn_core_types::id::CallId;
+use cairn_core_types::machine::{Effect, Effects, Input, Level};
 
 impl Client {
     /// Returns the number of delegated changes that may not be in the log yet, and the number of times that
@@ -19,16 +18,21 @@ impl Client {
     }
 
     /// Handles [`ClientRequest::Delegations`] before delegations are enabled.
-    pub(super) fn on_delegation_call(&mut self, call: CallId, asked: DelegationCall, fx: &mut Fx) {
-        let response = match asked {
+    pub(super) fn on_delegation_call(
+        &mut self,
+        call: CallId,
+        request: DelegationCall,
+        effects: &mut ClientEffects,
+    ) {
+        let response = match request {
             DelegationCall::Poll { .. } => ClientResponse::Queue(QueueReport::Empty),
             _ => ClientResponse::Done,
         };
-        if let DelegationCall::Begin { host, options } = asked {
+        if let DelegationCall::Begin { host, options } = request {
             self.delegated =
                 Some(Box::new(Delegated::new(host, ms(self.config.operation_deadline_ms), options)));
         }
-        fx.reply(call, Ok(response));
+        effects.reply(call, Ok(response));
     }
 
     /// Handles one input while delegations are enabled. `delegated` sees each call first, and either responds
@@ -36,41 +40,44 @@ impl Client {
     pub(super) fn serve_with_delegations(
         &mut self,
         delegated: &mut Delegated,
-        now: Time,
         input: Input<ClientRequest>,
-        fx: &mut Fx,
+        effects: &mut ClientEffects,
     ) {
-        let mut wanted = Effects::default();
+        let mut client_effects = Effects::default();
         match input {
-            Input::Call { call, request } => delegated.on_call(now, call, self.identity.clone(), request),
-            Input::Wake => {
-                self.serve(now, input, &mut wanted);
-                delegated.go_on(now);
+            Input::Call { call, request } => {
+                delegated.on_call(self.now, call, self.identity.clone(), request)
             }
-            input => self.serve(now, input, &mut wanted),
+            Input::Wake => {
+                self.serve(input, &mut client_effects);
+                delegated.go_on(self.now);
+            }
+            input => self.serve(input, &mut client_effects),
         }
         loop {
-            for effect in wanted.drain() {
+            for effect in client_effects.drain() {
                 match effect {
-                    Effect::Reply { call, response } => delegated.on_reply(now, call, response),
-                    effect => fx.push(effect),
+                    Effect::Reply { call, response } => delegated.on_reply(self.now, call, response),
+                    effect => effects.push(effect),
                 }
             }
             match delegated.next_action() {
-                None => return,
+                None => break,
                 Some(Out::Call(call, identity, request)) => {
-                    self.on_call(now, call, identity, request, &mut wanted)
+                    self.on_call(Requester { call, identity }, request, &mut client_effects)
                 }
-                Some(Out::Reply(call, result)) => fx.reply(call, result),
+                Some(Out::Reply(call, result)) => effects.reply(call, result),
                 Some(Out::Open(call, identity, pack)) => {
-                    let (handle, file, chunk_bytes) = (self.next_handle(), pack.file, pack.chunk_bytes);
-                    let (term, writer) = (ExclusiveWriter::NONE, WriterId(self.rng.u64() | 1));
-                    let target =
-                        Target { handle, path: "written data".into(), file, term, writer, chunk_bytes };
-                    self.appenders.insert(handle, Appender::new(target, identity, None, now));
-                    wanted.reply(call, Ok(ClientResponse::Appending { handle, file, length: 0, term: 0 }));
+                    let handle = self.add_pack_appender(pack, "written data", identity);
+                    client_effects.reply(
+                        call,
+                        Ok(ClientResponse::Appending { handle, file: pack.file, length: 0, term: 0 }),
+                    );
                 }
             }
+        }
+        for violation in delegated.take_violations() {
+            effects.note(Level::Alarm, violation.0);
         }
     }
 }

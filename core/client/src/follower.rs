@@ -7,9 +7,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::ClientResponse;
-use super::action::{Context, Origin};
+use super::action::{Context, Origin, Requester};
+use super::machine::Reader;
 use super::reader::sources::Sources;
-use super::reader::{LOCATE_BYTES, ReadCall};
+use super::reader::{ByteRange, LOCATE_BYTES, ReadCall};
 use super::retry::pause;
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
 use cairn_core_types::id::{CallId, ChunkId, ChunkVersion, FileId, HandleId, Peer};
@@ -31,7 +32,7 @@ pub(super) struct Tail {
     version: ChunkVersion,
     file_offset: u64,
     primary: ReplicaPlace,
-    until: Time,
+    expires: Time,
 }
 
 impl Tail {
@@ -43,7 +44,7 @@ impl Tail {
             version: tail.chunk.version,
             file_offset: tail.file_offset,
             primary: tail.replicas.first()?.clone(),
-            until: now + TAIL_TTL,
+            expires: now + TAIL_TTL,
         })
     }
 }
@@ -57,7 +58,7 @@ enum Phase {
     Waiting {
         read: u64,
         primary: ReplicaPlace,
-        until: Time,
+        expires: Time,
     },
 }
 
@@ -76,21 +77,30 @@ pub(super) struct Follower {
     pub(super) tail: Option<Tail>,
     attempt: u32,
     /// The call has completed and can be removed.
-    pub(super) gone: bool,
+    pub(super) is_finished: bool,
 }
 
 impl Follower {
     pub(super) fn new(
-        (call, handle): (CallId, HandleId),
-        identity: Arc<Identity>,
-        (path, file): (Arc<str>, FileId),
-        (offset, length): (u64, u32),
-        tail: Option<Tail>,
+        call: CallId,
+        handle: HandleId,
+        reader: &Reader,
+        range: ByteRange,
         now: Time,
     ) -> Follower {
-        let phase = Phase::Due(now);
-        let tail = tail.filter(|tail| tail.file_offset <= offset && now < tail.until);
-        Follower { call, handle, identity, path, file, offset, length, phase, tail, attempt: 0, gone: false }
+        Follower {
+            call,
+            handle,
+            identity: reader.identity.clone(),
+            path: reader.path.clone(),
+            file: reader.file,
+            offset: range.offset,
+            length: range.length,
+            phase: Phase::Due(now),
+            tail: reader.tail.clone().filter(|tail| tail.file_offset <= range.offset && now < tail.expires),
+            attempt: 0,
+            is_finished: false,
+        }
     }
 
     /// Returns the requested range, limited to the file's current `length`.
@@ -100,7 +110,13 @@ impl Follower {
 
     /// Converts the follower into a read of data that is already available.
     pub(super) fn into_read(self, range: core::ops::Range<u64>, now: Time) -> ReadCall {
-        ReadCall::new(self.call, self.identity, self.path, self.file, range, now)
+        ReadCall::new(
+            Requester { call: self.call, identity: self.identity },
+            self.path,
+            self.file,
+            range,
+            now,
+        )
     }
 
     pub(super) fn pump(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
@@ -114,7 +130,7 @@ impl Follower {
             let body =
                 MasterRequest::LocateFile { file: self.file, offset: self.offset, length: LOCATE_BYTES };
             // A timeout only causes a retry: a follower waits indefinitely.
-            cx.ask(body, Origin::Follow { call: self.call }, cx.now + cx.timeout());
+            cx.request_master(body, Origin::Follow { call: self.call }, cx.now + cx.timeout());
         }
     }
 
@@ -159,7 +175,7 @@ impl Follower {
             token: primary.token,
         };
         cx.send(Peer::Dial(primary.address.clone()), request);
-        self.phase = Phase::Waiting { read, primary, until: tail.until };
+        self.phase = Phase::Waiting { read, primary, expires: tail.expires };
         self.tail = Some(tail);
     }
 
@@ -168,28 +184,28 @@ impl Follower {
         &mut self,
         cx: &mut Context<'_>,
         sources: &mut Sources,
-        answered: u64,
+        replied_read: u64,
         result: Result<Payload, ChunkError>,
     ) {
         let Phase::Waiting { read, primary, .. } = &self.phase else { return };
-        if *read != answered {
+        if *read != replied_read {
             return;
         }
-        sources.finish_read(answered, primary);
+        sources.finish_read(replied_read, primary);
         match result {
             Ok(payload) if !payload.is_empty() && payload.len() <= u64::from(self.length) => {
                 self.reply(cx, Ok(ClientResponse::Data(Vec::from([payload.bytes]))));
             }
-            Ok(_) => self.resend_request(cx),
+            Ok(_) => self.locate_again_later(cx),
             Err(error) => {
                 reached!("client.follows_next_tail");
                 cx.note(cairn_core_types::machine::Level::Debug, error.to_string());
-                self.resend_request(cx);
+                self.locate_again_later(cx);
             }
         }
     }
 
-    fn resend_request(&mut self, cx: &mut Context<'_>) {
+    fn locate_again_later(&mut self, cx: &mut Context<'_>) {
         self.tail = None;
         self.phase = Phase::Due(cx.now + pause(self.attempt, cx.config.retry_ms.min(20), cx.rng));
         self.attempt += 1;
@@ -200,13 +216,13 @@ impl Follower {
             && *peer == Peer::Dial(primary.address.clone())
         {
             sources.finish_read(*read, primary);
-            self.resend_request(cx);
+            self.locate_again_later(cx);
         }
     }
 
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
-        if let Phase::Waiting { read, primary, until } = &self.phase
-            && *until <= cx.now
+        if let Phase::Waiting { read, primary, expires } = &self.phase
+            && *expires <= cx.now
         {
             sources.finish_read(*read, primary);
             self.phase = Phase::Due(cx.now);
@@ -220,7 +236,7 @@ impl Follower {
         match &self.phase {
             Phase::Due(at) => Some(*at),
             Phase::Locating => None,
-            Phase::Waiting { until, .. } => Some(*until),
+            Phase::Waiting { expires, .. } => Some(*expires),
         }
     }
 
@@ -234,6 +250,6 @@ impl Follower {
 
     fn reply(&mut self, cx: &mut Context<'_>, result: super::ClientResult) {
         cx.reply(self.call, result);
-        self.gone = true;
+        self.is_finished = true;
     }
 }

@@ -336,8 +336,8 @@ impl FileEdit {
 
     /// Returns the length of the path and the object metadata in this edit.
     fn name_bytes(&self) -> usize {
-        let notes = if let FileEdit::Publish(file) = self { file.notes.len() } else { 0 };
-        self.created_path().map_or(0, String::len) + notes
+        let metadata_bytes = if let FileEdit::Publish(file) = self { file.notes.len() } else { 0 };
+        self.created_path().map_or(0, String::len) + metadata_bytes
     }
 }
 
@@ -430,6 +430,6 @@ pub trait Caller {
 }
 
 /// Concatenates buffers, without copying if there is only one.
-fn joined(mut parts: Vec<Bytes>) -> Bytes {
+fn concatenate(mut parts: Vec<Bytes>) -> Bytes {
     if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() }
 }

@@ -46,7 +46,7 @@ fn request_timeout(cx: &Context<'_>) -> Span {
     ms(cx.config.request_timeout_ms.max(1))
 }
 
-fn quiet(cx: &Context<'_>) -> Span {
+fn silence_threshold(cx: &Context<'_>) -> Span {
     Span(request_timeout(cx).0 / SILENCE_DIVISOR)
 }
 
@@ -59,9 +59,9 @@ pub(super) struct Requests {
     current: Option<Address>,
     /// The masters that have been contacted.
     silence: BTreeMap<Address, Silence>,
-    /// The master last probed in addition to a silent one, and when the next probe is allowed.
-    turn: (Option<Address>, Time),
-    last: RequestId,
+    last_probed: Option<Address>,
+    next_probe_at: Time,
+    last_request: RequestId,
     pending: BTreeMap<RequestId, Pending>,
     /// The changes from the oldest unfinished one onwards, in order, and whether each is still in flight.
     changes: VecDeque<(RequestId, bool)>,
@@ -70,7 +70,7 @@ pub(super) struct Requests {
     /// The next timer of each entry of `pending`.
     timers: BTreeSet<(Time, RequestId)>,
     /// When to refresh the list of masters. Set after the first response.
-    learn_at: Option<Time>,
+    refresh_masters_at: Option<Time>,
     /// The number of times that a request was resent.
     pub(super) resent: u64,
     pub(super) stale: Staleness,
@@ -82,14 +82,14 @@ pub(super) struct Requests {
 #[derive(Clone, Copy, Debug)]
 struct Silence {
     since: Time,
-    owes: bool,
+    awaits_response: bool,
 }
 
 #[derive(Debug)]
 struct Queued {
     identity: Arc<Identity>,
     body: MasterRequest,
-    then: Origin,
+    origin: Origin,
     deadline: Time,
 }
 
@@ -97,14 +97,14 @@ struct Queued {
 struct Pending {
     identity: Arc<Identity>,
     body: MasterRequest,
-    then: Origin,
+    origin: Origin,
     deadline: Time,
     first_sent: Time,
     attempt: u32,
     /// The master to which the request was sent, and when; `None` during backoff.
-    asked: Option<(Address, Time)>,
+    sent_to: Option<(Address, Time)>,
     /// Whether that master was reached through a redirect. The next rejection then causes a backoff.
-    referred: bool,
+    is_redirected: bool,
     timer: Time,
     last_error: Option<MasterError>,
     /// The age of the catalog that serves this request, if it is a stale read made while there is no leader.
@@ -114,7 +114,7 @@ struct Pending {
 impl Pending {
     /// Returns whether a stale read is acceptable. It never is for a lookup that precedes a change.
     fn may_be_stale(&self, cx: &Context<'_>) -> bool {
-        let only_reads = matches!(self.then, Origin::Call(_) | Origin::Open { .. } | Origin::Locate { .. });
+        let only_reads = matches!(self.origin, Origin::Call(_) | Origin::Open { .. } | Origin::Locate { .. });
         cx.config.stale_ms > 0 && only_reads && self.body.rules().stale != Stale::No
     }
 }
@@ -129,22 +129,28 @@ impl Requests {
     }
 
     /// Starts a request under the context's identity. A change may be queued first.
-    pub(super) fn start(&mut self, cx: &mut Context<'_>, body: MasterRequest, then: Origin, deadline: Time) {
-        self.take(cx, Queued { identity: cx.identity.clone(), body, then, deadline });
+    pub(super) fn start(
+        &mut self,
+        cx: &mut Context<'_>,
+        body: MasterRequest,
+        origin: Origin,
+        deadline: Time,
+    ) {
+        self.begin_or_queue(cx, Queued { identity: cx.identity.clone(), body, origin, deadline });
     }
 
-    fn take(&mut self, cx: &mut Context<'_>, asked: Queued) {
-        if asked.body.rules().is_deduplicated() {
+    fn begin_or_queue(&mut self, cx: &mut Context<'_>, queued: Queued) {
+        if queued.body.rules().is_deduplicated() {
             if self.changes.len() >= MAX_CHANGES_IN_FLIGHT {
-                return self.queue.push_back(asked);
+                return self.queue.push_back(queued);
             }
-            self.changes.push_back((RequestId(self.last.0 + 1), true));
+            self.changes.push_back((RequestId(self.last_request.0 + 1), true));
         }
-        self.begin(cx, asked);
+        self.begin(cx, queued);
     }
 
     /// Records that a request has completed or timed out, and starts queued changes.
-    fn end(&mut self, cx: &mut Context<'_>, request: RequestId) {
+    fn on_finished(&mut self, cx: &mut Context<'_>, request: RequestId) {
         if let Ok(at) = self.changes.binary_search_by_key(&request, |(id, _)| *id) {
             self.changes[at].1 = false;
         }
@@ -152,32 +158,32 @@ impl Requests {
         while self.changes.len() < MAX_CHANGES_IN_FLIGHT
             && let Some(queued) = self.queue.pop_front()
         {
-            self.take(cx, queued);
+            self.begin_or_queue(cx, queued);
         }
     }
 
-    fn begin(&mut self, cx: &mut Context<'_>, asked: Queued) {
-        self.last.0 += 1;
+    fn begin(&mut self, cx: &mut Context<'_>, queued: Queued) {
+        self.last_request.0 += 1;
         let timer = cx.now;
-        let Queued { identity, body, then, deadline } = asked;
-        let deadline = if matches!(then, Origin::Flushed { .. }) { NO_DEADLINE } else { deadline };
-        let (asked, last_error, age_ms) = (None, None, None);
+        let Queued { identity, body, origin, deadline } = queued;
+        let deadline = if matches!(origin, Origin::Flushed { .. }) { NO_DEADLINE } else { deadline };
+
         let pending = Pending {
             identity,
             body,
-            then,
+            origin,
             deadline,
             first_sent: cx.now,
             attempt: 0,
-            asked,
-            referred: false,
+            sent_to: None,
+            is_redirected: false,
             timer,
-            last_error,
-            age_ms,
+            last_error: None,
+            age_ms: None,
         };
-        self.timers.insert((timer, self.last));
-        self.pending.insert(self.last, pending);
-        self.send(cx, self.last);
+        self.timers.insert((timer, self.last_request));
+        self.pending.insert(self.last_request, pending);
+        self.send(cx, self.last_request);
     }
 
     /// Handles a response. Returns `None` if the request will be retried, or if the response is late or a
@@ -189,15 +195,15 @@ impl Requests {
         request: RequestId,
         result: Result<MasterReply, MasterError>,
     ) -> Option<Outcome> {
-        self.heard(cx.now, from);
+        self.end_silence(cx.now, from);
         let Peer::Dial(master) = from else { return None };
         match result {
             Err(error @ MasterError::Behind(age_ms)) => {
                 // Search long enough to try every master, even if one is silent.
-                self.stale.on_leaderless_reply(cx.now, master, age_ms, Span(quiet(cx).0 * 3 / 2));
+                self.stale.on_leaderless_reply(cx.now, master, age_ms, Span(silence_threshold(cx).0 * 3 / 2));
                 match self.stale.source(cx.now).is_some() && self.pending.contains_key(&request) {
                     true => self.send(cx, request),
-                    false => self.on_refused(cx, from, request, error),
+                    false => self.on_rejected(cx, from, request, error),
                 }
                 None
             }
@@ -207,23 +213,25 @@ impl Requests {
                 if self.pending.get_mut(&request).and_then(|pending| pending.age_ms.take()).is_some() {
                     self.stale.forget(Some(master));
                 }
-                self.on_refused(cx, from, request, error);
+                self.on_rejected(cx, from, request, error);
                 None
             }
             // An error from an additionally probed master says nothing about the leader.
-            Err(MasterError::Outdated(_) | MasterError::Protocol(_)) if self.is_second(from, request) => None,
+            Err(MasterError::Outdated(_) | MasterError::Protocol(_)) if self.is_hedged_to(from, request) => {
+                None
+            }
             // A master that was removed or has the wrong disk does not know of the serving ones, so try those
             // first.
             Err(error @ MasterError::Outdated(_))
                 if self.is_first_round(request) || self.needs_outcome(request) =>
             {
-                self.on_refused(cx, from, request, error);
+                self.on_rejected(cx, from, request, error);
                 None
             }
             result => {
                 let pending = self.pending.remove(&request)?;
                 self.timers.remove(&(pending.timer, request));
-                self.end(cx, request);
+                self.on_finished(cx, request);
                 self.switch_from_silent_master(cx, master);
                 match pending.age_ms {
                     None => self.stale.forget(None),
@@ -232,11 +240,11 @@ impl Requests {
                 if pending.body.rules().changes {
                     self.stale.on_changed(cx.now);
                 }
-                if cx.now >= *self.learn_at.get_or_insert(cx.now + FIRST_REFRESH_DELAY) {
-                    self.learn_at = Some(cx.now + REFRESH_INTERVAL);
+                if cx.now >= *self.refresh_masters_at.get_or_insert(cx.now + FIRST_REFRESH_DELAY) {
+                    self.refresh_masters_at = Some(cx.now + REFRESH_INTERVAL);
                     self.start(cx, MasterRequest::Masters, Origin::Masters, cx.now + REFRESH_INTERVAL);
                 }
-                Some((pending.then, result.map_err(ClientError::from_response)))
+                Some((pending.origin, result.map_err(ClientError::from_response)))
             }
         }
     }
@@ -245,23 +253,23 @@ impl Requests {
     pub(super) fn on_masters(&mut self, now: Time, result: Result<MasterReply, ClientError>) {
         match result {
             Ok(MasterReply::Masters { masters }) => drop(self.masters.learn(masters)),
-            Err(ClientError::Master(_)) => self.learn_at = Some(now + LEGACY_REFRESH_INTERVAL),
+            Err(ClientError::Master(_)) => self.refresh_masters_at = Some(now + LEGACY_REFRESH_INTERVAL),
             _ => {}
         }
     }
 
-    fn heard(&mut self, now: Time, from: &Peer) {
+    fn end_silence(&mut self, now: Time, from: &Peer) {
         if let Peer::Dial(master) = from
             && let Some(silence) = self.silence.get_mut(master)
         {
-            *silence = Silence { since: now, owes: false };
+            *silence = Silence { since: now, awaits_response: false };
         }
     }
 
     /// Returns whether the request went to `from` only because another master is silent.
-    fn is_second(&self, from: &Peer, request: RequestId) -> bool {
-        let asked = self.pending.get(&request).and_then(|pending| pending.asked.as_ref());
-        asked.is_some_and(|(asked, _)| *from != Peer::Dial(asked.clone()))
+    fn is_hedged_to(&self, from: &Peer, request: RequestId) -> bool {
+        let sent_to = self.pending.get(&request).and_then(|pending| pending.sent_to.as_ref());
+        sent_to.is_some_and(|(addressee, _)| *from != Peer::Dial(addressee.clone()))
     }
 
     fn needs_outcome(&self, request: RequestId) -> bool {
@@ -274,26 +282,26 @@ impl Requests {
         attempt + 1 < self.masters.len()
     }
 
-    fn on_refused(&mut self, cx: &mut Context<'_>, from: &Peer, request: RequestId, error: MasterError) {
+    fn on_rejected(&mut self, cx: &mut Context<'_>, from: &Peer, request: RequestId, error: MasterError) {
         let leader = error.leader();
         // A master that is about to become leader names itself.
-        let leads = leader.as_ref().is_some_and(|leader| *from == Peer::Dial(leader.clone()));
+        let names_itself = leader.as_ref().is_some_and(|leader| *from == Peer::Dial(leader.clone()));
         let rotate =
             matches!(error, MasterError::Unavailable(_) | MasterError::Outdated(_) | MasterError::Behind(_))
-                && !leads;
+                && !names_itself;
         let leader = leader.filter(|leader| !self.is_silent(cx, leader));
         let Some(pending) = self.pending.get_mut(&request) else { return };
         pending.last_error = Some(error);
-        let Some((asked, _)) = &pending.asked else { return };
-        let is_asked = *from == Peer::Dial(asked.clone());
-        match leader.filter(|leader| leader != asked && !pending.referred) {
+        let Some((addressee, _)) = &pending.sent_to else { return };
+        let is_from_addressee = *from == Peer::Dial(addressee.clone());
+        match leader.filter(|leader| leader != addressee && !pending.is_redirected) {
             Some(leader) => {
-                pending.referred = true;
+                pending.is_redirected = true;
                 self.masters.add(&leader);
                 self.current = Some(leader);
                 self.send(cx, request);
             }
-            None if is_asked => self.retry_later(cx, request, rotate),
+            None if is_from_addressee => self.retry_later(cx, request, rotate),
             // The master that was asked first may still respond.
             None => {}
         }
@@ -302,43 +310,49 @@ impl Requests {
     /// Treats `master`, which has responded, as the leader. If another master is silent, resends its requests
     /// to this one.
     fn switch_from_silent_master(&mut self, cx: &mut Context<'_>, master: &Address) {
-        let is_silent = |silence: &Silence| silence.owes && cx.now >= silence.since + quiet(cx);
+        let is_silent =
+            |silence: &Silence| silence.awaits_response && cx.now >= silence.since + silence_threshold(cx);
         let mut others = self.silence.iter_mut().filter(|(other, _)| *other != master);
         let Some((silent, silence)) = others.find(|(_, silence)| is_silent(silence)) else { return };
         reached!("client.another_master_answered");
-        silence.owes = false;
+        silence.awaits_response = false;
         let silent = silent.clone();
         self.current = Some(master.clone());
-        self.resend_request(cx, &silent, false);
+        self.retry_requests_sent_to(cx, &silent, false);
     }
 
     /// Handles a lost connection to a master by retrying the requests sent there.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
-        self.heard(cx.now, peer);
+        self.end_silence(cx.now, peer);
         if let Peer::Dial(master) = peer {
-            self.resend_request(cx, master, true);
+            self.retry_requests_sent_to(cx, master, true);
         }
     }
 
-    fn resend_request(&mut self, cx: &mut Context<'_>, master: &Address, rotate: bool) {
-        let is_there = |pending: &Pending| pending.asked.as_ref().is_some_and(|(asked, _)| asked == master);
-        let asked: Vec<RequestId> =
-            self.pending.iter().filter(|(_, p)| is_there(p)).map(|(id, _)| *id).collect();
-        for request in asked {
+    fn retry_requests_sent_to(&mut self, cx: &mut Context<'_>, master: &Address, rotate: bool) {
+        let is_sent_to_master =
+            |pending: &Pending| pending.sent_to.as_ref().is_some_and(|(addressee, _)| addressee == master);
+        let requests: Vec<RequestId> = self
+            .pending
+            .iter()
+            .filter(|(_, pending)| is_sent_to_master(pending))
+            .map(|(id, _)| *id)
+            .collect();
+        for request in requests {
             self.retry_later(cx, request, rotate);
         }
     }
 
     /// Resends the requests that are due, and returns those that have timed out.
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>) -> Vec<Outcome> {
-        let mut given_up = Vec::new();
+        let mut timed_out = Vec::new();
         // The queue is ordered by arrival, so the oldest entries expire first.
-        while let Some(late) = self.queue.pop_front_if(|queued| queued.deadline <= cx.now) {
+        while let Some(expired) = self.queue.pop_front_if(|queued| queued.deadline <= cx.now) {
             let text = format!(
                 "not started within {} ms: queued behind other changes",
                 cx.config.operation_deadline_ms
             );
-            given_up.push((late.then, Err(ClientError::Timeout(text))));
+            timed_out.push((expired.origin, Err(ClientError::Timeout(text))));
         }
         while let Some(&(at, request)) = self.timers.first() {
             if at > cx.now {
@@ -349,21 +363,21 @@ impl Requests {
                 continue;
             };
             if pending.deadline <= cx.now {
-                given_up.extend(self.give_up(cx, request));
+                timed_out.extend(self.time_out(cx, request));
                 continue;
             }
-            if let Some((asked, since)) = pending.asked.clone() {
+            if let Some((addressee, since)) = pending.sent_to.clone() {
                 if cx.now < since + request_timeout(cx) {
-                    self.hedge_to_another_master(cx, request, &asked, since);
+                    self.hedge_to_another_master(cx, request, &addressee, since);
                     continue;
                 }
                 reached!("client.request_timed_out");
-                self.stale.forget(Some(&asked));
-                self.rotate_from(&asked);
+                self.stale.forget(Some(&addressee));
+                self.rotate_from(&addressee);
             }
             self.send(cx, request);
         }
-        given_up
+        timed_out
     }
 
     /// When to call [`Requests::on_wake`].
@@ -372,35 +386,35 @@ impl Requests {
         self.timers.first().map(|(at, _)| *at).into_iter().chain(queued).min()
     }
 
-    fn give_up(&mut self, cx: &mut Context<'_>, request: RequestId) -> Option<Outcome> {
+    fn time_out(&mut self, cx: &mut Context<'_>, request: RequestId) -> Option<Outcome> {
         let pending = self.pending.remove(&request)?;
         self.timers.remove(&(pending.timer, request));
-        self.end(cx, request);
+        self.on_finished(cx, request);
         reached!("client.request_gave_up");
-        let why = match &pending.last_error {
+        let last_error = match &pending.last_error {
             Some(error) => error.to_string(),
             None => String::from("no response"),
         };
         let text = format!(
-            "master did not respond within {} ms, last error: {why}",
+            "master did not respond within {} ms, last error: {last_error}",
             cx.config.operation_deadline_ms
         );
-        Some((pending.then, Err(ClientError::Timeout(text))))
+        Some((pending.origin, Err(ClientError::Timeout(text))))
     }
 
     fn retry_later(&mut self, cx: &mut Context<'_>, request: RequestId, rotate: bool) {
         let Some(pending) = self.pending.get_mut(&request) else { return };
         // Ignore a response to an earlier attempt while the request is backing off.
-        let Some((asked, _)) = pending.asked.take() else { return };
-        pending.referred = false;
+        let Some((addressee, _)) = pending.sent_to.take() else { return };
+        pending.is_redirected = false;
         // Another master may be the leader, so the backoff only grows after a full round.
         let round = pending.attempt / (self.masters.len().max(1) as u32);
         let at = (cx.now + pause(round, cx.config.retry_ms, cx.rng)).min(pending.deadline);
         pending.attempt += 1;
         if rotate {
-            self.rotate_from(&asked);
+            self.rotate_from(&addressee);
         }
-        self.arm(request, at);
+        self.set_timer(request, at);
     }
 
     fn rotate_from(&mut self, failed: &Address) {
@@ -410,33 +424,36 @@ impl Requests {
     }
 
     fn is_silent(&self, cx: &Context<'_>, master: &Address) -> bool {
-        self.silence.get(master).is_some_and(|silence| silence.owes && cx.now >= silence.since + quiet(cx))
+        self.silence
+            .get(master)
+            .is_some_and(|silence| silence.awaits_response && cx.now >= silence.since + silence_threshold(cx))
     }
 
     fn send(&mut self, cx: &mut Context<'_>, request: RequestId) {
         if self.pending.get(&request).is_some_and(|pending| pending.may_be_stale(cx)) {
             let source = self.stale.source(cx.now).map(|(master, _)| master);
             // Spread stale reads over all masters.
-            let any = || cx.rng.pick(&self.masters.iter().collect::<Vec<_>>()).copied();
-            self.current = source.or(self.current.as_ref()).or_else(any).cloned();
+            let random_master = || cx.rng.pick(&self.masters.iter().collect::<Vec<_>>()).copied();
+            self.current = source.or(self.current.as_ref()).or_else(random_master).cloned();
         }
         let Some(master) = self.current.clone().or_else(|| self.masters.iter().next().cloned()) else {
             // No master is known, so the request will time out.
-            return self.arm(request, cx.now + request_timeout(cx));
+            return self.set_timer(request, cx.now + request_timeout(cx));
         };
         self.current = Some(master.clone());
         let Some(pending) = self.pending.get_mut(&request) else { return };
-        if pending.attempt > 0 || pending.asked.is_some() {
+        if pending.attempt > 0 || pending.sent_to.is_some() {
             self.resent += 1;
         }
-        pending.asked = Some((master.clone(), cx.now));
-        let silence = self.silence.entry(master.clone()).or_insert(Silence { since: cx.now, owes: false });
-        if !silence.owes {
-            *silence = Silence { since: cx.now, owes: true };
+        pending.sent_to = Some((master.clone(), cx.now));
+        let silence =
+            self.silence.entry(master.clone()).or_insert(Silence { since: cx.now, awaits_response: false });
+        if !silence.awaits_response {
+            *silence = Silence { since: cx.now, awaits_response: true };
         }
-        let due = silence.since + quiet(cx);
-        self.wait_for(cx, request, cx.now, due);
-        self.post(cx, request, master);
+        let due = silence.since + silence_threshold(cx);
+        self.set_response_timer(cx, request, cx.now, due);
+        self.transmit(cx, request, master);
     }
 
     /// Sends a request to another master as well, because the first one has been silent for a while. The
@@ -445,46 +462,51 @@ impl Requests {
         &mut self,
         cx: &mut Context<'_>,
         request: RequestId,
-        asked: &Address,
+        addressee: &Address,
         since: Time,
     ) {
-        let quiet_since = self.silence.get(asked).map_or(since, |silence| silence.since);
-        let due = (quiet_since + quiet(cx)).max(self.turn.1);
+        let silent_since = self.silence.get(addressee).map_or(since, |silence| silence.since);
+        let due = (silent_since + silence_threshold(cx)).max(self.next_probe_at);
         if cx.now < due {
-            return self.wait_for(cx, request, since, due);
+            return self.set_response_timer(cx, request, since, due);
         }
         reached!("client.asks_another_master");
-        let turn = Span(request_timeout(cx).0 / PROBE_DIVISOR);
-        let last = self.turn.0.as_ref().unwrap_or(asked);
-        let next =
-            self.masters.after(last).filter(|next| *next != asked).or_else(|| self.masters.after(asked));
+        let probe_interval = Span(request_timeout(cx).0 / PROBE_DIVISOR);
+        let last = self.last_probed.as_ref().unwrap_or(addressee);
+        let next = self
+            .masters
+            .after(last)
+            .filter(|next| *next != addressee)
+            .or_else(|| self.masters.after(addressee));
         let next = next.cloned();
-        self.turn = (next.clone(), cx.now + turn);
-        self.wait_for(cx, request, since, cx.now + turn);
+        self.last_probed = next.clone();
+        self.next_probe_at = cx.now + probe_interval;
+        self.set_response_timer(cx, request, since, cx.now + probe_interval);
         if let Some(next) = next {
             self.resent += 1;
-            self.post(cx, request, next);
+            self.transmit(cx, request, next);
         }
     }
 
-    /// Sets a request's timer to its timeout, or to `quiet` if that is earlier and there are other masters.
-    fn wait_for(&mut self, cx: &Context<'_>, request: RequestId, since: Time, quiet: Time) {
+    /// Sets a request's timer to its timeout, or to `hedge_at` if that is earlier and there are other masters.
+    fn set_response_timer(&mut self, cx: &Context<'_>, request: RequestId, since: Time, hedge_at: Time) {
         let Some(pending) = self.pending.get(&request) else { return };
         let mut at = (since + request_timeout(cx)).min(pending.deadline);
         if self.masters.len() > 1 {
-            at = at.min(quiet);
+            at = at.min(hedge_at);
         }
-        self.arm(request, at);
+        self.set_timer(request, at);
     }
 
-    fn post(&mut self, cx: &mut Context<'_>, request: RequestId, master: Address) {
+    fn transmit(&mut self, cx: &mut Context<'_>, request: RequestId, master: Address) {
         let Some(pending) = self.pending.get_mut(&request) else { return };
         let (stale_ms, age_ms) = match pending.may_be_stale(cx) {
-            true => self.stale.terms(cx.now, &master, cx.config.stale_ms),
+            true => self.stale.staleness_for(cx.now, &master, cx.config.stale_ms),
             false => (0, None),
         };
         pending.age_ms = pending.age_ms.max(age_ms);
-        let time = self.clock.filter(|_| pending.body.rules().changes).map(|(at_zero, is_precise)| {
+        let clock = if pending.body.rules().changes { self.clock } else { None };
+        let time = clock.map(|(at_zero, is_precise)| {
             let time = UnixNs::from_nanos(at_zero.as_nanos() + i128::from(cx.now.0));
             if is_precise { time } else { time.to_ms().into() }
         });
@@ -501,7 +523,7 @@ impl Requests {
         cx.send(Peer::Dial(master), message);
     }
 
-    fn arm(&mut self, request: RequestId, at: Time) {
+    fn set_timer(&mut self, request: RequestId, at: Time) {
         let Some(pending) = self.pending.get_mut(&request) else { return };
         self.timers.remove(&(pending.timer, request));
         pending.timer = at;

@@ -5,12 +5,12 @@ use cairn_core_types::rng::Rng;
 use cairn_core_types::time::Span;
 
 /// The longest pause, as a power of two of the first one.
-const DOUBLINGS: u32 = 4;
+const MAX_DOUBLINGS: u32 = 4;
 
 /// Returns the pause after failure number `attempt`, counted from 0. `first_ms` doubles up to 16-fold, and
 /// the result is a random value between half and all of that.
 pub(super) fn pause(attempt: u32, first_ms: u64, rng: &mut Rng) -> Span {
-    let longest = ms(first_ms.max(1)).0.saturating_mul(1 << attempt.min(DOUBLINGS));
+    let longest = ms(first_ms.max(1)).0.saturating_mul(1 << attempt.min(MAX_DOUBLINGS));
     Span(rng.between(longest / 2, longest))
 }
 

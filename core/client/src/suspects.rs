@@ -21,7 +21,7 @@ impl Suspects {
     }
 
     /// Returns the servers to avoid at `now`.
-    pub(super) fn at(&self, now: Time) -> Vec<ServerId> {
+    pub(super) fn active(&self, now: Time) -> Vec<ServerId> {
         self.0.iter().filter(|(_, until)| *until > now).map(|(server, _)| *server).collect()
     }
 }

@@ -7,7 +7,7 @@ use cairn_core_types::time::Time;
 
 /// A component that can be woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Sleeper {
+pub(super) enum TimerOwner {
     /// A file being written.
     Writer(HandleId),
     /// A read call.
@@ -23,45 +23,45 @@ pub(super) enum Sleeper {
 /// At most one timer per component.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    order: BTreeSet<(Time, Sleeper)>,
-    armed: BTreeMap<Sleeper, Time>,
+    by_time: BTreeSet<(Time, TimerOwner)>,
+    by_owner: BTreeMap<TimerOwner, Time>,
 }
 
 impl Timers {
     /// Sets or clears a component's timer.
-    pub(super) fn set(&mut self, sleeper: Sleeper, at: Option<Time>) {
-        let before = match at {
-            Some(at) => self.armed.insert(sleeper, at),
-            None => self.armed.remove(&sleeper),
+    pub(super) fn set(&mut self, owner: TimerOwner, at: Option<Time>) {
+        let previous = match at {
+            Some(at) => self.by_owner.insert(owner, at),
+            None => self.by_owner.remove(&owner),
         };
-        if before == at {
+        if previous == at {
             return;
         }
-        if let Some(before) = before {
-            self.order.remove(&(before, sleeper));
+        if let Some(previous) = previous {
+            self.by_time.remove(&(previous, owner));
         }
         if let Some(at) = at {
-            self.order.insert((at, sleeper));
+            self.by_time.insert((at, owner));
         }
     }
 
     /// Removes and returns one timer that is due.
-    pub(super) fn pop_due(&mut self, now: Time) -> Option<Sleeper> {
-        let (at, sleeper) = *self.order.first()?;
+    pub(super) fn pop_due(&mut self, now: Time) -> Option<TimerOwner> {
+        let (at, owner) = *self.by_time.first()?;
         if at > now {
             return None;
         }
-        self.set(sleeper, None);
-        Some(sleeper)
+        self.set(owner, None);
+        Some(owner)
     }
 
     /// Returns the number of timers that are set.
     pub(super) fn len(&self) -> usize {
-        self.order.len().max(self.armed.len())
+        self.by_time.len().max(self.by_owner.len())
     }
 
     /// Returns the earliest timer.
-    pub(super) fn first(&self) -> Option<(Time, Sleeper)> {
-        self.order.first().copied()
+    pub(super) fn first(&self) -> Option<(Time, TimerOwner)> {
+        self.by_time.first().copied()
     }
 }

@@ -16,7 +16,7 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 
 use self::buffer::SendBuffer;
-use self::chunk_stream::{Phase, Stream};
+use self::chunk_stream::{ChunkStream, Phase};
 use super::action::{Context, Origin};
 use super::retry::pause;
 use super::suspects::{Suspects, suspects_after_timeout};
@@ -24,11 +24,13 @@ use super::{ClientResponse, ClientResult};
 use cairn_core_types::config::{ClientConfig, ms};
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
 use cairn_core_types::id::{CallId, ChunkId, ChunkVersion, HandleId, Peer, ServerId, UploadId, WriterId};
+use cairn_core_types::invariant::Violation;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{AppendMessage, Grant, Identity, MasterReply, MasterRequest, SealedChunk};
 use cairn_core_types::payload::MAX_PAYLOAD;
 use cairn_core_types::reached;
 use cairn_core_types::time::Time;
+use cairn_core_types::violation;
 
 /// A file being written.
 #[derive(Debug, Default)]
@@ -41,47 +43,50 @@ pub(super) struct Writer {
     buffer: SendBuffer,
     /// Writes that don't fit into the window yet, in order.
     waiting: VecDeque<(CallId, Bytes)>,
-    streams: VecDeque<Stream>,
+    streams: VecDeque<ChunkStream>,
     next_ordinal: u32,
     /// The total length of the sealed chunks.
     sealed_bytes: u64,
-    closing: Option<CallId>,
-    completing: bool,
+    close_call: Option<CallId>,
+    is_completing: bool,
     /// `CompleteUpload` has been sent.
     completion_sent: bool,
     /// The fatal error, which every later call also returns.
-    failed: Option<ClientError>,
+    fatal_error: Option<ClientError>,
     /// The writer has finished and its handle can be removed.
-    pub(super) gone: bool,
+    pub(super) is_finished: bool,
     avoid: Suspects,
     /// When bytes were last committed, or work started.
-    progress: Time,
+    last_progress: Time,
     /// The number of consecutive chunks that failed without progress.
     consecutive_failures: u32,
     /// The latest failure, for the error message.
     last_failure: Option<String>,
-    /// When a request last referred to the upload, which keeps it alive.
-    named: Time,
+    /// Every request that refers to the upload renews it.
+    last_renewed: Time,
     /// The number of chunks abandoned before they were full.
     pub(super) recoveries: u64,
 }
 
 impl Writer {
-    pub(super) fn new(
-        (handle, upload, writer): (HandleId, UploadId, WriterId),
-        identity: Arc<Identity>,
-        config: &ClientConfig,
-        now: Time,
-    ) -> Writer {
-        let buffer = SendBuffer::new(config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize);
-        Writer { identity, handle, upload, writer, buffer, progress: now, named: now, ..Writer::default() }
+    pub(super) fn new(cx: &mut Context<'_>, handle: HandleId, upload: UploadId) -> Writer {
+        Writer {
+            identity: cx.identity.clone(),
+            handle,
+            upload,
+            writer: WriterId(cx.rng.u64()),
+            buffer: SendBuffer::new(cx.config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize),
+            last_progress: cx.now,
+            last_renewed: cx.now,
+            ..Writer::default()
+        }
     }
 
     pub(super) fn on_write(&mut self, cx: &mut Context<'_>, call: CallId, data: Bytes) {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.fatal_error {
             return cx.reply(call, Err(error.clone()));
         }
-        if self.closing.is_some() {
+        if self.close_call.is_some() {
             return cx.reply(call, Err(ClientError::BadHandle));
         }
         self.waiting.push_back((call, data));
@@ -89,24 +94,24 @@ impl Writer {
     }
 
     pub(super) fn on_close(&mut self, cx: &mut Context<'_>, call: CallId) {
-        if self.closing.is_some() {
+        if self.close_call.is_some() {
             return cx.reply(call, Err(ClientError::BadHandle));
         }
-        self.closing = Some(call);
-        if let Some(error) = self.failed.clone() {
+        self.close_call = Some(call);
+        if let Some(error) = self.fatal_error.clone() {
             return self.respond_to_close(cx, Err(error), true);
         }
-        if self.buffer.held() == 0 {
-            self.progress = cx.now;
+        if self.buffer.buffered_bytes() == 0 {
+            self.last_progress = cx.now;
         }
         self.pump(cx);
     }
 
     pub(super) fn on_abort(&mut self, cx: &mut Context<'_>, call: CallId) {
         self.fail(cx, ClientError::BadHandle);
-        if !self.gone {
+        if !self.is_finished {
             self.abort_upload(cx);
-            self.gone = true;
+            self.is_finished = true;
         }
         cx.reply(call, Ok(ClientResponse::Done));
     }
@@ -118,7 +123,11 @@ impl Writer {
         ordinal: u32,
         result: Result<MasterReply, ClientError>,
     ) {
-        let Some(index) = self.streams.iter().position(|s| s.ordinal == ordinal && s.asked) else { return };
+        let Some(index) =
+            self.streams.iter().position(|stream| stream.ordinal == ordinal && stream.is_requested)
+        else {
+            return;
+        };
         match (result, self.streams[index].phase) {
             (Ok(MasterReply::Grant(grant)), Phase::Opening) => self.on_grant(cx, index, grant),
             (Ok(MasterReply::Sealed(sealed)), Phase::Opening | Phase::Sealing) => {
@@ -142,9 +151,9 @@ impl Writer {
 
     fn on_grant(&mut self, cx: &mut Context<'_>, index: usize, grant: Grant) {
         let stream = &mut self.streams[index];
-        let valid =
+        let is_valid =
             !grant.addresses.is_empty() && grant.members.len() == grant.addresses.len() && grant.capacity > 0;
-        if !valid {
+        if !is_valid {
             let error = MasterError::Protocol(format!("the grant of {} is not usable", grant.chunk));
             return self.fail(cx, ClientError::Master(error));
         }
@@ -152,22 +161,25 @@ impl Writer {
         let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: self.writer };
         stream.grant = Some(grant);
         stream.phase = Phase::Writing;
-        stream.asked = false;
+        stream.is_requested = false;
         stream.waiting_since = cx.now;
         cx.send(primary, open);
     }
 
     fn on_sealed(&mut self, cx: &mut Context<'_>, index: usize, sealed: SealedChunk) {
-        let Some(stream) = self.streams.remove(index) else { return };
-        let named = stream.grant.as_ref().is_none_or(|grant| grant.chunk == sealed.chunk);
-        if !named || sealed.length < stream.committed || sealed.length > stream.sent {
+        let Some(stream) = self.streams.remove(index) else {
+            return self
+                .abandon(cx, violation!("{} has no stream for the sealed {}", self.upload, sealed.chunk));
+        };
+        let is_granted_chunk = stream.grant.as_ref().is_none_or(|grant| grant.chunk == sealed.chunk);
+        if !is_granted_chunk || sealed.length < stream.committed || sealed.length > stream.sent {
             let text = format!(
                 "{} was sealed at {} bytes, but {} were committed of {} sent to {:?}",
                 sealed.chunk,
                 sealed.length,
                 stream.committed,
                 stream.sent,
-                stream.grant.map(|g| g.chunk),
+                stream.grant.map(|grant| grant.chunk),
             );
             cx.note(Level::Alarm, text.clone());
             return self.fail(cx, ClientError::WriteRefused(text));
@@ -181,7 +193,7 @@ impl Writer {
             }
         }
         if sealed.length > stream.committed || stream.is_settled() && stream.sent > 0 {
-            self.note_progress(cx);
+            self.record_progress(cx);
         }
         if stream.committed < stream.sent {
             let resume = base + sealed.length;
@@ -191,12 +203,13 @@ impl Writer {
     }
 
     fn on_refusal(&mut self, cx: &mut Context<'_>, index: usize, error: MasterError) {
-        let passing = matches!(error, MasterError::NotEnoughServers { .. } | MasterError::QuorumLost { .. });
-        if !passing {
+        let is_transient =
+            matches!(error, MasterError::NotEnoughServers { .. } | MasterError::QuorumLost { .. });
+        if !is_transient {
             return self.fail(cx, ClientError::Master(error));
         }
         reached!("client.write_refused_for_now");
-        if cx.now >= self.progress + cx.timeout() {
+        if cx.now >= self.last_progress + cx.timeout() {
             reached!("client.write_refused");
             return self.fail(cx, ClientError::WriteRefused(error.to_string()));
         }
@@ -205,7 +218,7 @@ impl Writer {
         }
         self.last_failure = Some(error.to_string());
         let stream = &mut self.streams[index];
-        stream.asked = false;
+        stream.is_requested = false;
         stream.due = cx.now + pause(stream.attempt, cx.config.retry_ms, cx.rng);
         stream.attempt += 1;
     }
@@ -217,7 +230,7 @@ impl Writer {
         result: Result<MasterReply, ClientError>,
     ) {
         if let Err(error @ ClientError::Master(MasterError::UploadGone(_))) = result
-            && !self.completing
+            && !self.is_completing
         {
             self.fail(cx, error);
         }
@@ -240,7 +253,7 @@ impl Writer {
             Err(ClientError::Master(_)) if !self.streams.is_empty() => {
                 // The seal may have failed. Request it separately, which yields a more specific error.
                 reached!("client.seals_alone");
-                self.completing = false;
+                self.is_completing = false;
                 for stream in &mut self.streams {
                     stream.attempt = 1;
                 }
@@ -248,173 +261,192 @@ impl Writer {
             }
             Err(error) => {
                 // After a timeout the file may already exist. A rejection means that it does not.
-                let refused = matches!(error, ClientError::Master(_));
-                self.respond_to_close(cx, Err(error), refused);
+                let is_rejected = matches!(error, ClientError::Master(_));
+                self.respond_to_close(cx, Err(error), is_rejected);
             }
         }
     }
 
-    /// Handles a commit reported by a chunk's primary.
-    pub(super) fn on_committed(
+    /// Handles a chunkserver's message about one of the upload's chunks. Only its primary is believed.
+    pub(super) fn on_chunk_message(
         &mut self,
         cx: &mut Context<'_>,
         from: &Peer,
-        (chunk, version): (ChunkId, ChunkVersion),
-        end: u64,
-        everywhere: u64,
+        version: ChunkVersion,
+        message: &AppendMessage,
     ) {
-        let Some(index) = self.find(chunk, version) else { return };
+        let Some(index) = self.find(message.chunk(), version) else { return };
+        if !self.streams[index].is_primary(from) {
+            return;
+        }
+        match message {
+            AppendMessage::Committed { end, everywhere, .. } => {
+                self.on_committed(cx, index, *end, *everywhere)
+            }
+            AppendMessage::Failed { server, error, .. } => self.on_failed(cx, index, *server, error),
+            _ => {}
+        }
+    }
+
+    fn on_committed(&mut self, cx: &mut Context<'_>, index: usize, end: u64, everywhere: u64) {
         let stream = &mut self.streams[index];
-        if !stream.is_primary(from) || end > stream.sent {
+        if end > stream.sent {
             return;
         }
         stream.everywhere = stream.everywhere.max(everywhere.min(end));
         if stream.everywhere == stream.sent {
-            stream.hasten(cx.now);
+            stream.seal_without_delay(cx.now);
         }
         if stream.phase != Phase::Writing {
             return self.pump(cx);
         }
         if end > stream.committed {
+            let Some(base) = stream.base else {
+                return self.abandon(
+                    cx,
+                    violation!("{} has sent data to a chunk without a file offset", self.upload),
+                );
+            };
             stream.committed = end;
             stream.waiting_since = cx.now;
-            let base = stream.base.unwrap_or(0);
             self.buffer.release(base + end);
-            self.note_progress(cx);
+            self.record_progress(cx);
         }
         self.pump(cx);
     }
 
-    /// Handles a failure reported by a chunk's primary.
-    pub(super) fn on_failed(
-        &mut self,
-        cx: &mut Context<'_>,
-        from: &Peer,
-        (chunk, version): (ChunkId, ChunkVersion),
-        server: ServerId,
-        error: &ChunkError,
-    ) {
-        let Some(index) = self.find(chunk, version) else { return };
-        if !self.streams[index].is_primary(from) {
-            return;
-        }
+    fn on_failed(&mut self, cx: &mut Context<'_>, index: usize, server: ServerId, error: &ChunkError) {
         if self.streams[index].phase != Phase::Writing {
-            self.streams[index].hasten(cx.now);
+            self.streams[index].seal_without_delay(cx.now);
             return self.pump(cx);
         }
         reached!("client.append_failed");
-        let culprit = match error {
+        let suspect = match error {
             ChunkError::ReplicaLost { server, .. } => *server,
             _ => server,
         };
-        self.give_up_chunk(cx, index, [culprit], error.to_string());
+        self.seal_early(cx, index, [suspect], error.to_string());
         self.pump(cx);
     }
 
     /// Handles a lost connection to a chunkserver.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
-        let mut lost = false;
+        let mut is_affected = false;
         for index in 0..self.streams.len() {
             // Abandoning a chunk may fail the writer, which clears all streams.
             let Some(stream) = self.streams.get(index) else { break };
             if stream.phase == Phase::Sealing && stream.is_primary(peer) {
                 if let Some(stream) = self.streams.get_mut(index) {
-                    stream.hasten(cx.now);
+                    stream.seal_without_delay(cx.now);
                 }
-                lost = true;
+                is_affected = true;
             } else if stream.phase == Phase::Writing && stream.is_primary(peer) {
                 reached!("client.primary_lost");
                 let primary = stream.grant.as_ref().and_then(|grant| Some(grant.members.first()?.server));
-                self.give_up_chunk(cx, index, primary, format!("connection to {peer} was lost"));
-                lost = true;
+                self.seal_early(cx, index, primary, format!("connection to {peer} was lost"));
+                is_affected = true;
             }
         }
-        if lost {
+        if is_affected {
             self.pump(cx);
         }
     }
 
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>) {
-        let limit = ms(cx.config.append_timeout_ms.max(1));
+        let append_timeout = ms(cx.config.append_timeout_ms.max(1));
         for index in 0..self.streams.len() {
             let Some(stream) = self.streams.get(index) else { break };
-            let stuck = stream.phase == Phase::Writing
+            let is_stuck = stream.phase == Phase::Writing
                 && stream.sent > stream.committed
-                && cx.now >= stream.waiting_since + limit;
-            if stuck {
+                && cx.now >= stream.waiting_since + append_timeout;
+            if is_stuck {
                 reached!("client.append_timed_out");
                 let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
                 let suspects = stream.grant.as_ref().map(suspects_after_timeout).unwrap_or_default();
-                self.give_up_chunk(cx, index, suspects, text);
+                self.seal_early(cx, index, suspects, text);
             }
         }
         self.pump(cx);
-        if self.failed.is_none() && !self.completing && cx.now >= self.keep_at(cx.config) {
-            self.named = cx.now;
+        if self.fatal_error.is_none() && !self.is_completing && cx.now >= self.keep_alive_at(cx.config) {
+            self.last_renewed = cx.now;
             let deadline = cx.now + ms(cx.config.keep_upload_ms);
-            cx.ask(MasterRequest::KeepUpload { upload: self.upload }, Origin::Keep(self.handle), deadline);
+            cx.request_master(
+                MasterRequest::KeepUpload { upload: self.upload },
+                Origin::KeepUpload(self.handle),
+                deadline,
+            );
         }
     }
 
     /// When to call [`Writer::on_wake`].
     pub(super) fn next_wake(&self, config: &ClientConfig) -> Option<Time> {
-        if self.failed.is_some() || self.completing {
+        if self.fatal_error.is_some() || self.is_completing {
             return None;
         }
         let streams = self.streams.iter().filter_map(|stream| match stream.phase {
-            Phase::Opening | Phase::Sealing => (!stream.asked).then_some(stream.due),
+            Phase::Opening | Phase::Sealing => (!stream.is_requested).then_some(stream.due),
             Phase::Writing => (stream.sent > stream.committed)
                 .then(|| stream.waiting_since + ms(config.append_timeout_ms.max(1))),
         });
-        streams.chain([self.keep_at(config)]).min()
+        streams.chain([self.keep_alive_at(config)]).min()
     }
 
-    fn keep_at(&self, config: &ClientConfig) -> Time {
-        self.named + ms(config.keep_upload_ms.max(1))
+    fn keep_alive_at(&self, config: &ClientConfig) -> Time {
+        self.last_renewed + ms(config.keep_upload_ms.max(1))
     }
 
     /// Returns the index of a chunk in `streams`.
     pub(super) fn find(&self, chunk: ChunkId, version: ChunkVersion) -> Option<usize> {
         let matches = |grant: &Grant| grant.chunk == chunk && grant.version == version;
-        self.streams.iter().position(|s| s.grant.as_ref().is_some_and(matches))
+        self.streams.iter().position(|stream| stream.grant.as_ref().is_some_and(matches))
     }
 
-    fn note_progress(&mut self, cx: &Context<'_>) {
-        self.progress = cx.now;
+    fn record_progress(&mut self, cx: &Context<'_>) {
+        self.last_progress = cx.now;
         self.consecutive_failures = 0;
         self.last_failure = None;
     }
 
     /// Seals a chunk before it is full. The next chunks avoid the `suspects` for a while.
-    fn give_up_chunk(
+    fn seal_early(
         &mut self,
         cx: &mut Context<'_>,
         index: usize,
         suspects: impl IntoIterator<Item = ServerId>,
-        why: String,
+        reason: String,
     ) {
         let stream = &mut self.streams[index];
-        let Some(grant) = &stream.grant else { return };
-        cx.note(Level::Warn, format!("sealing {} early: {why}", grant.chunk));
+        let Some(grant) = &stream.grant else {
+            return self.abandon(cx, violation!("{} is writing a chunk without a grant", self.upload));
+        };
+        cx.note(Level::Warn, format!("sealing {} early: {reason}", grant.chunk));
         self.avoid.add(cx, suspects);
         stream.seal(cx.now);
         self.consecutive_failures += 1;
         self.recoveries += 1;
         let stream = &self.streams[index];
-        if stream.base.unwrap_or(0) + stream.committed == self.buffer.end() && self.buffer.held() == 0 {
+        if stream.base.unwrap_or(0) + stream.committed == self.buffer.end()
+            && self.buffer.buffered_bytes() == 0
+        {
             // A failure after all data was committed does not count as a lack of progress.
-            self.progress = cx.now;
+            self.last_progress = cx.now;
         }
-        if cx.now >= self.progress + cx.timeout() {
+        if cx.now >= self.last_progress + cx.timeout() {
             reached!("client.write_refused");
-            return self.fail(cx, ClientError::WriteRefused(why));
+            return self.fail(cx, ClientError::WriteRefused(reason));
         }
-        self.last_failure = Some(why);
+        self.last_failure = Some(reason);
+    }
+
+    /// Fails the upload, so that no file with missing data becomes visible.
+    fn abandon(&mut self, cx: &mut Context<'_>, violation: Violation) {
+        let error = cx.raise_alarm(violation);
+        self.fail(cx, error);
     }
 
     /// Fails all waiting and later calls with `error`.
     fn fail(&mut self, cx: &mut Context<'_>, error: ClientError) {
-        if self.failed.is_some() {
+        if self.fatal_error.is_some() {
             return;
         }
         for (call, _) in core::mem::take(&mut self.waiting) {
@@ -430,14 +462,14 @@ impl Writer {
             }
             error => error,
         };
-        self.failed = Some(error.clone());
+        self.fatal_error = Some(error.clone());
         self.respond_to_close(cx, Err(error), true);
     }
 
     fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult, abort: bool) {
-        if let Some(call) = self.closing.take() {
+        if let Some(call) = self.close_call.take() {
             cx.reply(call, result);
-            self.gone = true;
+            self.is_finished = true;
             if abort {
                 self.abort_upload(cx);
             }
@@ -446,6 +478,6 @@ impl Writer {
 
     fn abort_upload(&self, cx: &mut Context<'_>) {
         let deadline = cx.now + cx.timeout();
-        cx.ask(MasterRequest::AbortUpload { upload: self.upload }, Origin::Ignored, deadline);
+        cx.request_master(MasterRequest::AbortUpload { upload: self.upload }, Origin::Ignored, deadline);
     }
 }

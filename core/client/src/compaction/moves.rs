@@ -9,7 +9,7 @@ use core::pin::Pin;
 use core::task::Poll;
 
 use super::{Cleaned, unexpected};
-use crate::{Caller, ClientRequest, ClientResponse, FileEdit, joined};
+use crate::{Caller, ClientRequest, ClientResponse, FileEdit, concatenate};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{ExtentPlan, FilePlan, LivePart};
@@ -35,7 +35,7 @@ pub(super) async fn fetch<C: Caller>(caller: &C, mut extents: Vec<ExtentPlan>) -
     }
     match caller.call(ClientRequest::Fetch(FilePlan { file: FileId(0), length, extents, tail: None })).await?
     {
-        ClientResponse::Data(pieces) => Some(joined(pieces))
+        ClientResponse::Data(pieces) => Some(concatenate(pieces))
             .filter(|data| data.len() as u64 == length)
             .ok_or_else(|| MasterError::Protocol("a read during compaction was incomplete".into()).into()),
         other => Err(unexpected(&other)),
@@ -53,7 +53,8 @@ pub(super) async fn read_chunk<C: Caller>(
     // The position of each extent in the concatenation of the ranges.
     let mut positions = Vec::with_capacity(parts.len());
     for part in parts {
-        let (start, length) = (u64::from(part.at), u64::from(part.length));
+        let start = u64::from(part.at);
+        let length = u64::from(part.length);
         match ranges.last_mut() {
             Some(last)
                 if (last.chunk_offset..last.chunk_offset + last.length + BLOCK_BYTES).contains(&start) =>
@@ -89,12 +90,16 @@ pub(super) async fn commit<C: Caller>(
         let (offset, chunk, at) = (part.place.offset, part.chunk, part.at);
         FileEdit::Move { offset, chunk, at, data: data.clone(), keep, shares: *shares }
     };
-    let (file, storage, edits) = (place.file, (replication, 0), copies.iter().map(edit).collect());
-    let skipped: BTreeSet<u64> =
-        match caller.call(ClientRequest::Edit { file, storage, pack_key, edits }).await? {
-            ClientResponse::Moved { skipped } => skipped.into_iter().collect(),
-            other => return Err(unexpected(&other)),
-        };
+    let request = ClientRequest::Edit {
+        file: place.file,
+        storage: (replication, 0),
+        pack_key,
+        edits: copies.iter().map(edit).collect(),
+    };
+    let skipped: BTreeSet<u64> = match caller.call(request).await? {
+        ClientResponse::Moved { skipped } => skipped.into_iter().collect(),
+        other => return Err(unexpected(&other)),
+    };
     let mut total = Cleaned::default();
     for ExtentCopy { part, .. } in copies {
         let (offset, bytes) = (part.place.offset, u64::from(part.length));
@@ -106,29 +111,29 @@ pub(super) async fn commit<C: Caller>(
     Ok(total)
 }
 
-/// Moves extents of any files in order, and adds the chunks for which that fails to `stuck`.
+/// Moves extents of any files in order, and adds the chunks for which that fails to `stuck_chunks`.
 pub(super) async fn commit_all<C: Caller>(
     caller: &C,
     copies: &[ExtentCopy],
     keep: bool,
     total: &mut Cleaned,
-    stuck: &mut BTreeSet<ChunkId>,
+    stuck_chunks: &mut BTreeSet<ChunkId>,
 ) -> Result<(), ClientError> {
     // A call covers one chunk at most, so that a full cluster can free each before it needs room for the next.
     let key =
         |ExtentCopy { part, .. }: &ExtentCopy| (part.place.file, part.chunk, part.replication, part.pack_key);
     let mut calls: Vec<&[ExtentCopy]> = Vec::new();
-    for run in copies.chunk_by(|one, next| key(one) == key(next)) {
+    for run in copies.chunk_by(|previous, next| key(previous) == key(next)) {
         calls.extend(run.chunks(MAX_MOVES_PER_CALL));
     }
     let moves: Vec<_> = calls.iter().map(|call| commit(caller, call, keep)).collect();
-    for (result, call) in all(moves.into_iter()).await.into_iter().zip(calls) {
+    for (result, call) in join_all(moves.into_iter()).await.into_iter().zip(calls) {
         match result {
             Ok(moved) => total.add(moved),
             Err(ClientError::Closed) => return Err(ClientError::Closed),
             Err(_) => {
                 total.left += call.len() as u64;
-                stuck.insert(call[0].part.chunk);
+                stuck_chunks.insert(call[0].part.chunk);
             }
         }
     }
@@ -136,14 +141,14 @@ pub(super) async fn commit_all<C: Caller>(
 }
 
 /// Runs the futures concurrently and returns their outputs in order.
-async fn all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let mut doing: Vec<Result<Pin<Box<F>>, F::Output>> = futures.map(|future| Ok(Box::pin(future))).collect();
+async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let mut slots: Vec<Result<Pin<Box<F>>, F::Output>> = futures.map(|future| Ok(Box::pin(future))).collect();
     poll_fn(|cx| {
         let mut is_done = true;
-        for one in &mut doing {
-            if let Ok(future) = one {
+        for slot in &mut slots {
+            if let Ok(future) = slot {
                 match future.as_mut().poll(cx) {
-                    Poll::Ready(output) => *one = Err(output),
+                    Poll::Ready(output) => *slot = Err(output),
                     Poll::Pending => is_done = false,
                 }
             }
@@ -151,5 +156,5 @@ async fn all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
         if is_done { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
-    doing.into_iter().filter_map(Result::err).collect()
+    slots.into_iter().filter_map(Result::err).collect()
 }

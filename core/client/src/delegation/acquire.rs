@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use super::backoff::MAX_RECALL_BACKOFF;
 use super::blocked::Shortage;
-use super::clock::Reading;
+use super::clock::ClockReading;
 use super::memory::{self, Memory};
 use super::queue::Queue;
 use super::{Call, Delegated, Holding, InternalCall, Out, RENEW_INTERVAL, RENEWAL_TTL, State, Wait};
@@ -18,8 +18,8 @@ use cairn_core_types::message::{
     Changed, DelegatedChange, Delegation, FileKind, MasterReply, MasterRequest, Step,
 };
 use cairn_core_types::path::split_numbered;
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixMs};
+use cairn_core_types::{reached, violation};
 
 /// An existing directory is requested after this many namespace changes within [`BURST_WINDOW`]. The threshold
 /// doubles after an unprofitable delegation, up to a rate that a program can still reach with synchronous
@@ -35,49 +35,50 @@ const NAMES_PER_STEP: u64 = 100;
 
 /// Counts the recent namespace changes that went to the master.
 #[derive(Debug, Default)]
-pub(super) struct Streak {
+pub(super) struct Burst {
     since: Time,
-    /// The time of the latest change.
-    last: Time,
+    last_change: Time,
     changes: u32,
     doublings: u32,
     /// The next change triggers a request, regardless of the count.
-    climbs: bool,
+    requests_on_next_change: bool,
     not_before: Time,
 }
 
-impl Streak {
+impl Burst {
     /// Counts a change. Returns whether to request a delegation on its directory.
     fn count(&mut self, now: Time) -> bool {
         if now >= self.since + BURST_WINDOW {
-            (self.since, self.changes) = (now, 0);
+            self.since = now;
+            self.changes = 0;
         }
         self.changes += 1;
-        self.last = now;
-        now >= self.not_before && (self.climbs || self.changes >= MIN_BURST_CHANGES << self.doublings)
+        self.last_change = now;
+        now >= self.not_before
+            && (self.requests_on_next_change || self.changes >= MIN_BURST_CHANGES << self.doublings)
     }
 
-    fn judge(&mut self, has_paid: bool) {
+    fn adjust_threshold(&mut self, was_profitable: bool) {
         let max = (MAX_BURST_CHANGES / MIN_BURST_CHANGES).ilog2();
-        self.doublings = if has_paid { 0 } else { max.min(self.doublings + 1) };
+        self.doublings = if was_profitable { 0 } else { max.min(self.doublings + 1) };
     }
 
     /// Suspends requests because a change of a file got no response and may still be applied.
-    pub(super) fn doubt(&mut self, now: Time) {
+    pub(super) fn on_unknown_outcome(&mut self, now: Time) {
         self.not_before = now + MAX_RECALL_BACKOFF;
     }
 
     /// Adjusts the threshold after the delegations were returned.
-    pub(super) fn ended(&mut self, holding: &Holding) {
+    pub(super) fn on_returned(&mut self, holding: &Holding) {
         if let Some(listed) = holding.memory.listed() {
-            self.judge(holding.queue.end() >= BREAK_EVEN_STEPS + listed / NAMES_PER_STEP);
+            self.adjust_threshold(holding.queue.end() >= BREAK_EVEN_STEPS + listed / NAMES_PER_STEP);
         }
     }
 
     /// Records the removal of a delegated directory. A program that has emptied it is likely to continue with
     /// its siblings.
-    pub(super) fn removed(&mut self, holding: &Holding) {
-        self.climbs = holding.queue.end() >= BREAK_EVEN_STEPS;
+    pub(super) fn on_directory_removed(&mut self, holding: &Holding) {
+        self.requests_on_next_change = holding.queue.end() >= BREAK_EVEN_STEPS;
     }
 }
 
@@ -90,7 +91,7 @@ pub(super) struct DelegationRequest {
     sent: Time,
     is_new: bool,
     /// Whether the delegations that the mount holds have served no call since the previous change.
-    has_moved_on: bool,
+    are_held_trees_unused: bool,
 }
 
 /// Returns the directory in which a call changes a name.
@@ -109,139 +110,164 @@ fn changed_directory(request: &ClientRequest) -> Option<FileId> {
 impl Delegated {
     /// Executes a call that cannot be served from memory, first requesting a delegation if that is
     /// worthwhile.
-    pub(super) fn ask(&mut self, now: Time, call: Call) {
-        let takes_more =
+    pub(super) fn forward_or_request_delegation(&mut self, now: Time, call: Call) {
+        let may_add_tree =
             |holding: &Holding| holding.state == State::Serving && holding.identity == call.identity;
-        let may_request_delegation = !self.uses_delegations
+        let may_request_delegation = !self.is_requesting
             && self.backoff.is_over(now)
-            && self.holding.as_ref().is_none_or(takes_more);
-        let (Some(host), Some(directory)) =
-            (&self.host, changed_directory(&call.request).filter(|_| may_request_delegation))
-        else {
-            return self.pass_on(call);
+            && self.holding.as_ref().is_none_or(may_add_tree);
+        if !may_request_delegation {
+            return self.forward(call);
+        }
+        let (Some(host), Some(directory)) = (&self.host, changed_directory(&call.request)) else {
+            return self.forward(call);
         };
         let host = String::from(host);
-        let has_moved_on = self.holding.as_ref().is_some_and(|holding| holding.used < self.streak.last);
-        if self.streak.count(now) {
+        let are_held_trees_unused =
+            self.holding.as_ref().is_some_and(|holding| holding.last_used < self.burst.last_change);
+        if self.burst.count(now) {
             // Delegations never nest.
             if let Some(holding) =
                 self.holding.as_mut().filter(|holding| holding.memory.has_delegations_in(directory))
             {
-                holding.leave();
-                self.streak.climbs = true;
+                holding.stop_serving();
+                self.burst.requests_on_next_change = true;
                 return self.waiting.push_back((call, Wait::Change));
             }
-            (self.streak.changes, self.streak.climbs) = (0, false);
-            return self.borrow(now, call, DelegatedChange::BorrowTree { directory, host }, has_moved_on);
+            self.burst.changes = 0;
+            self.burst.requests_on_next_change = false;
+            return self.request_delegation(
+                now,
+                call,
+                DelegatedChange::BorrowTree { directory, host },
+                are_held_trees_unused,
+            );
         }
         match &call.request {
             ClientRequest::Master(MasterRequest::MakeNode {
                 path, mode, kind: FileKind::Regular, ..
             }) if path.ends_with('/') => {
                 let change = DelegatedChange::Borrow { path: path.clone(), mode: *mode, host };
-                self.borrow(now, call, change, has_moved_on);
+                self.request_delegation(now, call, change, are_held_trees_unused);
             }
-            _ => self.pass_on(call),
+            _ => self.forward(call),
         }
     }
 
-    pub(super) fn pass_on(&mut self, call: Call) {
+    pub(super) fn forward(&mut self, call: Call) {
         self.backoff.on_sent(call.id, &call.request);
         if let Some(file) = memory::changed_file(&call.request) {
             self.changing.insert(call.id, file);
-            self.changed_meanwhile.extend(self.uses_delegations.then_some(file));
+            if self.is_requesting {
+                self.changed_meanwhile.insert(file);
+            }
             // The file may have been delegated while the call waited.
             self.holding.iter_mut().for_each(|holding| holding.memory.forget(file));
         }
         self.out.push_back(Out::Call(call.id, call.identity, call.request));
     }
 
-    fn borrow(&mut self, now: Time, call: Call, change: DelegatedChange, has_moved_on: bool) {
+    fn request_delegation(
+        &mut self,
+        now: Time,
+        call: Call,
+        change: DelegatedChange,
+        are_held_trees_unused: bool,
+    ) {
         let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
-        let (is_new, options) = (matches!(change, DelegatedChange::Borrow { .. }), self.options);
+        let is_new = matches!(change, DelegatedChange::Borrow { .. });
         let steps =
             Vec::from([Step { number: Step::KNOWS_QUOTAS_AND_ACLS, at: UnixMs(0), change, precise: None }]);
-        let request = MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options };
-        self.uses_delegations = true;
+        let request =
+            MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options: self.options };
+        self.is_requesting = true;
         self.changed_meanwhile = self.changing.values().copied().collect();
         let identity = call.identity.clone();
         if !self.is_upgraded {
             let request = ClientRequest::Master(MasterRequest::FeatureLevel);
             self.call(identity.clone(), request, InternalCall::FeatureLevel);
         }
-        let borrowing = DelegationRequest { call, holder, sent: now, is_new, has_moved_on };
-        self.call(identity, ClientRequest::Master(request), InternalCall::Borrow(Box::new(borrowing)));
+        let pending = DelegationRequest { call, holder, sent: now, is_new, are_held_trees_unused };
+        self.call(
+            identity,
+            ClientRequest::Master(request),
+            InternalCall::RequestDelegation(Box::new(pending)),
+        );
     }
 
     pub(super) fn on_delegation_response(
         &mut self,
         now: Time,
-        asked: DelegationRequest,
+        pending: DelegationRequest,
         result: ClientResult,
     ) {
-        self.uses_delegations = false;
+        self.is_requesting = false;
         match result {
             Ok(ClientResponse::Master(MasterReply::Changed(changed))) => {
-                self.on_granted(now, asked, *changed)
+                self.on_granted(now, pending, *changed)
             }
             // The masters do not support delegations.
             Err(ClientError::Master(MasterError::Protocol(_))) => {
                 self.backoff.on_unsupported(now);
-                self.pass_on(asked.call);
+                self.forward(pending.call);
             }
-            Err(ClientError::Master(_)) if !asked.is_new => {
+            Err(ClientError::Master(_)) if !pending.is_new => {
                 reached!("loans.tree_not_lent");
                 // All delegations of a holder are under one quota, so those that it has may be the obstacle.
-                if let Some(holding) = self.holding.as_mut().filter(|_| asked.has_moved_on) {
-                    holding.leave();
-                    self.streak.climbs = true;
-                    return self.waiting.push_back((asked.call, Wait::Change));
+                if pending.are_held_trees_unused
+                    && let Some(holding) = &mut self.holding
+                {
+                    holding.stop_serving();
+                    self.burst.requests_on_next_change = true;
+                    return self.waiting.push_back((pending.call, Wait::Change));
                 }
-                self.streak.judge(false);
-                self.pass_on(asked.call);
+                self.burst.adjust_threshold(false);
+                self.forward(pending.call);
             }
-            result => self.out.push_back(Out::Reply(asked.call.id, result)),
+            result => self.out.push_back(Out::Reply(pending.call.id, result)),
         }
     }
 
-    fn on_granted(
-        &mut self,
-        now: Time,
-        asked: DelegationRequest,
-        Changed { numbers, clock, loan, recall, .. }: Changed,
-    ) {
-        let Some(loan @ Delegation { holder, .. }) = loan else {
+    fn on_granted(&mut self, now: Time, pending: DelegationRequest, changed: Changed) {
+        let Changed { numbers, clock, recall, .. } = changed;
+        let Some(delegation @ Delegation { holder, .. }) = changed.loan else {
             let error =
                 MasterError::Protocol("the master neither granted nor rejected the delegation".into());
-            return self.out.push_back(Out::Reply(asked.call.id, Err(ClientError::Master(error))));
+            return self.out.push_back(Out::Reply(pending.call.id, Err(ClientError::Master(error))));
         };
-        let status = loan.status.clone();
-        if asked.holder == FileId(0) {
+        let status = delegation.status.clone();
+        if pending.holder == FileId(0) {
+            if self.holding.is_some() {
+                return self.abandon(
+                    &pending.call,
+                    violation!("{holder} would replace another holder and its queue"),
+                );
+            }
             self.holding = Some(Holding {
                 holder,
-                identity: asked.call.identity.clone(),
-                memory: Memory::new(&loan, self.options),
-                queue: Queue::new(holder, numbers, loan.options),
-                serves_until: asked.sent + RENEWAL_TTL,
+                identity: pending.call.identity.clone(),
+                memory: Memory::new(&delegation, self.options),
+                queue: Queue::new(holder, numbers, delegation.options),
+                serves_until: pending.sent + RENEWAL_TTL,
                 renew_at: Some(now + RENEW_INTERVAL),
-                clock: Reading(clock, now),
-                used: now,
+                clock: ClockReading(clock, now),
+                last_used: now,
                 state: State::Serving,
                 shortage: Shortage::default(),
             });
         }
         if let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == holder) {
-            holding.used = now;
-            if holding.memory.borrowed(self.options, loan, asked.is_new).is_none() || recall {
-                holding.leave();
+            holding.last_used = now;
+            if !holding.memory.add_tree(self.options, delegation, pending.is_new) || recall {
+                holding.stop_serving();
             }
             self.changed_meanwhile.iter().for_each(|file| holding.memory.forget(*file));
         }
-        if asked.is_new {
-            let made = ClientResponse::Master(MasterReply::Status(status));
-            return self.out.push_back(Out::Reply(asked.call.id, Ok(made)));
+        if pending.is_new {
+            let response = ClientResponse::Master(MasterReply::Status(status));
+            return self.out.push_back(Out::Reply(pending.call.id, Ok(response)));
         }
         reached!("loans.tree_lent");
-        self.take(now, asked.call);
+        self.dispatch(now, pending.call);
     }
 }

@@ -9,6 +9,7 @@ use crate::{ClientRequest, FileEdit};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::message::MasterRequest;
 use cairn_core_types::time::Time;
+use cairn_core_types::violation;
 
 /// Whether a lack of space is blocking the queue.
 #[derive(Debug, Default)]
@@ -24,8 +25,8 @@ pub(super) struct Shortage {
 impl Holding {
     /// Brings [`Shortage`] up to date.
     pub(super) fn update_shortage(&mut self, now: Time) {
-        let is_short = self.shortage.error.is_some() && self.queue.done() < self.queue.end();
-        let is_behind = is_short && (self.shortage.is_behind || self.queue.is_late(now));
+        let is_out_of_space = self.shortage.error.is_some() && !self.queue.is_empty();
+        let is_behind = is_out_of_space && (self.shortage.is_behind || self.queue.is_late(now));
         if is_behind && !self.shortage.is_behind {
             // The requests that invalidated these files in memory are still waiting behind the queue.
             self.queue.changed_files().for_each(|file| self.memory.remember(file));
@@ -45,19 +46,25 @@ impl Holding {
 impl Delegated {
     /// Serves a call from memory, forwards it ahead of the queue, rejects it, or makes it wait for free
     /// space.
-    pub(super) fn take_while_blocked(&mut self, now: Time, mut call: Call) {
+    pub(super) fn dispatch_while_blocked(&mut self, now: Time, mut call: Call) {
         let at = self.moment(now);
-        let Some(Holding { memory, queue, identity, shortage, .. }) = &mut self.holding else { return };
+        let Some(Holding { memory, queue, identity, shortage, .. }) = &mut self.holding else {
+            return self.abandon(&call, violation!("a mount without delegations has a blocked queue"));
+        };
         let is_holder = call.identity == *identity;
         let may_overtake = match &call.request {
             ClientRequest::Master(MasterRequest::Unlink { path, keep_ms, .. }) => {
                 let Some(node) = memory.node_at(path).filter(|node| queue.mentions(*node)) else {
                     self.deleting.insert(call.id, path.clone());
-                    return self.pass_on(call);
+                    return self.forward(call);
                 };
                 let is_permanent = keep_ms.is_some();
-                match is_holder.then(|| memory.answer(&call.request, Some(queue.next_number()), at)).flatten()
-                {
+                let answer = if is_holder {
+                    memory.answer(&call.request, Some(queue.next_number()), at)
+                } else {
+                    None
+                };
+                match answer {
                     Some(Answer::Done { response, entry, .. }) => {
                         // A file that goes to the trash needs its data.
                         if is_permanent {
@@ -74,7 +81,7 @@ impl Delegated {
             // The master refuses the files that it does not know yet, and holds the others.
             ClientRequest::Master(MasterRequest::HoldFiles { .. }) => true,
             ClientRequest::Edit { file, edits, .. } => {
-                let frees = |edit: &FileEdit| {
+                let needs_no_space = |edit: &FileEdit| {
                     matches!(
                         edit,
                         FileEdit::Cut { .. }
@@ -85,11 +92,11 @@ impl Delegated {
                             | FileEdit::Batch { .. }
                     )
                 };
-                edits.iter().all(frees) && !queue.mentions(*file)
+                edits.iter().all(needs_no_space) && !queue.mentions(*file)
             }
             request if memory::changes(request) => false,
             request => {
-                if let Some(Answer::Known(result)) = is_holder.then(|| memory.read(request, true)).flatten() {
+                if is_holder && let Some(Answer::Known(result)) = memory.read(request, true) {
                     return self.out.push_back(Out::Reply(call.id, result));
                 }
                 // The master may not know the name yet.
@@ -106,10 +113,10 @@ impl Delegated {
         };
         let is_deletion = matches!(call.request, ClientRequest::Master(MasterRequest::Unlink { .. }));
         match shortage.error.clone() {
-            _ if may_overtake => self.pass_on(call),
+            _ if may_overtake => self.forward(call),
             // While a change waits, the kernel holds its directory's lock, which would keep `ls` and `rm` out.
-            Some(full) if memory::depends_on_earlier_changes(&call.request) && !is_deletion => {
-                self.out.push_back(Out::Reply(call.id, Err(full.into())));
+            Some(no_space) if memory::depends_on_earlier_changes(&call.request) && !is_deletion => {
+                self.out.push_back(Out::Reply(call.id, Err(no_space.into())));
             }
             _ => self.waiting.push_back((call, Wait::Change)),
         }

@@ -7,16 +7,16 @@ use cairn_core_types::time::{Time, UnixMs, UnixNs};
 
 /// A reading of the master's wall clock, and when it arrived.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading(pub(super) UnixMs, pub(super) Time);
+pub(super) struct ClockReading(pub(super) UnixMs, pub(super) Time);
 
-impl Reading {
+impl ClockReading {
     fn at(self, now: Time) -> UnixMs {
         UnixMs(self.0.0.saturating_add(now.since(self.1).as_ms()))
     }
 
     /// Takes a new reading. A delayed one must not give later files earlier timestamps.
-    pub(super) fn updated(self, shown: UnixMs, now: Time) -> Reading {
-        if shown > self.at(now) { Reading(shown, now) } else { self }
+    pub(super) fn updated(self, time: UnixMs, now: Time) -> ClockReading {
+        if time > self.at(now) { ClockReading(time, now) } else { self }
     }
 }
 
@@ -36,12 +36,12 @@ pub(super) fn is_plausible(time: UnixNs, now: UnixNs) -> bool {
 impl Delegated {
     /// Reads the host's clock, unless the master would reject that as too far off.
     pub(super) fn moment(&self, now: Time) -> Moment {
-        let masters = self.holding.as_ref().map_or(UnixNs::EPOCH, |holding| holding.clock.at(now).into());
-        let hosts = self.host_clock.map(|(at_zero, is_precise)| {
+        let master_time = self.holding.as_ref().map_or(UnixNs::EPOCH, |holding| holding.clock.at(now).into());
+        let host_time = self.host_clock.map(|(at_zero, is_precise)| {
             let time = UnixNs::from_nanos(at_zero.as_nanos() + i128::from(now.0));
             if is_precise && self.is_upgraded { time } else { time.to_ms().into() }
         });
-        let time = hosts.filter(|hosts| is_plausible(*hosts, masters)).unwrap_or(masters);
+        let time = host_time.filter(|host_time| is_plausible(*host_time, master_time)).unwrap_or(master_time);
         Moment { time, is_upgraded: self.is_upgraded }
     }
 }

@@ -16,14 +16,16 @@ pub(super) struct Losses {
 }
 
 /// The same error as for an expired lock, which the mount reports as `ESTALE`.
-pub(super) fn lost() -> ClientError {
+pub(super) fn loss_error() -> ClientError {
     let path = "a delegation with unsent changes".into();
     ClientError::Master(MasterError::Taken { path, term: 0 })
 }
 
 impl Losses {
     pub(super) fn add(&mut self, loss: Loss) {
-        (self.is_fenced, self.unreported, self.count) = (true, Some(loss), self.count + 1);
+        self.is_fenced = true;
+        self.unreported = Some(loss);
+        self.count += 1;
     }
 
     pub(super) fn report(&mut self) -> Option<Loss> {
@@ -32,7 +34,7 @@ impl Losses {
 
     /// Fails while a loss is not acknowledged.
     pub(super) fn check(&self) -> Result<(), ClientError> {
-        if self.is_fenced { Err(lost()) } else { Ok(()) }
+        if self.is_fenced { Err(loss_error()) } else { Ok(()) }
     }
 
     /// Allows changes again. A loss that the mount has not seen yet cannot be the one that the operator means.

@@ -12,6 +12,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use self::contents::NewAttributes;
+use self::entries::{NewEntry, Rename};
 use super::clock::Moment;
 use super::queue::Entry;
 use crate::{ClientRequest, ClientResponse, ClientResult};
@@ -46,17 +48,18 @@ struct Node {
 pub(super) struct Memory {
     /// The owner and the group of new files. The user's other groups are unknown.
     creator: Identity,
-    /// The storage options as requested by the mount, and as resolved by the master.
-    options: (StorageOptions, StorageOptions),
+    requested_options: StorageOptions,
+    /// With the master's defaults filled in.
+    resolved_options: StorageOptions,
     nodes: BTreeMap<FileId, Node>,
     /// The delegated top directories, by parent and name.
     delegations: BTreeMap<FileId, BTreeMap<String, FileId>>,
     /// For each top directory, a numbered path that is known to lead to it.
     routes: BTreeMap<FileId, String>,
     /// A lower bound for the ids created under these delegations.
-    first: FileId,
+    first_new_id: FileId,
     /// The ids of files and contents that existed before their delegation.
-    old: BTreeSet<FileId>,
+    preexisting: BTreeSet<FileId>,
 }
 
 pub(super) enum Answer {
@@ -73,12 +76,12 @@ pub(super) enum Answer {
 }
 
 /// What a call must wait for if it cannot be served from memory.
-pub(super) enum Reach {
-    Apart,
+pub(super) enum Dependency {
+    Independent,
     /// The commit of all earlier changes.
-    Behind,
+    EarlierChanges,
     /// The return of the delegations.
-    Names,
+    DelegationReturn,
 }
 
 /// Whether a call may change something.
@@ -128,7 +131,7 @@ pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
 }
 
 /// Splits a numbered path with exactly one ordinary name into its directory and that name.
-fn place(path: &str) -> Option<(FileId, &str)> {
+fn split_entry_path(path: &str) -> Option<(FileId, &str)> {
     let (directory, rest) = split_numbered(path)?;
     let name = rest.strip_prefix('/')?;
     is_plain_name(name).then_some((directory, name))
@@ -138,20 +141,24 @@ fn is_plain_name(name: &str) -> bool {
     name != ".snapshot" && name::is_valid(name)
 }
 
-fn told(reply: MasterReply) -> ClientResponse {
-    ClientResponse::Master(reply)
-}
-
-fn refused(error: MasterError) -> Option<Answer> {
+fn rejected(error: MasterError) -> Option<Answer> {
     Some(Answer::Known(Err(ClientError::Master(error))))
 }
 
-/// The first id that a step may allocate, and its timestamp.
-type Turn = (FileId, Moment);
+/// The position of the next step in the queue.
+#[derive(Clone, Copy)]
+struct NextStep {
+    /// The first id that it may allocate.
+    first_id: FileId,
+    at: Moment,
+}
 
-fn step((number, Moment { time, is_upgraded }): Turn, change: DelegatedChange) -> Step {
-    let precise = is_upgraded.then_some(StepTimes { at: time, modified: None });
-    Step { number, at: time.to_ms(), change, precise }
+impl NextStep {
+    fn with(self, change: DelegatedChange) -> Step {
+        let Moment { time, is_upgraded } = self.at;
+        let precise = is_upgraded.then_some(StepTimes { at: time, modified: None });
+        Step { number: self.first_id, at: time.to_ms(), change, precise }
+    }
 }
 
 /// The change time as the master stores it: `None` if the last change was a write.
@@ -159,35 +166,46 @@ fn stored_change_time(status: &FileStatus) -> Option<UnixNs> {
     (status.changed.0 != 0).then(|| status.changed_ns.unwrap_or(status.changed.into()))
 }
 
-fn done(response: ClientResponse, turn: Turn, change: DelegatedChange, files: &[FileId]) -> Option<Answer> {
-    let (numbers, step) = (change.numbers(), step(turn, change));
-    let entry = Entry { step, bytes: Vec::new(), numbers, files: files.into() };
+fn applied(
+    response: ClientResponse,
+    next_step: NextStep,
+    change: DelegatedChange,
+    files: &[FileId],
+) -> Option<Answer> {
+    let entry = Entry {
+        numbers: change.numbers(),
+        step: next_step.with(change),
+        bytes: Vec::new(),
+        files: files.into(),
+    };
     Some(Answer::Done { response, entry, removes_permissions: false })
 }
 
 impl Memory {
-    pub(super) fn new(loan: &Delegation, asked: StorageOptions) -> Memory {
-        let creator = Identity { user: loan.user.clone(), groups: Vec::from([loan.group.clone()]) };
-        let (nodes, delegations, routes, old) = Default::default();
+    pub(super) fn new(delegation: &Delegation, requested_options: StorageOptions) -> Memory {
+        let creator =
+            Identity { user: delegation.user.clone(), groups: Vec::from([delegation.group.clone()]) };
+
         Memory {
             creator,
-            options: (asked, loan.options),
-            nodes,
-            delegations,
-            routes,
-            first: loan.holder,
-            old,
+            requested_options,
+            resolved_options: delegation.options,
+            nodes: BTreeMap::new(),
+            delegations: BTreeMap::new(),
+            routes: BTreeMap::new(),
+            first_new_id: delegation.holder,
+            preexisting: BTreeSet::new(),
         }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.nodes.len().max(self.old.len()) >= MAX_NODES
+        self.nodes.len().max(self.preexisting.len()) >= MAX_NODES
             || self.delegations.values().map(BTreeMap::len).sum::<usize>() >= MAX_DELEGATIONS
     }
 
     /// Returns whether a step may refer to the file or content with this id.
     pub(super) fn may_have(&self, number: FileId) -> bool {
-        number >= self.first || self.old.contains(&number)
+        number >= self.first_new_id || self.preexisting.contains(&number)
     }
 
     /// Invalidates a file's attributes because it is being changed through the master.
@@ -215,30 +233,30 @@ impl Memory {
     /// left to the master.
     fn reachable(&self, id: FileId) -> Option<&Node> {
         let node = self.nodes.get(&id)?;
-        let mut above =
+        let mut ancestors =
             core::iter::successors(self.nodes.get(&node.parent), |node| self.nodes.get(&node.parent));
-        (self.is_root() || above.all(|directory| directory.status.mode & 0o700 == 0o700)).then_some(node)
+        (self.is_root() || ancestors.all(|directory| directory.status.mode & 0o700 == 0o700)).then_some(node)
     }
 
     /// Returns a directory if the user has full permissions on it.
     fn directory(&self, id: FileId) -> Option<&Node> {
-        self.reachable(id).filter(|node| self.is_open_directory(node))
+        self.reachable(id).filter(|node| self.is_accessible_directory(node))
     }
 
-    fn is_open_directory(&self, node: &Node) -> bool {
+    fn is_accessible_directory(&self, node: &Node) -> bool {
         node.status.directory && (self.is_root() || node.status.mode & 0o700 == 0o700)
     }
 
     /// Resolves a path in such a directory to the directory's id, the name and the existing node, if any.
-    fn at<'a>(&self, path: &'a str) -> Option<(FileId, &'a str, Option<&Node>)> {
-        let (id, name) = place(path)?;
+    fn entry_at<'a>(&self, path: &'a str) -> Option<(FileId, &'a str, Option<&Node>)> {
+        let (id, name) = split_entry_path(path)?;
         let directory = self.directory(id).filter(|directory| name.len() < directory.room)?;
         Some((id, name, directory.names.get(name).and_then(|id| self.nodes.get(id))))
     }
 
     /// Returns the delegated top directory at a path.
     fn delegation_at(&self, path: &str) -> Option<&Node> {
-        let (parent, name) = place(path)?;
+        let (parent, name) = split_entry_path(path)?;
         self.nodes.get(self.delegations.get(&parent)?.get(name)?)
     }
 
@@ -253,37 +271,48 @@ impl Memory {
         if !changes(request) {
             return self.read(request, false);
         }
-        let Some(turn) = number.map(|number| (number, at)) else {
+        let Some(next_step) = number.map(|first_id| NextStep { first_id, at }) else {
             return self.is_named_by(request).then_some(Answer::NoRoom);
         };
         match request {
-            ClientRequest::Edit { file, storage, edits, .. } => self.edit(turn, *file, *storage, edits),
-            ClientRequest::Master(MasterRequest::MakeNode { path, mode, kind, target, options })
-                if *options == self.options.0 =>
+            ClientRequest::Edit { file, storage: (replication, quorum), edits, .. }
+                if *replication <= self.resolved_options.replication
+                    && *quorum <= self.resolved_options.quorum =>
             {
-                self.make(turn, path, *mode, (*kind, target))
+                self.edit(next_step, *file, edits)
+            }
+            ClientRequest::Master(MasterRequest::MakeNode { path, mode, kind, target, options })
+                if *options == self.requested_options =>
+            {
+                self.create(next_step, NewEntry { path, mode: *mode, kind: *kind, target })
             }
             ClientRequest::Master(MasterRequest::Unlink { path, directory, keep_ms }) => {
-                self.unlink(turn, path, *directory, *keep_ms)
+                self.unlink(next_step, path, *directory, *keep_ms)
             }
             ClientRequest::Master(MasterRequest::Move { from, to, replace, keep_ms }) => {
-                self.rename(turn, (from, to), *replace, *keep_ms)
+                self.rename(next_step, Rename { from, to, replace: *replace, keep_ms: *keep_ms })
             }
             ClientRequest::Master(MasterRequest::SetAttributes { file, mode, owner, group, modified }) => {
-                self.set_attributes(turn, *file, *mode, (owner, group), modified.map(UnixNs::from))
+                let modified = modified.map(UnixNs::from);
+                self.set_attributes(next_step, *file, NewAttributes { mode: *mode, owner, group, modified })
             }
             ClientRequest::Master(MasterRequest::SetAttributesNs { file, mode, owner, group, modified })
                 if at.is_upgraded =>
             {
-                self.set_attributes(turn, *file, *mode, (owner, group), Some(*modified))
+                self.set_attributes(
+                    next_step,
+                    *file,
+                    NewAttributes { mode: *mode, owner, group, modified: Some(*modified) },
+                )
             }
             _ => None,
         }
     }
 
-    /// With `must_list`, a listing shows forgotten files with their last known attributes, because the master's would lack queued names.
-    pub(super) fn read(&self, request: &ClientRequest, must_list: bool) -> Option<Answer> {
-        let is_lenient = must_list && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
+    /// With `allows_outdated_listing`, a listing shows forgotten files with their last known attributes, because the master's would lack queued names.
+    pub(super) fn read(&self, request: &ClientRequest, allows_outdated_listing: bool) -> Option<Answer> {
+        let is_lenient =
+            allows_outdated_listing && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
         let status = |node: &Node, path: String| {
             (node.is_known || is_lenient).then(|| node.status.clone().with_path(path))
         };
@@ -294,8 +323,8 @@ impl Memory {
                 match top.or_else(|| self.resolve(path))? {
                     Some(id) => MasterReply::Status(status(self.nodes.get(&id)?, path.clone())?),
                     None => {
-                        return refused(MasterError::NotFound(
-                            self.routed(path).unwrap_or_else(|| path.clone()),
+                        return rejected(MasterError::NotFound(
+                            self.routed_path(path).unwrap_or_else(|| path.clone()),
                         ));
                     }
                 }
@@ -315,7 +344,7 @@ impl Memory {
             }
             _ => return None,
         };
-        Some(Answer::Known(Ok(told(reply))))
+        Some(Answer::Known(Ok(ClientResponse::Master(reply))))
     }
 
     pub(super) fn is_delegation_removed_by(&self, request: &ClientRequest) -> bool {
@@ -346,32 +375,34 @@ impl Memory {
     /// Returns what a call must wait for before it goes to the master, and invalidates a file that it may
     /// change. The master detects any other conflict, such as moving an ancestor directory, and recalls the
     /// delegations.
-    pub(super) fn reach(&mut self, request: &ClientRequest) -> Reach {
-        let unless_apart = |is_near: bool| if is_near { Reach::Behind } else { Reach::Apart };
+    pub(super) fn dependency(&mut self, request: &ClientRequest) -> Dependency {
+        let behind_queue_if = |is_delegated: bool| {
+            if is_delegated { Dependency::EarlierChanges } else { Dependency::Independent }
+        };
         match request {
             request
                 if let Some(file) = changed_file(request)
                     && self.nodes.get(&file).is_some_and(|node| !node.status.directory) =>
             {
                 self.forget(file);
-                Reach::Behind
+                Dependency::EarlierChanges
             }
-            request if self.is_named_by(request) => Reach::Names,
-            request if let Some(file) = read_file(request) => unless_apart(self.may_have(file)),
+            request if self.is_named_by(request) => Dependency::DelegationReturn,
+            request if let Some(file) = read_file(request) => behind_queue_if(self.may_have(file)),
             ClientRequest::Master(MasterRequest::Stat { path } | MasterRequest::List { path, .. }) => {
-                let is_near = |(id, rest): (FileId, &str)| {
+                let is_delegated = |(id, rest): (FileId, &str)| {
                     let shows_delegations = rest.is_empty() && self.delegations.contains_key(&id)
                         || self.delegation_at(path).is_some();
                     self.may_have(id) || shows_delegations || self.may_enter(path)
                 };
-                unless_apart(split_numbered(path).is_none_or(is_near))
+                behind_queue_if(split_numbered(path).is_none_or(is_delegated))
             }
             ClientRequest::Master(MasterRequest::HoldFiles { hold, .. }) => {
-                unless_apart(hold.iter().any(|hold| self.may_have(hold.file)))
+                behind_queue_if(hold.iter().any(|hold| self.may_have(hold.file)))
             }
             // Prefetched bytes are used only if their content id turns out to be current.
             ClientRequest::Master(MasterRequest::LocateSmallFiles { .. }) | ClientRequest::Fetch(_) => {
-                Reach::Apart
+                Dependency::Independent
             }
             // Keep-alives must not wait.
             ClientRequest::Master(
@@ -383,8 +414,8 @@ impl Memory {
             | ClientRequest::Read { .. }
             | ClientRequest::Release { .. }
             | ClientRequest::SetClock { .. }
-            | ClientRequest::Age => Reach::Apart,
-            _ => Reach::Behind,
+            | ClientRequest::Age => Dependency::Independent,
+            _ => Dependency::EarlierChanges,
         }
     }
 }

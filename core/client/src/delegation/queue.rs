@@ -12,12 +12,13 @@ use bytes::Bytes;
 use crate::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{Durability, FileId, HandleId};
+use cairn_core_types::invariant::Violation;
 use cairn_core_types::message::{
     ALLOWANCE_BYTES, ALLOWANCE_INODES, Changed, DelegatedChange, Edit, MAX_QUEUED_BYTES, MAX_STEPS,
     MAX_WEIGHT, MasterReply, MasterRequest, Numbers, Pack, Step, StorageOptions,
 };
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+use cairn_core_types::{invariant, reached, violation};
 
 /// Applications block when the queue holds this many steps, or a step of this age.
 const MAX_ENTRIES: usize = 10_000;
@@ -36,7 +37,7 @@ const _: () = assert!(
 const BATCH_DELAY: Span = Span::from_ms(25);
 
 /// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
-const PACK_BYTES: u64 = 256 << 20;
+const MAX_PACK_BYTES: u64 = 256 << 20;
 
 /// The maximum number of ids that one step allocates.
 pub(super) const MAX_IDS_PER_STEP: u64 = 64;
@@ -61,7 +62,7 @@ struct Queued {
     entry: Entry,
     since: Time,
     /// The number of pieces not yet stored in the pack.
-    missing: usize,
+    unstored_pieces: usize,
 }
 
 /// The purpose of a call made by the queue.
@@ -73,11 +74,17 @@ pub(super) enum QueueCall {
     Append(FileId, u64, usize),
     /// Sends steps whose data is in this pack.
     Send(FileId),
-    Nothing,
+    EndPack,
 }
 
-/// A call to make, or a pack to open.
-pub(super) type QueueAction = (QueueCall, Result<ClientRequest, Pack>);
+#[derive(Debug)]
+pub(super) enum QueueRequest {
+    Call(ClientRequest),
+    /// Opens a pack for appends.
+    OpenPack(Pack),
+}
+
+pub(super) type QueueAction = (QueueCall, QueueRequest);
 
 #[derive(Clone, Copy, Debug, Default)]
 enum PackState {
@@ -98,10 +105,10 @@ pub(super) struct Queue {
     options: StorageOptions,
     entries: VecDeque<Queued>,
     bytes: usize,
-    /// Step counts: committed, with data sent to the pack, and due for sending.
-    done: u64,
-    appended: u64,
-    due: u64,
+    committed_steps: u64,
+    /// The steps whose data was sent to the pack. Like `due_steps`, it counts from the first step ever.
+    appended_steps: u64,
+    due_steps: u64,
     is_sending: bool,
     is_late: bool,
     /// The data of a deleted file was dropped from some steps.
@@ -110,9 +117,11 @@ pub(super) struct Queue {
     next_number: u64,
     pack: PackState,
     /// Calls that end a pack.
-    ending: Vec<QueueAction>,
+    end_pack_actions: Vec<QueueAction>,
     retry_at: Option<Time>,
     last_failure: Option<ClientError>,
+    /// Alarms that the client has yet to raise.
+    pub(super) violations: Vec<Violation>,
 }
 
 impl Queue {
@@ -121,25 +130,29 @@ impl Queue {
     }
 
     /// Returns the first id that the next step may allocate, or `None` if it has to wait.
-    pub(super) fn room(&self) -> Option<FileId> {
+    pub(super) fn next_free_id(&self) -> Option<FileId> {
         let is_full = self.entries.len() >= MAX_ENTRIES
             || self.bytes >= MAX_QUEUED_BYTES
             || self.is_late
             || self.is_pack_full();
-        let first = |own: &Numbers| {
-            Some(own.from.max(self.next_number)).filter(|from| from + MAX_IDS_PER_STEP <= own.to)
+        if is_full {
+            return None;
+        }
+        let first_free = |range: &Numbers| {
+            Some(range.from.max(self.next_number)).filter(|from| from + MAX_IDS_PER_STEP <= range.to)
         };
-        self.numbers.iter().find_map(first).filter(|_| !is_full).map(FileId)
+        self.numbers.iter().find_map(first_free).map(FileId)
     }
 
     fn is_pack_full(&self) -> bool {
-        matches!(self.pack, PackState::Open(_, _, PACK_BYTES..))
+        matches!(self.pack, PackState::Open(_, _, MAX_PACK_BYTES..))
     }
 
     pub(super) fn push(&mut self, now: Time, entry: Entry) {
+        invariant!(entry.step.number.0 >= self.next_number, "a step reuses the id {}", entry.step.number);
         self.next_number = entry.step.number.0 + entry.numbers;
         self.bytes += entry.bytes.iter().map(Bytes::len).sum::<usize>();
-        self.entries.push_back(Queued { missing: entry.bytes.len(), entry, since: now });
+        self.entries.push_back(Queued { unstored_pieces: entry.bytes.len(), entry, since: now });
     }
 
     /// Returns the id for a step that allocates none.
@@ -167,13 +180,14 @@ impl Queue {
 
     /// Drops the queued data of a file that is being deleted. Its steps stay, as timestamps, because the master counts steps.
     pub(super) fn discard_data(&mut self, file: FileId) {
-        for Queued { entry, missing, .. } in &mut self.entries {
+        for Queued { entry, unstored_pieces, .. } in &mut self.entries {
             if let DelegatedChange::Edits { edits } = &mut entry.step.change
                 && entry.files.contains(&file)
             {
                 *edits = Vec::from([Edit::Stamp { file, modified: entry.step.at }]);
                 self.bytes -= entry.bytes.drain(..).map(|bytes| bytes.len()).sum::<usize>();
-                (*missing, self.has_discarded) = (0, true);
+                *unstored_pieces = 0;
+                self.has_discarded = true;
             }
         }
     }
@@ -182,19 +196,22 @@ impl Queue {
         self.entries.front().is_some_and(|oldest| now >= oldest.since + MAX_STEP_AGE)
     }
 
-    /// Returns the number of committed steps.
-    pub(super) fn done(&self) -> u64 {
-        self.done
+    pub(super) fn committed_steps(&self) -> u64 {
+        self.committed_steps
     }
 
     /// Returns the total number of steps, committed or queued.
     pub(super) fn end(&self) -> u64 {
-        self.done + self.entries.len() as u64
+        self.committed_steps + self.entries.len() as u64
     }
 
     /// Returns whether none of the first `end` steps is still queued.
-    pub(super) fn has_sent(&self, end: u64) -> bool {
-        end <= self.done || self.entries.is_empty()
+    pub(super) fn has_committed(&self, end: u64) -> bool {
+        end <= self.committed_steps || self.entries.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
     pub(super) fn is_sending(&self) -> bool {
@@ -205,7 +222,7 @@ impl Queue {
     pub(super) fn last_failure(&self) -> Option<String> {
         self.last_failure.as_ref().map(|error| match error {
             // The argument is the mount's own step, not anything that a user gave.
-            ClientError::Master(MasterError::InvalidArgument(why)) => why.clone(),
+            ClientError::Master(MasterError::InvalidArgument(reason)) => reason.clone(),
             error => error.to_string(),
         })
     }
@@ -219,11 +236,12 @@ impl Queue {
     }
 
     fn due_entries(&self) -> usize {
-        self.due.saturating_sub(self.done) as usize
+        self.due_steps.saturating_sub(self.committed_steps) as usize
     }
 
     /// Discards the queue. Returns the files and directories that the remaining steps name.
-    pub(super) fn give_up(&mut self) -> BTreeSet<FileId> {
+    pub(super) fn discard(&mut self) -> BTreeSet<FileId> {
+        self.bytes = 0;
         core::mem::take(&mut self.entries).into_iter().flat_map(|queued| queued.entry.files).collect()
     }
 
@@ -233,92 +251,109 @@ impl Queue {
             self.pack = PackState::None;
             let calls =
                 [ClientRequest::Close { handle }, ClientRequest::Master(MasterRequest::EndPack { pack })];
-            self.ending.extend(calls.map(|call| (QueueCall::Nothing, Ok(call))));
-            self.entries.iter_mut().for_each(|queued| queued.missing = queued.entry.bytes.len());
-            self.appended = self.done;
+            self.end_pack_actions.extend(calls.map(|call| (QueueCall::EndPack, QueueRequest::Call(call))));
+            self.forget_stored_pieces();
         }
-        core::mem::take(&mut self.ending)
+        core::mem::take(&mut self.end_pack_actions)
+    }
+
+    /// Has the data of all queued steps appended again.
+    fn forget_stored_pieces(&mut self) {
+        self.entries.iter_mut().for_each(|queued| queued.unstored_pieces = queued.entry.bytes.len());
+        self.appended_steps = self.committed_steps;
     }
 
     /// Returns the calls that can be made now. `is_awaited` skips the batching delay because a caller is
     /// waiting.
     pub(super) fn actions(&mut self, now: Time, is_awaited: bool) -> Vec<QueueAction> {
         if is_awaited || self.batch_deadline().is_some_and(|until| now >= until) {
-            self.due = self.end();
+            self.due_steps = self.end();
         }
         self.is_late = self.is_late(now);
-        let is_spent = self.is_pack_full() && self.entries.is_empty();
-        let mut actions = if is_spent { self.end_pack() } else { core::mem::take(&mut self.ending) };
+        let is_pack_used_up = self.is_pack_full() && self.entries.is_empty();
+        let mut actions =
+            if is_pack_used_up { self.end_pack() } else { core::mem::take(&mut self.end_pack_actions) };
         self.retry_at = self.retry_at.filter(|at| *at > now);
         if self.retry_at.is_none() {
-            self.append(&mut actions);
-            actions.extend(self.send());
+            self.append_data(&mut actions);
+            actions.extend(self.send_steps(now));
         }
         actions
     }
 
-    fn append(&mut self, actions: &mut Vec<QueueAction>) {
+    fn append_data(&mut self, actions: &mut Vec<QueueAction>) {
         match &mut self.pack {
             PackState::None if self.bytes > 0 => {
                 self.pack = PackState::Beginning;
                 let options = StorageOptions { durability: Durability::Sync, ..self.options };
                 actions.push((
                     QueueCall::Begin,
-                    Ok(ClientRequest::Master(MasterRequest::BeginPack { options })),
+                    QueueRequest::Call(ClientRequest::Master(MasterRequest::BeginPack { options })),
                 ));
             }
             &mut PackState::Begun(pack) => {
                 self.pack = PackState::Opening;
-                actions.push((QueueCall::Open, Err(pack)));
+                actions.push((QueueCall::Open, QueueRequest::OpenPack(pack)));
             }
             PackState::Open(pack, handle, length) => {
-                let new = self
+                let unappended = self
                     .entries
                     .iter()
-                    .zip(self.done..self.due)
-                    .skip(self.appended.saturating_sub(self.done) as usize);
-                for (queued, step) in new {
+                    .zip(self.committed_steps..self.due_steps)
+                    .skip(self.appended_steps.saturating_sub(self.committed_steps) as usize);
+                for (queued, step) in unappended {
                     for (piece, record) in queued.entry.bytes.iter().cloned().enumerate() {
                         *length += record.len() as u64;
                         let append = ClientRequest::Append { handle: *handle, record, expected: None };
-                        actions.push((QueueCall::Append(*pack, step, piece), Ok(append)));
+                        actions.push((QueueCall::Append(*pack, step, piece), QueueRequest::Call(append)));
                     }
                 }
-                self.appended = self.due;
+                self.appended_steps = self.due_steps;
             }
             PackState::None | PackState::Beginning | PackState::Opening => {}
         }
     }
 
     /// Builds the next request. One is in flight at a time, and further steps accumulate meanwhile.
-    fn send(&mut self) -> Option<QueueAction> {
+    fn send_steps(&mut self, now: Time) -> Option<QueueAction> {
         // A file whose data was dropped must not stay in the cluster, empty, while its deletion waits behind other data.
-        if self.has_discarded && self.entries.iter().any(|queued| queued.missing > 0) {
+        if self.has_discarded && self.entries.iter().any(|queued| queued.unstored_pieces > 0) {
             return None;
         }
         let mut weight = 0;
-        let goes = |queued: &&Queued| {
+        let is_ready = |queued: &&Queued| {
             weight += queued.entry.step.weight();
-            !self.is_sending && queued.missing == 0 && weight <= MAX_WEIGHT
+            !self.is_sending && queued.unstored_pieces == 0 && weight <= MAX_WEIGHT
         };
         let steps: Vec<Step> = self
             .entries
             .iter()
             .take(MAX_STEPS.min(self.due_entries()))
-            .take_while(goes)
+            .take_while(is_ready)
             .map(|queued| queued.entry.step.clone())
             .collect();
-        steps.first()?;
+        if steps.is_empty() {
+            return None;
+        }
+        let pack = match self.pack {
+            PackState::Open(pack, ..) => pack,
+            _ if self.entries().take(steps.len()).all(|entry| entry.bytes.is_empty()) => FileId(0),
+            _ => {
+                self.violations.push(violation!("steps of {} refer to data in no open pack", self.holder));
+                self.forget_stored_pieces();
+                self.fail(now, None);
+                return None;
+            }
+        };
         self.is_sending = true;
-        let pack = if let PackState::Open(pack, ..) = self.pack { pack } else { FileId(0) };
         let request = MasterRequest::Changes {
             holder: self.holder,
             pack,
-            first: self.done,
+            first: self.committed_steps,
             steps,
             options: self.options,
         };
-        Some((QueueCall::Send(pack), Ok(ClientRequest::Master(request))))
+        Some((QueueCall::Send(pack), QueueRequest::Call(ClientRequest::Master(request))))
     }
 
     /// Handles the result of a call. An error means that the master accepts no further steps.
@@ -337,17 +372,22 @@ impl Queue {
                 self.fail(now, result.err());
             }
             (QueueCall::Append(pack, ..), _) if !self.is_open(pack) => {}
-            (QueueCall::Append(_, step, piece), Ok(ClientResponse::Appended { offset })) => {
-                self.on_appended(step, piece, offset)
+            (QueueCall::Append(pack, step, piece), Ok(ClientResponse::Appended { offset })) => {
+                if let Err(violation) = self.on_appended(step, piece, offset) {
+                    self.violations.push(violation);
+                    self.abandon_pack(now, pack, None);
+                }
             }
-            (QueueCall::Append(pack, ..), result) => self.leave_pack(now, pack, result.err()),
+            (QueueCall::Append(pack, ..), result) => self.abandon_pack(now, pack, result.err()),
             (QueueCall::Send(pack), Ok(ClientResponse::Master(MasterReply::Changed(changed)))) => {
                 let Changed { done, refusal, numbers, .. } = *changed;
-                self.on_done(done);
+                self.on_committed(done);
                 self.numbers = numbers;
                 match refusal {
                     None => self.last_failure = None,
-                    Some(gone @ UploadGone(_)) => self.leave_pack(now, pack, Some(ClientError::Master(gone))),
+                    Some(error @ UploadGone(_)) => {
+                        self.abandon_pack(now, pack, Some(ClientError::Master(error)))
+                    }
                     Some(refusal) => {
                         self.last_failure = Some(ClientError::Master(refusal));
                         return Err(());
@@ -369,7 +409,7 @@ impl Queue {
                 return Err(());
             }
             (QueueCall::Send(_), result) => self.fail(now, result.err()),
-            (QueueCall::Nothing, _) => {}
+            (QueueCall::EndPack, _) => {}
         }
         Ok(())
     }
@@ -379,39 +419,46 @@ impl Queue {
     }
 
     fn fail(&mut self, now: Time, error: Option<ClientError>) {
-        (self.retry_at, self.last_failure) = (Some(now + RETRY_INTERVAL), error);
+        self.retry_at = Some(now + RETRY_INTERVAL);
+        self.last_failure = error;
     }
 
-    fn leave_pack(&mut self, now: Time, pack: FileId, error: Option<ClientError>) {
+    fn abandon_pack(&mut self, now: Time, pack: FileId, error: Option<ClientError>) {
         if self.is_open(pack) {
             reached!("loans.bytes_elsewhere");
-            self.ending = self.end_pack();
+            self.end_pack_actions = self.end_pack();
         }
         self.fail(now, error);
     }
 
-    fn on_appended(&mut self, step: u64, piece: usize, offset: u64) {
+    fn on_appended(&mut self, step: u64, piece: usize, offset: u64) -> Result<(), Violation> {
         // A request that got no response may already have committed the step, with its data in an earlier
         // pack.
-        let Some(queued) = step.checked_sub(self.done).and_then(|place| self.entries.get_mut(place as usize))
+        let Some(queued) =
+            step.checked_sub(self.committed_steps).and_then(|index| self.entries.get_mut(index as usize))
         else {
-            return;
+            return Ok(());
         };
         if let DelegatedChange::Edits { edits } = &mut queued.entry.step.change
             && let Some(piece) = edits.iter_mut().filter_map(|edit| edit.piece_mut()).nth(piece)
         {
+            if queued.unstored_pieces == 0 {
+                return Err(violation!("step {step} of {} has more stored pieces than it sent", self.holder));
+            }
             piece.at = offset;
-            queued.missing -= 1;
+            queued.unstored_pieces -= 1;
         }
+        Ok(())
     }
 
-    fn on_done(&mut self, done: u64) {
-        while self.done < done
+    fn on_committed(&mut self, done: u64) {
+        while self.committed_steps < done
             && let Some(queued) = self.entries.pop_front()
         {
             self.bytes -= queued.entry.bytes.iter().map(Bytes::len).sum::<usize>();
-            self.done += 1;
+            self.committed_steps += 1;
         }
+        invariant!(!self.entries.is_empty() || self.bytes == 0, "an empty queue has {} bytes", self.bytes);
         self.is_late &= !self.entries.is_empty();
     }
 }

@@ -25,19 +25,22 @@ pub(super) struct RouteCheck {
 
 impl Delegated {
     /// Asks whether a call's path enters a delegated tree, if that is not known yet. Otherwise it returns the call.
-    pub(super) fn check_route(&mut self, call: Call, checked: usize) -> Option<Call> {
+    pub(super) fn check_route(&mut self, call: Call, checked_bytes: usize) -> Option<Call> {
         let (Some(holding), ClientRequest::Master(MasterRequest::Stat { path })) =
             (&self.holding, &call.request)
         else {
             return Some(call);
         };
         let is_served = holding.state == State::Serving && call.identity == holding.identity;
-        let Some((prefix, candidates)) = holding.memory.unchecked_prefix(path, checked).filter(|_| is_served)
-        else {
+        if !is_served {
+            return Some(call);
+        }
+        let Some((prefix, candidates)) = holding.memory.unchecked_prefix(path, checked_bytes) else {
             return Some(call);
         };
         let request = ClientRequest::Master(MasterRequest::Stat { path: prefix.into() });
-        let (identity, prefix) = (call.identity.clone(), prefix.into());
+        let identity = call.identity.clone();
+        let prefix = prefix.into();
         let check = RouteCheck { call, holder: holding.holder, prefix, candidates };
         self.call(identity, request, InternalCall::Route(Box::new(check)));
         None
@@ -46,16 +49,16 @@ impl Delegated {
     pub(super) fn on_route_checked(&mut self, now: Time, check: RouteCheck, result: ClientResult) {
         let RouteCheck { call, holder, prefix, candidates } = check;
         let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == holder) else {
-            return self.take(now, call);
+            return self.dispatch(now, call);
         };
         match result {
             Ok(ClientResponse::Master(MasterReply::Status(status))) if candidates.contains(&status.node) => {
                 holding.memory.add_route(status.node, prefix);
-                self.take(now, call);
+                self.dispatch(now, call);
             }
             Ok(_) => {
                 if let Some(call) = self.check_route(call, prefix.len()) {
-                    self.forward(now, call);
+                    self.forward_in_order(now, call);
                 }
             }
             // The whole path fails where its beginning does.

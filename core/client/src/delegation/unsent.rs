@@ -93,7 +93,8 @@ impl Holding {
 
     /// Describes a step, and adds its data to `files`.
     fn describe(&self, entry: &Entry, files: &mut BTreeMap<FileId, UnsentFile>) -> Operation {
-        let (memory, file) = (&self.memory, entry.files.first().copied().unwrap_or_default());
+        let memory = &self.memory;
+        let file = entry.files.first().copied().unwrap_or_default();
         let (action, paths) = match &entry.step.change {
             DelegatedChange::Make { path, kind: FileKind::Link, target, .. } => {
                 let target = name::target_as_path(target);
@@ -132,7 +133,8 @@ impl Holding {
 impl UnsentFile {
     /// Takes the edits of one step, and returns their description. `bytes` has the data of each write.
     fn apply(&mut self, edits: &[Edit], bytes: &[Bytes]) -> String {
-        let (mut bytes, mut actions) = (bytes.iter().cloned(), Vec::new());
+        let mut bytes = bytes.iter().cloned();
+        let mut actions = Vec::new();
         for edit in edits {
             match edit {
                 Edit::Write { offset, piece, .. } => {

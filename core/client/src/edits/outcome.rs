@@ -8,17 +8,17 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::message::{Deletion, Edit, Edited};
 
 /// Combines the results of all edits of one call.
-pub(super) fn outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, MasterError> {
+pub(super) fn outcome(job: &Job, results: Vec<Edited>) -> Result<ClientResponse, MasterError> {
     if matches!(job.changes.first(), Some(FileEdit::Batch { .. })) {
-        return batch_outcome(job, edits).map(ClientResponse::Batch);
+        return batch_outcome(job, results).map(ClientResponse::Batch);
     }
     if matches!(job.changes.first(), Some(FileEdit::Move { .. })) {
-        return move_outcome(job, edits);
+        return move_outcome(job, results);
     }
     let mut response = ClientResponse::Done;
-    for edit in edits {
-        response = match (edit, response) {
-            (Edited::Refused(error), _) => return Err(named(error, job)),
+    for result in results {
+        response = match (result, response) {
+            (Edited::Refused(error), _) => return Err(with_created_path(error, job)),
             (Edited::Admitted { .. }, response) => response,
             // The first result has the offset at which the data starts.
             (Edited::Done { length, content, .. }, ClientResponse::Edited { offset, .. })
@@ -40,9 +40,9 @@ pub(super) fn outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, M
 }
 
 /// Each move succeeds or fails by itself.
-fn move_outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, MasterError> {
+fn move_outcome(job: &Job, results: Vec<Edited>) -> Result<ClientResponse, MasterError> {
     let mut skipped = Vec::new();
-    for (part, result) in job.parts.iter().zip(edits) {
+    for (part, result) in job.parts.iter().zip(results) {
         match (result, &part.edit) {
             (Edited::Refused(MasterError::Changed(_)), Edit::Move { offset, .. }) => skipped.push(*offset),
             (Edited::Refused(error), _) => return Err(error),
@@ -53,9 +53,9 @@ fn move_outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, MasterE
 }
 
 /// A mount resends what a rejection has left over, so it needs to know how much was stored before it.
-fn batch_outcome(job: &Job, edits: Vec<Edited>) -> Result<BatchOutcome, MasterError> {
+fn batch_outcome(job: &Job, results: Vec<Edited>) -> Result<BatchOutcome, MasterError> {
     let mut outcome = BatchOutcome::default();
-    for (part, result) in job.parts.iter().zip(edits) {
+    for (part, result) in job.parts.iter().zip(results) {
         match result {
             Edited::Refused(error @ MasterError::Busy(_)) => return Err(error),
             Edited::Refused(error) => return Ok(BatchOutcome { refusal: Some(error), ..outcome }),
@@ -78,7 +78,7 @@ fn batch_outcome(job: &Job, edits: Vec<Edited>) -> Result<BatchOutcome, MasterEr
 }
 
 /// Adds the path, which the master omits, to the error for a new file.
-fn named(error: MasterError, job: &Job) -> MasterError {
+fn with_created_path(error: MasterError, job: &Job) -> MasterError {
     let Some(path) = job.changes.first().and_then(FileEdit::created_path) else { return error };
     match error {
         MasterError::NotFound(_) => MasterError::NotFound(path.clone()),

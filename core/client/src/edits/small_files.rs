@@ -9,36 +9,49 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::Packs;
-use crate::action::Origin;
-use crate::joined;
-use crate::machine::{Client, Fx, unexpected};
+use super::{EditTarget, PackScope, PackSettings, Packs};
+use crate::action::{Origin, Requester, raise_alarm};
+use crate::concatenate;
+use crate::machine::{Client, ClientEffects, unexpected};
 use crate::{ClientResponse, FileEdit, SmallFile};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, Durability, FileId, HandleId, UploadId};
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
 use cairn_core_types::reached;
-use cairn_core_types::time::Time;
+use cairn_core_types::violation;
 
 /// Files below this length are packed.
-const SMALL: u64 = 1 << 20;
+const MAX_SMALL_FILE_BYTES: u64 = 1 << 20;
+
+/// The arguments of [`crate::ClientRequest::Create`].
+#[derive(Clone, Debug)]
+pub(crate) struct NewFile {
+    pub(crate) path: String,
+    pub(crate) replace: bool,
+    pub(crate) mode: u16,
+    pub(crate) options: StorageOptions,
+}
+
+impl NewFile {
+    pub(crate) fn begin_upload_request(self) -> MasterRequest {
+        let NewFile { path, replace, mode, options } = self;
+        MasterRequest::BeginUpload { path, replace, mode, options }
+    }
+}
 
 /// A buffered file that may stay small.
 #[derive(Clone, Debug)]
 pub(crate) struct Draft {
     pub(super) identity: Arc<Identity>,
-    pub(super) path: String,
+    pub(super) file: NewFile,
     /// Overrides the pack key of its directory.
     pub(crate) pack_key: Option<PackKey>,
-    replace: bool,
-    mode: u16,
-    options: StorageOptions,
     data: Vec<Bytes>,
     length: u64,
     /// The length at which the file becomes an upload: a packed file must fit into one record of the pack.
-    limit: u64,
+    upload_threshold: u64,
     /// Set while the file is being converted to an upload: the calls received since then.
-    asked: Option<Vec<DeferredCall>>,
+    deferred_calls: Option<Vec<DeferredCall>>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,35 +65,37 @@ impl Client {
     /// and may open a pack for later files.
     pub(crate) fn begin_draft(
         &mut self,
-        now: Time,
-        call: CallId,
-        identity: &Arc<Identity>,
-        (path, replace, mode): (&String, bool, u16),
-        options: StorageOptions,
-        fx: &mut Fx,
+        requester: &Requester,
+        file: &NewFile,
+        effects: &mut ClientEffects,
     ) -> bool {
-        if options.durability != Durability::Sync || !self.has_pack(now, identity, options, fx) {
+        let settings = PackSettings { identity: requester.identity.clone(), options: file.options };
+        if file.options.durability != Durability::Sync || !self.ensure_shared_pack(&settings, effects) {
             return false;
         }
-        let packs = self.packs.packs.values().filter(|pack| pack.options == options);
-        let limit = packs.filter_map(|pack| pack.open).map(|open| open.record_bytes).fold(SMALL, u64::min);
-        let path = path.clone();
-        let (data, asked, pack_key) = (Vec::new(), None, None);
+        let packs = self.packs.packs.values().filter(|pack| pack.settings.options == file.options);
+        let upload_threshold = packs
+            .filter_map(|pack| pack.open)
+            .map(|open| open.record_bytes)
+            .fold(MAX_SMALL_FILE_BYTES, u64::min);
         let draft = Draft {
-            identity: identity.clone(),
-            path,
-            pack_key,
-            replace,
-            mode,
-            options,
-            data,
+            identity: requester.identity.clone(),
+            file: file.clone(),
+            pack_key: None,
+            data: Vec::new(),
             length: 0,
-            limit,
-            asked,
+            upload_threshold,
+            deferred_calls: None,
         };
-        self.request_directory_key(now, &draft, fx);
-        let body = MasterRequest::CheckCreate { path: draft.path.clone(), replace, mode };
-        self.ask(now, identity.clone(), body, Origin::Draft { call, draft: Box::new(draft) }, fx);
+        self.request_directory_key(&draft, effects);
+        let body =
+            MasterRequest::CheckCreate { path: file.path.clone(), replace: file.replace, mode: file.mode };
+        self.request_master(
+            settings.identity,
+            body,
+            Origin::Draft { call: requester.call, draft: Box::new(draft) },
+            effects,
+        );
         true
     }
 
@@ -88,155 +103,166 @@ impl Client {
     /// `Create`, which does.
     pub(crate) fn on_publish_small(
         &mut self,
-        now: Time,
-        call: CallId,
-        identity: Arc<Identity>,
-        (file, key): (SmallFile, PackKey),
-        options: StorageOptions,
-        fx: &mut Fx,
+        requester: Requester,
+        target: EditTarget,
+        file: SmallFile,
+        effects: &mut ClientEffects,
     ) {
-        let options = self.options(options);
-        let pack = self.find_pack(&identity, options, None, (None, false));
+        let settings = PackSettings { identity: requester.identity.clone(), options: target.options };
+        let pack = self.find_pack(&settings, None, PackScope::default());
         let open = pack.and_then(|number| self.packs.packs.get(&number)?.open);
-        let fits = open.is_some_and(|open| (file.data.len() as u64) < open.record_bytes.min(SMALL));
-        if !fits || now < self.packs.separate_packs_until {
-            return fx.reply(call, Ok(ClientResponse::Done));
+        let fits =
+            open.is_some_and(|open| (file.data.len() as u64) < open.record_bytes.min(MAX_SMALL_FILE_BYTES));
+        if !fits || self.now < self.packs.separate_packs_until {
+            return effects.reply(requester.call, Ok(ClientResponse::Done));
         }
-        self.on_edit(
-            now,
-            call,
-            identity,
-            (FileId(0), options, key),
-            Vec::from([FileEdit::Publish(file)]),
-            fx,
-        );
+        self.on_edit(requester, target, Vec::from([FileEdit::Publish(file)]), effects);
     }
 
     /// Handles the response to [`MasterRequest::CheckCreate`].
     pub(crate) fn on_draft_checked(
         &mut self,
-        now: Time,
         call: CallId,
         draft: Draft,
         result: Result<MasterReply, ClientError>,
-        fx: &mut Fx,
+        effects: &mut ClientEffects,
     ) {
         let response = match result {
             Ok(reply @ (MasterReply::Done | MasterReply::Classes { .. })) => {
                 let handle = self.next_handle();
-                let chunk_bytes = draft.options.chunk_bytes;
+                let chunk_bytes = draft.file.options.chunk_bytes;
                 self.drafts.insert(handle, draft);
                 if matches!(reply, MasterReply::Classes { .. }) {
                     // Its storage class differs from that of the files with which it would share a chunk.
                     reached!("client.draft_apart");
-                    self.convert_draft_to_upload(now, handle, Vec::new(), fx);
+                    self.convert_draft_to_upload(handle, Vec::new(), effects);
                 }
                 Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
             }
             Ok(reply) => Err(unexpected("creating a file", &reply)),
             Err(error) => Err(error),
         };
-        fx.reply(call, response);
+        effects.reply(call, response);
     }
 
     pub(crate) fn on_draft_write(
         &mut self,
-        now: Time,
         handle: HandleId,
-        (call, data): (CallId, Bytes),
-        fx: &mut Fx,
+        call: CallId,
+        data: Bytes,
+        effects: &mut ClientEffects,
     ) {
-        let Some(draft) = self.drafts.get_mut(&handle) else { return };
-        if let Some(asked) = &mut draft.asked {
-            return asked.push(DeferredCall::Write(call, data));
+        let Some(draft) = self.drafts.get_mut(&handle) else {
+            return fail_without_draft(handle, call, effects);
+        };
+        if let Some(deferred_calls) = &mut draft.deferred_calls {
+            return deferred_calls.push(DeferredCall::Write(call, data));
         }
-        if draft.length + data.len() as u64 >= draft.limit {
+        if draft.length + data.len() as u64 >= draft.upload_threshold {
             reached!("client.draft_grows");
             return self.convert_draft_to_upload(
-                now,
                 handle,
                 Vec::from([DeferredCall::Write(call, data)]),
-                fx,
+                effects,
             );
         }
         draft.length += data.len() as u64;
         draft.data.push(data);
-        fx.reply(call, Ok(ClientResponse::Done));
+        effects.reply(call, Ok(ClientResponse::Done));
     }
 
     /// Converts a buffered file to an upload with its own chunks.
     fn convert_draft_to_upload(
         &mut self,
-        now: Time,
         handle: HandleId,
-        asked: Vec<DeferredCall>,
-        fx: &mut Fx,
+        deferred_calls: Vec<DeferredCall>,
+        effects: &mut ClientEffects,
     ) {
-        let Some(draft) = self.drafts.get_mut(&handle) else { return };
-        draft.asked = Some(asked);
-        let (path, replace, mode, options) = (draft.path.clone(), draft.replace, draft.mode, draft.options);
-        let (identity, body) =
-            (draft.identity.clone(), MasterRequest::BeginUpload { path, replace, mode, options });
-        self.ask(now, identity, body, Origin::DraftToUpload(handle), fx);
+        let Some(draft) = self.drafts.get_mut(&handle) else {
+            let error = raise_alarm(violation!("{handle} has no buffered file to convert"), effects);
+            return fail_calls(deferred_calls, &error, effects);
+        };
+        draft.deferred_calls = Some(deferred_calls);
+        let identity = draft.identity.clone();
+        let body = draft.file.clone().begin_upload_request();
+        self.request_master(identity, body, Origin::DraftToUpload(handle), effects);
     }
 
     /// Handles the response to [`MasterRequest::BeginUpload`] for a buffered file.
     pub(crate) fn on_draft_upload_begun(
         &mut self,
-        now: Time,
         handle: HandleId,
         result: Result<MasterReply, ClientError>,
-        fx: &mut Fx,
+        effects: &mut ClientEffects,
     ) {
         let Some(draft) = self.drafts.remove(&handle) else { return };
-        let asked = draft.asked.unwrap_or_default();
+        let deferred_calls = draft.deferred_calls.unwrap_or_default();
         let upload = match result {
             Ok(MasterReply::Upload { upload, .. }) => upload,
-            Ok(reply) => return refuse(asked, &unexpected("creating a file", &reply), fx),
-            Err(error) => return refuse(asked, &error, fx),
+            Ok(reply) => return fail_calls(deferred_calls, &unexpected("creating a file", &reply), effects),
+            Err(error) => return fail_calls(deferred_calls, &error, effects),
         };
-        self.add_writer(now, handle, upload, draft.identity);
+        self.add_writer(handle, upload, draft.identity);
         // These writes were already acknowledged.
         for data in draft.data {
-            self.with_writer(now, handle, fx, |writer, cx| writer.on_write(cx, Packs::IGNORED_CALL, data));
+            self.with_writer(handle, effects, |writer, cx| writer.on_write(cx, Packs::IGNORED_CALL, data));
         }
-        for one in asked {
-            self.with_writer(now, handle, fx, |writer, cx| match one {
+        for deferred in deferred_calls {
+            self.with_writer(handle, effects, |writer, cx| match deferred {
                 DeferredCall::Write(call, data) => writer.on_write(cx, call, data),
                 DeferredCall::Close(call) => writer.on_close(cx, call),
             });
         }
     }
 
-    pub(crate) fn on_draft_close(&mut self, now: Time, handle: HandleId, call: CallId, fx: &mut Fx) {
-        if let Some(asked) = self.drafts.get_mut(&handle).and_then(|draft| draft.asked.as_mut()) {
-            return asked.push(DeferredCall::Close(call));
+    pub(crate) fn on_draft_close(&mut self, handle: HandleId, call: CallId, effects: &mut ClientEffects) {
+        if let Some(deferred_calls) =
+            self.drafts.get_mut(&handle).and_then(|draft| draft.deferred_calls.as_mut())
+        {
+            return deferred_calls.push(DeferredCall::Close(call));
         }
-        let Some(draft) = self.drafts.remove(&handle) else { return };
+        let Some(draft) = self.drafts.remove(&handle) else {
+            return fail_without_draft(handle, call, effects);
+        };
         match draft.pack_key {
-            Some(key) => self.store_draft(now, call, draft, key, fx),
-            None => self.store_with_directory_key(now, call, draft, fx),
+            Some(key) => self.store_draft(call, draft, key, effects),
+            None => self.store_with_directory_key(call, draft, effects),
         }
     }
 
     /// Puts a closed file into a pack with this key.
-    pub(super) fn store_draft(&mut self, now: Time, call: CallId, draft: Draft, key: PackKey, fx: &mut Fx) {
-        let data = joined(draft.data);
-        let (path, replace, mode) = (draft.path, draft.replace, draft.mode);
+    pub(super) fn store_draft(
+        &mut self,
+        call: CallId,
+        draft: Draft,
+        key: PackKey,
+        effects: &mut ClientEffects,
+    ) {
+        let data = concatenate(draft.data);
+        let NewFile { path, replace, mode, options } = draft.file;
         let edits = Vec::from([FileEdit::Make { path, replace, mode, data }]);
-        self.on_edit(now, call, draft.identity, (FileId(0), draft.options, key), edits, fx);
+        let target = EditTarget { file: FileId(0), options, key };
+        self.on_edit(Requester { call, identity: draft.identity }, target, edits, effects);
     }
 
-    pub(crate) fn on_draft_abort(&mut self, handle: HandleId, call: CallId, fx: &mut Fx) {
-        let Some(draft) = self.drafts.remove(&handle) else { return };
-        refuse(draft.asked.unwrap_or_default(), &ClientError::BadHandle, fx);
-        fx.reply(call, Ok(ClientResponse::Done));
+    pub(crate) fn on_draft_abort(&mut self, handle: HandleId, call: CallId, effects: &mut ClientEffects) {
+        let Some(draft) = self.drafts.remove(&handle) else {
+            return fail_without_draft(handle, call, effects);
+        };
+        fail_calls(draft.deferred_calls.unwrap_or_default(), &ClientError::BadHandle, effects);
+        effects.reply(call, Ok(ClientResponse::Done));
     }
 }
 
-fn refuse(asked: Vec<DeferredCall>, error: &ClientError, fx: &mut Fx) {
-    for DeferredCall::Write(call, _) | DeferredCall::Close(call) in asked {
-        fx.reply(call, Err(error.clone()));
+fn fail_without_draft(handle: HandleId, call: CallId, effects: &mut ClientEffects) {
+    let error =
+        raise_alarm(violation!("{call} was routed to {handle}, which is not a buffered file"), effects);
+    effects.reply(call, Err(error));
+}
+
+fn fail_calls(deferred_calls: Vec<DeferredCall>, error: &ClientError, effects: &mut ClientEffects) {
+    for DeferredCall::Write(call, _) | DeferredCall::Close(call) in deferred_calls {
+        effects.reply(call, Err(error.clone()));
     }
 }
 

@@ -17,15 +17,15 @@ type Key = (FileId, u64);
 pub(crate) struct LocationCache {
     capacity: usize,
     entries: BTreeMap<Key, (Arc<ExtentPlan>, u64)>,
-    /// Entries by last use.
-    used: BTreeMap<u64, Key>,
+
+    by_last_use: BTreeMap<u64, Key>,
     clock: u64,
 }
 
 impl LocationCache {
     pub(super) fn new(capacity: u32) -> LocationCache {
         let capacity = (capacity as usize).max(1);
-        LocationCache { capacity, entries: BTreeMap::new(), used: BTreeMap::new(), clock: 0 }
+        LocationCache { capacity, entries: BTreeMap::new(), by_last_use: BTreeMap::new(), clock: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -34,21 +34,21 @@ impl LocationCache {
 
     /// Returns the extent that contains byte `offset` of `file`.
     pub(super) fn lookup(&mut self, file: FileId, offset: u64) -> Option<Arc<ExtentPlan>> {
-        let (key, (extent, used)) = self.entries.range_mut((file, 0)..=(file, offset)).next_back()?;
+        let (key, (extent, last_use)) = self.entries.range_mut((file, 0)..=(file, offset)).next_back()?;
         if offset >= extent.file_offset + extent.length {
             return None;
         }
-        self.used.remove(used);
+        self.by_last_use.remove(last_use);
         self.clock += 1;
-        *used = self.clock;
-        self.used.insert(self.clock, *key);
+        *last_use = self.clock;
+        self.by_last_use.insert(self.clock, *key);
         Some(extent.clone())
     }
 
     /// Caches a plan. If it has more extents than fit, keeps the first ones, because those were requested.
     pub(crate) fn insert(&mut self, plan: FilePlan) {
         let wanted: Vec<ExtentPlan> =
-            plan.extents.into_iter().filter(|e| e.length > 0).take(self.capacity).collect();
+            plan.extents.into_iter().filter(|extent| extent.length > 0).take(self.capacity).collect();
         if let (Some(first), Some(last)) = (wanted.first(), wanted.last()) {
             self.forget_within(plan.file, first.file_offset..last.file_offset + last.length);
         }
@@ -56,27 +56,27 @@ impl LocationCache {
             let key = (plan.file, extent.file_offset);
             self.clock += 1;
             self.entries.insert(key, (Arc::new(extent), self.clock));
-            self.used.insert(self.clock, key);
+            self.by_last_use.insert(self.clock, key);
         }
         while self.entries.len() > self.capacity {
-            let Some((_, oldest)) = self.used.pop_first() else { break };
+            let Some((_, oldest)) = self.by_last_use.pop_first() else { break };
             self.entries.remove(&oldest);
         }
     }
 
     /// Removes all extents that overlap a range.
     fn forget_within(&mut self, file: FileId, range: Range<u64>) {
-        let up_to = self.entries.range((file, 0)..(file, range.end)).rev();
-        let has_some =
+        let preceding = self.entries.range((file, 0)..(file, range.end)).rev();
+        let overlaps =
             |(_, (extent, _)): &(_, &(Arc<ExtentPlan>, _))| extent.file_offset + extent.length > range.start;
-        let old: Vec<u64> = up_to.take_while(has_some).map(|((_, at), _)| *at).collect();
+        let old: Vec<u64> = preceding.take_while(overlaps).map(|((_, at), _)| *at).collect();
         old.into_iter().for_each(|at| self.forget(file, at));
     }
 
     /// Removes the extent that starts at `file_offset`, for example because its replicas could not be read.
     pub(super) fn forget(&mut self, file: FileId, file_offset: u64) {
-        if let Some((_, used)) = self.entries.remove(&(file, file_offset)) {
-            self.used.remove(&used);
+        if let Some((_, last_use)) = self.entries.remove(&(file, file_offset)) {
+            self.by_last_use.remove(&last_use);
         }
     }
 }
@@ -124,9 +124,10 @@ mod tests {
             cache.insert(part(at, 10, chunk));
         }
         cache.insert(part(5, 18, 9));
-        let found = [0, 4, 5, 22, 23, 29, 30].map(|at| cache.lookup(FileId(7), at).map(|e| e.chunk.chunk.0));
+        let found =
+            [0, 4, 5, 22, 23, 29, 30].map(|at| cache.lookup(FileId(7), at).map(|entry| entry.chunk.chunk.0));
         assert_eq!(found, [None, None, Some(9), Some(9), None, None, Some(4)]);
-        assert_eq!((cache.len(), cache.used.len()), (2, 2));
+        assert_eq!((cache.len(), cache.by_last_use.len()), (2, 2));
     }
 
     proptest! {
@@ -142,7 +143,7 @@ mod tests {
                     0 => {
                         cache.insert(plan(file, index, count));
                         for i in (index..index + count.min(capacity)).rev() {
-                            model.retain(|e| *e != (file, i));
+                            model.retain(|entry| *entry != (file, i));
                             model.push((file, i));
                         }
                         while model.len() > capacity as usize {
@@ -151,8 +152,8 @@ mod tests {
                     }
                     1 => {
                         let offset = u64::from(index) * 10 + u64::from(count);
-                        let found = cache.lookup(FileId(file), offset).map(|e| e.index);
-                        let expected = model.iter().position(|e| *e == (file, index));
+                        let found = cache.lookup(FileId(file), offset).map(|entry| entry.index);
+                        let expected = model.iter().position(|entry| *entry == (file, index));
                         prop_assert_eq!(found, expected.map(|_| index));
                         if let Some(at) = expected {
                             let entry = model.remove(at);
@@ -161,7 +162,7 @@ mod tests {
                     }
                     _ => {
                         cache.forget(FileId(file), u64::from(index) * 10);
-                        model.retain(|e| *e != (file, index));
+                        model.retain(|entry| *entry != (file, index));
                     }
                 }
                 prop_assert_eq!(cache.len(), model.len());

@@ -3,6 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::ByteRange;
 use super::decode::Decoding;
 use super::degraded_read::DegradedRead;
 use super::sources::{Flight, Sources};
@@ -22,12 +23,12 @@ pub(super) struct Piece {
     /// Reads of its replicas, oldest first. There are several if the earlier ones are late.
     pub(super) direct: Vec<Flight>,
     /// The degraded read of the other shards, started because the replica is late or failed.
-    pub(super) sum: Option<DegradedRead>,
-    /// Takes the place of `sum` if a chunkserver has to decode.
+    pub(super) degraded: Option<DegradedRead>,
+    /// Takes the place of `degraded` if a chunkserver has to decode.
     pub(super) decoding: Decoding,
     /// The last replica was overloaded. Do not start a degraded read at once, which would cause k times the
     /// load.
-    pub(super) was_refused: bool,
+    pub(super) was_busy: bool,
 }
 
 impl Piece {
@@ -38,13 +39,13 @@ impl Piece {
             extent,
             tried: Vec::new(),
             direct: Vec::new(),
-            sum: None,
+            degraded: None,
             decoding: Decoding::default(),
-            was_refused: false,
+            was_busy: false,
         }
     }
 
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn is_waiting(&self) -> bool {
         self.flights().next().is_none()
     }
 
@@ -57,36 +58,39 @@ impl Piece {
         self.extent.chunk_offset + (self.at - self.extent.file_offset)
     }
 
+    pub(super) fn chunk_range(&self) -> ByteRange {
+        ByteRange { offset: self.chunk_offset(), length: self.length }
+    }
+
     pub(super) fn flights(&self) -> impl Iterator<Item = &Flight> {
         self.direct
             .iter()
             .chain(&self.decoding.flights)
-            .chain(self.sum.iter().flat_map(DegradedRead::flights))
+            .chain(self.degraded.iter().flat_map(DegradedRead::flights))
     }
 
     /// The number of the first read in flight that matches.
-    pub(super) fn find(&self, is: impl Fn(&Flight) -> bool) -> Option<u64> {
-        self.flights().find(|flight| is(flight)).map(|flight| flight.read)
+    pub(super) fn find_read(&self, matches: impl Fn(&Flight) -> bool) -> Option<u64> {
+        self.flights().find(|flight| matches(flight)).map(|flight| flight.read)
     }
 
-    /// Removes a replica read and returns it.
-    pub(super) fn end(&mut self, read: u64) -> Option<Flight> {
+    pub(super) fn remove_direct_flight(&mut self, read: u64) -> Option<Flight> {
         self.direct.extract_if(.., |flight| flight.read == read).next()
     }
 
     /// Marks the overdue reads for which another source may be tried now, and returns whether there are any. The others are checked again later.
     pub(super) fn mark_late(&mut self, cx: &Context<'_>, sources: &mut Sources) -> bool {
-        let terms = self.sum.iter_mut().flat_map(DegradedRead::flights_mut);
-        let plain = self.direct.iter_mut().chain(terms).map(|flight| (flight, false));
-        let flights = plain.chain(self.decoding.flights.iter_mut().map(|flight| (flight, true)));
-        let mut any = false;
+        let shard_reads = self.degraded.iter_mut().flat_map(DegradedRead::flights_mut);
+        let replica_reads = self.direct.iter_mut().chain(shard_reads).map(|flight| (flight, false));
+        let flights = replica_reads.chain(self.decoding.flights.iter_mut().map(|flight| (flight, true)));
+        let mut has_late_read = false;
         for (flight, is_decode) in flights.filter(|(flight, _)| flight.late_at.is_some_and(|at| at <= cx.now))
         {
             let may_hedge = sources.may_hedge(cx, flight, is_decode);
             flight.late_at = (!may_hedge).then(|| cx.now + sources.late_after(cx.config));
-            any |= may_hedge;
+            has_late_read |= may_hedge;
         }
-        any
+        has_late_read
     }
 
     /// `winner` has completed the piece. Ends the remaining reads, and suspects the servers whose late reads it overtook.

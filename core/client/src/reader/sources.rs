@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::ByteRange;
 use super::cache::LocationCache;
 use crate::action::Context;
 use cairn_core_types::config::{ClientConfig, ms};
@@ -15,7 +16,7 @@ use cairn_core_types::time::{Span, Time};
 #[derive(Debug)]
 pub(crate) struct Sources {
     pub(crate) cache: LocationCache,
-    pub(crate) adder: GfKernel,
+    pub(crate) gf_kernel: GfKernel,
     last_read: u64,
     /// The call that is waiting for each read in flight.
     owners: BTreeMap<u64, CallId>,
@@ -26,10 +27,10 @@ pub(crate) struct Sources {
     suspects: BTreeMap<ServerId, (Time, Option<u64>)>,
     /// The number of reads that failed over to another replica.
     pub(crate) failovers: u64,
-    /// The moving average of the read latency.
-    usual: Option<Span>,
+    /// A moving average.
+    average_latency: Option<Span>,
     /// The same for a read that a chunkserver decodes.
-    usual_decode: Option<Span>,
+    average_decode_latency: Option<Span>,
     /// The remaining budget for hedged reads, in tenths of a read.
     hedge_budget: u32,
 }
@@ -38,8 +39,8 @@ pub(crate) struct Sources {
 #[derive(Debug, Default)]
 struct Load {
     reads: u32,
-    /// When it last delivered data.
-    heard: Time,
+
+    last_delivery: Time,
 }
 
 /// A read request in flight to one replica.
@@ -47,10 +48,17 @@ struct Load {
 pub(super) struct Flight {
     pub(super) read: u64,
     pub(super) replica: ReplicaPlace,
-    pub(super) began: Time,
+    pub(super) sent_at: Time,
     pub(super) expires: Time,
     /// When another source is tried in addition; `None` if that has happened or there is none.
     pub(super) late_at: Option<Time>,
+}
+
+/// Bytes of one chunk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ChunkRange {
+    pub(super) chunk: SealedChunk,
+    pub(super) range: ByteRange,
 }
 
 impl Flight {
@@ -68,14 +76,14 @@ impl Sources {
     pub(crate) fn new(cache_entries: u32) -> Sources {
         Sources {
             cache: LocationCache::new(cache_entries),
-            adder: GfKernel::PLAIN,
+            gf_kernel: GfKernel::PLAIN,
             last_read: 0,
             owners: BTreeMap::new(),
             load: BTreeMap::new(),
             suspects: BTreeMap::new(),
             failovers: 0,
-            usual: None,
-            usual_decode: None,
+            average_latency: None,
+            average_decode_latency: None,
             hedge_budget: MAX_HEDGE_BURST * 10,
         }
     }
@@ -95,10 +103,10 @@ impl Sources {
     ) -> Option<ReplicaPlace> {
         let now = cx.now;
         let rank = |replica: &ReplicaPlace| self.rank(now, replica);
-        let open = || replicas.iter().filter(|r| !tried.contains(&r.server));
-        let best = open().map(rank).min()?;
-        let equal: Vec<&ReplicaPlace> = open().filter(|r| rank(r) == best).collect();
-        cx.rng.pick(&equal).map(|replica| (*replica).clone())
+        let untried = || replicas.iter().filter(|replica| !tried.contains(&replica.server));
+        let best = untried().map(rank).min()?;
+        let ties: Vec<&ReplicaPlace> = untried().filter(|replica| rank(replica) == best).collect();
+        cx.rng.pick(&ties).map(|replica| (*replica).clone())
     }
 
     /// Returns a replica's sort key. Lower is better.
@@ -116,14 +124,15 @@ impl Sources {
     /// Returns the delay after which a read is late and is hedged with another replica.
     pub(super) fn late_after(&self, config: &ClientConfig) -> Span {
         let timeout = ms(config.read_timeout_ms.max(1));
-        let late = self.usual.map_or(timeout.0 / 100, |usual| usual.0 * 4);
+        let late = self.average_latency.map_or(timeout.0 / 100, |average_latency| average_latency.0 * 4);
         Span(late.clamp(timeout.0 / 1_000, timeout.0 / 20))
     }
 
     /// The same for a decode request, which takes two round trips.
     pub(super) fn decode_late_after(&self, config: &ClientConfig) -> Span {
         let timeout = ms(config.read_timeout_ms.max(1));
-        let late = self.usual_decode.map_or(timeout.0 / 50, |usual| usual.0 * 4);
+        let late =
+            self.average_decode_latency.map_or(timeout.0 / 50, |average_latency| average_latency.0 * 4);
         Span(late.clamp(timeout.0 / 500, timeout.0 / 20))
     }
 
@@ -133,35 +142,34 @@ impl Sources {
     /// and those beyond the ration would wait for the full read timeout.
     pub(super) fn may_hedge(&mut self, cx: &Context<'_>, flight: &Flight, is_decode: bool) -> bool {
         let server = flight.replica.server;
-        let usual = if is_decode { self.usual_decode } else { self.usual };
-        let silence = ms(cx.config.read_timeout_ms / 20).max(Span(usual.map_or(0, |usual| usual.0 * 4)));
-        let is_silent = cx.now >= flight.began.max(self.heard(server)) + silence;
-        is_silent || self.is_suspect(cx.now, server) || self.spend()
+        let average_latency = if is_decode { self.average_decode_latency } else { self.average_latency };
+        let silence = ms(cx.config.read_timeout_ms / 20)
+            .max(Span(average_latency.map_or(0, |average_latency| average_latency.0 * 4)));
+        let is_silent = cx.now >= flight.sent_at.max(self.last_delivery(server)) + silence;
+        is_silent || self.is_suspect(cx.now, server) || self.spend_hedge_budget()
     }
 
     /// When a server with reads in flight last delivered data.
-    pub(super) fn heard(&self, server: ServerId) -> Time {
-        self.load.get(&server).map_or(Time::ZERO, |load| load.heard)
+    pub(super) fn last_delivery(&self, server: ServerId) -> Time {
+        self.load.get(&server).map_or(Time::ZERO, |load| load.last_delivery)
     }
 
     /// Takes one hedged read from the budget. Returns false if the budget is exhausted.
-    fn spend(&mut self) -> bool {
-        let may = self.hedge_budget >= 10;
-        if may {
+    fn spend_hedge_budget(&mut self) -> bool {
+        let has_budget = self.hedge_budget >= 10;
+        if has_budget {
             self.hedge_budget -= 10;
         }
-        may
+        has_budget
     }
 
-    /// Records the latency of a successful read.
-    pub(super) fn answered(&mut self, took: Span) {
-        self.usual = Some(moving_average(self.usual, took));
+    pub(super) fn record_read_latency(&mut self, latency: Span) {
+        self.average_latency = Some(moving_average(self.average_latency, latency));
         self.hedge_budget = (self.hedge_budget + 1).min(MAX_HEDGE_BURST * 10);
     }
 
-    /// Records the latency of a successful decode request.
-    pub(super) fn decoded(&mut self, took: Span) {
-        self.usual_decode = Some(moving_average(self.usual_decode, took));
+    pub(super) fn record_decode_latency(&mut self, latency: Span) {
+        self.average_decode_latency = Some(moving_average(self.average_decode_latency, latency));
         self.hedge_budget = (self.hedge_budget + 1).min(MAX_HEDGE_BURST * 10);
     }
 
@@ -179,10 +187,11 @@ impl Sources {
         cx: &mut Context<'_>,
         call: CallId,
         replica: ReplicaPlace,
-        of: SealedChunk,
-        (offset, length): (u64, u32),
+        wanted: ChunkRange,
     ) -> Flight {
-        let (chunk, version, token) = (of.chunk, of.version, replica.token);
+        let SealedChunk { chunk, version, .. } = wanted.chunk;
+        let ByteRange { offset, length } = wanted.range;
+        let token = replica.token;
         self.send(cx, call, replica, |read| ReadMessage::Request {
             read,
             chunk,
@@ -204,7 +213,7 @@ impl Sources {
         let read = self.start_read(call, &replica);
         cx.send(Peer::Dial(replica.address.clone()), request(read));
         let expires = cx.now + ms(cx.config.read_timeout_ms.max(1));
-        Flight { read, replica, began: cx.now, expires, late_at: None }
+        Flight { read, replica, sent_at: cx.now, expires, late_at: None }
     }
 
     /// Unregisters a read that has completed or was abandoned.
@@ -251,10 +260,10 @@ impl Sources {
     }
 
     /// A server delivered data.
-    pub(super) fn trust(&mut self, now: Time, server: ServerId) {
+    pub(super) fn on_delivery(&mut self, now: Time, server: ServerId) {
         self.suspects.remove(&server);
         if let Some(load) = self.load.get_mut(&server) {
-            load.heard = now;
+            load.last_delivery = now;
         }
     }
 }

@@ -11,24 +11,24 @@ const FALLBACK_TTL: Span = Span::from_ms(30_000);
 #[derive(Debug, Default)]
 pub(crate) struct Staleness {
     /// When the client's last change completed. Stale reads must include its own changes.
-    changed: Option<Time>,
-    offer: Option<Offer>,
+    last_change: Option<Time>,
+    fallback: Option<Fallback>,
     /// The age of the oldest response accepted while there was no leader.
     pub(crate) oldest_ms: Option<u64>,
 }
 
 /// The master with the newest catalog among those that reported no leader.
 #[derive(Debug)]
-struct Offer {
+struct Fallback {
     master: Address,
     /// The age of its catalog at time `at`.
     age_ms: u64,
     at: Time,
     /// The client searches for a leader until this time.
-    taken_from: Time,
+    usable_from: Time,
 }
 
-impl Offer {
+impl Fallback {
     fn age_ms(&self, now: Time) -> u64 {
         self.age_ms.saturating_add(now.since(self.at).as_ms())
     }
@@ -36,39 +36,48 @@ impl Offer {
 
 impl Staleness {
     pub(super) fn on_changed(&mut self, now: Time) {
-        self.changed = Some(now);
+        self.last_change = Some(now);
     }
 
-    /// Records that a master has no leader and a catalog of age `age_ms`. `looks` is the time needed to try
+    /// Records that a master has no leader and a catalog of age `age_ms`. `search_time` is the time needed to try
     /// all masters.
-    pub(super) fn on_leaderless_reply(&mut self, now: Time, master: &Address, age_ms: u64, looks: Span) {
-        let known = self.offer.take().filter(|offer| now < offer.taken_from + FALLBACK_TTL);
-        let taken_from = known.as_ref().map_or(now + looks, |offer| offer.taken_from);
-        let newer = known.filter(|offer| offer.master != *master && offer.age_ms(now) <= age_ms);
-        self.offer = newer.or_else(|| Some(Offer { master: master.clone(), age_ms, at: now, taken_from }));
+    pub(super) fn on_leaderless_reply(
+        &mut self,
+        now: Time,
+        master: &Address,
+        age_ms: u64,
+        search_time: Span,
+    ) {
+        let known = self.fallback.take().filter(|fallback| now < fallback.usable_from + FALLBACK_TTL);
+        let usable_from = known.as_ref().map_or(now + search_time, |fallback| fallback.usable_from);
+        let newer = known.filter(|fallback| fallback.master != *master && fallback.age_ms(now) <= age_ms);
+        self.fallback =
+            newer.or_else(|| Some(Fallback { master: master.clone(), age_ms, at: now, usable_from }));
     }
 
     /// Drops the fallback: after a sufficiently fresh response (`None`), or if it is `master`, which stopped
     /// serving.
     pub(super) fn forget(&mut self, master: Option<&Address>) {
-        self.offer.take_if(|offer| master.is_none_or(|master| offer.master == *master));
+        self.fallback.take_if(|fallback| master.is_none_or(|master| fallback.master == *master));
     }
 
     /// Returns the fallback master, if one is in use, and the age of its catalog.
     pub(super) fn source(&self, now: Time) -> Option<(&Address, u64)> {
-        let offer = self.offer.as_ref()?;
-        (offer.taken_from..offer.taken_from + FALLBACK_TTL)
+        let fallback = self.fallback.as_ref()?;
+        (fallback.usable_from..fallback.usable_from + FALLBACK_TTL)
             .contains(&now)
-            .then(|| (&offer.master, offer.age_ms(now)))
+            .then(|| (&fallback.master, fallback.age_ms(now)))
     }
 
     /// Returns the `stale_ms` for a request to `master`, given the configured limit. For the fallback master,
     /// also returns the age of its catalog.
-    pub(super) fn terms(&self, now: Time, master: &Address, permitted_ms: u64) -> (u64, Option<u64>) {
+    pub(super) fn staleness_for(&self, now: Time, master: &Address, permitted_ms: u64) -> (u64, Option<u64>) {
         match self.source(now) {
             Some((source, age_ms)) if source == master => (UNBOUNDED_STALENESS, Some(age_ms)),
             _ => (
-                self.changed.map_or(UNBOUNDED_STALENESS, |at| now.since(at).as_ms()).clamp(1, permitted_ms),
+                self.last_change
+                    .map_or(UNBOUNDED_STALENESS, |at| now.since(at).as_ms())
+                    .clamp(1, permitted_ms),
                 None,
             ),
         }

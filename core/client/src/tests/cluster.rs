@@ -7,9 +7,7 @@ use std::boxed::Box;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::string::{String, ToString};
 
-use bytes::Bytes;
-
-use super::driver::replica;
+use super::fixture::reads::replica;
 use super::*;
 use cairn_core_types::payload::Payload;
 
@@ -22,7 +20,7 @@ pub(super) const REFUSED: u64 = 999;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Fate {
     /// It is executed and gets a response.
-    Fine,
+    Delivered,
     /// It is silently lost.
     Lost,
     /// It is executed, but the response is silently lost.
@@ -32,7 +30,7 @@ pub(super) enum Fate {
     /// It is executed, and then the connection breaks.
     BrokenAfter,
     /// It is executed and the response is duplicated.
-    Twice,
+    DuplicateResponse,
     /// The master rejects it.
     Refused(MasterError),
     /// It is executed, but the master returns this error.
@@ -63,15 +61,15 @@ pub(super) struct Cluster {
     pub(super) now: Time,
     script: Script,
     /// The percentage of staged but uncommitted bytes that a seal retains.
-    pub(super) seal_keeps: usize,
+    pub(super) sealed_percent: usize,
     /// Connections that silently drop all messages.
     pub(super) dead: Vec<Address>,
     /// All that the client sent, for assertions.
     pub(super) sent: Vec<(Address, Message)>,
-    pub(super) answers: BTreeMap<CallId, ClientResult>,
+    pub(super) results: BTreeMap<CallId, ClientResult>,
     pub(super) files: BTreeMap<String, (FileId, Vec<u64>)>,
     /// The contents of all files, including replaced ones, until they are purged.
-    pub(super) kept: BTreeMap<FileId, Vec<u64>>,
+    pub(super) contents_by_id: BTreeMap<FileId, Vec<u64>>,
     /// The edits that the master has applied.
     pub(super) edited: Vec<Edit>,
     /// The chunk size of packs.
@@ -83,13 +81,13 @@ pub(super) struct Cluster {
     pub(super) alone: bool,
     /// Packs that have not ended.
     packs: BTreeSet<FileId>,
-    wire: VecDeque<(Peer, Message)>,
+    in_flight: VecDeque<(Peer, Message)>,
     chunks: BTreeMap<u64, FakeChunk>,
     uploads: BTreeMap<u64, FakeUpload>,
-    remembered: BTreeMap<RequestId, Result<MasterReply, MasterError>>,
+    stored_replies: BTreeMap<RequestId, Result<MasterReply, MasterError>>,
     aborted: BTreeSet<u64>,
     calls: u64,
-    ids: u64,
+    last_id: u64,
 }
 
 impl Cluster {
@@ -101,25 +99,25 @@ impl Cluster {
             client: client(config, 1, &["m1", "m2"]),
             now: Time::ZERO,
             script: Box::new(script),
-            seal_keeps: 50,
+            sealed_percent: 50,
             dead: Vec::new(),
             sent: Vec::new(),
-            answers: BTreeMap::new(),
+            results: BTreeMap::new(),
             files: BTreeMap::new(),
-            kept: BTreeMap::new(),
+            contents_by_id: BTreeMap::new(),
             edited: Vec::new(),
             capacity: CAPACITY,
             length_bound: None,
             quorum: 2,
             alone: false,
             packs: BTreeSet::new(),
-            wire: VecDeque::new(),
+            in_flight: VecDeque::new(),
             chunks: BTreeMap::new(),
             uploads: BTreeMap::new(),
-            remembered: BTreeMap::new(),
+            stored_replies: BTreeMap::new(),
             aborted: BTreeSet::new(),
             calls: 0,
-            ids: 1,
+            last_id: 1,
         }
     }
 
@@ -128,11 +126,11 @@ impl Cluster {
     }
 
     /// Creates a cluster without faults.
-    pub(super) fn fine() -> Cluster {
-        Cluster::scripted(|_, _| Fate::Fine)
+    pub(super) fn healthy() -> Cluster {
+        Cluster::scripted(|_, _| Fate::Delivered)
     }
 
-    pub(super) fn follow(&mut self, script: impl FnMut(&Address, &Message) -> Fate + 'static) {
+    pub(super) fn set_script(&mut self, script: impl FnMut(&Address, &Message) -> Fate + 'static) {
         self.script = Box::new(script);
     }
 
@@ -156,24 +154,24 @@ impl Cluster {
     }
 
     /// Submits a call and runs the cluster until it completes.
-    pub(super) fn ask(&mut self, request: ClientRequest) -> ClientResult {
+    pub(super) fn call_and_wait(&mut self, request: ClientRequest) -> ClientResult {
         let call = self.call(request);
-        self.settle(call)
+        self.wait_for(call)
     }
 
-    pub(super) fn settle(&mut self, call: CallId) -> ClientResult {
+    pub(super) fn wait_for(&mut self, call: CallId) -> ClientResult {
         for _ in 0..100_000 {
-            if let Some(answer) = self.answers.get(&call) {
-                return answer.clone();
+            if let Some(response) = self.results.get(&call) {
+                return response.clone();
             }
-            self.turn();
+            self.step();
         }
         panic!("{call} never completed");
     }
 
     /// Delivers one message, or advances to the next wake if there is none.
-    pub(super) fn turn(&mut self) {
-        if let Some((to, message)) = self.wire.pop_front() {
+    pub(super) fn step(&mut self) {
+        if let Some((to, message)) = self.in_flight.pop_front() {
             return self.deliver(to, message);
         }
         let (at, _) = self.client.next_wake().expect("the client has no timer set");
@@ -183,8 +181,8 @@ impl Cluster {
 
     /// Delivers all messages in flight without advancing time.
     pub(super) fn drain(&mut self) {
-        while !self.wire.is_empty() {
-            self.turn();
+        while !self.in_flight.is_empty() {
+            self.step();
         }
     }
 
@@ -195,14 +193,14 @@ impl Cluster {
             mode: 0o644,
             options: StorageOptions::default(),
         };
-        match self.ask(request) {
+        match self.call_and_wait(request) {
             Ok(ClientResponse::Created { handle, .. }) => handle,
             other => panic!("create: {other:?}"),
         }
     }
 
     pub(super) fn write(&mut self, handle: HandleId, data: &[u8]) -> ClientResult {
-        self.ask(ClientRequest::Write { handle, data: Bytes::copy_from_slice(data) })
+        self.call_and_wait(ClientRequest::Write { handle, data: Bytes::copy_from_slice(data) })
     }
 
     /// Writes a file in calls of `step` bytes and closes it.
@@ -211,18 +209,18 @@ impl Cluster {
         for part in data.chunks(step) {
             let _ = self.write(handle, part);
         }
-        self.ask(ClientRequest::Close { handle })
+        self.call_and_wait(ClientRequest::Close { handle })
     }
 
     pub(super) fn open(&mut self, path: &str) -> (HandleId, u64) {
-        match self.ask(ClientRequest::Open { path: path.into() }) {
+        match self.call_and_wait(ClientRequest::Open { path: path.into() }) {
             Ok(ClientResponse::Opened { handle, length, .. }) => (handle, length),
             other => panic!("open: {other:?}"),
         }
     }
 
     pub(super) fn read(&mut self, handle: HandleId, offset: u64, length: u32) -> Result<Vec<u8>, String> {
-        match self.ask(ClientRequest::Read { handle, offset, length }) {
+        match self.call_and_wait(ClientRequest::Read { handle, offset, length }) {
             Ok(ClientResponse::Data(parts)) => Ok(parts.concat()),
             Err(error) => Err(error.to_string()),
             other => panic!("read: {other:?}"),
@@ -242,36 +240,36 @@ impl Cluster {
 
     /// Moves a file's bytes into new chunks, `step` at a time, as compaction does. Unrelated bytes follow
     /// them in each chunk.
-    pub(super) fn clean(&mut self, path: &str, step: usize) {
+    pub(super) fn compact_file(&mut self, path: &str, step: usize) {
         let stored = self.stored(path);
         let (file, chunks) = self.files.get_mut(path).expect("a file");
         chunks.clear();
         for part in stored.chunks(step) {
-            self.ids += 1;
-            let (id, length) = (self.ids, part.len() as u64);
+            self.last_id += 1;
+            let (id, length) = (self.last_id, part.len() as u64);
             let crc = crc32fast::hash(part);
             let sealed = SealedChunk { chunk: ChunkId(id), version: ChunkVersion(2), length, crc };
             let staged = [part, &[0xee; CAPACITY as usize]].concat();
             self.chunks.insert(id, FakeChunk { staged, sealed: Some(sealed), ..FakeChunk::default() });
             chunks.push(id);
         }
-        self.kept.insert(*file, chunks.clone());
+        self.contents_by_id.insert(*file, chunks.clone());
     }
 
-    pub(super) fn count(&self, which: impl Fn(&Message) -> bool) -> usize {
-        self.sent.iter().filter(|(_, m)| which(m)).count()
+    pub(super) fn count(&self, is_match: impl Fn(&Message) -> bool) -> usize {
+        self.sent.iter().filter(|(_, message)| is_match(message)).count()
     }
 
     pub(super) fn feed(&mut self, input: Input<ClientRequest>) {
         for effect in effects_of(&mut self.client, self.now, input) {
             match effect {
-                Effect::Send { to, message } => self.wire.push_back((to, message)),
+                Effect::Send { to, message } => self.in_flight.push_back((to, message)),
                 Effect::Reply { call, response } => {
-                    let again = self.answers.insert(call, response);
-                    assert!(again.is_none(), "{call} completed twice");
+                    let previous = self.results.insert(call, response);
+                    assert!(previous.is_none(), "{call} completed twice");
                 }
                 Effect::Note { level, text } => {
-                    assert_ne!(level, cairn_core_types::machine::Level::Alarm, "{text}");
+                    assert_ne!(level, Level::Alarm, "{text}");
                 }
                 Effect::Close { peer } => self.dead.retain(|address| peer != Peer::Dial(address.clone())),
                 other => panic!("unexpected effect from a client: {other:?}"),
@@ -285,34 +283,34 @@ impl Cluster {
         self.sent.push((address.clone(), message.clone()));
         if matches!(fate, Fate::Broken | Fate::BrokenAfter) {
             if fate == Fate::BrokenAfter {
-                self.answer(address, &message, &fate);
+                self.execute(address, &message, &fate);
             }
-            for chunk in self.chunks.values_mut().filter(|_| address.0.starts_with('s')) {
-                chunk.dead = true;
+            if address.0.starts_with('s') {
+                self.chunks.values_mut().for_each(|chunk| chunk.dead = true);
             }
             return self.feed(Input::PeerLost { peer: to });
         }
         if fate == Fate::Lost {
             return;
         }
-        let Some(answer) = self.answer(address, &message, &fate) else { return };
-        if fate == Fate::Twice {
-            self.feed(Input::Message { from: to.clone(), message: answer.clone() });
+        let Some(response) = self.execute(address, &message, &fate) else { return };
+        if fate == Fate::DuplicateResponse {
+            self.feed(Input::Message { from: to.clone(), message: response.clone() });
         }
         if fate != Fate::Unanswered {
-            self.feed(Input::Message { from: to, message: answer });
+            self.feed(Input::Message { from: to, message: response });
         }
     }
 
-    fn answer(&mut self, address: &Address, message: &Message, fate: &Fate) -> Option<Message> {
+    fn execute(&mut self, address: &Address, message: &Message, fate: &Fate) -> Option<Message> {
         match message {
             Message::MasterRequest { request, body, .. } => {
                 let result = match fate {
                     Fate::Refused(error) => Err(error.clone()),
                     Fate::Misreported(error) => {
-                        self.master_once(*request, body).map_or_else(Err, |_| Err(error.clone()))
+                        self.execute_once(*request, body).map_or_else(Err, |_| Err(error.clone()))
                     }
-                    _ => self.master_once(*request, body),
+                    _ => self.execute_once(*request, body),
                 };
                 Some(Message::MasterReply { request: *request, result })
             }
@@ -386,18 +384,18 @@ impl Cluster {
     }
 
     /// Delivers a request that appeared to be lost.
-    pub(super) fn come_late(&mut self, message: &Message) -> Result<MasterReply, MasterError> {
+    pub(super) fn deliver_late(&mut self, message: &Message) -> Result<MasterReply, MasterError> {
         let Message::MasterRequest { request, body, .. } = message else { panic!("{message:?}") };
-        self.master_once(*request, body)
+        self.execute_once(*request, body)
     }
 
-    fn master_once(&mut self, request: RequestId, body: &MasterRequest) -> Result<MasterReply, MasterError> {
-        if let Some(result) = self.remembered.get(&request) {
+    fn execute_once(&mut self, request: RequestId, body: &MasterRequest) -> Result<MasterReply, MasterError> {
+        if let Some(result) = self.stored_replies.get(&request) {
             return result.clone();
         }
         let result = self.master(body);
         if body.rules().changes {
-            self.remembered.insert(request, result.clone());
+            self.stored_replies.insert(request, result.clone());
         }
         result
     }
@@ -405,10 +403,10 @@ impl Cluster {
     fn master(&mut self, body: &MasterRequest) -> Result<MasterReply, MasterError> {
         match body {
             MasterRequest::BeginUpload { path, .. } => {
-                self.ids += 1;
-                self.uploads.insert(self.ids, FakeUpload { path: path.clone(), chunks: Vec::new() });
+                self.last_id += 1;
+                self.uploads.insert(self.last_id, FakeUpload { path: path.clone(), chunks: Vec::new() });
                 let options = StorageOptions { chunk_bytes: CAPACITY, ..StorageOptions::default() };
-                Ok(MasterReply::Upload { upload: UploadId(self.ids), options })
+                Ok(MasterReply::Upload { upload: UploadId(self.last_id), options })
             }
             MasterRequest::OpenChunk { upload, ordinal, avoid } => self.open_chunk(*upload, *ordinal, avoid),
             MasterRequest::SealChunk { upload, chunk, version, .. } => {
@@ -429,21 +427,21 @@ impl Cluster {
             }
             MasterRequest::LocateFile { file, offset, length } => self.locate(*file, *offset, *length),
             MasterRequest::CreateFile { path, .. } => {
-                self.ids += 1;
-                Ok(MasterReply::Status(status(path.clone(), FileId(self.ids))))
+                self.last_id += 1;
+                Ok(MasterReply::Status(status(path.clone(), FileId(self.last_id))))
             }
             // Always open a new tail: the previous one is sealed by now.
             MasterRequest::OpenTail { avoid, .. } => {
-                self.ids += 1;
-                self.chunks.insert(self.ids, FakeChunk::default());
-                Ok(MasterReply::Tail { grant: self.grant(ChunkId(self.ids), avoid), offset: 0 })
+                self.last_id += 1;
+                self.chunks.insert(self.last_id, FakeChunk::default());
+                Ok(MasterReply::Tail { grant: self.grant(ChunkId(self.last_id), avoid), offset: 0 })
             }
             MasterRequest::SealTail { chunk, .. } => {
                 Ok(MasterReply::TailEnd { sealed: self.seal(*chunk), offset: 0, mark: None })
             }
             MasterRequest::BeginPack { .. } => {
-                self.ids += 1;
-                let file = FileId(self.ids);
+                self.last_id += 1;
+                let file = FileId(self.last_id);
                 self.packs.insert(file);
                 Ok(MasterReply::Pack(Pack { file, chunk_bytes: self.capacity, alone: self.alone }))
             }
@@ -484,8 +482,8 @@ impl Cluster {
         let count = self.upload(upload)?.chunks.len();
         assert!(ordinal as usize <= count, "chunk {ordinal} of {count}: a gap");
         if ordinal as usize == count {
-            self.ids += 1;
-            let id = self.ids;
+            self.last_id += 1;
+            let id = self.last_id;
             self.upload(upload)?.chunks.push(id);
             self.chunks.insert(id, FakeChunk::default());
         }
@@ -498,11 +496,11 @@ impl Cluster {
 
     fn grant(&self, chunk: ChunkId, avoid: &[ServerId]) -> Grant {
         let mut servers: Vec<u64> = (1..=SERVERS).collect();
-        servers.sort_by_key(|s| avoid.contains(&ServerId(*s)));
-        let member = |s: &u64| Member {
-            server: ServerId(*s),
+        servers.sort_by_key(|server| avoid.contains(&ServerId(*server)));
+        let member = |server: &u64| Member {
+            server: ServerId(*server),
             session: SessionId(1),
-            volume: VolumeId(*s),
+            volume: VolumeId(*server),
             boot: BootId(1),
             process: ProcessId(1),
         };
@@ -511,7 +509,7 @@ impl Cluster {
             chunk,
             version: ChunkVersion(1),
             members: servers.iter().map(member).collect(),
-            addresses: servers.iter().map(|s| replica(*s).address).collect(),
+            addresses: servers.iter().map(|server| replica(*server).address).collect(),
             replication: 3,
             quorum: self.quorum,
             durability: Durability::Sync,
@@ -521,12 +519,12 @@ impl Cluster {
     }
 
     fn seal(&mut self, id: ChunkId) -> SealedChunk {
-        let keeps = self.seal_keeps;
+        let percent = self.sealed_percent;
         let chunk = self.chunks.get_mut(&id.0).expect("a granted chunk");
         if let Some(sealed) = chunk.sealed {
             return sealed;
         }
-        let length = chunk.committed + (chunk.staged.len() - chunk.committed) * keeps / 100;
+        let length = chunk.committed + (chunk.staged.len() - chunk.committed) * percent / 100;
         chunk.staged.truncate(length);
         let crc = crc32fast::hash(&chunk.staged);
         let sealed = SealedChunk { chunk: id, version: ChunkVersion(2), length: length as u64, crc };
@@ -540,18 +538,19 @@ impl Cluster {
         let sealed: Vec<u64> = chunks.iter().map(|id| self.seal(ChunkId(*id)).length).collect();
         assert_eq!(sealed.iter().sum::<u64>(), length);
         self.uploads.remove(&upload.0);
-        self.ids += 1;
-        let id = FileId(self.ids);
+        self.last_id += 1;
+        let id = FileId(self.last_id);
         self.files.insert(path.clone(), (id, chunks.clone()));
-        self.kept.insert(id, chunks.clone());
+        self.contents_by_id.insert(id, chunks.clone());
         Ok(MasterReply::Status(FileStatus { length, extents: chunks.len() as u32, ..status(path, id) }))
     }
 
     fn locate(&self, file: FileId, offset: u64, length: u64) -> Result<MasterReply, MasterError> {
-        let chunks = self.kept.get(&file).ok_or_else(|| MasterError::NotFound(file.to_string()))?;
+        let chunks = self.contents_by_id.get(&file).ok_or_else(|| MasterError::NotFound(file.to_string()))?;
         let mut extents = Vec::new();
         let mut at = 0;
-        for sealed in chunks.iter().filter_map(|id| self.chunks[id].sealed).filter(|s| s.length > 0) {
+        for sealed in chunks.iter().filter_map(|id| self.chunks[id].sealed).filter(|sealed| sealed.length > 0)
+        {
             if at + sealed.length > offset && at < offset.saturating_add(length) {
                 extents.push(ExtentPlan {
                     index: extents.len() as u32,

@@ -1,30 +1,33 @@
-//! Directed tests of the client against a scripted cluster, and a property test with random faults.
+//! Tests of the client, by component. Most use the [`Fixture`], in which the test responds to each message. The
+//! end-to-end tests use a [`Cluster`] that responds by itself.
 
-mod appending;
+mod appender;
 mod cluster;
-mod degraded_reads;
-mod driver;
+mod compaction;
 mod edits;
-mod following;
-mod hedging;
-mod master_requests;
-mod masters;
-mod random_faults;
-mod read_failures;
-mod reading;
-mod stale_reads;
-mod write_path;
-mod writing;
+mod fixture;
+mod follower;
+mod reader;
+mod requests;
+mod writer;
 
+use std::ops::Range;
+use std::string::ToString;
 use std::vec::Vec;
+use std::{format, vec};
+
+use bytes::Bytes;
 
 use self::cluster::*;
-use crate::{Client, ClientRequest, ClientResponse, ClientResult, ClientSetup};
+use self::fixture::writes::Out::{Join, Log, Open, Reply, Request};
+use self::fixture::writes::*;
+use self::fixture::{Fixture, Sent, assert_backoff};
+use crate::{Client, ClientRequest, ClientResponse, ClientResult, ClientSetup, FileEdit};
 use cairn_core_testkit::{addresses, effects_of, is_due};
 use cairn_core_types::config::ClientConfig;
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
 use cairn_core_types::id::*;
-use cairn_core_types::machine::{Effect, Input, Machine};
+use cairn_core_types::machine::{Effect, Input, Level, Machine};
 use cairn_core_types::message::*;
 use cairn_core_types::time::{Span, Time};
 
@@ -52,11 +55,11 @@ fn body(message: &Message) -> Option<&MasterRequest> {
     }
 }
 
-/// A script's helper: true for the `n`-th (from 1) message that `which` accepts.
-fn nth(n: usize, which: impl Fn(&Message) -> bool) -> impl FnMut(&Message) -> bool {
+/// Returns a predicate that holds only for the `n`-th message, counted from 1, that `is_match` accepts.
+fn nth(n: usize, is_match: impl Fn(&Message) -> bool) -> impl FnMut(&Message) -> bool {
     let mut seen = 0;
     move |message| {
-        seen += usize::from(which(message));
-        which(message) && seen == n
+        seen += usize::from(is_match(message));
+        is_match(message) && seen == n
     }
 }

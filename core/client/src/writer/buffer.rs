@@ -41,7 +41,7 @@ impl SendBuffer {
     }
 
     /// Returns the number of buffered bytes.
-    pub(super) fn held(&self) -> u64 {
+    pub(super) fn buffered_bytes(&self) -> u64 {
         self.end - self.acked
     }
 
@@ -60,10 +60,10 @@ impl SendBuffer {
         if data.len() < self.frame_bytes / 4 {
             self.tail.extend_from_slice(&data);
             if self.tail.len() >= self.frame_bytes {
-                self.freeze(self.end);
+                self.close_small_writes(self.end);
             }
         } else {
-            self.freeze(start);
+            self.close_small_writes(start);
             self.segments.push_back((start, data));
         }
     }
@@ -75,7 +75,7 @@ impl SendBuffer {
             if !flush || self.tail.is_empty() {
                 return None;
             }
-            self.freeze(self.end);
+            self.close_small_writes(self.end);
         }
         let limit = limit.min(self.frame_bytes as u64) as usize;
         let after = self.segments.partition_point(|(start, _)| *start <= self.sent);
@@ -119,7 +119,7 @@ impl SendBuffer {
         self.sent = self.end;
     }
 
-    fn freeze(&mut self, end: u64) {
+    fn close_small_writes(&mut self, end: u64) {
         if !self.tail.is_empty() {
             let tail = core::mem::take(&mut self.tail);
             self.segments.push_back((end - tail.len() as u64, Bytes::from(tail)));
@@ -139,13 +139,17 @@ mod tests {
             buffer.push(alloc::vec![0; length].into());
         }
         while buffer.take(64, false).is_some() {}
-        for (to, segments, held) in [(19, 2, 32), (20, 1, 31), (10, 1, 31)] {
+        for (to, segments, buffered_bytes) in [(19, 2, 32), (20, 1, 31), (10, 1, 31)] {
             buffer.release(to);
-            assert_eq!((buffer.segments.len(), buffer.held()), (segments, held), "released to {to}");
+            assert_eq!(
+                (buffer.segments.len(), buffer.buffered_bytes()),
+                (segments, buffered_bytes),
+                "released to {to}"
+            );
         }
         buffer.clear();
         assert_eq!((buffer.segments.len(), buffer.tail.capacity()), (0, 0));
-        assert_eq!((buffer.held(), buffer.unsent()), (0, 0));
+        assert_eq!((buffer.buffered_bytes(), buffer.unsent()), (0, 0));
     }
 
     proptest! {

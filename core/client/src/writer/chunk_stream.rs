@@ -18,7 +18,7 @@ pub(super) enum Phase {
 
 /// One chunk in progress. Offsets are relative to the chunk.
 #[derive(Debug, Default)]
-pub(super) struct Stream {
+pub(super) struct ChunkStream {
     pub(super) ordinal: u32,
     pub(super) phase: Phase,
     pub(super) grant: Option<Grant>,
@@ -32,15 +32,15 @@ pub(super) struct Stream {
     pub(super) everywhere: u64,
     /// When the oldest uncommitted record was sent, or the last commit arrived.
     pub(super) waiting_since: Time,
-    /// When to send the request to the master, and whether it was sent.
+    /// When to send the next request to the master.
     pub(super) due: Time,
-    pub(super) asked: bool,
+    pub(super) is_requested: bool,
     pub(super) attempt: u32,
 }
 
-impl Stream {
-    pub(super) fn new(ordinal: u32, due: Time) -> Stream {
-        Stream { ordinal, waiting_since: due, due, ..Stream::default() }
+impl ChunkStream {
+    pub(super) fn new(ordinal: u32, due: Time) -> ChunkStream {
+        ChunkStream { ordinal, waiting_since: due, due, ..ChunkStream::default() }
     }
 
     /// Returns the address to which records are sent.
@@ -74,14 +74,14 @@ impl Stream {
     /// Schedules the seal request for `due`.
     pub(super) fn seal(&mut self, due: Time) {
         self.phase = Phase::Sealing;
-        self.asked = false;
+        self.is_requested = false;
         self.attempt = 0;
         self.due = due;
     }
 
     /// Stops delaying the seal for the slowest replica.
-    pub(super) fn hasten(&mut self, now: Time) {
-        if self.phase == Phase::Sealing && !self.asked && self.attempt == 0 {
+    pub(super) fn seal_without_delay(&mut self, now: Time) {
+        if self.phase == Phase::Sealing && !self.is_requested && self.attempt == 0 {
             self.due = self.due.min(now);
         }
     }

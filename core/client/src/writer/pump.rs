@@ -2,46 +2,49 @@
 //! upload.
 
 use super::Writer;
-use super::chunk_stream::{Phase, Stream};
+use super::chunk_stream::{ChunkStream, Phase};
 use crate::ClientResponse;
 use crate::action::{Context, Origin};
 use crate::retry::pause;
 use cairn_core_types::config::ms;
 use cairn_core_types::id::Peer;
-use cairn_core_types::invariant;
-use cairn_core_types::message::{AppendMessage, MasterRequest};
+use cairn_core_types::message::{AppendMessage, Grant, MasterRequest};
 use cairn_core_types::payload::Payload;
+use cairn_core_types::{invariant, violation};
 
 /// The maximum number of chunks in progress: one being sealed, one being written and one being opened.
-const STREAMS: usize = 3;
+const MAX_STREAMS: usize = 3;
 
 impl Writer {
     /// Makes all progress that is currently possible.
     pub(super) fn pump(&mut self, cx: &mut Context<'_>) {
-        if self.failed.is_some() || self.completing {
+        if self.fatal_error.is_some() || self.is_completing {
             return;
         }
-        self.accept(cx);
+        self.accept_writes(cx);
         self.send_records(cx);
-        self.retire(cx);
-        self.finish(cx);
-        if self.completing {
+        if self.fatal_error.is_some() {
             return;
         }
-        self.extend(cx);
-        self.ask(cx);
-        self.complete(cx);
+        self.schedule_seals(cx);
+        self.complete_with_last_chunk(cx);
+        if self.is_completing || self.fatal_error.is_some() {
+            return;
+        }
+        self.add_chunk_if_needed(cx);
+        self.send_due_requests(cx);
+        self.complete_if_sealed(cx);
     }
 
     /// Takes writes into the window while there is room.
-    fn accept(&mut self, cx: &mut Context<'_>) {
+    fn accept_writes(&mut self, cx: &mut Context<'_>) {
         while let Some((_, data)) = self.waiting.front() {
-            let held = self.buffer.held();
-            if held > 0 && held + data.len() as u64 > cx.config.write_window_bytes {
+            let buffered_bytes = self.buffer.buffered_bytes();
+            if buffered_bytes > 0 && buffered_bytes + data.len() as u64 > cx.config.write_window_bytes {
                 break;
             }
-            if held == 0 {
-                self.progress = cx.now;
+            if buffered_bytes == 0 {
+                self.last_progress = cx.now;
             }
             let Some((call, data)) = self.waiting.pop_front() else { break };
             self.buffer.push(data);
@@ -51,18 +54,23 @@ impl Writer {
 
     /// Sends as much data as the first unfinished chunk accepts.
     fn send_records(&mut self, cx: &mut Context<'_>) {
-        let Some(index) = self.streams.iter().position(|s| s.phase == Phase::Writing) else { return };
-        if !self.streams.iter().take(index).all(Stream::is_settled) {
+        let Some(index) = self.streams.iter().position(|stream| stream.phase == Phase::Writing) else {
+            return;
+        };
+        if !self.streams.iter().take(index).all(ChunkStream::is_settled) {
             return;
         }
         let stream = &mut self.streams[index];
-        let Some((chunk, version)) = stream.grant.as_ref().map(|g| (g.chunk, g.version)) else { return };
-        let Some(primary) = stream.primary().cloned() else { return };
+        let (Some(&Grant { chunk, version, .. }), Some(primary)) =
+            (stream.grant.as_ref(), stream.primary().cloned())
+        else {
+            return self.abandon(cx, violation!("{} is writing a chunk without a primary", self.upload));
+        };
         let window = cx.config.write_window_bytes.max(1);
         while stream.room() > 0 && self.buffer.sent() - self.buffer.acked() < window {
             // A blocked caller writes no more until this is acknowledged, so there is no point in waiting for
             // a full frame.
-            let flush = self.closing.is_some()
+            let flush = self.close_call.is_some()
                 || self.buffer.sent() == self.buffer.acked()
                 || !self.waiting.is_empty();
             let base = *stream.base.get_or_insert(self.buffer.sent());
@@ -89,42 +97,45 @@ impl Writer {
     /// Schedules the seal of full chunks, or of all chunks at the end of the file. The quorum has all bytes
     /// by then, and data in flight to the other replicas still arrives. `settle_ms` optionally delays the
     /// seal for them.
-    fn retire(&mut self, cx: &mut Context<'_>) {
-        let ends = self.closing.is_some() && self.buffer.held() == 0 && self.waiting.is_empty();
+    fn schedule_seals(&mut self, cx: &mut Context<'_>) {
+        let is_all_committed =
+            self.close_call.is_some() && self.buffer.buffered_bytes() == 0 && self.waiting.is_empty();
         for stream in &mut self.streams {
-            if stream.is_full() || ends && stream.phase == Phase::Writing {
-                let behind = stream.everywhere < stream.sent;
-                stream.seal(if behind { cx.now + ms(cx.config.settle_ms) } else { cx.now });
+            if stream.is_full() || is_all_committed && stream.phase == Phase::Writing {
+                let has_lagging_replica = stream.everywhere < stream.sent;
+                stream.seal(if has_lagging_replica { cx.now + ms(cx.config.settle_ms) } else { cx.now });
             }
         }
     }
 
     /// Adds a chunk if the open ones have no room for the buffered data.
-    fn extend(&mut self, cx: &mut Context<'_>) {
-        let certain = self.streams.iter().all(|s| s.phase == Phase::Writing || s.is_settled());
-        let room: u64 = self.streams.iter().map(Stream::room).sum();
-        if !certain || self.streams.len() >= STREAMS || self.buffer.unsent() <= room {
+    fn add_chunk_if_needed(&mut self, cx: &mut Context<'_>) {
+        let are_lengths_known =
+            self.streams.iter().all(|stream| stream.phase == Phase::Writing || stream.is_settled());
+        let room: u64 = self.streams.iter().map(ChunkStream::room).sum();
+        if !are_lengths_known || self.streams.len() >= MAX_STREAMS || self.buffer.unsent() <= room {
             return;
         }
         let mut due = cx.now;
         if self.consecutive_failures > 1 {
             due = due + pause(self.consecutive_failures - 2, cx.config.retry_ms, cx.rng);
         }
-        self.streams.push_back(Stream::new(self.next_ordinal, due));
+        self.streams.push_back(ChunkStream::new(self.next_ordinal, due));
         self.next_ordinal += 1;
     }
 
     /// Sends the open and seal requests that are due.
-    fn ask(&mut self, cx: &mut Context<'_>) {
+    fn send_due_requests(&mut self, cx: &mut Context<'_>) {
         // Allow one attempt even at the deadline, so that the error carries the master's reason.
-        let deadline = (self.progress + cx.timeout()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
+        let deadline =
+            (self.last_progress + cx.timeout()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
         for stream in &mut self.streams {
-            if stream.asked || stream.due > cx.now {
+            if stream.is_requested || stream.due > cx.now {
                 continue;
             }
             let body = match (stream.phase, &stream.grant) {
                 (Phase::Opening, _) => {
-                    let avoid = self.avoid.at(cx.now);
+                    let avoid = self.avoid.active(cx.now);
                     MasterRequest::OpenChunk { upload: self.upload, ordinal: stream.ordinal, avoid }
                 }
                 (Phase::Sealing, Some(grant)) => MasterRequest::SealChunk {
@@ -135,33 +146,46 @@ impl Writer {
                 },
                 _ => continue,
             };
-            stream.asked = true;
-            self.named = cx.now;
-            cx.ask(body, Origin::Chunk { handle: self.handle, ordinal: stream.ordinal }, deadline);
+            stream.is_requested = true;
+            self.last_renewed = cx.now;
+            cx.request_master(body, Origin::Chunk { handle: self.handle, ordinal: stream.ordinal }, deadline);
         }
     }
 
     /// Once the last chunk is committed, sends a single request that seals it and makes the file visible.
-    fn finish(&mut self, cx: &mut Context<'_>) {
-        let ends = self.closing.is_some() && self.buffer.held() == 0 && self.waiting.is_empty();
+    fn complete_with_last_chunk(&mut self, cx: &mut Context<'_>) {
+        let is_all_committed =
+            self.close_call.is_some() && self.buffer.buffered_bytes() == 0 && self.waiting.is_empty();
         let (Some(last), 1) = (self.streams.front(), self.streams.len()) else { return };
-        if !ends || !last.is_settled() || last.asked || last.attempt > 0 || last.due > cx.now {
+        if !is_all_committed
+            || !last.is_settled()
+            || last.is_requested
+            || last.attempt > 0
+            || last.due > cx.now
+        {
             return;
         }
-        (self.completing, self.completion_sent) = (true, true);
-        let length = self.sealed_bytes + last.sent;
-        let body = MasterRequest::CompleteUpload { upload: self.upload, length };
-        cx.ask(body, Origin::Complete(self.handle), cx.now + cx.timeout());
+        self.request_completion(cx, self.sealed_bytes + last.sent);
     }
 
     /// Makes the file visible once all its bytes are sealed.
-    fn complete(&mut self, cx: &mut Context<'_>) {
-        let ends = self.buffer.held() == 0 && self.waiting.is_empty() && self.streams.is_empty();
-        if self.closing.is_none() || !ends {
+    fn complete_if_sealed(&mut self, cx: &mut Context<'_>) {
+        let is_all_committed =
+            self.buffer.buffered_bytes() == 0 && self.waiting.is_empty() && self.streams.is_empty();
+        if self.close_call.is_none() || !is_all_committed {
             return;
         }
-        (self.completing, self.completion_sent) = (true, true);
-        let body = MasterRequest::CompleteUpload { upload: self.upload, length: self.sealed_bytes };
-        cx.ask(body, Origin::Complete(self.handle), cx.now + cx.timeout());
+        self.request_completion(cx, self.sealed_bytes);
+    }
+
+    fn request_completion(&mut self, cx: &mut Context<'_>, length: u64) {
+        let accepted = self.buffer.end();
+        if length != accepted {
+            return self.abandon(cx, violation!("{} has stored {length} of {accepted} bytes", self.upload));
+        }
+        self.is_completing = true;
+        self.completion_sent = true;
+        let body = MasterRequest::CompleteUpload { upload: self.upload, length };
+        cx.request_master(body, Origin::Complete(self.handle), cx.now + cx.timeout());
     }
 }

@@ -3,8 +3,9 @@
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::ops::Range;
 
-use super::{Answer, Memory, Turn, done, step, stored_change_time, told};
+use super::{Answer, Memory, NextStep, applied, stored_change_time};
 use crate::delegation::clock::is_plausible;
 use crate::delegation::queue::{Entry, MAX_IDS_PER_STEP, MAX_STEP_BYTES};
 use crate::{ClientResponse, FileEdit};
@@ -20,102 +21,114 @@ use cairn_core_types::time::UnixNs;
 const MAX_FILE_BYTES: u64 = MAX_STEP_BYTES;
 pub(super) const MAX_EDITS: usize = 1_000;
 
+/// The attributes that a call sets.
+pub(super) struct NewAttributes<'a> {
+    pub(super) mode: Option<u16>,
+    pub(super) owner: &'a Option<String>,
+    pub(super) group: &'a Option<String>,
+    pub(super) modified: Option<UnixNs>,
+}
+
 /// A file's state while one call edits it.
-struct Editing {
+struct EditedFile {
     status: FileStatus,
-    turn: Turn,
+    next_step: NextStep,
     numbers: u64,
     edits: Vec<Edit>,
 }
 
-impl Editing {
+impl EditedFile {
     /// Replaces a range with `length` bytes. A pure append keeps the content id.
-    fn splice(&mut self, (from, to): (u64, u64), length: u64) {
+    fn splice(&mut self, replaced: Range<u64>, length: u64) {
+        let Range { start: from, end: to } = replaced;
         if from < to {
-            self.status.id = FileId(self.turn.0.0 + self.numbers);
+            self.status.id = FileId(self.next_step.first_id.0 + self.numbers);
             self.numbers += 1;
         }
         if from < to || length > 0 {
             self.status.length = self.status.length - (to - from) + length;
-            self.status.set_times(self.turn.1.time, None);
+            self.status.set_times(self.next_step.at.time, None);
             self.status.extents = u32::from(self.status.length > 0);
         }
     }
 
     /// Sets the time of a write. `before` is the change time before the call.
     fn stamp(&mut self, modified: UnixNs, before: UnixNs) {
-        let now = self.turn.1.time;
+        let now = self.next_step.at.time;
         let modified = if is_plausible(modified, now) { modified } else { now };
         self.status.set_times(modified, Some(before).filter(|before| *before > modified));
     }
 }
 
 impl Memory {
-    pub(super) fn edit(
-        &mut self,
-        turn: Turn,
-        file: FileId,
-        (replicas, quorum): (u8, u8),
-        changes: &[FileEdit],
-    ) -> Option<Answer> {
-        let stored = self.options.1;
+    pub(super) fn edit(&mut self, next_step: NextStep, file: FileId, changes: &[FileEdit]) -> Option<Answer> {
         let node = self.reachable(file).filter(|node| {
             node.is_known && !node.status.directory && node.status.kind == FileKind::Regular
         })?;
-        (replicas <= stored.replication && quorum <= stored.quorum).then_some(())?;
+
         // The master decides which set-ID bits a write clears.
-        (node.status.mode & SET_ID == 0 || self.is_root()).then_some(())?;
-        let before = stored_change_time(&node.status).unwrap_or(node.status.modified_at());
-        let mut now = Editing { status: node.status.clone(), turn, numbers: 0, edits: Vec::new() };
-        let (mut first, mut bytes, record) =
-            (None, Vec::new(), MAX_BATCH.min(stored.chunk_bytes).max(1) as usize);
+        if node.status.mode & SET_ID != 0 && !self.is_root() {
+            return None;
+        }
+        let previous_change_time = stored_change_time(&node.status).unwrap_or(node.status.modified_at());
+        let mut editing =
+            EditedFile { status: node.status.clone(), next_step, numbers: 0, edits: Vec::new() };
+        let mut first_offset = None;
+        let mut bytes = Vec::new();
+        let record_bytes = MAX_BATCH.min(self.resolved_options.chunk_bytes).max(1) as usize;
         for change in changes {
-            let length = now.status.length;
+            let length = editing.status.length;
             let (offset, data) = match change {
                 FileEdit::Write { offset, data } if *offset <= length => (*offset, data),
                 FileEdit::Append { data } => (length, data),
                 FileEdit::Cut { length: wanted } => {
-                    first.get_or_insert(length.min(*wanted));
-                    now.splice((length.min(*wanted), length), 0);
-                    now.edits.push(Edit::Cut { file, length: *wanted });
+                    first_offset.get_or_insert(length.min(*wanted));
+                    editing.splice(length.min(*wanted)..length, 0);
+                    editing.edits.push(Edit::Cut { file, length: *wanted });
                     continue;
                 }
                 FileEdit::Stamp { modified } => {
-                    now.stamp((*modified).into(), before);
-                    now.edits.push(Edit::Stamp { file, modified: *modified });
+                    editing.stamp((*modified).into(), previous_change_time);
+                    editing.edits.push(Edit::Stamp { file, modified: *modified });
                     continue;
                 }
-                FileEdit::StampNs { modified } if turn.1.is_upgraded => {
-                    now.stamp(*modified, before);
-                    now.edits.push(Edit::StampNs { file, modified: *modified });
+                FileEdit::StampNs { modified } if next_step.at.is_upgraded => {
+                    editing.stamp(*modified, previous_change_time);
+                    editing.edits.push(Edit::StampNs { file, modified: *modified });
                     continue;
                 }
                 // The delegation's allowance covers the data.
                 FileEdit::Batch { .. } => continue,
                 _ => return None,
             };
-            (offset + data.len() as u64 <= MAX_FILE_BYTES).then_some(())?;
-            first.get_or_insert(offset);
-            for at in (0..data.len()).step_by(record) {
-                let (offset, part) = (offset + at as u64, data.slice(at..data.len().min(at + record)));
-                now.splice((offset, now.status.length.min(offset + part.len() as u64)), part.len() as u64);
+            if offset + data.len() as u64 > MAX_FILE_BYTES {
+                return None;
+            }
+            first_offset.get_or_insert(offset);
+            for at in (0..data.len()).step_by(record_bytes) {
+                let offset = offset + at as u64;
+                let part = data.slice(at..data.len().min(at + record_bytes));
+                editing
+                    .splice(offset..editing.status.length.min(offset + part.len() as u64), part.len() as u64);
                 let piece = Piece { at: 0, length: part.len() as u32, crc: crc32fast::hash(&part) };
-                now.edits.push(Edit::Write { file, offset, piece });
+                editing.edits.push(Edit::Write { file, offset, piece });
                 bytes.push(part);
             }
         }
-        let Editing { status, numbers, edits, .. } = now;
-        (1..=MAX_IDS_PER_STEP as usize).contains(&edits.len()).then_some(())?;
-        (bytes.iter().map(|part| part.len() as u64).sum::<u64>() <= MAX_STEP_BYTES).then_some(())?;
+        let EditedFile { status, numbers, edits, .. } = editing;
+        let step_bytes: u64 = bytes.iter().map(|part| part.len() as u64).sum();
+        if edits.is_empty() || edits.len() > MAX_IDS_PER_STEP as usize || step_bytes > MAX_STEP_BYTES {
+            return None;
+        }
         let node = self.nodes.get_mut(&file)?;
         node.room = node.room.checked_sub(edits.len())?;
         let response = ClientResponse::Edited {
-            offset: first.unwrap_or(status.length),
+            offset: first_offset.unwrap_or(status.length),
             length: status.length,
             content: status.id,
         };
         node.status = status;
-        let step = step(turn, DelegatedChange::Edits { edits });
+        let step = next_step.with(DelegatedChange::Edits { edits });
         Some(Answer::Done {
             response,
             entry: Entry { step, bytes, numbers, files: Vec::from([file]) },
@@ -125,47 +138,53 @@ impl Memory {
 
     pub(super) fn set_attributes(
         &mut self,
-        turn @ (_, at): Turn,
+        next_step: NextStep,
         file: FileId,
-        mode: Option<u16>,
-        (owner, group): (&Option<String>, &Option<String>),
-        modified: Option<UnixNs>,
+        attributes: NewAttributes<'_>,
     ) -> Option<Answer> {
+        let NewAttributes { mode, owner, group, modified } = attributes;
+        let at = next_step.at;
         let old = &self.reachable(file).filter(|node| node.is_known)?.status;
         let is_name =
             |name: &String| (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control);
-        let may_give = self.is_root() && owner.iter().chain(group).all(is_name);
-        (mode.is_none_or(|mode| mode <= 0o7777) && (may_give || owner.is_none() && group.is_none()))
-            .then_some(())?;
-        let may_keep_bits =
-            mode.is_none_or(|mode| mode & SET_GROUP_ID == 0) || self.may_set_group_id(&old.group);
-        may_keep_bits.then_some(())?;
+        let may_chown = self.is_root() && owner.iter().chain(group).all(is_name);
+        let sets_owner = owner.is_some() || group.is_some();
+        if mode.is_some_and(|mode| mode > 0o7777) || sets_owner && !may_chown {
+            return None;
+        }
+        if mode.is_some_and(|mode| mode & SET_GROUP_ID != 0) && !self.may_set_group_id(&old.group) {
+            return None;
+        }
         // The master decides which set-ID bits a change of owner clears.
-        let is_chown = mode.is_none() && (owner.is_some() || group.is_some());
-        (!is_chown || old.directory || old.mode & SET_ID == 0).then_some(())?;
+        if sets_owner && mode.is_none() && !old.directory && old.mode & SET_ID != 0 {
+            return None;
+        }
         let mut new = old.clone();
         new.mode = mode.unwrap_or(old.mode);
         new.owner = owner.as_ref().unwrap_or(&old.owner).clone();
         new.group = group.as_ref().unwrap_or(&old.group).clone();
-        let given = modified.map(|modified| if modified == NOW.into() { at.time } else { modified });
-        new.set_times(given.unwrap_or(old.modified_at()), Some(at.time));
+        let requested_time = modified.map(|modified| if modified == NOW.into() { at.time } else { modified });
+        new.set_times(requested_time.unwrap_or(old.modified_at()), Some(at.time));
         let group_bits_equal_other_bits = (old.mode >> 3 ^ old.mode) & 7 == 0 && old.acl.is_none();
-        let takes = old.mode & !new.mode != 0
+        let restricts_access = old.mode & !new.mode != 0
             || old.owner != new.owner && old.owner != "root"
             || old.group != new.group && !group_bits_equal_other_bits;
-        let response = told(MasterReply::Status(new.clone().with_path(file.to_string())));
+        let response = ClientResponse::Master(MasterReply::Status(new.clone().with_path(file.to_string())));
         self.nodes.get_mut(&file)?.status = new;
-        let (owner, group) = (owner.clone(), group.clone());
-        let change =
-            DelegatedChange::Attributes { file, mode, owner, group, modified: modified.map(UnixNs::to_ms) };
-        let mut answer = done(response, turn, change, &[file]);
+
+        let change = DelegatedChange::Attributes {
+            file,
+            mode,
+            owner: owner.clone(),
+            group: group.clone(),
+            modified: modified.map(UnixNs::to_ms),
+        };
+        let mut answer = applied(response, next_step, change, &[file]);
         if let Some(Answer::Done { removes_permissions, entry, .. }) = &mut answer {
-            *removes_permissions = takes;
-            entry
-                .step
-                .precise
-                .iter_mut()
-                .for_each(|times| times.modified = modified.filter(|at| !at.is_whole_ms()));
+            *removes_permissions = restricts_access;
+            if let Some(times) = &mut entry.step.precise {
+                times.modified = modified.filter(|at| !at.is_whole_ms());
+            }
         }
         answer
     }

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::{Memory, place};
+use super::{Memory, split_entry_path};
 use crate::delegation::unsent::Location;
 use cairn_core_types::id::FileId;
 use cairn_core_types::path::split_numbered;
@@ -20,7 +20,7 @@ impl Memory {
 
     /// The node at a numbered path.
     pub(in crate::delegation) fn node_at(&self, path: &str) -> Option<FileId> {
-        let (parent, name) = place(path)?;
+        let (parent, name) = split_entry_path(path)?;
         let names =
             self.nodes.get(&parent).map(|node| &node.names).or_else(|| self.delegations.get(&parent))?;
         names.get(name).copied()
@@ -28,7 +28,8 @@ impl Memory {
 
     /// The master has deleted a name at this mount's direct request.
     pub(in crate::delegation) fn remove(&mut self, path: &str) -> Option<()> {
-        let (node, (parent, name)) = (self.node_at(path)?, place(path)?);
+        let node = self.node_at(path)?;
+        let (parent, name) = split_entry_path(path)?;
         match self.nodes.get_mut(&parent) {
             Some(directory) => {
                 directory.names.remove(name);

@@ -14,7 +14,7 @@ impl Memory {
     }
 
     /// Splits a path into a directory in memory and the names that follow it.
-    fn entrance<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
+    fn entry_point<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
         let (start, rest) = split_numbered(path)?;
         if self.nodes.contains_key(&start) {
             return Some((start, rest));
@@ -27,29 +27,31 @@ impl Memory {
 
     /// Returns the node at a path, or `Some(None)` if a name on it does not exist.
     pub(super) fn resolve(&self, path: &str) -> Option<Option<FileId>> {
-        let (mut at, rest) = self.entrance(path)?;
-        self.reachable(at)?;
+        let (mut current, rest) = self.entry_point(path)?;
+        self.reachable(current)?;
         for name in rest.split('/').skip(1) {
-            let directory = self.nodes.get(&at).filter(|node| self.is_open_directory(node))?;
-            (is_plain_name(name) && name.len() < directory.room).then_some(())?;
+            let directory = self.nodes.get(&current).filter(|node| self.is_accessible_directory(node))?;
+            if !is_plain_name(name) || name.len() >= directory.room {
+                return None;
+            }
             let Some(next) = directory.names.get(name) else { return Some(None) };
-            at = *next;
+            current = *next;
         }
-        Some(Some(at))
+        Some(Some(current))
     }
 
     /// Returns the path of a name from the start of its tree's confirmed route. As the master's path does, it shows the mount that the directory
     /// has not moved.
-    pub(super) fn routed(&self, path: &str) -> Option<String> {
-        let (mut at, rest) = split_numbered(path)?;
+    pub(super) fn routed_path(&self, path: &str) -> Option<String> {
+        let (mut current, rest) = split_numbered(path)?;
         let mut names: Vec<&str> = Vec::new();
         loop {
-            if let Some(route) = self.routes.get(&at) {
+            if let Some(route) = self.routes.get(&current) {
                 return Some(names.iter().rev().fold(route.clone(), |path, name| path + "/" + name) + rest);
             }
-            let node = self.nodes.get(&at)?;
+            let node = self.nodes.get(&current)?;
             names.push(node.status.path.as_str());
-            at = node.parent;
+            current = node.parent;
         }
     }
 
@@ -61,7 +63,9 @@ impl Memory {
         checked: usize,
     ) -> Option<(&'a str, Vec<FileId>)> {
         let (_, rest) = split_numbered(path)?;
-        (rest.matches('/').count() > 1 && self.entrance(path).is_none()).then_some(())?;
+        if rest.matches('/').count() < 2 || self.entry_point(path).is_some() {
+            return None;
+        }
         let mut end = path.len() - rest.len();
         rest.split('/').skip(1).find_map(|name| {
             end += 1 + name.len();
@@ -73,6 +77,6 @@ impl Memory {
 
     /// Returns whether a path of several names may lead into a delegated tree.
     pub(super) fn may_enter(&self, path: &str) -> bool {
-        self.entrance(path).is_some() || self.unchecked_prefix(path, 0).is_some()
+        self.entry_point(path).is_some() || self.unchecked_prefix(path, 0).is_some()
     }
 }

@@ -8,24 +8,24 @@ fn borrow_request(holder: u64, change: DelegatedChange, options: StorageOptions)
 }
 
 /// Whether a new directory is requested as a delegation now.
-fn requests_delegation(f: &mut Fixture) -> bool {
-    f.call(make("6/next/"));
-    f.is_in_flight("acquire")
+fn requests_delegation(fixture: &mut Fixture) -> bool {
+    fixture.call(make("6/next/"));
+    fixture.is_in_flight("acquire")
 }
 
 #[test]
 fn new_directory_is_created_by_one_request_for_a_delegation() {
-    let mut f = Fixture::new();
-    f.local(control(DelegationCall::Begin { host: "other".into(), options: STORED }));
-    let call = f.call(make("5/top/"));
-    f.expect(&["level", "acquire new for 0"]);
+    let mut fixture = Fixture::new();
+    fixture.call_ok(control(DelegationCall::Begin { host: "other".into(), options: STORED }));
+    let call = fixture.call(make("5/top/"));
+    fixture.expect(&["level", "acquire new for 0"]);
     let change = DelegatedChange::Borrow { path: path("5/top/"), mode: 0o755, host: "other".into() };
-    assert_eq!(f.request("acquire"), borrow_request(0, change, STORED));
-    f.call(make("5/concurrent/"));
-    f.expect(&["call"]);
-    f.succeed("acquire");
-    assert_eq!(f.result(call), Some(reply(MasterReply::Status(f.entry("top", 101, Some(0))))));
-    f.expect(&[]);
+    assert_eq!(fixture.request("acquire"), borrow_request(0, change, STORED));
+    fixture.call(make("5/concurrent/"));
+    fixture.expect(&["call"]);
+    fixture.succeed("acquire");
+    assert_eq!(fixture.result(call), Some(reply(MasterReply::Status(fixture.entry("top", 101, Some(0))))));
+    fixture.expect(&[]);
 }
 
 #[test]
@@ -33,14 +33,14 @@ fn further_directories_join_the_holder_and_the_level_is_requested_until_it_suffi
     let rows: [(_, &[_]); 2] =
         [(levels::SAFETY, &["acquire new for 100"]), (levels::JOINED, &["level", "acquire new for 100"])];
     for (level, expected) in rows {
-        let mut f = Fixture::new().with_top(level, |_| {});
-        f.pass(4_000);
-        f.call(make("6/next/"));
-        f.expect(expected);
-        f.succeed("acquire");
-        f.status(stat("5/top"));
-        assert_eq!(f.status(stat("6/next")).node, FileId(102));
-        assert_eq!(f.time_to("end 100"), Some(5_000), "a new delegation counts as use");
+        let mut fixture = Fixture::new().with_top(level, |_| {});
+        fixture.advance_ms(4_000);
+        fixture.call(make("6/next/"));
+        fixture.expect(expected);
+        fixture.succeed("acquire");
+        fixture.status(stat("5/top"));
+        assert_eq!(fixture.status(stat("6/next")).node, FileId(102));
+        assert_eq!(fixture.time_to("end 100"), Some(5_000), "a new delegation counts as use");
     }
 }
 
@@ -48,12 +48,12 @@ fn further_directories_join_the_holder_and_the_level_is_requested_until_it_suffi
 fn other_calls_request_no_delegation() {
     let fifo = make_node("5/fifo/", 0o644, FileKind::Fifo, "");
     for request in [make("5/file"), make("/ordinary/"), fifo, unlink("5/a"), stat("5/a"), chmod(5, 0o700)] {
-        let mut f = Fixture::new();
-        let call = f.call(request.clone());
-        f.expect(&["call"]);
-        assert_eq!(f.request("call"), request);
-        f.respond("call", DONE);
-        assert_eq!((f.result(call), f.mount.next_wake()), (Some(DONE), None));
+        let mut fixture = Fixture::new();
+        let call = fixture.call(request.clone());
+        fixture.expect(&["call"]);
+        assert_eq!(fixture.request("call"), request);
+        fixture.respond("call", DONE);
+        assert_eq!((fixture.result(call), fixture.mount.next_wake()), (Some(DONE), None));
     }
     assert_eq!(Fixture::holding().fate(as_bob(make("6/next/"))), Fate::AtOnce);
 }
@@ -61,71 +61,74 @@ fn other_calls_request_no_delegation() {
 #[test]
 fn third_change_within_a_second_requests_the_existing_directory() {
     for (gap, expected) in [(999, true), (1_000, false)] {
-        let mut f = Fixture::new();
-        f.call(make("10/x"));
-        f.call(unlink("10/y"));
-        f.expect(&["call", "call"]);
-        f.pass(gap);
-        let call = f.call(rename("12/b", "10/z"));
-        assert_eq!(f.is_in_flight("acquire"), expected, "{gap}");
+        let mut fixture = Fixture::new();
+        fixture.call(make("10/x"));
+        fixture.call(unlink("10/y"));
+        fixture.expect(&["call", "call"]);
+        fixture.advance_ms(gap);
+        let call = fixture.call(rename("12/b", "10/z"));
+        assert_eq!(fixture.is_in_flight("acquire"), expected, "{gap}");
         if expected {
             let change = DelegatedChange::BorrowTree { directory: FileId(10), host: "host".into() };
-            assert_eq!(f.request("acquire"), borrow_request(0, change, StorageOptions::default()));
-            f.succeed("acquire");
-            assert!(matches!(f.result(call), Some(Ok(_))), "the call that waited is served from memory");
-            assert_eq!(f.status(stat("10/z")).node, FileId(13));
+            assert_eq!(fixture.request("acquire"), borrow_request(0, change, StorageOptions::default()));
+            fixture.succeed("acquire");
+            assert!(
+                matches!(fixture.result(call), Some(Ok(_))),
+                "the call that waited is served from memory"
+            );
+            assert_eq!(fixture.status(stat("10/z")).node, FileId(13));
         }
     }
 }
 
 #[test]
 fn threshold_doubles_with_each_rejection_up_to_a_limit() {
-    let mut f = Fixture::new();
+    let mut fixture = Fixture::new();
     for expected in [3, 6, 12, 24, 48, 96, 96] {
-        assert_eq!(f.burst(), Some(expected));
-        f.respond("acquire", Err(denied().into()));
-        f.expect(&["call"]);
-        f.succeed("call");
+        assert_eq!(fixture.burst(), Some(expected));
+        fixture.respond("acquire", Err(denied().into()));
+        fixture.expect(&["call"]);
+        fixture.succeed("call");
     }
 }
 
 #[test]
 fn threshold_resets_only_after_a_delegation_that_paid_for_its_listing() {
     for (names, steps, expected) in [(0, 7, 12), (0, 8, 3), (94, 8, 3), (95, 8, 12), (95, 9, 3)] {
-        let mut f = Fixture::new();
-        f.burst();
-        f.respond("acquire", Err(denied().into()));
-        f.burst();
-        let more: Vec<_> = (0..names).map(|n| f.entry(&format!("old{n}"), 300 + n, None)).collect();
-        f.changed("acquire", |changed| {
+        let mut fixture = Fixture::new();
+        fixture.burst();
+        fixture.respond("acquire", Err(denied().into()));
+        fixture.burst();
+        let more: Vec<_> = (0..names).map(|n| fixture.entry(&format!("old{n}"), 300 + n, None)).collect();
+        fixture.changed("acquire", |changed| {
             let below = &mut changed.loan.as_mut().unwrap().below;
             below[1].length += names;
             below.extend(more);
         });
-        (0..steps).for_each(|n| drop(f.local(make(&format!("10/new{n}")))));
-        f.commit();
-        f.time_to("end 100");
-        f.succeed("end 100");
-        assert_eq!(f.burst(), Some(expected), "{names} names, {steps} steps");
+        (0..steps).for_each(|n| drop(fixture.call_ok(make(&format!("10/new{n}")))));
+        fixture.commit();
+        fixture.time_to("end 100");
+        fixture.succeed("end 100");
+        assert_eq!(fixture.burst(), Some(expected), "{names} names, {steps} steps");
     }
-    let mut f = Fixture::holding();
-    f.time_to("end 100");
-    f.succeed("end 100");
-    assert_eq!(f.burst(), Some(3), "a new directory costs no listing");
+    let mut fixture = Fixture::holding();
+    fixture.time_to("end 100");
+    fixture.succeed("end 100");
+    assert_eq!(fixture.burst(), Some(3), "a new directory costs no listing");
 }
 
 #[test]
 fn burst_in_the_parent_returns_the_delegations_and_then_requests_the_parent() {
-    let mut f = Fixture::holding();
-    f.pass(1_000);
-    ["5/a", "5/b", "5/c"].into_iter().for_each(|at| _ = f.call(make(at)));
-    f.expect(&["call", "call", "end 100"]);
-    f.pass(1_000);
-    f.succeed("end 100");
-    f.expect(&["acquire 5 for 0"]);
-    f.respond("acquire", Err(denied().into()));
-    f.call(make("5/d"));
-    f.expect(&["call", "call"]);
+    let mut fixture = Fixture::holding();
+    fixture.advance_ms(1_000);
+    ["5/a", "5/b", "5/c"].into_iter().for_each(|at| _ = fixture.call(make(at)));
+    fixture.expect(&["call", "call", "end 100"]);
+    fixture.advance_ms(1_000);
+    fixture.succeed("end 100");
+    fixture.expect(&["acquire 5 for 0"]);
+    fixture.respond("acquire", Err(denied().into()));
+    fixture.call(make("5/d"));
+    fixture.expect(&["call", "call"]);
 }
 
 #[test]
@@ -133,33 +136,33 @@ fn removal_of_a_well_used_directory_requests_its_parent() {
     for (steps, removed, next) in
         [(8, "5/top", "acquire 5 for 0"), (7, "5/top", "call"), (8, "101/x", "call")]
     {
-        let mut f = Fixture::holding();
-        (0..steps).for_each(|_| drop(f.local(chmod(101, 0o755))));
-        f.commit();
-        f.call(rmdir(removed));
-        f.succeed("end 100");
-        f.expect(&["end 100", next]);
+        let mut fixture = Fixture::holding();
+        (0..steps).for_each(|_| drop(fixture.call_ok(chmod(101, 0o755))));
+        fixture.commit();
+        fixture.call(rmdir(removed));
+        fixture.succeed("end 100");
+        fixture.expect(&["end 100", next]);
     }
 }
 
 #[test]
 fn rejection_returns_the_delegations_only_if_the_program_has_left_them() {
     for (uses_old, next) in [(false, "end 100"), (true, "call")] {
-        let mut f = Fixture::holding();
-        f.pass(1_000);
-        f.call(make("10/x"));
-        f.call(make("10/y"));
+        let mut fixture = Fixture::holding();
+        fixture.advance_ms(1_000);
+        fixture.call(make("10/x"));
+        fixture.call(make("10/y"));
         if uses_old {
-            f.local(make("101/a"));
+            fixture.call_ok(make("101/a"));
         }
-        f.call(make("10/z"));
-        f.serve_queue();
-        assert_eq!(f.sent().last().unwrap(), "acquire 10 for 100");
-        f.respond("acquire", Err(denied().into()));
-        f.expect(&[next]);
+        fixture.call(make("10/z"));
+        fixture.serve_queue();
+        assert_eq!(fixture.sent().last().unwrap(), "acquire 10 for 100");
+        fixture.respond("acquire", Err(denied().into()));
+        fixture.expect(&[next]);
         if !uses_old {
-            f.succeed("end 100");
-            f.expect(&["acquire 10 for 0"]);
+            fixture.succeed("end 100");
+            fixture.expect(&["acquire 10 for 0"]);
         }
     }
 }
@@ -174,25 +177,25 @@ fn failed_request_fails_the_call_unless_the_master_can_still_execute_it() {
         (reply(MasterReply::Changed(Box::default())), Err(no_delegation.into())),
     ];
     for (response, expected) in rows {
-        let mut f = Fixture::new();
-        let call = f.call(make("5/top/"));
-        f.sent();
-        f.respond("acquire", response);
-        f.expect(&[]);
-        assert_eq!(f.result(call), Some(expected));
-        assert!(requests_delegation(&mut f));
+        let mut fixture = Fixture::new();
+        let call = fixture.call(make("5/top/"));
+        fixture.sent();
+        fixture.respond("acquire", response);
+        fixture.expect(&[]);
+        assert_eq!(fixture.result(call), Some(expected));
+        assert!(requests_delegation(&mut fixture));
     }
 }
 
 #[test]
 fn master_without_delegations_is_not_asked_again_for_64_seconds() {
     for (wait, expected) in [(63_999, false), (64_000, true)] {
-        let mut f = Fixture::new();
-        f.call(make("5/top/"));
-        f.respond("acquire", Err(MasterError::Protocol("unknown request".into()).into()));
-        assert_eq!(f.request("call"), make("5/top/"));
-        f.pass(wait);
-        assert_eq!(requests_delegation(&mut f), expected);
+        let mut fixture = Fixture::new();
+        fixture.call(make("5/top/"));
+        fixture.respond("acquire", Err(MasterError::Protocol("unknown request".into()).into()));
+        assert_eq!(fixture.request("call"), make("5/top/"));
+        fixture.advance_ms(wait);
+        assert_eq!(requests_delegation(&mut fixture), expected);
     }
 }
 
@@ -206,11 +209,11 @@ fn change_with_an_unknown_outcome_suspends_requests_for_existing_directories() {
         (chmod(11, 0o600), Err(denied().into()), 0, Some(3)),
         (stat_file(11), timed_out(), 0, Some(3)),
     ] {
-        let mut f = Fixture::new();
-        f.call(request.clone());
-        f.respond("call", result);
-        f.pass(wait);
-        assert_eq!(f.burst(), expected, "{request:?} {wait}");
+        let mut fixture = Fixture::new();
+        fixture.call(request.clone());
+        fixture.respond("call", result);
+        fixture.advance_ms(wait);
+        assert_eq!(fixture.burst(), expected, "{request:?} {wait}");
     }
 }
 
@@ -219,20 +222,20 @@ fn listing_is_not_trusted_for_a_file_that_changed_while_it_was_requested() {
     for (sent_before, done_before, expected) in
         [(true, true, Fate::Served), (true, false, Fate::AtOnce), (false, false, Fate::AtOnce)]
     {
-        let mut f = Fixture::new();
-        let change = sent_before.then(|| f.call(write(11, 0, "x")));
+        let mut fixture = Fixture::new();
+        let change = sent_before.then(|| fixture.call(write(11, 0, "x")));
         if done_before {
-            f.succeed("call");
+            fixture.succeed("call");
         }
-        f.call(make("10/x"));
-        f.call(make("10/y"));
-        f.call(make("10/a"));
-        let change = change.unwrap_or_else(|| f.call(write(11, 0, "x")));
-        while f.result(change).is_none() {
-            f.succeed("call");
+        fixture.call(make("10/x"));
+        fixture.call(make("10/y"));
+        fixture.call(make("10/a"));
+        let change = change.unwrap_or_else(|| fixture.call(write(11, 0, "x")));
+        while fixture.result(change).is_none() {
+            fixture.succeed("call");
         }
-        f.succeed("acquire");
-        assert_eq!((f.fate(stat_file(11)), f.fate(stat_file(13))), (expected, Fate::Served));
+        fixture.succeed("acquire");
+        assert_eq!((fixture.fate(stat_file(11)), fixture.fate(stat_file(13))), (expected, Fate::Served));
     }
 }
 
@@ -246,49 +249,49 @@ fn unusable_delegation_is_returned_at_once() {
         ("other group", |changed| changed.loan.as_mut().unwrap().group = "audit".into()),
     ];
     for (name, flaw) in rows {
-        let mut f = Fixture::holding();
-        let call = f.call(make("6/next/"));
-        f.changed("acquire", flaw);
-        assert_eq!(f.sent(), ["acquire new for 100", "end 100"], "{name}");
-        assert!(matches!(f.result(call), Some(Ok(_))), "{name}");
+        let mut fixture = Fixture::holding();
+        let call = fixture.call(make("6/next/"));
+        fixture.changed("acquire", flaw);
+        assert_eq!(fixture.sent(), ["acquire new for 100", "end 100"], "{name}");
+        assert!(matches!(fixture.result(call), Some(Ok(_))), "{name}");
     }
 }
 
 #[test]
 fn delegations_are_returned_when_there_are_256() {
-    let mut f = Fixture::holding();
+    let mut fixture = Fixture::holding();
     for count in 2..=256 {
         // Not a burst, which would request an existing directory.
-        f.mount.streak = Streak::default();
-        f.call(make(&format!("6/d{count}/")));
-        f.succeed("acquire");
-        assert_eq!(f.is_in_flight("end 100"), count == 256, "{count}");
+        fixture.mount.burst = Burst::default();
+        fixture.call(make(&format!("6/d{count}/")));
+        fixture.succeed("acquire");
+        assert_eq!(fixture.is_in_flight("end 100"), count == 256, "{count}");
     }
 }
 
 /// Recalls the delegations, by a renewal or by the response to steps, and lets the mount return them.
-fn recall(f: &mut Fixture, by_steps: bool) {
-    f.local(chmod(101, 0o755));
-    f.renewal = None;
-    f.time_to("renew");
+fn recall(fixture: &mut Fixture, by_steps: bool) {
+    fixture.call_ok(chmod(101, 0o755));
+    fixture.renewal = None;
+    fixture.time_to("renew");
     if !by_steps {
-        f.respond("renew", renewed(true));
+        fixture.respond("renew", renewed(true));
         // The master repeats the recall until the delegations are returned.
-        f.time_to("renew");
+        fixture.time_to("renew");
     }
-    f.changed("steps", |changed| changed.recall = true);
-    f.respond("renew", renewed(true));
-    f.succeed("end 100");
+    fixture.changed("steps", |changed| changed.recall = true);
+    fixture.respond("renew", renewed(true));
+    fixture.succeed("end 100");
 }
 
 #[test]
 fn recall_pauses_requests_for_a_second() {
     for (by_steps, pause) in [(false, 900), (true, 1_000)] {
         for (wait, expected) in [(pause - 1, false), (pause, true)] {
-            let mut f = Fixture::holding();
-            recall(&mut f, by_steps);
-            f.pass(wait);
-            assert_eq!(requests_delegation(&mut f), expected, "{by_steps} {wait}");
+            let mut fixture = Fixture::holding();
+            recall(&mut fixture, by_steps);
+            fixture.advance_ms(wait);
+            assert_eq!(requests_delegation(&mut fixture), expected, "{by_steps} {wait}");
         }
     }
 }
@@ -296,21 +299,21 @@ fn recall_pauses_requests_for_a_second() {
 #[test]
 fn pause_doubles_unless_a_delegation_was_returned_undisturbed() {
     for (is_undisturbed, expected) in [(false, false), (true, true)] {
-        let mut f = Fixture::holding();
-        recall(&mut f, true);
-        f.pass(1_000);
-        f.renewal = Some(renewed(false));
+        let mut fixture = Fixture::holding();
+        recall(&mut fixture, true);
+        fixture.advance_ms(1_000);
+        fixture.renewal = Some(renewed(false));
         if is_undisturbed {
-            f.call(make("5/idle/"));
-            f.succeed("acquire");
-            f.time_to("end 100");
-            f.succeed("end 100");
+            fixture.call(make("5/idle/"));
+            fixture.succeed("acquire");
+            fixture.time_to("end 100");
+            fixture.succeed("end 100");
         }
-        f.call(make("5/again/"));
-        f.changed("acquire", |changed| changed.loan.as_mut().unwrap().status.node = FileId(101));
-        recall(&mut f, true);
-        f.pass(1_000);
-        assert_eq!(requests_delegation(&mut f), expected);
+        fixture.call(make("5/again/"));
+        fixture.changed("acquire", |changed| changed.loan.as_mut().unwrap().status.node = FileId(101));
+        recall(&mut fixture, true);
+        fixture.advance_ms(1_000);
+        assert_eq!(requests_delegation(&mut fixture), expected);
     }
 }
 
@@ -323,12 +326,12 @@ fn recall_that_a_change_of_the_mount_waits_for_causes_no_pause() {
         (chmod(5, 0o700), true, false),
         (stat_file(5), false, false),
     ] {
-        let mut f = Fixture::holding();
-        f.call(request.clone());
+        let mut fixture = Fixture::holding();
+        fixture.call(request.clone());
         if is_done {
-            f.succeed("call");
+            fixture.succeed("call");
         }
-        recall(&mut f, false);
-        assert_eq!(requests_delegation(&mut f), expected, "{request:?}");
+        recall(&mut fixture, false);
+        assert_eq!(requests_delegation(&mut fixture), expected, "{request:?}");
     }
 }

@@ -5,29 +5,29 @@ use super::*;
 
 /// The committed `a` (1000), and `b` (1001), whose data has just been queued and finds no space.
 fn short_of_space() -> Fixture {
-    let mut f = Fixture::with_file();
-    f.local(make("101/b"));
-    f.commit();
-    f.pass(50);
-    f.local(write(1001, 0, "abc"));
-    f.renewal = Some(Err(FULL.into()));
-    f
+    let mut fixture = Fixture::with_file();
+    fixture.call_ok(make("101/b"));
+    fixture.commit();
+    fixture.advance_ms(50);
+    fixture.call_ok(write(1001, 0, "abc"));
+    fixture.renewal = Some(Err(FULL.into()));
+    fixture
 }
 
-fn block(f: &mut Fixture) {
-    f.pass(5_000);
-    f.local(control(DelegationCall::Saved));
-    f.sent();
+fn block(fixture: &mut Fixture) {
+    fixture.advance_ms(5_000);
+    fixture.call_ok(control(DelegationCall::Saved));
+    fixture.sent();
 }
 
 fn blocked() -> Fixture {
-    let mut f = short_of_space();
-    block(&mut f);
-    f
+    let mut fixture = short_of_space();
+    block(&mut fixture);
+    fixture
 }
 
-fn names(f: &mut Fixture) -> Vec<String> {
-    match f.local(list("101")) {
+fn names(fixture: &mut Fixture) -> Vec<String> {
+    match fixture.call_ok(list("101")) {
         ClientResponse::Master(MasterReply::Entries { entries, .. }) => {
             entries.into_iter().map(|entry| entry.path).collect()
         }
@@ -37,37 +37,37 @@ fn names(f: &mut Fixture) -> Vec<String> {
 
 #[test]
 fn calls_overtake_the_queue_only_once_it_is_late_and_saved() {
-    let mut f = short_of_space();
-    f.pass(100);
-    let read = f.call(open(1000));
-    f.pass(4_899);
-    assert_eq!(f.poll(false), QueueReport::Pending);
-    f.pass(1);
-    assert!(matches!(f.poll(false), QueueReport::Copy(_)));
-    f.expect(&["begin"]);
-    f.local(control(DelegationCall::Saved));
-    assert_eq!((f.request("call"), f.result(read)), (open(1000), None));
-    assert_eq!(f.poll(false), QueueReport::Pending);
+    let mut fixture = short_of_space();
+    fixture.advance_ms(100);
+    let read = fixture.call(open(1000));
+    fixture.advance_ms(4_899);
+    assert_eq!(fixture.poll(false), QueueReport::Pending);
+    fixture.advance_ms(1);
+    assert!(matches!(fixture.poll(false), QueueReport::Copy(_)));
+    fixture.expect(&["begin"]);
+    fixture.call_ok(control(DelegationCall::Saved));
+    assert_eq!((fixture.request("call"), fixture.result(read)), (open(1000), None));
+    assert_eq!(fixture.poll(false), QueueReport::Pending);
 }
 
 #[test]
 fn copy_that_was_saved_while_changes_were_still_queued_does_not_count() {
-    let mut f = short_of_space();
-    f.local(control(DelegationCall::Saved));
-    f.pass(5_000);
-    assert!(matches!(f.poll(false), QueueReport::Copy(_)));
+    let mut fixture = short_of_space();
+    fixture.call_ok(control(DelegationCall::Saved));
+    fixture.advance_ms(5_000);
+    assert!(matches!(fixture.poll(false), QueueReport::Copy(_)));
 }
 
 #[test]
 fn late_queue_is_not_blocked_while_the_cluster_has_space() {
-    let mut f = blocked();
-    f.renewal = Some(renewed(false));
-    f.pass(100);
-    assert_eq!(f.fate(open(1000)), AfterCommit);
-    let mut f = short_of_space();
-    f.renewal = Some(renewed(false));
-    f.pass(6_000);
-    assert_eq!(f.poll(false), QueueReport::Pending);
+    let mut fixture = blocked();
+    fixture.renewal = Some(renewed(false));
+    fixture.advance_ms(100);
+    assert_eq!(fixture.fate(open(1000)), AfterCommit);
+    let mut fixture = short_of_space();
+    fixture.renewal = Some(renewed(false));
+    fixture.advance_ms(6_000);
+    assert_eq!(fixture.poll(false), QueueReport::Pending);
 }
 
 #[test]
@@ -108,80 +108,80 @@ fn reads_and_calls_that_free_space_overtake_and_other_changes_fail() {
 
 #[test]
 fn lookup_that_goes_to_the_master_names_the_file_by_id() {
-    let mut f = blocked();
-    f.call(cut(1000, 0));
-    f.succeed("call");
-    assert_eq!(names(&mut f), ["a", "b"], "the master's listing would lack queued names");
-    f.call(stat("101/a"));
-    assert_eq!(f.request("call"), stat_file(1000));
+    let mut fixture = blocked();
+    fixture.call(cut(1000, 0));
+    fixture.succeed("call");
+    assert_eq!(names(&mut fixture), ["a", "b"], "the master's listing would lack queued names");
+    fixture.call(stat("101/a"));
+    assert_eq!(fixture.request("call"), stat_file(1000));
 }
 
 #[test]
 fn file_whose_change_never_left_is_served_from_memory_again() {
-    let mut f = short_of_space();
-    let change = f.call(set_xattr(1001));
-    block(&mut f);
-    assert_eq!(f.result(change), Some(Err(FULL.into())));
-    assert_eq!(f.status(stat("101/b")).length, 3);
+    let mut fixture = short_of_space();
+    let change = fixture.call(set_xattr(1001));
+    block(&mut fixture);
+    assert_eq!(fixture.result(change), Some(Err(FULL.into())));
+    assert_eq!(fixture.status(stat("101/b")).length, 3);
 }
 
 #[test]
 fn deletion_that_overtook_the_queue_removes_the_name_only_if_it_succeeded() {
     let rows: [(_, &[_]); 2] = [(DONE, &["b"]), (Err(denied().into()), &["a", "b"])];
     for (result, expected) in rows {
-        let mut f = blocked();
-        f.call(unlink("101/a"));
-        f.respond("call", result);
-        assert_eq!(names(&mut f), expected);
-        assert_eq!(f.status(stat_file(101)).length, expected.len() as u64);
-        assert_eq!(f.ask(stat_file(1000)).is_some(), expected.len() == 2);
-        assert!(f.mount.deleting.is_empty());
+        let mut fixture = blocked();
+        fixture.call(unlink("101/a"));
+        fixture.respond("call", result);
+        assert_eq!(names(&mut fixture), expected);
+        assert_eq!(fixture.status(stat_file(101)).length, expected.len() as u64);
+        assert_eq!(fixture.call_now(stat_file(1000)).is_some(), expected.len() == 2);
+        assert!(fixture.mount.deleting.is_empty());
     }
-    let mut f = blocked();
-    f.call(rmdir("5/top"));
-    f.succeed("call");
-    assert_eq!(f.fate(stat("5/top")), AtOnce);
+    let mut fixture = blocked();
+    fixture.call(rmdir("5/top"));
+    fixture.succeed("call");
+    assert_eq!(fixture.fate(stat("5/top")), AtOnce);
 }
 
 #[test]
 fn permanent_deletion_drops_the_queued_data_and_so_unblocks_the_queue() {
-    let mut f = blocked();
-    f.local(unlink("101/b"));
-    f.expect(&[]);
-    let mut f = short_of_space();
-    let written = f.clock();
-    block(&mut f);
-    f.local(unlink_keeping("101/b", Some(0)));
-    f.expect(&["steps 2..4 in 0"]);
+    let mut fixture = blocked();
+    fixture.call_ok(unlink("101/b"));
+    fixture.expect(&[]);
+    let mut fixture = short_of_space();
+    let written = fixture.clock();
+    block(&mut fixture);
+    fixture.call_ok(unlink_keeping("101/b", Some(0)));
+    fixture.expect(&["steps 2..4 in 0"]);
     let edits = vec![Edit::Stamp { file: FileId(1001), modified: written }];
-    assert_eq!(f.steps()[0].change, DelegatedChange::Edits { edits });
-    assert_eq!(f.steps()[1].number, FileId(1002));
-    f.respond("begin", Err(FULL.into()));
-    f.pass(1_000);
-    f.expect(&[]);
+    assert_eq!(fixture.steps()[0].change, DelegatedChange::Edits { edits });
+    assert_eq!(fixture.steps()[1].number, FileId(1002));
+    fixture.respond("begin", Err(FULL.into()));
+    fixture.advance_ms(1_000);
+    fixture.expect(&[]);
 }
 
 #[test]
 fn emptied_file_is_not_committed_while_its_deletion_waits_behind_other_data() {
-    let mut f = short_of_space();
-    f.local(write(1000, 0, "de"));
-    block(&mut f);
-    f.local(unlink_keeping("101/b", Some(0)));
-    f.expect(&[]);
-    f.serve_queue();
-    assert_eq!(f.sent()[..3], ["open 200", "append 2 to 200", "steps 2..5 in 200"]);
+    let mut fixture = short_of_space();
+    fixture.call_ok(write(1000, 0, "de"));
+    block(&mut fixture);
+    fixture.call_ok(unlink_keeping("101/b", Some(0)));
+    fixture.expect(&[]);
+    fixture.serve_queue();
+    assert_eq!(fixture.sent()[..3], ["open 200", "append 2 to 200", "steps 2..5 in 200"]);
 }
 
 #[test]
 fn queue_stays_blocked_when_its_oldest_step_is_committed() {
-    let mut f = Fixture::with_file();
-    f.pass(75);
-    f.local(make("101/b"));
-    f.pass(4_000);
-    f.local(write(1001, 0, "abc"));
-    f.renewal = Some(Err(FULL.into()));
-    f.pass(1_000);
-    f.local(control(DelegationCall::Saved));
-    f.succeed("steps 1..2");
-    assert_eq!(f.fate(open(1000)), AtOnce);
+    let mut fixture = Fixture::with_file();
+    fixture.advance_ms(75);
+    fixture.call_ok(make("101/b"));
+    fixture.advance_ms(4_000);
+    fixture.call_ok(write(1001, 0, "abc"));
+    fixture.renewal = Some(Err(FULL.into()));
+    fixture.advance_ms(1_000);
+    fixture.call_ok(control(DelegationCall::Saved));
+    fixture.succeed("steps 1..2");
+    assert_eq!(fixture.fate(open(1000)), AtOnce);
 }

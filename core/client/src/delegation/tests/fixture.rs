@@ -96,20 +96,20 @@ impl Fixture {
 
     /// Holds directory 101 with the committed, empty file 1000, named `a`.
     pub(super) fn with_file() -> Fixture {
-        let mut f = Fixture::holding();
-        f.local(make("101/a"));
-        f.commit();
-        f
+        let mut fixture = Fixture::holding();
+        fixture.call_ok(make("101/a"));
+        fixture.commit();
+        fixture
     }
 
     /// Holds the existing directory 10, which is `old` in directory 5. It contains `a` (11, with content 21),
     /// `sub` (12) and `sub/b` (13).
     pub(super) fn with_tree() -> Fixture {
-        let mut f = Fixture::new();
-        f.burst();
-        f.succeed("level");
-        f.succeed("acquire");
-        f
+        let mut fixture = Fixture::new();
+        fixture.burst();
+        fixture.succeed("level");
+        fixture.succeed("acquire");
+        fixture
     }
 
     /// Repeats a creation in directory 10 that fails because the name exists. Returns how many it takes until a
@@ -160,7 +160,7 @@ impl Fixture {
     }
 
     /// Returns the result of a call if it completes at once.
-    pub(super) fn ask(&mut self, request: ClientRequest) -> Option<ClientResult> {
+    pub(super) fn call_now(&mut self, request: ClientRequest) -> Option<ClientResult> {
         let call = self.call(request);
         self.result(call)
     }
@@ -171,20 +171,20 @@ impl Fixture {
 
     /// Makes a call that must succeed at once.
     #[track_caller]
-    pub(super) fn local(&mut self, request: ClientRequest) -> ClientResponse {
-        self.ask(request).expect("an immediate result").unwrap()
+    pub(super) fn call_ok(&mut self, request: ClientRequest) -> ClientResponse {
+        self.call_now(request).expect("an immediate result").unwrap()
     }
 
     #[track_caller]
     pub(super) fn status(&mut self, request: ClientRequest) -> FileStatus {
-        match self.local(request) {
+        match self.call_ok(request) {
             ClientResponse::Master(MasterReply::Status(status)) => status,
             other => panic!("a status, not {other:?}"),
         }
     }
 
     pub(super) fn poll(&mut self, copy: bool) -> QueueReport {
-        match self.local(control(DelegationCall::Poll { copy })) {
+        match self.call_ok(control(DelegationCall::Poll { copy })) {
             ClientResponse::Queue(report) => report,
             other => panic!("a report, not {other:?}"),
         }
@@ -332,7 +332,7 @@ impl Fixture {
 
     /// Commits the queue, which takes 25 ms, and clears the log of requests.
     pub(super) fn commit(&mut self) {
-        self.pass(25);
+        self.advance_ms(25);
         self.serve_queue();
         assert_eq!(self.mount.unsent().0, 0);
         self.sent();
@@ -354,22 +354,22 @@ impl Fixture {
         Some(self.now.since(start).as_ms())
     }
 
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(super) fn advance_ms(&mut self, ms: u64) {
         self.run(ms, |_| false);
     }
 
     pub(super) fn time_to(&mut self, prefix: &str) -> Option<u64> {
-        self.run(100_000, |f| f.is_in_flight(prefix))
+        self.run(100_000, |fixture| fixture.is_in_flight(prefix))
     }
 
     pub(super) fn time_to_result(&mut self, call: CallId) -> Option<u64> {
-        self.run(100_000, |f| f.replies.contains_key(&call))
+        self.run(100_000, |fixture| fixture.replies.contains_key(&call))
     }
 
     /// Makes a call and finds out what it has to wait for. No timer fires meanwhile.
     pub(super) fn fate(&mut self, request: ClientRequest) -> Fate {
         let call = self.call(request);
-        let is_sent = |f: &Fixture| f.in_flight.iter().any(|request| request.id == call);
+        let is_sent = |fixture: &Fixture| fixture.in_flight.iter().any(|request| request.id == call);
         match self.result(call) {
             Some(Ok(_)) => return Fate::Served,
             Some(Err(error)) => return Fate::Failed(error),

@@ -3,15 +3,15 @@
 use super::*;
 use cairn_core_types::message::{CreationMode, Piece, SKEW_MS};
 
-fn times(f: &mut Fixture, file: u64) -> (UnixNs, UnixNs) {
-    let status = f.status(stat_file(file));
+fn times(fixture: &mut Fixture, file: u64) -> (UnixNs, UnixNs) {
+    let status = fixture.status(stat_file(file));
     (status.modified_at(), status.changed_at())
 }
 
 /// Lets a millisecond pass and returns the master's clock.
-fn later(f: &mut Fixture) -> UnixNs {
-    f.pass(1);
-    f.clock().into()
+fn later(fixture: &mut Fixture) -> UnixNs {
+    fixture.advance_ms(1);
+    fixture.clock().into()
 }
 
 fn plus(time: UnixNs, nanos: i128) -> UnixNs {
@@ -20,32 +20,41 @@ fn plus(time: UnixNs, nanos: i128) -> UnixNs {
 
 #[test]
 fn new_nodes_get_consecutive_ids_and_the_attributes_of_their_kind() {
-    let mut f = Fixture::holding();
-    let node = |f: &Fixture, at, id, entries| FileStatus {
-        modified: f.clock(),
+    let mut fixture = Fixture::holding();
+    let node = |fixture: &Fixture, at, id, entries| FileStatus {
+        modified: fixture.clock(),
         names: 1,
-        ..f.entry(&path(at), id, entries)
+        ..fixture.entry(&path(at), id, entries)
     };
-    let file =
-        FileStatus { mode: 0o640, replication: 3, chunk_bytes: 1 << 20, ..node(&f, "101/a", 1000, None) };
+    let file = FileStatus {
+        mode: 0o640,
+        replication: 3,
+        chunk_bytes: 1 << 20,
+        ..node(&fixture, "101/a", 1000, None)
+    };
     let masked = CreationMode::encode(0o666, 0o027);
-    assert_eq!(f.status(make_node("101/a", masked, FileKind::Regular, "")), file);
-    assert_eq!(f.status(stat("101/a")), file);
-    assert_eq!(f.status(make("101/d/")), node(&f, "101/d/", 1001, Some(0)));
-    let link =
-        FileStatus { kind: FileKind::Link, notes: "a".into(), mode: 0o777, ..node(&f, "101/l", 1002, None) };
-    assert_eq!(f.status(make_node("101/l", 0o777, FileKind::Link, "a")), link);
+    assert_eq!(fixture.status(make_node("101/a", masked, FileKind::Regular, "")), file);
+    assert_eq!(fixture.status(stat("101/a")), file);
+    assert_eq!(fixture.status(make("101/d/")), node(&fixture, "101/d/", 1001, Some(0)));
+    let link = FileStatus {
+        kind: FileKind::Link,
+        notes: "a".into(),
+        mode: 0o777,
+        ..node(&fixture, "101/l", 1002, None)
+    };
+    assert_eq!(fixture.status(make_node("101/l", 0o777, FileKind::Link, "a")), link);
 }
 
 #[test]
 fn listing_is_paged_in_name_order() {
-    let mut f = Fixture::holding();
-    ["101/c", "101/a", "101/b"].into_iter().for_each(|at| drop(f.local(make(at))));
+    let mut fixture = Fixture::holding();
+    ["101/c", "101/a", "101/b"].into_iter().for_each(|at| drop(fixture.call_ok(make(at))));
     for (after, limit, names, has_more) in
         [(None, 3, "abc", false), (None, 2, "ab", true), (None, 0, "a", true), (Some("a"), 9, "bc", false)]
     {
         let request = MasterRequest::List { path: path("101"), after: after.map(String::from), limit };
-        let ClientResponse::Master(MasterReply::Entries { entries, more }) = f.local(master(request)) else {
+        let ClientResponse::Master(MasterReply::Entries { entries, more }) = fixture.call_ok(master(request))
+        else {
             panic!("not a listing")
         };
         assert_eq!(
@@ -57,47 +66,48 @@ fn listing_is_paged_in_name_order() {
 
 #[test]
 fn changes_of_names_update_their_directories_and_drop_removed_files() {
-    let mut f = Fixture::with_file();
-    let created = times(&mut f, 1000).0;
-    f.local(make("101/d/"));
-    f.local(make("1001/b"));
-    let lengths = |f: &mut Fixture| [101, 1001].map(|directory| f.status(stat_file(directory)).length);
-    assert_eq!(lengths(&mut f), [2, 1]);
-    let moved = later(&mut f);
-    f.local(rename("101/a", "1001/b"));
-    assert_eq!((lengths(&mut f), f.status(stat("1001/b")).node), ([1, 1], FileId(1000)));
+    let mut fixture = Fixture::with_file();
+    let created = times(&mut fixture, 1000).0;
+    fixture.call_ok(make("101/d/"));
+    fixture.call_ok(make("1001/b"));
+    let lengths =
+        |fixture: &mut Fixture| [101, 1001].map(|directory| fixture.status(stat_file(directory)).length);
+    assert_eq!(lengths(&mut fixture), [2, 1]);
+    let moved = later(&mut fixture);
+    fixture.call_ok(rename("101/a", "1001/b"));
+    assert_eq!((lengths(&mut fixture), fixture.status(stat("1001/b")).node), ([1, 1], FileId(1000)));
     assert_eq!(
-        [101, 1001, 1000].map(|node| times(&mut f, node)),
+        [101, 1001, 1000].map(|node| times(&mut fixture, node)),
         [(moved, moved), (moved, moved), (created, moved)]
     );
-    let removed = later(&mut f);
-    f.local(unlink("1001/b"));
-    assert_eq!((lengths(&mut f), times(&mut f, 1001)), ([1, 0], (removed, removed)));
-    f.local(rmdir("101/d"));
-    assert_eq!([1000, 1001, 1002].map(|node| f.ask(stat_file(node))), [None, None, None]);
+    let removed = later(&mut fixture);
+    fixture.call_ok(unlink("1001/b"));
+    assert_eq!((lengths(&mut fixture), times(&mut fixture, 1001)), ([1, 0], (removed, removed)));
+    fixture.call_ok(rmdir("101/d"));
+    assert_eq!([1000, 1001, 1002].map(|node| fixture.call_now(stat_file(node))), [None, None, None]);
 }
 
 #[test]
 fn change_time_follows_changes_of_names_only_in_an_upgraded_log() {
     for level in [levels::JOINED, levels::SAFETY] {
-        let mut f = Fixture::new().with_top(level, |_| {});
-        let first = f.clock();
-        f.local(make("101/a"));
-        f.local(chmod(101, 0o777));
-        f.pass(1);
-        f.local(rename("101/a", "101/b"));
-        let expected = if level == levels::SAFETY { [f.clock(); 2] } else { [first, UnixMs(0)] };
-        assert_eq!([101, 1000].map(|node| f.status(stat_file(node)).changed), expected);
-        f.time_to("steps");
-        assert!(f.steps().iter().all(|step| step.precise.is_some() == (level == levels::SAFETY)));
+        let mut fixture = Fixture::new().with_top(level, |_| {});
+        let first = fixture.clock();
+        fixture.call_ok(make("101/a"));
+        fixture.call_ok(chmod(101, 0o777));
+        fixture.advance_ms(1);
+        fixture.call_ok(rename("101/a", "101/b"));
+        let expected = if level == levels::SAFETY { [fixture.clock(); 2] } else { [first, UnixMs(0)] };
+        assert_eq!([101, 1000].map(|node| fixture.status(stat_file(node)).changed), expected);
+        fixture.time_to("steps");
+        assert!(fixture.steps().iter().all(|step| step.precise.is_some() == (level == levels::SAFETY)));
     }
 }
 
 #[test]
 fn only_an_edit_that_replaces_bytes_takes_a_new_content_id() {
-    let mut f = Fixture::with_file();
+    let mut fixture = Fixture::with_file();
     let cut_to = |length| FileEdit::Cut { length };
-    let mut modified = times(&mut f, 1000).0;
+    let mut modified = times(&mut fixture, 1000).0;
     for (edits, offset, length, content, is_modified) in [
         (vec![data_at(0, "abcd")], 0, 4, 1000, true),
         (vec![FileEdit::Append { data: "ef".into() }], 4, 6, 1000, true),
@@ -107,44 +117,46 @@ fn only_an_edit_that_replaces_bytes_takes_a_new_content_id() {
         (vec![cut_to(3), data_at(3, "x")], 3, 4, 1004, true),
         (vec![cut_to(0)], 0, 0, 1005, true),
     ] {
-        let (now, content) = (later(&mut f), FileId(content));
+        let (now, content) = (later(&mut fixture), FileId(content));
         assert_eq!(
-            f.local(edit(1000, &edits)),
+            fixture.call_ok(edit(1000, &edits)),
             ClientResponse::Edited { offset, length, content },
             "{edits:?}"
         );
         modified = if is_modified { now } else { modified };
-        let status = f.status(stat_file(1000));
+        let status = fixture.status(stat_file(1000));
         assert_eq!((status.id, status.length, status.extents), (content, length, u32::from(length > 0)));
         assert_eq!(status.modified_at(), modified, "{edits:?}");
     }
-    assert_eq!(f.status(make("101/b")).node, FileId(1006));
+    assert_eq!(fixture.status(make("101/b")).node, FileId(1006));
 }
 
 #[test]
 fn write_is_split_into_pieces_that_fit_a_chunk() {
-    let mut f = Fixture::new().with_top(levels::SAFETY, |top| top.options.chunk_bytes = 4);
-    f.local(make("101/a"));
-    f.commit();
-    f.local(write(1000, 0, "abcdefghi"));
-    f.pass(25);
-    ["begin", "open", "append 4", "append 4", "append 1"].into_iter().for_each(|request| f.succeed(request));
+    let mut fixture = Fixture::new().with_top(levels::SAFETY, |top| top.options.chunk_bytes = 4);
+    fixture.call_ok(make("101/a"));
+    fixture.commit();
+    fixture.call_ok(write(1000, 0, "abcdefghi"));
+    fixture.advance_ms(25);
+    ["begin", "open", "append 4", "append 4", "append 1"]
+        .into_iter()
+        .for_each(|request| fixture.succeed(request));
     let edits = [(0, "abcd"), (4, "efgh"), (8, "i")].map(|(at, data)| {
         let piece = Piece { at, length: data.len() as u32, crc: crc32fast::hash(data.as_bytes()) };
         Edit::Write { file: FileId(1000), offset: at, piece }
     });
-    assert_eq!(f.steps()[0].change, DelegatedChange::Edits { edits: edits.into() });
+    assert_eq!(fixture.steps()[0].change, DelegatedChange::Edits { edits: edits.into() });
 }
 
 #[test]
 fn file_leaves_memory_beyond_4_mib_or_1000_edits() {
-    let mut f = Fixture::with_file();
+    let mut fixture = Fixture::with_file();
     let large = FileEdit::Append { data: vec![0; 4 << 20].into() };
-    assert_eq!(f.fate(edit(1000, &[large])), Fate::Served);
-    assert_eq!(f.fate(write(1000, 4 << 20, "x")), Fate::AfterCommit);
-    let mut f = Fixture::with_file();
-    (0..20).for_each(|_| drop(f.local(edit(1000, &vec![FileEdit::Cut { length: 0 }; 50]))));
-    assert_eq!(f.fate(cut(1000, 0)), Fate::AfterCommit);
+    assert_eq!(fixture.fate(edit(1000, &[large])), Fate::Served);
+    assert_eq!(fixture.fate(write(1000, 4 << 20, "x")), Fate::AfterCommit);
+    let mut fixture = Fixture::with_file();
+    (0..20).for_each(|_| drop(fixture.call_ok(edit(1000, &vec![FileEdit::Cut { length: 0 }; 50]))));
+    assert_eq!(fixture.fate(cut(1000, 0)), Fate::AfterCommit);
 }
 
 #[test]
@@ -152,38 +164,38 @@ fn time_of_a_write_is_taken_if_plausible_and_never_moves_the_change_time_back() 
     let skew = i128::from(SKEW_MS) * 1_000_000;
     for (offset, is_taken) in [(5, true), (-skew, true), (-skew - 1, false), (skew, true), (skew + 1, false)]
     {
-        let mut f = Fixture::with_file();
-        let (created, now) = (times(&mut f, 1000).1, later(&mut f));
-        f.local(edit(1000, &[data_at(0, "x"), FileEdit::StampNs { modified: plus(now, offset) }]));
+        let mut fixture = Fixture::with_file();
+        let (created, now) = (times(&mut fixture, 1000).1, later(&mut fixture));
+        fixture.call_ok(edit(1000, &[data_at(0, "x"), FileEdit::StampNs { modified: plus(now, offset) }]));
         let modified = if is_taken { plus(now, offset) } else { now };
-        assert_eq!(times(&mut f, 1000), (modified, modified.max(created)), "{offset}");
+        assert_eq!(times(&mut fixture, 1000), (modified, modified.max(created)), "{offset}");
     }
-    let mut f = Fixture::with_file();
-    f.local(write(1000, 0, "abc"));
-    let modified = UnixMs(f.clock().0 + 7);
-    let response = f.local(edit(1000, &[FileEdit::Stamp { modified }]));
+    let mut fixture = Fixture::with_file();
+    fixture.call_ok(write(1000, 0, "abc"));
+    let modified = UnixMs(fixture.clock().0 + 7);
+    let response = fixture.call_ok(edit(1000, &[FileEdit::Stamp { modified }]));
     assert_eq!(response, ClientResponse::Edited { offset: 3, length: 3, content: FileId(1000) });
-    assert_eq!(times(&mut f, 1000).0, modified.into());
+    assert_eq!(times(&mut fixture, 1000).0, modified.into());
 }
 
 #[test]
 fn attributes_change_only_as_requested_and_precise_times_travel_with_the_step() {
-    let mut f = Fixture::of("root").with_top(levels::SAFETY, |_| {});
-    let created = f.status(make("101/a")).modified_at();
-    f.commit();
-    let now = later(&mut f);
-    let status = f.status(set(1000, Some(0o666), Some("bob"), Some("audit")));
+    let mut fixture = Fixture::of("root").with_top(levels::SAFETY, |_| {});
+    let created = fixture.status(make("101/a")).modified_at();
+    fixture.commit();
+    let now = later(&mut fixture);
+    let status = fixture.status(set(1000, Some(0o666), Some("bob"), Some("audit")));
     assert_eq!((status.mode, &*status.owner, &*status.group), (0o666, "bob", "audit"));
-    assert_eq!((f.status(stat_file(1000)), times(&mut f, 1000)), (status, (created, now)));
+    assert_eq!((fixture.status(stat_file(1000)), times(&mut fixture, 1000)), (status, (created, now)));
     let precise = plus(created, 5);
     for (given, expected) in
         [(precise, precise), (created, created), (cairn_core_types::time::NOW.into(), now)]
     {
-        let status = f.status(set_mtime(1000, given));
+        let status = fixture.status(set_mtime(1000, given));
         assert_eq!((status.mode, status.modified_at(), status.changed_at()), (0o666, expected, now));
     }
-    f.time_to("steps");
-    let sent: Vec<_> = f.steps().iter().map(|step| step.precise.unwrap().modified).collect();
+    fixture.time_to("steps");
+    let sent: Vec<_> = fixture.steps().iter().map(|step| step.precise.unwrap().modified).collect();
     assert_eq!(sent, [None, Some(precise), None, None]);
 }
 
@@ -196,22 +208,22 @@ fn host_clock_is_used_if_the_master_would_accept_it() {
         (levels::JOINED, true, 2_000_005, 2_000_000),
         (levels::SAFETY, true, skew + 1, 0),
     ] {
-        let mut f = Fixture::new().with_top(level, |_| {});
-        let masters = later(&mut f);
-        f.mount.host_clock = Some((plus(masters, ahead - i128::from(f.now.0)), is_precise));
-        assert_eq!(f.status(make("101/a")).modified_at(), plus(masters, expected), "{level} {ahead}");
+        let mut fixture = Fixture::new().with_top(level, |_| {});
+        let masters = later(&mut fixture);
+        fixture.mount.host_clock = Some((plus(masters, ahead - i128::from(fixture.now.0)), is_precise));
+        assert_eq!(fixture.status(make("101/a")).modified_at(), plus(masters, expected), "{level} {ahead}");
     }
 }
 
 #[test]
 fn renewal_moves_the_clock_only_forward() {
     for (shown, expected) in [(50, 50), (-50, 0)] {
-        let mut f = Fixture::holding();
-        f.renewal = None;
-        f.time_to("renew");
-        let clock = UnixMs(f.clock().0.saturating_add_signed(shown));
-        f.respond("renew", reply(MasterReply::Renewed { back: false, clock }));
-        f.pass(10);
-        assert_eq!(f.status(make("101/a")).modified.0, f.clock().0 + expected);
+        let mut fixture = Fixture::holding();
+        fixture.renewal = None;
+        fixture.time_to("renew");
+        let clock = UnixMs(fixture.clock().0.saturating_add_signed(shown));
+        fixture.respond("renew", reply(MasterReply::Renewed { back: false, clock }));
+        fixture.advance_ms(10);
+        assert_eq!(fixture.status(make("101/a")).modified.0, fixture.clock().0 + expected);
     }
 }

@@ -5,8 +5,8 @@ use super::*;
 use cairn_core_types::message::{MAX_QUEUED_BYTES, MAX_STEPS, MAX_WEIGHT};
 
 /// The offsets in the pack of the data of the steps in flight.
-fn offsets(f: &Fixture) -> Vec<u64> {
-    let edits = f.steps().into_iter().flat_map(|step| match step.change {
+fn offsets(fixture: &Fixture) -> Vec<u64> {
+    let edits = fixture.steps().into_iter().flat_map(|step| match step.change {
         DelegatedChange::Edits { edits } => edits,
         _ => Vec::new(),
     });
@@ -15,21 +15,21 @@ fn offsets(f: &Fixture) -> Vec<u64> {
 
 /// The file 1000 with an open pack, which holds its first three bytes.
 fn with_pack() -> Fixture {
-    let mut f = Fixture::with_file();
-    f.local(write(1000, 0, "abc"));
-    f.commit();
-    f
+    let mut fixture = Fixture::with_file();
+    fixture.call_ok(write(1000, 0, "abc"));
+    fixture.commit();
+    fixture
 }
 
 #[test]
 fn steps_are_batched_for_25_ms_and_one_request_is_in_flight() {
-    let mut f = Fixture::holding();
-    let first = f.clock();
-    f.local(make("101/a"));
-    f.pass(24);
-    f.local(unlink("101/a"));
-    f.expect(&[]);
-    assert_eq!(f.time_to("steps"), Some(1));
+    let mut fixture = Fixture::holding();
+    let first = fixture.clock();
+    fixture.call_ok(make("101/a"));
+    fixture.advance_ms(24);
+    fixture.call_ok(unlink("101/a"));
+    fixture.expect(&[]);
+    assert_eq!(fixture.time_to("steps"), Some(1));
     let step = |number, ms: u64, change| {
         let at = UnixMs(first.0 + ms);
         let precise = Some(cairn_core_types::message::StepTimes { at: at.into(), modified: None });
@@ -42,42 +42,42 @@ fn steps_are_batched_for_25_ms_and_one_request_is_in_flight() {
     ];
     let (holder, pack) = (FileId(100), FileId(0));
     assert_eq!(
-        f.request("steps"),
+        fixture.request("steps"),
         master(MasterRequest::Changes { holder, pack, first: 0, steps, options: STORED })
     );
-    f.local(make("101/b"));
-    f.pass(30);
-    f.local(make("101/c"));
-    f.expect(&["steps 0..2 in 0"]);
-    f.succeed("steps");
-    f.expect(&["steps 2..3 in 0"]);
-    f.succeed("steps");
-    assert_eq!(f.time_to("steps 3..4"), Some(25));
+    fixture.call_ok(make("101/b"));
+    fixture.advance_ms(30);
+    fixture.call_ok(make("101/c"));
+    fixture.expect(&["steps 0..2 in 0"]);
+    fixture.succeed("steps");
+    fixture.expect(&["steps 2..3 in 0"]);
+    fixture.succeed("steps");
+    assert_eq!(fixture.time_to("steps 3..4"), Some(25));
 }
 
 #[test]
 fn steps_follow_in_order_once_their_data_is_in_a_durable_pack() {
-    let mut f = Fixture::holding();
-    f.local(make("101/a"));
-    f.local(edit(1000, &[data_at(0, "abc"), data_at(3, "de")]));
-    f.local(make("101/b"));
-    f.expect(&["begin"]);
+    let mut fixture = Fixture::holding();
+    fixture.call_ok(make("101/a"));
+    fixture.call_ok(edit(1000, &[data_at(0, "abc"), data_at(3, "de")]));
+    fixture.call_ok(make("101/b"));
+    fixture.expect(&["begin"]);
     let options = StorageOptions { durability: Durability::Sync, ..STORED };
-    assert_eq!(f.request("begin"), master(MasterRequest::BeginPack { options }));
-    f.succeed("begin");
-    f.succeed("open");
-    f.expect(&["open 200"]);
-    f.pass(25);
-    f.expect(&["append 3 to 200", "append 2 to 200", "steps 0..1 in 200"]);
-    f.succeed("steps");
-    f.respond("append 2", Ok(ClientResponse::Appended { offset: 70 }));
-    f.expect(&[]);
-    f.respond("append 3", Ok(ClientResponse::Appended { offset: 40 }));
-    f.expect(&["steps 1..3 in 200"]);
-    assert_eq!(offsets(&f), [40, 70]);
-    f.local(write(1001, 0, "f"));
-    f.pass(25);
-    f.expect(&["append 1 to 200"]);
+    assert_eq!(fixture.request("begin"), master(MasterRequest::BeginPack { options }));
+    fixture.succeed("begin");
+    fixture.succeed("open");
+    fixture.expect(&["open 200"]);
+    fixture.advance_ms(25);
+    fixture.expect(&["append 3 to 200", "append 2 to 200", "steps 0..1 in 200"]);
+    fixture.succeed("steps");
+    fixture.respond("append 2", Ok(ClientResponse::Appended { offset: 70 }));
+    fixture.expect(&[]);
+    fixture.respond("append 3", Ok(ClientResponse::Appended { offset: 40 }));
+    fixture.expect(&["steps 1..3 in 200"]);
+    assert_eq!(offsets(&fixture), [40, 70]);
+    fixture.call_ok(write(1001, 0, "f"));
+    fixture.advance_ms(25);
+    fixture.expect(&["append 1 to 200"]);
 }
 
 #[test]
@@ -89,102 +89,102 @@ fn failed_request_is_retried_after_200_ms() {
         (&["begin", "open", "append"], "steps", &[], "steps 1..2 in 200"),
     ];
     for (before, failing, at_once, retry) in rows {
-        let mut f = Fixture::with_file();
-        f.local(write(1000, 0, "abc"));
-        f.pass(26);
-        before.iter().for_each(|request| f.succeed(request));
-        f.sent();
-        f.respond(failing, timed_out());
-        f.expect(at_once);
-        assert_eq!(f.time_to(retry), Some(200), "{failing}");
-        f.expect(&[retry]);
-        f.commit();
-        assert_eq!(f.mount.holding.unwrap().queue.last_failure(), None);
+        let mut fixture = Fixture::with_file();
+        fixture.call_ok(write(1000, 0, "abc"));
+        fixture.advance_ms(26);
+        before.iter().for_each(|request| fixture.succeed(request));
+        fixture.sent();
+        fixture.respond(failing, timed_out());
+        fixture.expect(at_once);
+        assert_eq!(fixture.time_to(retry), Some(200), "{failing}");
+        fixture.expect(&[retry]);
+        fixture.commit();
+        assert_eq!(fixture.mount.holding.unwrap().queue.last_failure(), None);
     }
 }
 
 #[test]
 fn data_is_written_again_when_its_pack_is_lost() {
     for is_expired in [false, true] {
-        let mut f = with_pack();
-        f.local(write(1000, 3, "d"));
-        f.local(write(1000, 4, "ef"));
-        f.local(write(1000, 6, "ghij"));
-        f.pass(25);
-        f.succeed("append 1");
-        f.sent();
+        let mut fixture = with_pack();
+        fixture.call_ok(write(1000, 3, "d"));
+        fixture.call_ok(write(1000, 4, "ef"));
+        fixture.call_ok(write(1000, 6, "ghij"));
+        fixture.advance_ms(25);
+        fixture.succeed("append 1");
+        fixture.sent();
         match is_expired {
-            true => f.changed("steps", |changed| (changed.done, changed.refusal) = (2, Some(gone()))),
+            true => fixture.changed("steps", |changed| (changed.done, changed.refusal) = (2, Some(gone()))),
             false => {
-                f.respond("append 2", timed_out());
-                f.respond("steps", timed_out());
+                fixture.respond("append 2", timed_out());
+                fixture.respond("steps", timed_out());
             }
         }
-        f.expect(&["close 200", "end 200"]);
-        assert_eq!(f.time_to("begin"), Some(200));
-        f.succeed("begin");
-        f.succeed("open");
+        fixture.expect(&["close 200", "end 200"]);
+        assert_eq!(fixture.time_to("begin"), Some(200));
+        fixture.succeed("begin");
+        fixture.succeed("open");
         // The old pack's responses say nothing about the new one.
-        f.respond(
+        fixture.respond(
             "append 4 to 200",
             if is_expired { timed_out() } else { Ok(ClientResponse::Appended { offset: 9 }) },
         );
-        f.expect(&["begin", "open 201", "append 1 to 201", "append 2 to 201", "append 4 to 201"]);
+        fixture.expect(&["begin", "open 201", "append 1 to 201", "append 2 to 201", "append 4 to 201"]);
         for (append, offset) in [("append 4 to 201", 3), ("append 2 to 201", 1), ("append 1 to 201", 0)] {
-            f.respond(append, Ok(ClientResponse::Appended { offset }));
+            fixture.respond(append, Ok(ClientResponse::Appended { offset }));
         }
-        f.expect(&["steps 2..5 in 201"]);
-        assert_eq!(offsets(&f), [0, 1, 3]);
+        fixture.expect(&["steps 2..5 in 201"]);
+        assert_eq!(offsets(&fixture), [0, 1, 3]);
     }
 }
 
 #[test]
 fn step_that_was_committed_with_the_old_pack_ignores_its_second_append() {
-    let mut f = with_pack();
-    f.local(write(1000, 3, "d"));
-    f.local(write(1000, 4, "ef"));
-    f.pass(25);
-    f.succeed("append 1");
-    f.respond("append 2", timed_out());
-    f.time_to("begin");
-    f.succeed("begin");
-    f.succeed("open");
-    f.succeed("steps 2..3 in 200");
-    f.sent();
-    f.succeed("append 1 to 201");
-    f.expect(&[]);
-    f.succeed("append 2 to 201");
-    f.expect(&["steps 3..4 in 201"]);
-    assert_eq!(offsets(&f), [1]);
+    let mut fixture = with_pack();
+    fixture.call_ok(write(1000, 3, "d"));
+    fixture.call_ok(write(1000, 4, "ef"));
+    fixture.advance_ms(25);
+    fixture.succeed("append 1");
+    fixture.respond("append 2", timed_out());
+    fixture.time_to("begin");
+    fixture.succeed("begin");
+    fixture.succeed("open");
+    fixture.succeed("steps 2..3 in 200");
+    fixture.sent();
+    fixture.succeed("append 1 to 201");
+    fixture.expect(&[]);
+    fixture.succeed("append 2 to 201");
+    fixture.expect(&["steps 3..4 in 201"]);
+    assert_eq!(offsets(&fixture), [1]);
 }
 
 #[test]
 fn changes_wait_while_the_oldest_step_is_5_seconds_old() {
-    let mut f = Fixture::holding();
-    f.local(make("101/a"));
-    f.pass(4_999);
-    f.local(make("101/b"));
-    f.pass(1);
-    let call = f.call(make("101/c"));
-    f.status(stat("101/a"));
-    assert_eq!(f.result(call), None);
-    f.serve_queue();
-    assert!(matches!(f.result(call), Some(Ok(_))));
-    assert!(!f.is_in_flight("call") && !f.is_in_flight("end"));
+    let mut fixture = Fixture::holding();
+    fixture.call_ok(make("101/a"));
+    fixture.advance_ms(4_999);
+    fixture.call_ok(make("101/b"));
+    fixture.advance_ms(1);
+    let call = fixture.call(make("101/c"));
+    fixture.status(stat("101/a"));
+    assert_eq!(fixture.result(call), None);
+    fixture.serve_queue();
+    assert!(matches!(fixture.result(call), Some(Ok(_))));
+    assert!(!fixture.is_in_flight("call") && !fixture.is_in_flight("end"));
 }
 
 #[test]
 fn change_waits_for_ids_and_skips_a_range_that_is_too_short() {
-    let mut f = Fixture::new();
-    f.call(make("5/top/"));
-    f.changed("acquire", |changed| changed.numbers = vec![Numbers { from: 1_000, to: 1_065 }]);
-    assert_eq!(["101/a", "101/b"].map(|at| f.status(make(at)).node.0), [1000, 1001]);
-    let call = f.call(make("101/c"));
-    assert_eq!(f.result(call), None);
-    f.changed("steps 0..2", |changed| {
+    let mut fixture = Fixture::new();
+    fixture.call(make("5/top/"));
+    fixture.changed("acquire", |changed| changed.numbers = vec![Numbers { from: 1_000, to: 1_065 }]);
+    assert_eq!(["101/a", "101/b"].map(|at| fixture.status(make(at)).node.0), [1000, 1001]);
+    let call = fixture.call(make("101/c"));
+    assert_eq!(fixture.result(call), None);
+    fixture.changed("steps 0..2", |changed| {
         changed.numbers = vec![Numbers { from: 1_000, to: 1_065 }, Numbers { from: 5_000, to: 6_000 }];
     });
-    assert_eq!(f.status(stat("101/c")).node, FileId(5000));
+    assert_eq!(fixture.status(stat("101/c")).node, FileId(5000));
 }
 
 fn entry(name_bytes: usize, data: Option<Bytes>) -> Entry {
@@ -208,12 +208,12 @@ fn queue_is_limited_in_steps_and_bytes() {
     let data = Bytes::from(vec![0; MAX_QUEUED_BYTES / 16]);
     for (data, limit) in [(None, 10_000), (Some(data), 16)] {
         let mut queue = empty_queue();
-        while queue.room().is_some() && queue.end() <= limit {
+        while queue.next_free_id().is_some() && queue.end() <= limit {
             queue.push(Time::ZERO, entry(1, data.clone()));
         }
         assert_eq!(queue.end(), limit);
         commit_up_to(&mut queue, 1);
-        assert_eq!(queue.room(), Some(FileId(1_000)));
+        assert_eq!(queue.next_free_id(), Some(FileId(1_000)));
     }
 }
 
@@ -224,7 +224,9 @@ fn request_is_limited_in_steps_and_weight() {
         let mut queue = empty_queue();
         (0..count).for_each(|_| queue.push(Time::ZERO, entry(name_bytes, None)));
         let actions = queue.actions(Time::ZERO, true);
-        let [(_, Ok(ClientRequest::Master(MasterRequest::Changes { steps, .. })))] = &actions[..] else {
+        let [(_, QueueRequest::Call(ClientRequest::Master(MasterRequest::Changes { steps, .. })))] =
+            &actions[..]
+        else {
             panic!("one request, not {}", actions.len())
         };
         assert_eq!(steps.len(), expected);
@@ -240,12 +242,19 @@ fn full_pack_takes_no_more_changes_and_ends_once_its_steps_are_committed() {
         assert!(queue.actions(Time::ZERO, true).is_empty());
         queue.push(Time::ZERO, entry(1, Some(data.clone())));
         assert_eq!(queue.actions(Time::ZERO, true).len(), 1);
-        assert_eq!(queue.room().is_some(), step < 8);
+        assert_eq!(queue.next_free_id().is_some(), step < 8);
         assert!(queue.actions(Time::ZERO, true).is_empty());
         commit_up_to(&mut queue, step);
     }
-    let calls: Vec<_> = queue.actions(Time::ZERO, false).into_iter().map(|(_, call)| call.unwrap()).collect();
+    let calls: Vec<_> = queue
+        .actions(Time::ZERO, false)
+        .into_iter()
+        .map(|(_, request)| match request {
+            QueueRequest::Call(call) => call,
+            QueueRequest::OpenPack(pack) => panic!("{pack:?}"),
+        })
+        .collect();
     let end = master(MasterRequest::EndPack { pack: FileId(200) });
     assert_eq!(calls, [ClientRequest::Close { handle: HandleId(7) }, end]);
-    assert!(queue.room().is_some());
+    assert!(queue.next_free_id().is_some());
 }

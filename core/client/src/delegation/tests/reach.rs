@@ -4,11 +4,11 @@ use super::Fate::*;
 use super::*;
 
 /// Directory 101 with the uncommitted `a` (1000), `sub` (1001), `sub/c` (1002) and the symbolic link `l` (1003).
-fn populated(mut f: Fixture) -> Fixture {
+fn populated(mut fixture: Fixture) -> Fixture {
     for request in [make("101/a"), make("101/sub/"), make("1001/c"), symlink("101/l", "a")] {
-        f.local(request);
+        fixture.call_ok(request);
     }
-    f
+    fixture
 }
 
 fn busy() -> Fixture {
@@ -179,11 +179,11 @@ fn change_of_a_file_that_memory_cannot_decide_waits_for_the_commit() {
 fn root_waits_for_the_commit_only_if_it_takes_permissions_away() {
     let root = |owner, mode| {
         move || {
-            let mut f = populated(Fixture::of("root").with_top(levels::SAFETY, |_| {}));
-            f.call(set(1000, Some(mode), Some(owner), None));
-            f.commit();
-            f.local(make("101/queued"));
-            f
+            let mut fixture = populated(Fixture::of("root").with_top(levels::SAFETY, |_| {}));
+            fixture.call(set(1000, Some(mode), Some(owner), None));
+            fixture.commit();
+            fixture.call_ok(make("101/queued"));
+            fixture
         }
     };
     let chown = |owner| set(1000, None, Some(owner), None);
@@ -208,9 +208,9 @@ fn root_waits_for_the_commit_only_if_it_takes_permissions_away() {
 fn directory_without_full_permissions_is_left_to_the_master_except_for_root() {
     for user in ["ann", "root"] {
         let restricted = || {
-            let mut f = populated(Fixture::of(user).with_top(levels::SAFETY, |_| {}));
-            assert_eq!(f.fate(chmod(101, 0o555)), ServedAfterCommit);
-            f
+            let mut fixture = populated(Fixture::of(user).with_top(levels::SAFETY, |_| {}));
+            assert_eq!(fixture.fate(chmod(101, 0o555)), ServedAfterCommit);
+            fixture
         };
         let unless_root = |fate| if user == "root" { Served } else { fate };
         let reads = [stat("101/a"), stat("1001"), stat_file(1002), list("101"), write(1002, 0, "x")];
@@ -227,9 +227,9 @@ fn set_group_id_bit_in_a_foreign_group_is_left_to_the_master() {
         let shared = || {
             let inherits =
                 |top: &mut Delegation| (top.status.mode, top.status.group) = (0o2775, group.into());
-            let mut f = Fixture::of(user).with_top(levels::SAFETY, inherits);
-            assert_eq!(f.status(make("101/a")).group, group);
-            f
+            let mut fixture = Fixture::of(user).with_top(levels::SAFETY, inherits);
+            assert_eq!(fixture.status(make("101/a")).group, group);
+            fixture
         };
         let rows = vec![
             (make_node("101/x", 0o2755, FileKind::Regular, ""), if is_known { Served } else { AfterReturn }),
@@ -256,9 +256,9 @@ fn older_log_gets_no_escaped_names_or_precise_times_from_memory() {
 #[test]
 fn existing_tree_is_served_except_for_the_data_of_its_files() {
     let tree = || {
-        let mut f = Fixture::with_tree();
-        f.local(make("10/queued"));
-        f
+        let mut fixture = Fixture::with_tree();
+        fixture.call_ok(make("10/queued"));
+        fixture
     };
     let rows = vec![
         (stat("5/old/sub/b"), Served),
@@ -277,10 +277,10 @@ fn existing_tree_is_served_except_for_the_data_of_its_files() {
 #[test]
 fn file_that_was_changed_through_the_master_keeps_only_its_name_in_memory() {
     let forgotten = || {
-        let mut f = busy();
+        let mut fixture = busy();
         // The change has not even been sent yet.
-        f.call(set_xattr(1000));
-        f
+        fixture.call(set_xattr(1000));
+        fixture
     };
     let reads = [stat("101/a"), stat_file(1000), list("101"), write(1000, 0, "x"), chmod(1000, 0o777)];
     let mut rows = Vec::from(reads.map(|request| (request, AfterCommit)));
@@ -288,45 +288,45 @@ fn file_that_was_changed_through_the_master_keeps_only_its_name_in_memory() {
     assert_fates(forgotten, rows);
 }
 
-fn found(f: &Fixture, node: u64) -> ClientResult {
-    reply(MasterReply::Status(f.entry("top", node, Some(0))))
+fn found(fixture: &Fixture, node: u64) -> ClientResult {
+    reply(MasterReply::Status(fixture.entry("top", node, Some(0))))
 }
 
 #[test]
 fn path_from_an_ancestor_is_checked_once_and_then_served_from_memory() {
-    let mut f = busy();
-    let call = f.call(stat("2/top/x/top/sub/c"));
-    f.respond("route", found(&f, 3));
-    f.respond("route", found(&f, 101));
-    assert!(matches!(f.result(call), Some(Ok(_))));
-    assert_eq!(f.status(stat("2/top/x/top/a")).node, FileId(1000));
-    assert_eq!(f.fate(stat("1001/x")), not_found("2/top/x/top/sub/x"));
-    f.expect(&["route 2/top", "route 2/top/x/top"]);
+    let mut fixture = busy();
+    let call = fixture.call(stat("2/top/x/top/sub/c"));
+    fixture.respond("route", found(&fixture, 3));
+    fixture.respond("route", found(&fixture, 101));
+    assert!(matches!(fixture.result(call), Some(Ok(_))));
+    assert_eq!(fixture.status(stat("2/top/x/top/a")).node, FileId(1000));
+    assert_eq!(fixture.fate(stat("1001/x")), not_found("2/top/x/top/sub/x"));
+    fixture.expect(&["route 2/top", "route 2/top/x/top"]);
 }
 
 #[test]
 fn path_that_is_not_confirmed_goes_to_the_master_or_fails_with_its_beginning() {
-    let mut f = busy();
-    let failed = f.call(stat("2/top/a"));
-    f.respond("route", Err(denied().into()));
-    assert_eq!(f.result(failed), Some(Err(denied().into())));
-    f.call(stat("2/top/a"));
-    f.respond("route", found(&f, 3));
-    f.serve_queue();
-    f.expect(&["route 2/top", "route 2/top", "steps 0..4 in 0", "call"]);
+    let mut fixture = busy();
+    let failed = fixture.call(stat("2/top/a"));
+    fixture.respond("route", Err(denied().into()));
+    assert_eq!(fixture.result(failed), Some(Err(denied().into())));
+    fixture.call(stat("2/top/a"));
+    fixture.respond("route", found(&fixture, 3));
+    fixture.serve_queue();
+    fixture.expect(&["route 2/top", "route 2/top", "steps 0..4 in 0", "call"]);
 }
 
 #[test]
 fn route_is_neither_checked_nor_recorded_for_a_returned_delegation() {
-    let mut f = Fixture::holding();
-    let call = f.call(stat("2/top/a"));
-    f.time_to("end");
-    f.call(stat("2/top/b"));
-    f.succeed("end");
-    f.holder = 150;
-    f.call(make("6/next/"));
-    f.succeed("acquire");
-    f.respond("route", found(&f, 101));
-    f.expect(&["route 2/top", "end 100", "call", "acquire new for 0", "call"]);
-    assert_eq!(f.result(call), None);
+    let mut fixture = Fixture::holding();
+    let call = fixture.call(stat("2/top/a"));
+    fixture.time_to("end");
+    fixture.call(stat("2/top/b"));
+    fixture.succeed("end");
+    fixture.holder = 150;
+    fixture.call(make("6/next/"));
+    fixture.succeed("acquire");
+    fixture.respond("route", found(&fixture, 101));
+    fixture.expect(&["route 2/top", "end 100", "call", "acquire new for 0", "call"]);
+    assert_eq!(fixture.result(call), None);
 }

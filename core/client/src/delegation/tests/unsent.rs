@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn copy(f: &mut Fixture) -> Unsent {
-    match f.poll(true) {
+fn copy(fixture: &mut Fixture) -> Unsent {
+    match fixture.poll(true) {
         QueueReport::Copy(unsent) => unsent,
         other => panic!("a copy, not {other:?}"),
     }
@@ -11,7 +11,7 @@ fn copy(f: &mut Fixture) -> Unsent {
 
 #[test]
 fn operations_are_described_in_order_with_their_current_locations() {
-    let mut f = Fixture::of("root").with_top(levels::SAFETY, |_| {});
+    let mut fixture = Fixture::of("root").with_top(levels::SAFETY, |_| {});
     let masked = cairn_core_types::message::CreationMode::encode(0o666, 0o027);
     let (file, modified) = (FileId(1001), Some(UnixMs(2)));
     let touch = master(MasterRequest::SetAttributes { file, mode: None, owner: None, group: None, modified });
@@ -25,35 +25,35 @@ fn operations_are_described_in_order_with_their_current_locations() {
             edit(1001, &[data_at(0, "abc"), FileEdit::Cut { length: 2 }]),
             "write 3 bytes at offset 0, truncate to 2 bytes: 5/top/d/b",
         ),
-        (edit(1001, &[FileEdit::Stamp { modified: f.clock() }]), "set mtime: 5/top/d/b"),
+        (edit(1001, &[FileEdit::Stamp { modified: fixture.clock() }]), "set mtime: 5/top/d/b"),
         (touch, "set mtime_ns=2000000: 5/top/d/b"),
         (set_mtime(1001, UnixNs::from_nanos(2_000_005)), "set mtime_ns=2000005: 5/top/d/b"),
         (set(1001, None, Some("bob"), Some("audit")), "set owner=\"bob\" group=\"audit\": 5/top/d/b"),
         (rename("101/a", "1000/b"), "rename: 5/top/a 5/top/d/b"),
     ];
     let expected = rows.map(|(request, text)| {
-        f.call(request);
+        fixture.call(request);
         text
     });
     let describe = |operation: &Operation| {
         let places = operation.locations.iter().map(|at| format!("{}{}", at.base.0, at.path));
         format!("{}: {}", operation.action, places.collect::<Vec<_>>().join(" "))
     };
-    assert_eq!(copy(&mut f).operations.iter().map(describe).collect::<Vec<_>>(), expected);
+    assert_eq!(copy(&mut fixture).operations.iter().map(describe).collect::<Vec<_>>(), expected);
 }
 
 #[test]
 fn copy_holds_only_uncommitted_data_that_no_truncation_has_removed() {
-    let mut f = Fixture::with_file();
-    f.local(write(1000, 0, "ab"));
-    f.commit();
-    assert_eq!(f.poll(true), QueueReport::Empty);
+    let mut fixture = Fixture::with_file();
+    fixture.call_ok(write(1000, 0, "ab"));
+    fixture.commit();
+    assert_eq!(fixture.poll(true), QueueReport::Empty);
     for request in [write(1000, 2, "cde"), write(1000, 5, "fg"), cut(1000, 4), write(1000, 1, "x")] {
-        f.local(request);
+        fixture.call_ok(request);
     }
     let location = Location { base: FileId(5), path: "/top/a".into() };
     let writes = vec![(Some(2), "cd".into()), (Some(1), "x".into())];
-    assert_eq!(copy(&mut f).files, [UnsentFile { location, length: 4, writes }]);
+    assert_eq!(copy(&mut fixture).files, [UnsentFile { location, length: 4, writes }]);
 }
 
 #[test]
@@ -77,10 +77,10 @@ fn file_is_complete_if_its_writes_cover_every_byte() {
 
 #[test]
 fn lost_rename_affects_both_directories_and_the_replaced_file() {
-    let mut f = Fixture::with_tree();
-    f.local(rename("10/a", "12/b"));
-    f.time_to("steps");
-    f.respond("steps", Err(gone().into()));
-    let QueueReport::Lost(loss) = f.poll(false) else { panic!("no loss") };
+    let mut fixture = Fixture::with_tree();
+    fixture.call_ok(rename("10/a", "12/b"));
+    fixture.time_to("steps");
+    fixture.respond("steps", Err(gone().into()));
+    let QueueReport::Lost(loss) = fixture.poll(false) else { panic!("no loss") };
     assert_eq!(loss.affected, [10, 11, 12, 13].map(FileId).into());
 }

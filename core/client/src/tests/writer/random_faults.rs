@@ -5,30 +5,30 @@ use proptest::prelude::*;
 use super::*;
 
 fn fate(draw: u8, message: &Message) -> Fate {
-    let of_master = matches!(message, Message::MasterRequest { .. });
+    let is_to_master = matches!(message, Message::MasterRequest { .. });
     match draw {
         0 => Fate::Lost,
         1 => Fate::Unanswered,
         2 => Fate::Broken,
         3 => Fate::BrokenAfter,
-        4 => Fate::Twice,
-        5 if of_master => Fate::Refused(MasterError::Unavailable("storm".into())),
-        6 if of_master => Fate::Misreported(MasterError::Unavailable("storm".into())),
-        7 if of_master => Fate::Refused(MasterError::Busy("storm".into())),
+        4 => Fate::DuplicateResponse,
+        5 if is_to_master => Fate::Refused(MasterError::Unavailable("injected".into())),
+        6 if is_to_master => Fate::Misreported(MasterError::Unavailable("injected".into())),
+        7 if is_to_master => Fate::Refused(MasterError::Busy("injected".into())),
         5 => Fate::Failed(ChunkError::ReplicaLost { chunk: ChunkId(1), server: ServerId(2) }),
-        6 => Fate::Failed(ChunkError::Busy("storm".into())),
+        6 => Fate::Failed(ChunkError::Busy("injected".into())),
         7 => Fate::Failed(ChunkError::DataCorrupt { chunk: ChunkId(1), offset: 0 }),
-        _ => Fate::Fine,
+        _ => Fate::Delivered,
     }
 }
 
-fn chaos(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Fate + 'static {
+fn fault_script(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Fate + 'static {
     let mut draws = draws.into_iter();
     move |_, message| fate(draws.next().unwrap_or(u8::MAX), message)
 }
 
 /// This many faults may exceed the writer's timeout.
-const HARSH: usize = 20;
+const FATAL_FAULTS: usize = 20;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
@@ -40,10 +40,10 @@ proptest! {
         keeps in 0_usize..=100,
         cache in 1_u32..4,
     ) {
-        let is_harsh = writing.iter().filter(|draw| **draw < 8).count() >= HARSH;
+        let may_time_out = writing.iter().filter(|draw| **draw < 8).count() >= FATAL_FAULTS;
         let config = ClientConfig { cache_entries: cache, ..Cluster::config() };
-        let mut cluster = Cluster::new(config, chaos(writing));
-        cluster.seal_keeps = keeps;
+        let mut cluster = Cluster::new(config, fault_script(writing));
+        cluster.sealed_percent = keeps;
         let data = bytes(sizes.iter().sum());
         let handle = cluster.create("/a");
         let mut at = 0;
@@ -54,18 +54,18 @@ proptest! {
             writes.push(cluster.call(ClientRequest::Write { handle, data: part }));
         }
         for call in writes {
-            match cluster.settle(call) {
-                Err(ClientError::WriteRefused(_)) if is_harsh => return Ok(()),
+            match cluster.wait_for(call) {
+                Err(ClientError::WriteRefused(_)) if may_time_out => return Ok(()),
                 outcome => prop_assert_eq!(outcome, Ok(ClientResponse::Done)),
             }
         }
-        match cluster.ask(ClientRequest::Close { handle }) {
+        match cluster.call_and_wait(ClientRequest::Close { handle }) {
             Ok(ClientResponse::Status(status)) => prop_assert_eq!(status.length, data.len() as u64),
-            Err(ClientError::WriteRefused(_)) if is_harsh => return Ok(()),
+            Err(ClientError::WriteRefused(_)) if may_time_out => return Ok(()),
             other => prop_assert!(false, "close: {:?}", other),
         }
         prop_assert_eq!(&cluster.stored("/a"), &data);
-        cluster.follow(chaos(reading));
+        cluster.set_script(fault_script(reading));
         prop_assert_eq!(cluster.get("/a"), Ok(data));
     }
 }

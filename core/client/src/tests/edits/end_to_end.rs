@@ -1,11 +1,8 @@
 //! Tests of file edits, including ones that do not reach the master for a while.
 
-use bytes::Bytes;
-
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::FileEdit;
 
 /// Writes to the beginning of a file.
 fn write(data: &'static [u8]) -> ClientRequest {
@@ -40,32 +37,36 @@ fn is_timeout(result: &ClientResult) -> bool {
 }
 
 /// Creates a cluster that drops every request whose first edit writes five bytes, and every `EndPack` before
-/// the `heard`-th.
-fn deaf(heard: usize) -> Cluster {
+/// the `first_delivered_end`-th.
+fn dropping_edits(first_delivered_end: usize) -> Cluster {
     let mut ends = 0;
     Cluster::scripted(move |_, message| {
         ends += usize::from(is_end(message));
-        if writes(message, 5) || is_end(message) && ends < heard { Fate::Lost } else { Fate::Fine }
+        if writes(message, 5) || is_end(message) && ends < first_delivered_end {
+            Fate::Lost
+        } else {
+            Fate::Delivered
+        }
     })
 }
 
 #[test]
 fn timed_out_edit_is_not_applied_when_it_arrives_late() {
-    let mut cluster = deaf(3);
-    let older = cluster.ask(write(b"older"));
+    let mut cluster = dropping_edits(3);
+    let older = cluster.call_and_wait(write(b"older"));
     assert!(is_timeout(&older), "{older:?}");
-    let newer = cluster.ask(write(b"newer one"));
+    let newer = cluster.call_and_wait(write(b"newer one"));
     assert!(is_done(&newer), "{newer:?}");
     let (_, late) = cluster.sent.iter().find(|(_, message)| writes(message, 5)).cloned().expect("an edit");
-    let answer = cluster.come_late(&late);
-    assert_eq!(lengths(&cluster.edited), [9], "{answer:?}");
+    let result = cluster.deliver_late(&late);
+    assert_eq!(lengths(&cluster.edited), [9], "{result:?}");
 }
 
 #[test]
 fn edits_queued_behind_a_timed_out_edit_are_applied() {
-    let mut cluster = deaf(3);
+    let mut cluster = dropping_edits(3);
     let calls = [&b"older"[..], b"behind", b"at last"].map(|data| cluster.call(write(data)));
-    let [older, behind, last] = calls.map(|call| cluster.settle(call));
+    let [older, behind, last] = calls.map(|call| cluster.wait_for(call));
     assert!(is_timeout(&older) && is_done(&behind) && is_done(&last), "{older:?} {behind:?} {last:?}");
     assert_eq!(lengths(&cluster.edited), [6, 7]);
     cluster.drain();
@@ -80,12 +81,12 @@ fn client_does_not_spin_while_waiting_for_a_pack() {
     let mut cluster = Cluster::scripted(move |_, message| {
         let begins = matches!(body(message), Some(MasterRequest::BeginPack { .. }));
         begun += usize::from(begins);
-        if begins && begun < 40 { Fate::Lost } else { Fate::Fine }
+        if begins && begun < 40 { Fate::Lost } else { Fate::Delivered }
     });
     let calls = [&b"one"[..], b"two"].map(|data| cluster.call(write(data)));
     let mut turns = 0;
-    while calls.iter().any(|call| !cluster.answers.contains_key(call)) {
-        cluster.turn();
+    while calls.iter().any(|call| !cluster.results.contains_key(call)) {
+        cluster.step();
         turns += 1;
         assert!(turns < 300, "the client is spinning at {}", cluster.now);
     }
@@ -95,8 +96,8 @@ fn client_does_not_spin_while_waiting_for_a_pack() {
 
 #[test]
 fn edit_times_out_when_the_master_is_unreachable() {
-    let mut cluster = deaf(usize::MAX);
-    let older = cluster.ask(write(b"older"));
+    let mut cluster = dropping_edits(usize::MAX);
+    let older = cluster.call_and_wait(write(b"older"));
     assert!(is_timeout(&older), "{older:?}");
     assert!((60..=125).contains(&(cluster.now.0 / 1_000_000_000)), "gave up at {}", cluster.now);
 }
@@ -105,9 +106,9 @@ fn edit_times_out_when_the_master_is_unreachable() {
 fn expired_packs_are_not_reported_as_a_missing_file() {
     let mut cluster = Cluster::scripted(|_, message| match body(message) {
         Some(MasterRequest::OpenTail { .. }) => Fate::Refused(MasterError::NotFound("file-7".into())),
-        _ => Fate::Fine,
+        _ => Fate::Delivered,
     });
-    let result = cluster.ask(write(b"data"));
+    let result = cluster.call_and_wait(write(b"data"));
     assert!(matches!(result, Err(ClientError::Master(MasterError::UploadGone(_)))), "{result:?}");
     let is_begin = |message: &Message| matches!(body(message), Some(MasterRequest::BeginPack { .. }));
     assert_eq!(cluster.count(is_begin), 4, "the client tries three more packs");
@@ -121,29 +122,29 @@ fn batched_calls_get_their_own_results_when_others_are_rejected() {
         let is_edit = matches!(body(message), Some(MasterRequest::Edit { .. }));
         match is_edit && core::mem::take(&mut is_first) {
             true => Fate::Refused(MasterError::Busy("one moment".into())),
-            false => Fate::Fine,
+            false => Fate::Delivered,
         }
     });
     let write = |offset| FileEdit::Write { offset, data: Bytes::from_static(b"bytes") };
-    let of_file = |(file, offsets): (u64, &[u64])| {
+    let edit_request = |(file, offsets): (u64, &[u64])| {
         let edits = offsets.iter().copied().map(write).collect();
         ClientRequest::Edit { file: FileId(file), storage: (0, 0), pack_key: PackKey::default(), edits }
     };
-    let first = cluster.call(of_file((9, &[0])));
+    let first = cluster.call(edit_request((9, &[0])));
     let all: [(u64, &[u64]); 4] = [(1, &[REFUSED, 0, 10]), (2, &[0]), (3, &[0, REFUSED]), (4, &[0, 10])];
-    let calls = all.map(|one| cluster.call(of_file(one)));
-    let told = calls.map(|call| match cluster.settle(call) {
+    let calls = all.map(|edit| cluster.call(edit_request(edit)));
+    let contents = calls.map(|call| match cluster.wait_for(call) {
         Ok(ClientResponse::Edited { content, .. }) => Some(content),
         _ => None,
     });
-    assert_eq!(told, [None, Some(FileId(2)), None, Some(FileId(4))]);
-    assert!(is_done(&cluster.settle(first)));
-    let of_record = |message: &Message| match body(message) {
+    assert_eq!(contents, [None, Some(FileId(2)), None, Some(FileId(4))]);
+    assert!(is_done(&cluster.wait_for(first)));
+    let edit_count = |message: &Message| match body(message) {
         Some(MasterRequest::Edit { edits, .. }) => edits.len(),
         _ => 0,
     };
     assert_eq!(
-        cluster.sent.iter().map(|(_, message)| of_record(message)).max(),
+        cluster.sent.iter().map(|(_, message)| edit_count(message)).max(),
         Some(8),
         "one request contains all edits"
     );
@@ -160,20 +161,20 @@ fn store_small(cluster: &mut Cluster) -> usize {
 }
 
 /// The pack of an edit that was sent.
-fn pack_of((_, message): &(Address, Message)) -> Option<FileId> {
-    match body(message) {
+fn pack_of(sent: &(Address, Message)) -> Option<FileId> {
+    match body(&sent.1) {
         Some(MasterRequest::Edit { pack, .. }) => Some(*pack),
         _ => None,
     }
 }
 
 /// Changes three files. Returns how many packs that took.
-fn change_three(cluster: &mut Cluster) -> usize {
+fn packs_for_three_files(cluster: &mut Cluster) -> usize {
     let before = cluster.sent.len();
     for _ in 0..3 {
         let edits = Vec::from([FileEdit::Append { data: Bytes::from_static(b"bytes") }]);
         let file = FileId(10_000 + cluster.sent.len() as u64);
-        assert!(is_done(&cluster.ask(ClientRequest::Edit {
+        assert!(is_done(&cluster.call_and_wait(ClientRequest::Edit {
             file,
             storage: (0, 0),
             pack_key: PackKey::default(),
@@ -185,36 +186,36 @@ fn change_three(cluster: &mut Cluster) -> usize {
 
 #[test]
 fn client_shares_packs_once_tokens_support_byte_ranges() {
-    let mut cluster = Cluster::fine();
+    let mut cluster = Cluster::healthy();
     cluster.alone = true;
     assert_eq!([(); 3].map(|()| store_small(&mut cluster)), [0; 3]);
-    assert_eq!(change_three(&mut cluster), 3);
+    assert_eq!(packs_for_three_files(&mut cluster), 3);
     cluster.alone = false;
     assert!(store_small(&mut cluster) >= 4);
-    assert_eq!(change_three(&mut cluster), 1);
+    assert_eq!(packs_for_three_files(&mut cluster), 1);
 }
 
 #[test]
 fn existing_pack_is_not_shared_after_authentication_is_enabled() {
-    let mut cluster = Cluster::fine();
-    assert_eq!(change_three(&mut cluster), 1);
+    let mut cluster = Cluster::healthy();
+    assert_eq!(packs_for_three_files(&mut cluster), 1);
     cluster.alone = true;
     // Zeros need their own pack, and opening it tells the client about the change.
     let edits = Vec::from([FileEdit::Grow { from: 0, length: 9 }]);
-    assert!(is_done(&cluster.ask(ClientRequest::Edit {
+    assert!(is_done(&cluster.call_and_wait(ClientRequest::Edit {
         file: FileId(9),
         storage: (0, 0),
         pack_key: PackKey::default(),
         edits
     })));
     assert_eq!(store_small(&mut cluster), 0);
-    assert_eq!(change_three(&mut cluster), 3);
+    assert_eq!(packs_for_three_files(&mut cluster), 3);
 }
 
 /// Appends `length` bytes to a file. Returns the pack that stores them.
-fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
+fn append(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
     let edits = Vec::from([FileEdit::Append { data: std::vec![7; length].into() }]);
-    assert!(is_done(&cluster.ask(ClientRequest::Edit {
+    assert!(is_done(&cluster.call_and_wait(ClientRequest::Edit {
         file: FileId(file),
         storage: (0, 0),
         pack_key: PackKey::default(),
@@ -225,23 +226,23 @@ fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
 
 #[test]
 fn large_files_get_their_own_packs_and_idle_ones_are_limited() {
-    let mut cluster = Cluster::new(ClientConfig::default(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::new(ClientConfig::default(), |_, _| Fate::Delivered);
     cluster.capacity = 64 << 20;
-    let shared = add(&mut cluster, 1, 5);
-    let own = add(&mut cluster, 1, 8 << 20);
+    let shared = append(&mut cluster, 1, 5);
+    let own = append(&mut cluster, 1, 8 << 20);
     assert_ne!(own, shared);
-    assert_eq!([add(&mut cluster, 2, 5), add(&mut cluster, 1, 5)], [shared, own]);
+    assert_eq!([append(&mut cluster, 2, 5), append(&mut cluster, 1, 5)], [shared, own]);
     for file in 3..7 {
-        assert!(![shared, own].contains(&add(&mut cluster, file, 8 << 20)));
+        assert!(![shared, own].contains(&append(&mut cluster, file, 8 << 20)));
     }
     assert_eq!(cluster.count(is_end), 2);
 }
 
 #[test]
 fn no_long_batch_is_sent_to_a_chunk_that_is_known_to_be_too_full() {
-    let mut cluster = Cluster::fine();
+    let mut cluster = Cluster::healthy();
     for _ in 0..3 {
-        add(&mut cluster, 1, 50);
+        append(&mut cluster, 1, 50);
     }
     let chunk = |(_, message): &(_, Message)| match message {
         Message::Append(AppendMessage::Batch { chunk, payload, .. }) if payload.offset == 0 => Some(*chunk),

@@ -12,11 +12,11 @@ pub(super) fn edit(file: u64, edits: Vec<FileEdit>) -> ClientRequest {
 }
 
 /// Returns a call that needs no data in the pack.
-pub(super) fn cut(file: u64, length: u64) -> ClientRequest {
+pub(super) fn truncate(file: u64, length: u64) -> ClientRequest {
     edit(file, vec![FileEdit::Cut { length }])
 }
 
-pub(super) fn add(file: u64, data: Bytes) -> ClientRequest {
+pub(super) fn append_call(file: u64, data: Bytes) -> ClientRequest {
     edit(file, vec![FileEdit::Append { data }])
 }
 
@@ -45,8 +45,8 @@ pub(super) fn apply(pack: u64, edits: Vec<Edit>) -> Out {
 }
 
 /// Returns the request that truncates each file to its length.
-pub(super) fn cuts(pack: u64, cuts: &[(u64, u64)]) -> Out {
-    apply(pack, cuts.iter().map(|&(file, length)| Edit::Cut { file: FileId(file), length }).collect())
+pub(super) fn truncations(pack: u64, truncations: &[(u64, u64)]) -> Out {
+    apply(pack, truncations.iter().map(|&(file, length)| Edit::Cut { file: FileId(file), length }).collect())
 }
 
 pub(super) const APPLIED: Edited = Edited::Done { offset: 1, length: 2, content: FileId(3) };
@@ -64,31 +64,31 @@ pub(super) fn piece(at: u64, data: &[u8]) -> Piece {
 }
 
 /// Returns a client whose call 1, which truncates file 1 to nothing, is at the master.
-pub(super) fn editing(mut f: Fixture, chunk_bytes: u64) -> Fixture {
-    assert_eq!(f.call(1, cut(1, 0)), [begin_pack()]);
-    assert!(!f.has_timer());
-    assert_eq!(f.respond(pack(PACK, chunk_bytes)), [cuts(PACK, &[(1, 0)])]);
-    f
+pub(super) fn editing(mut fixture: Fixture, chunk_bytes: u64) -> Fixture {
+    assert_eq!(fixture.call(1, truncate(1, 0)), [begin_pack()]);
+    assert!(!fixture.has_timer());
+    assert_eq!(fixture.respond(pack(PACK, chunk_bytes)), [truncations(PACK, &[(1, 0)])]);
+    fixture
 }
 
 /// Returns a client with an idle pack.
 pub(super) fn with_pack(chunk_bytes: u64) -> Fixture {
-    let mut f = editing(Fixture::with(ClientConfig::default()), chunk_bytes);
-    assert_eq!(f.respond(applied(1)), [edited(1)]);
-    f
+    let mut fixture = editing(Fixture::with(ClientConfig::default()), chunk_bytes);
+    assert_eq!(fixture.respond(applied(1)), [edited(1)]);
+    fixture
 }
 
 /// Opens a new pack for a call, stores its data and returns the other outputs.
-fn store_in_new_pack(f: &mut Fixture, request: ClientRequest, reply: MasterReply) -> Vec<Out> {
-    assert_eq!(f.call(1, request), [begin_pack()]);
-    let out = f.respond(reply);
-    f.store(out)
+fn store_in_new_pack(fixture: &mut Fixture, request: ClientRequest, reply: MasterReply) -> Vec<Out> {
+    assert_eq!(fixture.call(1, request), [begin_pack()]);
+    let out = fixture.respond(reply);
+    fixture.store(out)
 }
 
 #[track_caller]
 fn assert_sent_as(change: FileEdit, chunk_bytes: u64, expected: Vec<Edit>) {
-    let mut f = Fixture::with(ClientConfig::default());
-    let out = store_in_new_pack(&mut f, edit(1, vec![change]), pack(PACK, chunk_bytes));
+    let mut fixture = Fixture::with(ClientConfig::default());
+    let out = store_in_new_pack(&mut fixture, edit(1, vec![change]), pack(PACK, chunk_bytes));
     assert_eq!(out, [apply(PACK, expected)]);
 }
 
@@ -173,23 +173,23 @@ fn moved_bytes_share_an_earlier_copy_that_contains_them() {
         // The two reads of the same extent returned different bytes.
         (3, 20, 0..20, true, 1_020),
     ] {
-        let (mut f, data) = (Fixture::new(), slice(range));
-        store_in_new_pack(&mut f, edit(1, moved(3, 20, slice(20..40), true)), pack(PACK, 100));
-        f.respond(applied(1));
-        let out = f.call(2, edit(2, moved(chunk, from, data.clone(), shares)));
+        let (mut fixture, data) = (Fixture::new(), slice(range));
+        store_in_new_pack(&mut fixture, edit(1, moved(3, 20, slice(20..40), true)), pack(PACK, 100));
+        fixture.respond(applied(1));
+        let out = fixture.call(2, edit(2, moved(chunk, from, data.clone(), shares)));
         let (chunk, piece) = (ChunkId(chunk), piece(at, &data));
         let expected = Edit::Move { file: FileId(2), offset: 0, chunk, from, piece, keep: false };
-        assert_eq!(f.store(out), [apply(PACK, vec![expected])]);
+        assert_eq!(fixture.store(out), [apply(PACK, vec![expected])]);
     }
 }
 
 #[test]
 fn result_has_the_offset_of_the_first_edit_and_the_state_after_the_last() {
-    let mut f = with_pack(100);
-    f.call(2, edit(1, vec![FileEdit::Cut { length: 5 }; 2]));
+    let mut fixture = with_pack(100);
+    fixture.call(2, edit(1, vec![FileEdit::Cut { length: 5 }; 2]));
     let last = Edited::Done { offset: 10, length: 20, content: FileId(30) };
     let response = ClientResponse::Edited { offset: 1, length: 20, content: FileId(30) };
-    assert_eq!(f.respond(MasterReply::Edited { edits: vec![APPLIED, last] }), [Reply(2, Ok(response))]);
+    assert_eq!(fixture.respond(MasterReply::Edited { edits: vec![APPLIED, last] }), [Reply(2, Ok(response))]);
 }
 
 #[test]
@@ -209,86 +209,86 @@ fn edit_shares_a_pack_unless_it_is_large_all_zeros_or_stored_differently() {
         (edit(2, vec![grow.clone(), write(1)]), true),
         (edit(2, vec![stamp.clone()]), true),
         (edit(2, vec![write(1), write(LARGE)]), false),
-        (add(2, vec![0; LARGE].into()), false),
+        (append_call(2, vec![0; LARGE].into()), false),
         (edit(2, vec![guard, grow, stamp]), false),
         (edit(2, vec![hole, stamp_ns]), false),
-        (in_other_class(cut(2, 0)), false),
+        (in_other_class(truncate(2, 0)), false),
         (replicated, false),
     ];
     for (index, (request, shares)) in cases.into_iter().enumerate() {
-        let mut f = Fixture::new();
-        f.call(1, cut(1, 0));
-        let out = f.call(2, request);
+        let mut fixture = Fixture::new();
+        fixture.call(1, truncate(1, 0));
+        let out = fixture.call(2, request);
         assert_eq!(out.len(), usize::from(!shares), "case {index}");
-        assert!(out.iter().all(|one| matches!(one, Request(MasterRequest::BeginPack { .. }))));
+        assert!(out.iter().all(|output| matches!(output, Request(MasterRequest::BeginPack { .. }))));
     }
-    let mut f = with_pack(100);
-    f.identity.user = "bob".into();
-    assert_eq!(f.call(2, cut(1, 0)), [begin_pack()]);
+    let mut fixture = with_pack(100);
+    fixture.identity.user = "bob".into();
+    assert_eq!(fixture.call(2, truncate(1, 0)), [begin_pack()]);
 }
 
 #[test]
 fn zeros_of_all_files_share_one_pack_even_if_a_file_has_its_own() {
     let grow = |file| edit(file, vec![FileEdit::Grow { from: 0, length: 9 }]);
-    let mut f = Fixture::new();
-    assert_eq!(f.call(1, grow(1)), [begin_pack()]);
-    assert_eq!(f.call(2, add(2, vec![0; LARGE].into())), [begin_pack()]);
-    assert_eq!(f.call(3, grow(2)), []);
-    assert_eq!(f.call(4, cut(2, 0)), []);
-    assert_eq!(f.call(5, cut(1, 0)), [begin_pack()]);
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.call(1, grow(1)), [begin_pack()]);
+    assert_eq!(fixture.call(2, append_call(2, vec![0; LARGE].into())), [begin_pack()]);
+    assert_eq!(fixture.call(3, grow(2)), []);
+    assert_eq!(fixture.call(4, truncate(2, 0)), []);
+    assert_eq!(fixture.call(5, truncate(1, 0)), [begin_pack()]);
 }
 
 #[test]
 fn request_holds_at_most_a_thousand_edits_unless_one_call_has_more() {
-    let mut f = editing(Fixture::new(), 100);
+    let mut fixture = editing(Fixture::new(), 100);
     for (call, count) in [(2, 999), (3, 1), (4, 1), (5, 1_001)] {
-        assert_eq!(f.call(call, edit(1, vec![FileEdit::Cut { length: 0 }; count])), []);
+        assert_eq!(fixture.call(call, edit(1, vec![FileEdit::Cut { length: 0 }; count])), []);
     }
-    assert_eq!(f.respond(applied(1)), [edited(1), cuts(PACK, &[(1, 0); 1_000])]);
-    assert_eq!(f.respond(applied(1_000)), [edited(2), edited(3), cuts(PACK, &[(1, 0)])]);
-    assert_eq!(f.respond(applied(1)), [edited(4), cuts(PACK, &[(1, 0); 1_001])]);
+    assert_eq!(fixture.respond(applied(1)), [edited(1), truncations(PACK, &[(1, 0); 1_000])]);
+    assert_eq!(fixture.respond(applied(1_000)), [edited(2), edited(3), truncations(PACK, &[(1, 0)])]);
+    assert_eq!(fixture.respond(applied(1)), [edited(4), truncations(PACK, &[(1, 0); 1_001])]);
 }
 
 #[test]
 fn request_holds_at_most_half_a_mebibyte_of_paths_and_metadata() {
     for (notes, count) in [((256 << 10) - 2, 2), ((256 << 10) - 1, 1)] {
-        let mut f = editing(Fixture::new(), 100);
+        let mut fixture = editing(Fixture::new(), 100);
         let (path, replaces, notes) = ("/a".into(), Replaces::Anything, "n".repeat(notes));
         let file = crate::SmallFile { path, replaces, mode: 0, notes, data: Bytes::new() };
         for call in [2, 3] {
-            f.call(call, edit(0, vec![FileEdit::Publish(file.clone())]));
+            fixture.call(call, edit(0, vec![FileEdit::Publish(file.clone())]));
         }
-        let out = f.respond(applied(1));
+        let out = fixture.respond(applied(1));
         assert!(matches!(&out[1], Request(MasterRequest::Edit { edits, .. }) if edits.len() == count));
     }
 }
 
 #[test]
 fn edit_waits_behind_an_earlier_one_whose_data_is_not_stored() {
-    let mut f = with_pack(100);
-    let append = f.call(2, add(1, slice(0..10)));
-    assert_eq!(f.call(3, cut(2, 0)), []);
+    let mut fixture = with_pack(100);
+    let append = fixture.call(2, append_call(1, slice(0..10)));
+    assert_eq!(fixture.call(3, truncate(2, 0)), []);
     let edits = vec![
         Edit::Append { file: FILE, piece: piece(1_000, &bytes(10)) },
         Edit::Cut { file: FileId(2), length: 0 },
     ];
-    assert_eq!(f.store(append), [apply(PACK, edits)]);
+    assert_eq!(fixture.store(append), [apply(PACK, edits)]);
 }
 
 #[test]
 fn edit_waits_only_for_older_edits_of_its_file_in_other_packs() {
     // New files all have the id 0, but are unrelated.
     for (first, second, waits) in [(1, 1, true), (1, 2, false), (0, 0, false)] {
-        let mut f = with_pack(100);
-        let (older, newer) = (cuts(PACK, &[(first, 5)]), cuts(91, &[(second, 6)]));
-        f.call(2, cut(first, 5));
-        f.call(3, in_other_class(cut(second, 6)));
-        assert_eq!(f.call(4, cut(1, 7)), []);
-        let out = f.respond(pack(91, 100));
+        let mut fixture = with_pack(100);
+        let (older, newer) = (truncations(PACK, &[(first, 5)]), truncations(91, &[(second, 6)]));
+        fixture.call(2, truncate(first, 5));
+        fixture.call(3, in_other_class(truncate(second, 6)));
+        assert_eq!(fixture.call(4, truncate(1, 7)), []);
+        let out = fixture.respond(pack(91, 100));
         if waits {
             assert_eq!(out, []);
-            assert_eq!(f.respond_to(older, Ok(applied(1))), [edited(2), newer]);
-            assert_eq!(f.respond(applied(1)), [edited(3), cuts(PACK, &[(1, 7)])]);
+            assert_eq!(fixture.respond_to(older, Ok(applied(1))), [edited(2), newer]);
+            assert_eq!(fixture.respond(applied(1)), [edited(3), truncations(PACK, &[(1, 7)])]);
         } else {
             assert_eq!(out, [newer]);
         }
@@ -298,39 +298,39 @@ fn edit_waits_only_for_older_edits_of_its_file_in_other_packs() {
 #[test]
 fn pack_is_kept_alive_while_it_has_edits_and_ends_when_idle() {
     let keep = [Request(MasterRequest::KeepUpload { upload: UploadId(PACK) })];
-    let mut f = with_pack(100);
-    assert_eq!(f.advance(2_000), []);
-    assert_eq!(f.call(2, cut(1, 5)), [cuts(PACK, &[(1, 5)])]);
-    assert_eq!(f.after(3_000), keep);
-    assert_eq!(f.after(3_000), keep);
-    assert_eq!(f.respond_to(cuts(PACK, &[(1, 5)]), Ok(applied(1))), [edited(2)]);
-    assert_eq!(f.after(5_000), [end_pack(PACK)]);
-    f.assert_released();
+    let mut fixture = with_pack(100);
+    assert_eq!(fixture.advance(2_000), []);
+    assert_eq!(fixture.call(2, truncate(1, 5)), [truncations(PACK, &[(1, 5)])]);
+    assert_eq!(fixture.after(3_000), keep);
+    assert_eq!(fixture.after(3_000), keep);
+    assert_eq!(fixture.respond_to(truncations(PACK, &[(1, 5)]), Ok(applied(1))), [edited(2)]);
+    assert_eq!(fixture.after(5_000), [end_pack(PACK)]);
+    fixture.assert_released();
 }
 
 #[test]
 fn pack_ends_as_soon_as_it_holds_256_mebibytes() {
     let record = FileEdit::Append { data: vec![0; 16 << 20].into() };
-    let mut f = Fixture::with(ClientConfig::default());
-    store_in_new_pack(&mut f, edit(1, vec![record; 16]), pack(PACK, 64 << 20));
-    assert_eq!(f.call(2, cut(1, 0)), [begin_pack()]);
-    f.reject(denied());
-    assert_eq!(f.respond(applied(16)), [edited(1), end_pack(PACK)]);
-    f.assert_released();
+    let mut fixture = Fixture::with(ClientConfig::default());
+    store_in_new_pack(&mut fixture, edit(1, vec![record; 16]), pack(PACK, 64 << 20));
+    assert_eq!(fixture.call(2, truncate(1, 0)), [begin_pack()]);
+    fixture.reject(denied());
+    assert_eq!(fixture.respond(applied(16)), [edited(1), end_pack(PACK)]);
+    fixture.assert_released();
 }
 
 #[test]
 fn new_pack_ends_the_oldest_idle_packs_of_large_files_but_two() {
     let large = Bytes::from(vec![0; LARGE]);
-    let mut f = with_pack(100);
+    let mut fixture = with_pack(100);
     for file in [2, 3, 4, 5] {
-        store_in_new_pack(&mut f, add(file, large.clone()), pack(PACK + file, 64 << 20));
+        store_in_new_pack(&mut fixture, append_call(file, large.clone()), pack(PACK + file, 64 << 20));
         // The edit of file 2 stays in flight.
         if file > 2 {
-            assert_eq!(f.respond(applied(1)), [edited(1)]);
+            assert_eq!(fixture.respond(applied(1)), [edited(1)]);
         }
     }
-    assert_eq!(f.call(2, add(6, large)), [begin_pack(), end_pack(PACK + 3)]);
+    assert_eq!(fixture.call(2, append_call(6, large)), [begin_pack(), end_pack(PACK + 3)]);
 }
 
 #[test]
@@ -338,20 +338,20 @@ fn files_get_separate_packs_for_a_second_after_the_master_forbids_sharing() {
     let alone = |file| MasterReply::Pack(Pack { file: FileId(file), chunk_bytes: 100, alone: true });
     let make = FileEdit::Make { path: "/a".into(), replace: false, mode: 0, data: Bytes::new() };
     for (ms, expected) in [(999, vec![begin_pack(); 2]), (1_000, vec![begin_pack()])] {
-        let mut f = Fixture::new();
+        let mut fixture = Fixture::new();
         for (call, request) in
-            [(1, edit(0, vec![make.clone()])), (2, cut(1, 0)), (3, cut(2, 0)), (4, cut(1, 5))]
+            [(1, edit(0, vec![make.clone()])), (2, truncate(1, 0)), (3, truncate(2, 0)), (4, truncate(1, 5))]
         {
-            f.call(call, request);
+            fixture.call(call, request);
         }
         let text = "authentication was just enabled on the cluster; store the file again";
         assert_eq!(
-            f.respond(alone(PACK)),
-            [error(1, MasterError::Busy(text.into())), begin_pack(), cuts(PACK, &[(1, 0), (1, 5)])]
+            fixture.respond(alone(PACK)),
+            [error(1, MasterError::Busy(text.into())), begin_pack(), truncations(PACK, &[(1, 0), (1, 5)])]
         );
-        assert_eq!(f.respond_to(begin_pack(), Ok(alone(91))), [cuts(91, &[(2, 0)])]);
-        assert_eq!(f.call(5, cut(1, 6)), [], "file 1 keeps its pack");
-        f.jump(ms);
-        assert_eq!([f.call(6, cut(3, 0)), f.call(7, cut(4, 0))].concat(), expected);
+        assert_eq!(fixture.respond_to(begin_pack(), Ok(alone(91))), [truncations(91, &[(2, 0)])]);
+        assert_eq!(fixture.call(5, truncate(1, 6)), [], "file 1 keeps its pack");
+        fixture.jump(ms);
+        assert_eq!([fixture.call(6, truncate(3, 0)), fixture.call(7, truncate(4, 0))].concat(), expected);
     }
 }

@@ -51,11 +51,11 @@ impl<S: Fn(&ClientRequest) -> Option<ClientResult>> FakeClient<S> {
                 ClientResponse::Master(MasterReply::Status(status))
             }
             ClientRequest::Master(MasterRequest::LocateChunks { chunks }) => {
-                let whole = |chunk: ChunkId| ExtentPlan {
+                let whole_chunk = |chunk: ChunkId| ExtentPlan {
                     chunk: sealed_chunk(chunk.0, 100),
                     ..plan(&[100]).extents[0].clone()
                 };
-                located(FilePlan { extents: chunks.into_iter().map(whole).collect(), ..plan(&[]) })
+                located(FilePlan { extents: chunks.into_iter().map(whole_chunk).collect(), ..plan(&[]) })
             }
             ClientRequest::Edit { .. } => ClientResponse::Moved { skipped: Vec::new() },
             ClientRequest::Fetch(plan) => zeros(plan.extents.iter().map(|extent| extent.length).sum()),
@@ -161,16 +161,16 @@ fn edit(edits: Vec<FileEdit>) -> ClientRequest {
 /// Returns the chunk, the offset and the length of each range that a request reads.
 fn fetched(request: &ClientRequest) -> Vec<(u64, u64, u64)> {
     let ClientRequest::Fetch(FilePlan { file: FileId(0), extents, .. }) = request else { return Vec::new() };
-    extents.iter().map(|it| (it.chunk.chunk.0, it.chunk_offset, it.length)).collect()
+    extents.iter().map(|extent| (extent.chunk.chunk.0, extent.chunk_offset, extent.length)).collect()
 }
 
 #[test]
 fn extents_of_a_chunk_are_located_once_read_together_and_moved_in_one_edit() {
     // The file offset, the offset in the chunk, and the position in what is read.
-    let places = [(0, 20, 0), (100, 40, 20), (200, MIB, 30)];
+    let positions = [(0, 20, 0), (100, 40, 20), (200, MIB, 30)];
     let part =
         |(offset, at, _)| LivePart { place: PartPlace { file: FileId(1), offset }, ..extent(1, 1, at, 10) };
-    let client = scripted(vec![(places.map(part).into(), None)], |request| match request {
+    let client = scripted(vec![(positions.map(part).into(), None)], |request| match request {
         ClientRequest::Fetch(_) => Some(Ok(ClientResponse::Data(vec![slice(0..4), slice(4..40)]))),
         ClientRequest::Edit { .. } => Some(Ok(ClientResponse::Moved { skipped: vec![105] })),
         _ => None,
@@ -182,7 +182,7 @@ fn extents_of_a_chunk_are_located_once_read_together_and_moved_in_one_edit() {
         [list(None), ClientRequest::Master(MasterRequest::LocateChunks { chunks: vec![chunk] })]
     );
     assert_eq!(fetched(&requests[2]), [(1, 20, 30), (1, MIB.into(), 10)]);
-    let moves = places.map(|(offset, at, read)| FileEdit::Move {
+    let moves = positions.map(|(offset, at, read)| FileEdit::Move {
         offset,
         chunk,
         at,
@@ -219,8 +219,8 @@ fn concurrent_moves_are_limited_in_size() {
 
 #[test]
 fn shared_bytes_are_moved_for_one_file_before_the_others() {
-    let places = [(1, 0, 20), (1, 0, 20), (1, 5, 5), (1, 10, 10), (1, 10, 11), (1, 11, 10), (2, 0, 5)];
-    let parts = (1..).zip(places).map(|(file, (chunk, at, length))| extent(file, chunk, at, length));
+    let positions = [(1, 0, 20), (1, 0, 20), (1, 5, 5), (1, 10, 10), (1, 10, 11), (1, 11, 10), (2, 0, 5)];
+    let parts = (1..).zip(positions).map(|(file, (chunk, at, length))| extent(file, chunk, at, length));
     let client = scripted(vec![(parts.collect(), None)], |_| None);
     assert_eq!(client.compact(u64::MAX), counts(7, 81, 0));
     assert_eq!(client.batches(), [vec![1, 5, 7], vec![2, 3, 4, 6]]);

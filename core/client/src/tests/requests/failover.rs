@@ -9,12 +9,11 @@ struct Masters {
     now: Time,
     queue: VecDeque<Input<ClientRequest>>,
     leader: &'static str,
-    /// The master that the followers name as leader.
-    believed: &'static str,
+
     silent: Vec<&'static str>,
-    gone: Vec<&'static str>,
-    told: Vec<Address>,
-    asked: Vec<Address>,
+    stopped: Vec<&'static str>,
+    advertised: Vec<Address>,
+    contacted: Vec<Address>,
     answers: BTreeMap<CallId, ClientResult>,
     calls: u64,
 }
@@ -26,14 +25,18 @@ impl Masters {
             now: Time(1_000_000_000),
             queue: VecDeque::new(),
             leader: "m1",
-            believed: "m1",
+
             silent: Vec::new(),
-            gone: Vec::new(),
-            told: Vec::new(),
-            asked: Vec::new(),
+            stopped: Vec::new(),
+            advertised: Vec::new(),
+            contacted: Vec::new(),
             answers: BTreeMap::new(),
             calls: 0,
         }
+    }
+
+    fn elect(&mut self, leader: &'static str) {
+        self.leader = leader;
     }
 
     fn start(&mut self) -> CallId {
@@ -54,12 +57,12 @@ impl Masters {
         waited.unwrap()
     }
 
-    fn ask(&mut self) -> u64 {
+    fn call_and_wait(&mut self) -> u64 {
         let call = self.start();
         self.finish(call)
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance(&mut self, ms: u64) {
         (0..ms).for_each(|_| self.step());
     }
 
@@ -72,25 +75,25 @@ impl Masters {
             for effect in effects_of(&mut self.client, self.now, input) {
                 match effect {
                     Effect::Reply { call, response } => drop(self.answers.insert(call, response)),
-                    Effect::Send { to: Peer::Dial(master), message } => self.answer(master, message),
+                    Effect::Send { to: Peer::Dial(master), message } => self.respond(master, message),
                     _ => {}
                 }
             }
         }
     }
 
-    fn answer(&mut self, master: Address, message: Message) {
+    fn respond(&mut self, master: Address, message: Message) {
         let Message::MasterRequest { request, body, .. } = message else { panic!("{message}") };
-        self.asked.push(master.clone());
+        self.contacted.push(master.clone());
         let is_among = |names: &[&str]| names.contains(&&*master.0);
         let unavailable = |text: &str| Err(MasterError::Unavailable(text.into()));
         let result = match body {
             _ if is_among(&self.silent) => return,
-            _ if is_among(&self.gone) => unavailable("connection refused"),
+            _ if is_among(&self.stopped) => unavailable("connection refused"),
             _ if !is_among(&[self.leader]) => {
-                unavailable(&std::format!("the master at {} leads", self.believed))
+                unavailable(&std::format!("the master at {} leads", self.leader))
             }
-            MasterRequest::Masters => Ok(MasterReply::Masters { masters: self.told.clone() }),
+            MasterRequest::Masters => Ok(MasterReply::Masters { masters: self.advertised.clone() }),
             _ => Ok(MasterReply::Done),
         };
         let message = Message::MasterReply { request, result };
@@ -101,39 +104,39 @@ impl Masters {
 #[test]
 fn follower_redirects_the_client_without_delay() {
     let mut masters = Masters::new();
-    (masters.leader, masters.believed) = ("m3", "m3");
-    assert_eq!(masters.ask(), 0);
-    assert_eq!(masters.asked, addresses(&["m1", "m3"]));
-    assert_eq!(masters.ask(), 0);
-    assert_eq!(masters.asked, addresses(&["m1", "m3", "m3"]));
+    masters.elect("m3");
+    assert_eq!(masters.call_and_wait(), 0);
+    assert_eq!(masters.contacted, addresses(&["m1", "m3"]));
+    assert_eq!(masters.call_and_wait(), 0);
+    assert_eq!(masters.contacted, addresses(&["m1", "m3", "m3"]));
 }
 
 #[test]
 fn silent_leader_delays_calls_only_until_the_next_election() {
     let mut masters = Masters::new();
-    masters.ask();
-    masters.pass(3_000);
+    masters.call_and_wait();
+    masters.advance(3_000);
     masters.silent.push("m1");
     let calls: Vec<CallId> = (0..50).map(|_| masters.start()).collect();
-    masters.pass(1_500);
-    let copies = masters.asked.len() - 51;
+    masters.advance(1_500);
+    let copies = masters.contacted.len() - 51;
     assert!(
         (1..6).contains(&copies),
         "the other masters are probed one at a time, however many calls wait: {copies}"
     );
-    (masters.leader, masters.believed) = ("m3", "m3");
+    masters.elect("m3");
     let longest = calls.into_iter().map(|call| masters.finish(call)).max().unwrap();
     assert!(longest <= 600, "{longest} ms after the new leader took over");
-    assert_eq!(masters.ask(), 0, "the client remembers the new leader");
+    assert_eq!(masters.call_and_wait(), 0, "the client remembers the new leader");
 }
 
 #[test]
 fn slow_response_from_the_leader_is_accepted() {
     let mut masters = Masters::new();
-    masters.ask();
+    masters.call_and_wait();
     masters.silent.push("m1");
     let call = masters.start();
-    masters.pass(4_000);
+    masters.advance(4_000);
     masters.silent.clear();
     let request = RequestId(2);
     let message = Message::MasterReply { request, result: Ok(MasterReply::Done) };
@@ -144,12 +147,12 @@ fn slow_response_from_the_leader_is_accepted() {
 #[test]
 fn client_survives_replacement_of_all_configured_masters() {
     let mut masters = Masters::new();
-    masters.told = addresses(&["m3", "m4"]);
-    masters.ask();
-    masters.pass(6_000);
-    masters.ask();
-    masters.gone = Vec::from(["m1", "m2", "m3"]);
-    (masters.leader, masters.believed) = ("m4", "m4");
-    let waited = masters.ask();
+    masters.advertised = addresses(&["m3", "m4"]);
+    masters.call_and_wait();
+    masters.advance(6_000);
+    masters.call_and_wait();
+    masters.stopped = Vec::from(["m1", "m2", "m3"]);
+    masters.elect("m4");
+    let waited = masters.call_and_wait();
     assert!(waited <= 500, "{waited} ms");
 }

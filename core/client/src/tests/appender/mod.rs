@@ -1,0 +1,6 @@
+//! Tests of record append.
+
+mod appends;
+mod faults;
+
+use super::*;
