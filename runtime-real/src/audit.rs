@@ -16,13 +16,13 @@ pub const AUDIT: &str = "cairn-master-audit";
 const MAX_BYTES: u64 = 16 * 1024 * 1024;
 /// The maximum number of lines queued for the disk. The state machine never blocks: further lines are
 /// dropped, and their number is logged.
-const WAITING: usize = 1_024;
+const MAX_QUEUED_LINES: usize = 1_024;
 
 /// Starts the thread that writes the audit log in `directory`. Returns a function that queues a line.
-pub(crate) fn keep(directory: &Path) -> io::Result<impl Fn(&str) + Send + 'static> {
-    let (lines, written) = sync_channel::<(u64, String)>(WAITING);
+pub(crate) fn open_log(directory: &Path) -> io::Result<impl Fn(&str) + Send + 'static> {
+    let (lines, receiver) = sync_channel::<(u64, String)>(MAX_QUEUED_LINES);
     let path = directory.join(AUDIT);
-    std::thread::Builder::new().name("audit".into()).spawn(move || write(&path, &written))?;
+    std::thread::Builder::new().name("audit".into()).spawn(move || write(&path, &receiver))?;
     Ok(sender(lines))
 }
 
@@ -30,13 +30,13 @@ fn sender(lines: SyncSender<(u64, String)>) -> impl Fn(&str) + Send + 'static {
     let lost = std::cell::Cell::new(0_u64);
     move |text| {
         let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-        let before = lost.take();
-        let text = match before {
+        let lost_before = lost.take();
+        let text = match lost_before {
             0 => text.to_owned(),
-            some => format!("{text} ({some} lines before this one were lost: the disk was too slow)"),
+            count => format!("{text} ({count} lines before this one were lost: the disk was too slow)"),
         };
         if lines.try_send((at, text)).is_err() {
-            lost.set(before + 1);
+            lost.set(lost_before + 1);
         }
     }
 }
@@ -45,12 +45,12 @@ fn write(path: &Path, lines: &Receiver<(u64, String)>) {
     // A crash may have truncated the last line.
     let mut failed = path.exists() && append(path, b"\n").is_err();
     while let Ok(first) = lines.recv() {
-        let all: Vec<u8> = std::iter::once(first)
-            .chain(lines.try_iter().take(WAITING))
+        let batch: Vec<u8> = std::iter::once(first)
+            .chain(lines.try_iter().take(MAX_QUEUED_LINES))
             .flat_map(|(at, text)| format!("{}\n", json!({ "at": at, "text": text })).into_bytes())
             .collect();
-        let done = append(path, &all);
-        if let Err(error) = &done
+        let result = append(path, &batch);
+        if let Err(error) = &result
             && !failed
         {
             tracing::error!(
@@ -59,7 +59,7 @@ fn write(path: &Path, lines: &Receiver<(u64, String)>) {
                 path.display()
             );
         }
-        failed = done.is_err();
+        failed = result.is_err();
     }
 }
 
@@ -89,17 +89,17 @@ mod tests {
     fn audit_log_counts_dropped_lines_and_rotates() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(AUDIT);
-        let (lines, written) = sync_channel(WAITING);
-        let tell = sender(lines);
-        for line in 0..WAITING + 3 {
-            tell(&format!("line {line}\n\u{1b}"));
+        let (lines, receiver) = sync_channel(MAX_QUEUED_LINES);
+        let record = sender(lines);
+        for line in 0..MAX_QUEUED_LINES + 3 {
+            record(&format!("line {line}\n\u{1b}"));
         }
-        assert_eq!(written.recv().unwrap().1, "line 0\n\u{1b}");
-        tell("after");
-        drop(tell);
-        write(&path, &written);
+        assert_eq!(receiver.recv().unwrap().1, "line 0\n\u{1b}");
+        record("after");
+        drop(record);
+        write(&path, &receiver);
         let text = std::fs::read_to_string(&path).unwrap();
-        assert_eq!(text.lines().count(), WAITING, "each entry is one line, whatever it contains");
+        assert_eq!(text.lines().count(), MAX_QUEUED_LINES, "each entry is one line, whatever it contains");
         assert!(text.lines().last().unwrap().contains("after (3 lines before this one were lost"), "{text}");
 
         std::fs::write(&path, vec![b'x'; MAX_BYTES as usize + 1]).unwrap();

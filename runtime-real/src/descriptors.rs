@@ -23,9 +23,9 @@ static LISTENERS: AtomicUsize = AtomicUsize::new(0);
 /// An equal share of a descriptor budget, held until dropped.
 #[derive(Debug)]
 pub(crate) struct Share {
-    of: &'static AtomicUsize,
+    users: &'static AtomicUsize,
     /// The budget of all holders together is the limit divided by this.
-    part: usize,
+    divisor: usize,
 }
 
 impl Share {
@@ -39,32 +39,32 @@ impl Share {
         Share::new(&LISTENERS, 2)
     }
 
-    fn new(of: &'static AtomicUsize, part: usize) -> Share {
-        of.fetch_add(1, Ordering::Relaxed);
-        Share { of, part }
+    fn new(users: &'static AtomicUsize, divisor: usize) -> Share {
+        users.fetch_add(1, Ordering::Relaxed);
+        Share { users, divisor }
     }
 
     /// Returns the current number of descriptors in this share.
     pub(crate) fn size(&self) -> usize {
-        (limit() / self.part / self.of.load(Ordering::Relaxed).max(1)).max(MIN_SHARE)
+        (limit() / self.divisor / self.users.load(Ordering::Relaxed).max(1)).max(MIN_SHARE)
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.of.fetch_sub(1, Ordering::Relaxed);
+        self.users.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Returns the process's descriptor limit. The first call raises it as far as permitted.
 pub(crate) fn limit() -> usize {
     *LIMIT.get_or_init(|| {
-        let now = getrlimit(Resource::Nofile);
-        let max = now.maximum.unwrap_or(MAX_LIMIT).min(MAX_LIMIT);
-        let current = now.current.unwrap_or(MAX_LIMIT);
+        let limits = getrlimit(Resource::Nofile);
+        let max = limits.maximum.unwrap_or(MAX_LIMIT).min(MAX_LIMIT);
+        let current = limits.current.unwrap_or(MAX_LIMIT);
         if current < max {
-            let wanted = Rlimit { current: Some(max), maximum: now.maximum };
-            if let Err(error) = setrlimit(Resource::Nofile, wanted) {
+            let raised = Rlimit { current: Some(max), maximum: limits.maximum };
+            if let Err(error) = setrlimit(Resource::Nofile, raised) {
                 tracing::warn!("cannot raise the limit of {current} open files: {error}");
                 return current as usize;
             }

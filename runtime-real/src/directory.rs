@@ -81,9 +81,11 @@ fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
             foreign_entry = Some(name.into_owned());
         }
     }
-    match foreign_entry.filter(|_| !is_installing(path, kind)) {
-        Some(name) => Err(format!("contains {name:?}, which is not Cairn's; use an empty directory")),
-        None => Ok(()),
+    match foreign_entry {
+        Some(name) if !is_installing(path, kind) => {
+            Err(format!("contains {name:?}, which is not Cairn's; use an empty directory"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -143,7 +145,8 @@ impl DataDir {
     /// Fails if the path no longer leads to this directory, because the next start would not find the data.
     pub(crate) fn check(&self) -> io::Result<()> {
         let opened = self.opened.metadata()?;
-        let same = |named: std::fs::Metadata| (named.dev(), named.ino()) == (opened.dev(), opened.ino());
+        let same =
+            |current: std::fs::Metadata| (current.dev(), current.ino()) == (opened.dev(), opened.ino());
         match std::fs::metadata(&self.path).map(same) {
             Ok(true) => Ok(()),
             Ok(false) => Err(self.gone("another directory is in its place")),
@@ -167,7 +170,8 @@ pub(crate) fn medium(path: &Path) -> Option<Medium> {
         return Some(Medium::Ram);
     }
     let device = std::fs::metadata(path).ok()?.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let device = std::fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
     // For a partition, the queue attributes are in the parent directory, that of the disk.
     let disk = [device.as_path(), device.parent()?].into_iter().find(|disk| disk.join("queue").is_dir())?;
@@ -187,7 +191,7 @@ pub(crate) fn absence(path: &Path) -> Option<DiskError> {
     let text = |error: &dyn std::fmt::Display| format!("{}: {error}; is its disk mounted?", path.display());
     match std::fs::metadata(path) {
         Err(error) => Some(DiskError::Gone(text(&error))),
-        Ok(about) if about.is_dir() => {
+        Ok(metadata) if metadata.is_dir() => {
             std::fs::read_dir(path).err().map(|error| DiskError::Gone(text(&error)))
         }
         Ok(_) => None,
@@ -196,30 +200,30 @@ pub(crate) fn absence(path: &Path) -> Option<DiskError> {
 
 /// Validates and locks a data directory.
 pub(crate) fn lock(path: &Path, kind: Kind) -> Result<Arc<DataDir>, StartError> {
-    let fault = |what: String| StartError::Directory { path: path.to_owned(), what };
-    let about = std::fs::metadata(path).map_err(|error| {
-        fault(format!(
+    let unusable = |what: String| StartError::Directory { path: path.to_owned(), what };
+    let metadata = std::fs::metadata(path).map_err(|error| {
+        unusable(format!(
             "{error}; mount the disk that belongs there, or name an existing directory with `data`"
         ))
     })?;
-    if !about.is_dir() {
-        return Err(fault("is not a directory".into()));
+    if !metadata.is_dir() {
+        return Err(unusable("is not a directory".into()));
     }
     match rustix::fs::access(path, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK) {
         // A read-only volume can still serve reads.
         Err(rustix::io::Errno::ROFS) if kind == Kind::Volume => {}
         Err(error) => {
             let text = format!("can't be written ({error}); check its owner, its mode and how it is mounted");
-            return Err(fault(text));
+            return Err(unusable(text));
         }
         Ok(()) => {}
     }
-    check_kind(path, kind).map_err(fault)?;
-    let opened = File::open(path).map_err(|error| fault(error.to_string()))?;
+    check_kind(path, kind).map_err(unusable)?;
+    let opened = File::open(path).map_err(|error| unusable(error.to_string()))?;
     match opened.try_lock() {
         Ok(()) => Ok(Arc::new(DataDir { path: path.to_owned(), kind, opened })),
         Err(TryLockError::WouldBlock) => Err(StartError::Locked { path: path.to_owned() }),
-        Err(TryLockError::Error(error)) => Err(fault(format!("can't be locked: {error}"))),
+        Err(TryLockError::Error(error)) => Err(unusable(format!("can't be locked: {error}"))),
     }
 }
 
@@ -240,7 +244,8 @@ mod tests {
     #[test]
     fn replaced_directory_is_detected() {
         let home = tempfile::tempdir().unwrap();
-        let (path, away) = (home.path().join("volume"), home.path().join("away"));
+        let path = home.path().join("volume");
+        let away = home.path().join("away");
         std::fs::create_dir(&path).unwrap();
         let held = lock(&path, Kind::Volume).unwrap();
         held.check().unwrap();
@@ -293,13 +298,13 @@ mod tests {
     #[test]
     fn directories_of_another_kind_are_refused() {
         let directory = tempfile::tempdir().unwrap();
-        let refused = |kind| lock(directory.path(), kind).unwrap_err().to_string();
+        let error_of = |kind| lock(directory.path(), kind).unwrap_err().to_string();
         std::fs::create_dir(directory.path().join("lost+found")).unwrap();
         std::fs::create_dir(directory.path().join("chunks")).unwrap();
         drop(lock(directory.path(), Kind::Volume).unwrap());
-        assert!(refused(Kind::Master).contains("\"chunks\""), "{}", refused(Kind::Master));
+        assert!(error_of(Kind::Master).contains("\"chunks\""), "{}", error_of(Kind::Master));
         std::fs::write(directory.path().join("cairn-volume"), "").unwrap();
-        assert!(refused(Kind::Master).contains("a chunkserver's volume"), "{}", refused(Kind::Master));
+        assert!(error_of(Kind::Master).contains("a chunkserver's volume"), "{}", error_of(Kind::Master));
         std::fs::write(directory.path().join("photograph"), "").unwrap();
         drop(lock(directory.path(), Kind::Volume).unwrap());
     }

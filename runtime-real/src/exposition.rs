@@ -9,61 +9,63 @@ use metrics::{Key, Label, Level, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 /// Uses a new recorder for each scrape, so that metrics that are no longer reported disappear.
-pub(crate) fn render(figures: &Metrics, ready: bool) -> String {
+pub(crate) fn render(metrics: &Metrics, ready: bool) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
-    let about = Metadata::new("cairn", Level::INFO, None);
-    let put = |figure: &Metric| {
+    let metadata = Metadata::new("cairn", Level::INFO, None);
+    let record = |metric: &Metric| {
         let labels: Vec<Label> =
-            figure.label.iter().map(|(key, value)| Label::new(key.clone(), value.clone())).collect();
-        let key = Key::from_parts(figure.name.clone(), labels);
-        let (name, help) = (figure.name.clone().into(), figure.help.clone().into());
-        match figure.kind {
+            metric.label.iter().map(|(key, value)| Label::new(key.clone(), value.clone())).collect();
+        let key = Key::from_parts(metric.name.clone(), labels);
+        let name = metric.name.clone().into();
+        let help = metric.help.clone().into();
+        match metric.kind {
             MetricKind::Counter => {
                 recorder.describe_counter(name, None::<Unit>, help);
-                recorder.register_counter(&key, &about).absolute(figure.value as u64);
+                recorder.register_counter(&key, &metadata).absolute(metric.value as u64);
             }
             MetricKind::Gauge => {
                 recorder.describe_gauge(name, None::<Unit>, help);
-                recorder.register_gauge(&key, &about).set(figure.value);
+                recorder.register_gauge(&key, &metadata).set(metric.value);
             }
         }
     };
-    own(ready).iter().for_each(put);
-    for figure in figures {
-        match renamed(figure).filter(|new| !figures.iter().any(|other| other.name == new.name)) {
+    process_metrics(ready).iter().for_each(record);
+    for metric in metrics {
+        match renamed(metric).filter(|new| !metrics.iter().any(|other| other.name == new.name)) {
             Some(new) => {
-                put(&Metric { help: format!("Old name of {}.", new.name), ..figure.clone() });
-                put(&new);
+                record(&Metric { help: format!("Old name of {}.", new.name), ..metric.clone() });
+                record(&new);
             }
-            None => put(figure),
+            None => record(metric),
         }
     }
     recorder.handle().render()
 }
 
 /// Returns the metric under its conventional name, if that differs.
-fn renamed(figure: &Metric) -> Option<Metric> {
-    let stem = figure.name.strip_suffix("_total").unwrap_or(&figure.name);
+fn renamed(metric: &Metric) -> Option<Metric> {
+    let stem = metric.name.strip_suffix("_total").unwrap_or(&metric.name);
     let (stem, value, help) = match stem.strip_suffix("_ms") {
         Some(stem) => {
-            let help = figure.help.replace("Milliseconds", "Seconds").replace("milliseconds", "seconds");
-            (format!("{stem}_seconds"), figure.value / 1000.0, help)
+            let help = metric.help.replace("Milliseconds", "Seconds").replace("milliseconds", "seconds");
+            (format!("{stem}_seconds"), metric.value / 1000.0, help)
         }
-        None => (stem.to_owned(), figure.value, figure.help.clone()),
+        None => (stem.to_owned(), metric.value, metric.help.clone()),
     };
-    let name = match figure.kind {
+    let name = match metric.kind {
         MetricKind::Counter => format!("{stem}_total"),
         MetricKind::Gauge => stem,
     };
     // The recorder stores counters as integers, so fractions of a second would be lost.
-    let kind = figure.kind;
-    (name != figure.name).then_some(Metric { name, value, help, kind, label: figure.label.clone() })
+    let kind = metric.kind;
+    (name != metric.name).then_some(Metric { name, value, help, kind, label: metric.label.clone() })
 }
 
 /// Returns the process metrics, under the names that all Prometheus client libraries use.
-fn own(ready: bool) -> Vec<Metric> {
+fn process_metrics(ready: bool) -> Vec<Metric> {
     let gauge = |name: &str, help: &str, value: Option<u64>| {
-        let (name, help) = (name.into(), help.into());
+        let name = name.into();
+        let help = help.into();
         value.map(|value| Metric { name, help, value: value as f64, label: None, kind: MetricKind::Gauge })
     };
     let descriptors = std::fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as u64);
@@ -91,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    fn figure(name: &str, label: Option<(&str, &str)>, kind: MetricKind, value: f64) -> Metric {
+    fn metric(name: &str, label: Option<(&str, &str)>, kind: MetricKind, value: f64) -> Metric {
         let label = label.map(|(key, value)| (key.into(), value.into()));
         Metric { name: name.into(), label, kind, help: "Milliseconds of \"x\\y\"\nand more.".into(), value }
     }
@@ -127,8 +129,12 @@ mod tests {
     /// contiguous and unique.
     fn parse(text: &str) -> (HashMap<String, String>, HashMap<String, String>, Vec<Sample>) {
         assert!(text.is_empty() || text.ends_with('\n'));
-        let (mut helps, mut types, mut samples) = (HashMap::new(), HashMap::new(), Vec::<Sample>::new());
-        let (mut last, mut done, mut seen) = (String::new(), HashSet::new(), HashSet::new());
+        let mut helps = HashMap::new();
+        let mut types = HashMap::new();
+        let mut samples = Vec::<Sample>::new();
+        let mut last = String::new();
+        let mut done = HashSet::new();
+        let mut seen = HashSet::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
             let comment = line.strip_prefix("# ").map(|rest| rest.splitn(3, ' ').collect::<Vec<_>>());
             let name = match comment.as_deref() {
@@ -171,18 +177,18 @@ mod tests {
         let odd = "a \"b\" \\ c\nd}";
         let text = render(
             &vec![
-                figure("cairn_appends_total", None, MetricKind::Counter, 3.0),
-                figure("cairn_written_bytes", None, MetricKind::Counter, 5.0),
-                figure("cairn_free_bytes", Some(("volume", "1")), MetricKind::Gauge, 7.0),
-                figure("cairn_free_bytes", Some(("volume", odd)), MetricKind::Gauge, 8.0),
-                figure("cairn_uptime_ms", None, MetricKind::Gauge, 1500.0),
+                metric("cairn_appends_total", None, MetricKind::Counter, 3.0),
+                metric("cairn_written_bytes", None, MetricKind::Counter, 5.0),
+                metric("cairn_free_bytes", Some(("volume", "1")), MetricKind::Gauge, 7.0),
+                metric("cairn_free_bytes", Some(("volume", odd)), MetricKind::Gauge, 8.0),
+                metric("cairn_uptime_ms", None, MetricKind::Gauge, 1500.0),
             ],
             true,
         );
         let (helps, types, samples) = parse(&text);
         let value = |name: &str, label: Option<&str>| {
-            let mut found = samples.iter().filter(|(have, with, _)| {
-                have == name && with.as_ref().map(|(_, value)| value.as_str()) == label
+            let mut found = samples.iter().filter(|(sample_name, sample_label, _)| {
+                sample_name == name && sample_label.as_ref().map(|(_, value)| value.as_str()) == label
             });
             let value = found.next().unwrap_or_else(|| panic!("{name} is not in\n{text}")).2;
             assert!(found.next().is_none());

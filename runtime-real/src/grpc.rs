@@ -66,14 +66,14 @@ const GROUP: &str = "cairn.v1.MasterGroup";
 pub(crate) struct Port {
     pub(crate) listener: TcpListener,
     /// Set if the cluster has a certificate authority.
-    pub(crate) door: Option<PortAuth>,
+    pub(crate) auth: Option<PortAuth>,
     /// Issues certificates to joining principals.
     pub(crate) registrar: Option<Registrar>,
 }
 
 impl From<TcpListener> for Port {
     fn from(listener: TcpListener) -> Port {
-        Port { listener, door: None, registrar: None }
+        Port { listener, auth: None, registrar: None }
     }
 }
 
@@ -86,11 +86,11 @@ pub(crate) async fn serve(
     ready: watch::Receiver<bool>,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let Port { listener, door, registrar } = port;
-    let (arrivals, accepting) = entrance::open(listener, door, "gRPC");
+    let Port { listener, auth, registrar } = port;
+    let (arrivals, accepting) = entrance::open(listener, auth, "gRPC");
     let (health, health_service) = tonic_health::server::health_reporter();
-    let serves = *ready.borrow();
-    set_health(&health, serves).await;
+    let is_serving = *ready.borrow();
+    set_health(&health, is_serving).await;
     // Dropping this future drops the set, which aborts the task.
     let mut report = JoinSet::new();
     report.spawn(report_health(health, ready));
@@ -103,11 +103,12 @@ pub(crate) async fn serve(
     let for_unauthenticated = Services {
         calls: calls.for_unauthenticated(),
         stop: stop.clone(),
-        max: unauthenticated::REQUEST_BYTES,
+        max_message_bytes: unauthenticated::REQUEST_BYTES,
     };
     let for_unauthenticated = for_unauthenticated.add_to(Routes::new(health_service.clone()), &SERVICES);
-    let strangers = unauthenticated::serve(entrants(arrivals.strangers), for_unauthenticated, stop.clone());
-    let services = Services { calls, stop: stop.clone(), max: MAX_CONTROL_BYTES };
+    let unauthenticated_server =
+        unauthenticated::serve(connections(arrivals.unauthenticated), for_unauthenticated, stop.clone());
+    let services = Services { calls, stop: stop.clone(), max_message_bytes: MAX_CONTROL_BYTES };
     let routes = services.add_to(Routes::default().into_axum_router().merge(pages).into(), &SERVICES);
     let served = Server::builder()
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
@@ -118,23 +119,23 @@ pub(crate) async fn serve(
         .add_service(reflection().build_v1().map_err(io::Error::other)?)
         // Older tools use this version.
         .add_service(reflection().build_v1alpha().map_err(io::Error::other)?)
-        .serve_with_incoming_shutdown(entrants(arrivals.served), stop.cancelled_owned());
+        .serve_with_incoming_shutdown(connections(arrivals.served), stop.cancelled_owned());
     tokio::select! {
-        ended = async { tokio::try_join!(served, strangers) } => ended.map(drop).map_err(io::Error::other),
+        ended = async { tokio::try_join!(served, unauthenticated_server) } => ended.map(drop).map_err(io::Error::other),
         never = accepting => match never {},
     }
 }
 
 /// Adapts the queue of admitted connections for tonic.
-fn entrants(arrivals: mpsc::Receiver<Admitted>) -> impl Stream<Item = io::Result<Admitted>> {
-    ReceiverStream::new(arrivals).map(|entrant| Ok(entrant.into_served()))
+fn connections(arrivals: mpsc::Receiver<Admitted>) -> impl Stream<Item = io::Result<Admitted>> {
+    ReceiverStream::new(arrivals).map(|connection| Ok(connection.into_served()))
 }
 
 /// Keeps the health service in step with `ready`.
 async fn report_health(health: HealthReporter, mut ready: watch::Receiver<bool>) {
     loop {
-        let serves = *ready.borrow_and_update();
-        set_health(&health, serves).await;
+        let is_serving = *ready.borrow_and_update();
+        set_health(&health, is_serving).await;
         if ready.changed().await.is_err() {
             return;
         }
@@ -142,8 +143,8 @@ async fn report_health(health: HealthReporter, mut ready: watch::Receiver<bool>)
 }
 
 /// Sets the health of each service, and under the empty name that of the server as a whole.
-async fn set_health(health: &HealthReporter, serves: bool) {
-    let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+async fn set_health(health: &HealthReporter, is_serving: bool) {
+    let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     for name in SERVICES.into_iter().chain([""]) {
         health.set_service_status(name, status).await;
     }
@@ -170,7 +171,7 @@ struct Services {
     calls: Calls,
     stop: CancellationToken,
     /// The maximum size of a message from a chunkserver or another master.
-    max: usize,
+    max_message_bytes: usize,
 }
 
 impl Services {
@@ -193,9 +194,13 @@ impl Service<axum::extract::Request> for Services {
     }
 
     fn call(&mut self, request: axum::extract::Request) -> Self::Future {
-        let (services, request) = (self.clone(), request.map(Body::new));
-        let grpc = |max| Grpc::new(Encoded).apply_max_message_size_config(Some(max), None);
-        let (mut short, mut long) = (grpc(self.calls.max), grpc(self.max));
+        let services = self.clone();
+        let request = request.map(Body::new);
+        let grpc = |max_message_bytes| {
+            Grpc::new(Encoded).apply_max_message_size_config(Some(max_message_bytes), None)
+        };
+        let mut short = grpc(self.calls.max_message_bytes);
+        let mut long = grpc(self.max_message_bytes);
         match (Format::at(request.uri().path()), request.uri().path()) {
             (Some(format), _) => {
                 Box::pin(async move { Ok(short.unary(Unary(services.calls, format), request).await) })
@@ -215,8 +220,7 @@ pub(crate) struct Calls {
     inbox: Arc<dyn Inbox>,
     free: Arc<Semaphore>,
     registrar: Option<Registrar>,
-    /// The maximum size of a request.
-    max: usize,
+    max_message_bytes: usize,
     /// The delay before each call is handled.
     pause: Duration,
 }
@@ -227,7 +231,7 @@ impl Calls {
             inbox,
             free: Arc::new(Semaphore::new(MAX_CALLS)),
             registrar: None,
-            max: MAX_REQUEST_BYTES,
+            max_message_bytes: MAX_REQUEST_BYTES,
             pause: Duration::ZERO,
         }
     }
@@ -235,28 +239,37 @@ impl Calls {
     /// Returns a copy with the tighter limits for unauthenticated peers of a secure cluster.
     fn for_unauthenticated(&self) -> Calls {
         let free = Arc::new(Semaphore::new(unauthenticated::CALLS));
-        Calls { free, max: unauthenticated::REQUEST_BYTES, pause: unauthenticated::PAUSE, ..self.clone() }
+        Calls {
+            free,
+            max_message_bytes: unauthenticated::REQUEST_BYTES,
+            pause: unauthenticated::PAUSE,
+            ..self.clone()
+        }
     }
 
     /// Handles a call, and adds the certificate to the reply if it is a join request.
-    async fn answer(&self, by: &Caller, message: Message) -> Result<MasterReply, MasterError> {
+    async fn handle(&self, caller: &Caller, message: Message) -> Result<MasterReply, MasterError> {
         if let Some(registrar) = &self.registrar
             && let Some(public_key) = registrar.receive(&message).await
         {
-            return registrar.certify(&public_key, self.ask(by, message).await);
+            return registrar.certify(&public_key, self.send_request(caller, message).await);
         }
-        self.ask(by, message).await
+        self.send_request(caller, message).await
     }
 
-    /// Sends a request to the state machine on behalf of `by`, and waits for the reply.
-    pub(crate) async fn ask(&self, by: &Caller, message: Message) -> Result<MasterReply, MasterError> {
-        let Ok(_place) = self.free.try_acquire() else {
+    /// Sends a request to the state machine on behalf of `caller`, and waits for the reply.
+    pub(crate) async fn send_request(
+        &self,
+        caller: &Caller,
+        message: Message,
+    ) -> Result<MasterReply, MasterError> {
+        let Ok(_slot) = self.free.try_acquire() else {
             return Err(MasterError::Busy("too many requests in flight".into()));
         };
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let mut reply = Some(reply);
         let id = self.inbox.new_conn(
-            by,
+            caller,
             Box::new(move |message| {
                 if let Message::MasterReply { result, .. } = message
                     && let Some(reply) = reply.take()
@@ -268,7 +281,7 @@ impl Calls {
         );
         let conn = Conn { inbox: self.inbox.clone(), id };
         self.inbox.message(Peer::Conn(conn.id), message);
-        match tokio::time::timeout(DEADLINE, answer).await {
+        match tokio::time::timeout(DEADLINE, response).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(MasterError::Unavailable("it is shutting down".into())),
             Err(_) => Err(MasterError::Unavailable(format!("no response within {} s", DEADLINE.as_secs()))),
@@ -315,15 +328,16 @@ impl UnaryService<Bytes> for Unary {
     type Future = Boxed<Result<Response<Bytes>, Status>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let (calls, format) = (self.0.clone(), self.1);
-        let by = request.extensions().get::<Caller>().cloned().unwrap_or_default();
+        let calls = self.0.clone();
+        let format = self.1;
+        let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         Box::pin(async move {
             // Even a zero-length sleep would take a millisecond.
             if !calls.pause.is_zero() {
                 tokio::time::sleep(calls.pause).await;
             }
             let result = match (format.read)(request.into_inner()) {
-                Ok(message) => calls.answer(&by, message).await,
+                Ok(message) => calls.handle(&caller, message).await,
                 Err(error) => Err(MasterError::Protocol(error)),
             };
             Ok(Response::new((format.write)(&result).into()))
@@ -340,21 +354,21 @@ impl StreamingService<Bytes> for Services {
     type Future = std::future::Ready<Result<Response<ToServers>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let by = request.extensions().get::<Caller>().cloned().unwrap_or_default();
+        let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         let incoming = request.into_inner();
         let (queue, outgoing) = mpsc::channel(MAX_QUEUED);
-        let over = self.stop.child_token();
+        let cancel = self.stop.child_token();
         // The state machine closes the connection by dropping the sink: queued messages are still sent, and
         // the guard ends the inbound direction. If that direction ends first, the state machine is notified
         // and drops the sink.
-        let closed = over.clone().drop_guard();
+        let closed = cancel.clone().drop_guard();
         let inbox = self.calls.inbox.clone();
-        let conn = Conn { id: inbox.new_conn(&by, session_sink(queue, closed)), inbox };
-        tokio::spawn(receive(incoming, conn, over.clone()));
+        let conn = Conn { id: inbox.new_conn(&caller, session_sink(queue, closed)), inbox };
+        tokio::spawn(receive(incoming, conn, cancel.clone()));
         // If the peer disconnects, this stream is dropped, which also ends the inbound direction.
-        let gone = over.drop_guard();
+        let cancel_on_drop = cancel.drop_guard();
         let stream = ReceiverStream::new(outgoing).map(move |message| {
-            let _ = &gone;
+            let _ = &cancel_on_drop;
             Ok(message)
         });
         std::future::ready(Ok(Response::new(Box::pin(stream))))
@@ -379,12 +393,12 @@ fn from_server(bytes: Bytes) -> Result<FromServer, String> {
     control::from_server_from_proto(message).map_err(|error| error.to_string())
 }
 
-async fn receive(mut incoming: Streaming<Bytes>, conn: Conn, over: CancellationToken) {
-    let _both = over.clone().drop_guard();
+async fn receive(mut incoming: Streaming<Bytes>, conn: Conn, cancel: CancellationToken) {
+    let _cancel_on_exit = cancel.clone().drop_guard();
     loop {
         let message = tokio::select! {
             biased;
-            () = over.cancelled() => return,
+            () = cancel.cancelled() => return,
             message = incoming.message() => message,
         };
         match message {

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub(crate) use self::readiness::{Readiness, Subject};
-use crate::daemon::{Health, Hosted};
+use crate::daemon::{Health, MachineHandle};
 use crate::entrance::Acceptor;
 use crate::exposition;
 use crate::status::{self, Observer};
@@ -41,7 +41,7 @@ const HTTP2: &[u8; 3] = b"PRI";
 /// Serves until aborted. With an `observer`, also serves the status page.
 pub(crate) async fn serve(
     listener: TcpListener,
-    hosted: Arc<dyn Hosted>,
+    machine_handle: Arc<dyn MachineHandle>,
     readiness: Readiness,
     observer: Option<Arc<Observer>>,
 ) {
@@ -50,39 +50,44 @@ pub(crate) async fn serve(
         .route("/health", get(health))
         .route("/health/", get(health))
         .route("/live", get(live))
-        .route("/ready", get(move |State(hosted)| ready(hosted, readiness)))
+        .route("/ready", get(move |State(machine_handle)| ready(machine_handle, readiness)))
         .route("/metrics", get(metrics))
         .route("/metrics/", get(metrics))
-        .with_state(hosted);
+        .with_state(machine_handle);
     let routes = match observer {
         Some(observer) => {
             let routes = routes.merge(status::front(observer));
-            routes.fallback(|asked| {
-                elsewhere(asked, "there are /, /status.json, /health, /live, /ready and /metrics\n")
+            routes.fallback(|headers| {
+                not_found(headers, "there are /, /status.json, /health, /live, /ready and /metrics\n")
             })
         }
-        None => routes.fallback(|asked| elsewhere(asked, "there are /health, /live, /ready and /metrics\n")),
+        None => {
+            routes.fallback(|headers| not_found(headers, "there are /health, /live, /ready and /metrics\n"))
+        }
     };
     let mut server = Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
-    let (old, new) = (server.clone().http1_only(), server.http2_only());
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
+    let http1 = server.clone().http1_only();
+    let http2 = server.http2_only();
+    let slots = Arc::new(Semaphore::new(CONNECTIONS));
     let acceptor = Acceptor::new(listener, "the port of /health and /metrics");
     let mut connections = JoinSet::new();
-    while let Ok(place) = places.clone().acquire_owned().await {
+    while let Ok(slot) = slots.clone().acquire_owned().await {
         while connections.try_join_next().is_some() {}
         let (stream, from) = acceptor.accept().await;
-        let (old, new, routes) = (old.clone(), new.clone(), TowerToHyperService::new(routes.clone()));
+        let http1 = http1.clone();
+        let http2 = http2.clone();
+        let routes = TowerToHyperService::new(routes.clone());
         connections.spawn(async move {
-            let _place = place;
-            let mut begins = [0; HTTP2.len()];
-            let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, stream.peek(&mut begins)).await else { return };
+            let _slot = slot;
+            let mut first_bytes = [0; HTTP2.len()];
+            let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, stream.peek(&mut first_bytes)).await else { return };
             let stream = TokioIo::new(stream);
-            let ended = if begins == *HTTP2 {
+            let ended = if first_bytes == *HTTP2 {
                 // Probably a gRPC client with the wrong port. Respond, so that it gets a clear error.
-                timeout(REQUEST_TIMEOUT, new.serve_connection(stream, routes)).await.unwrap_or(Ok(()))
+                timeout(REQUEST_TIMEOUT, http2.serve_connection(stream, routes)).await.unwrap_or(Ok(()))
             } else {
-                old.serve_connection(stream, routes).await
+                http1.serve_connection(stream, routes).await
             };
             if let Err(error) = ended {
                 tracing::debug!("HTTP from {from}: {error}");
@@ -91,53 +96,58 @@ pub(crate) async fn serve(
     }
 }
 
-async fn elsewhere(asked: HeaderMap, there: &'static str) -> (StatusCode, &'static str) {
+async fn not_found(headers: HeaderMap, body: &'static str) -> (StatusCode, &'static str) {
     // A gRPC client would parse the text as a message, and report a misleading error.
-    let grpc =
-        asked.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    (StatusCode::NOT_FOUND, if grpc { "" } else { there })
+    let grpc = headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    (StatusCode::NOT_FOUND, if grpc { "" } else { body })
 }
 
-async fn ask(hosted: &Arc<dyn Hosted>) -> Result<Health, String> {
-    match timeout(HEALTH_TIMEOUT, hosted.health()).await {
+async fn query_health(machine_handle: &Arc<dyn MachineHandle>) -> Result<Health, String> {
+    match timeout(HEALTH_TIMEOUT, machine_handle.health()).await {
         Ok(Some(health)) => Ok(health),
         Ok(None) => Err("stopped".into()),
         Err(_) => Err("the state machine does not respond".into()),
     }
 }
 
-async fn health(State(hosted): State<Arc<dyn Hosted>>) -> (StatusCode, String) {
-    let told = ask(&hosted).await.and_then(|(figures, ready)| ready.and_then(|()| has_space(&figures)));
-    verdict(told)
+async fn health(State(machine_handle): State<Arc<dyn MachineHandle>>) -> (StatusCode, String) {
+    let result = query_health(&machine_handle)
+        .await
+        .and_then(|(metrics, ready)| ready.and_then(|()| has_space(&metrics)));
+    verdict(result)
 }
 
 /// Succeeds while the event loop responds, whatever the state of the cluster: a restart would not improve that.
-async fn live(State(hosted): State<Arc<dyn Hosted>>) -> (StatusCode, String) {
-    verdict(ask(&hosted).await.map(drop))
+async fn live(State(machine_handle): State<Arc<dyn MachineHandle>>) -> (StatusCode, String) {
+    verdict(query_health(&machine_handle).await.map(drop))
 }
 
-async fn ready(hosted: Arc<dyn Hosted>, readiness: Arc<Readiness>) -> (StatusCode, String) {
-    verdict(readiness.check(async { ask(&hosted).await.and_then(|(_, serves)| serves) }).await)
+async fn ready(machine_handle: Arc<dyn MachineHandle>, readiness: Arc<Readiness>) -> (StatusCode, String) {
+    verdict(
+        readiness.check(async { query_health(&machine_handle).await.and_then(|(_, serves)| serves) }).await,
+    )
 }
 
-fn verdict(told: Result<(), String>) -> (StatusCode, String) {
-    match told {
+fn verdict(result: Result<(), String>) -> (StatusCode, String) {
+    match result {
         Ok(()) => (StatusCode::OK, "ok\n".into()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 
 /// Fails if the master's log is full. Such a master still serves reads, so it is ready but not healthy.
-fn has_space(figures: &Metrics) -> Result<(), String> {
-    let is_full = figures.iter().any(|figure| figure.name == LOG_FULL && figure.value > 0.0);
+fn has_space(metrics: &Metrics) -> Result<(), String> {
+    let is_full = metrics.iter().any(|metric| metric.name == LOG_FULL && metric.value > 0.0);
     let reason = "no space for the operation log, so this master is read-only; free some on its disk";
     if is_full { Err(reason.to_owned()) } else { Ok(()) }
 }
 
-async fn metrics(State(hosted): State<Arc<dyn Hosted>>) -> Response {
-    match ask(&hosted).await {
-        Ok((figures, ready)) => {
-            let text = exposition::render(&figures, ready.is_ok());
+async fn metrics(State(machine_handle): State<Arc<dyn MachineHandle>>) -> Response {
+    match query_health(&machine_handle).await {
+        Ok((metrics, ready)) => {
+            let text = exposition::render(&metrics, ready.is_ok());
             ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
         }
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
@@ -157,7 +167,7 @@ mod tests {
     /// A daemon that is always ready and reports these metrics.
     struct Ready(Metrics);
 
-    impl Hosted for Ready {
+    impl MachineHandle for Ready {
         fn health(&self) -> std::pin::Pin<Box<dyn Future<Output = Option<Health>> + Send>> {
             Box::pin(ready(Some((self.0.clone(), Ok(())))))
         }
@@ -168,29 +178,29 @@ mod tests {
     }
 
     /// Returns the response to a request with this method and path, from a daemon without metrics.
-    async fn answer(request: &str, observer: Option<Arc<Observer>>) -> String {
+    async fn send(request: &str, observer: Option<Arc<Observer>>) -> String {
         let request = format!("{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-        answer_of(Ready(Vec::new()), &request, observer).await
+        send_to(Ready(Vec::new()), &request, observer).await
     }
 
     fn readiness() -> Readiness {
         Readiness::new(Subject::Master, "", [], Default::default())
     }
 
-    fn is(said: &str, status: &str, body: &str) -> bool {
-        said.starts_with(&format!("HTTP/1.1 {status} ")) && said.ends_with(body)
+    fn has_status_and_body(response: &str, status: &str, body: &str) -> bool {
+        response.starts_with(&format!("HTTP/1.1 {status} ")) && response.ends_with(body)
     }
 
-    async fn answer_of(hosted: Ready, request: &str, observer: Option<Arc<Observer>>) -> String {
+    async fn send_to(machine_handle: Ready, request: &str, observer: Option<Arc<Observer>>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let server = tokio::spawn(serve(listener, Arc::new(hosted), readiness(), observer));
+        let server = tokio::spawn(serve(listener, Arc::new(machine_handle), readiness(), observer));
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
         server.abort();
-        answer
+        response
     }
 
     #[tokio::test]
@@ -207,19 +217,19 @@ mod tests {
             ("GET //metrics", "404", "there are /health, /live, /ready and /metrics\n"),
             ("nonsense", "400", "\r\n\r\n"),
         ] {
-            let said = answer(request, None).await;
-            assert!(is(&said, status, body), "{request}: {said}");
+            let response = send(request, None).await;
+            assert!(has_status_and_body(&response, status, body), "{request}: {response}");
         }
     }
 
     #[tokio::test]
     async fn health_check_fails_if_the_log_is_full() {
-        for (full, status, says) in [(0, "200", "ok\n"), (1, "503", "free some on its disk\n")] {
-            let mut figures = Metrics::new();
-            put(&mut figures, MetricKind::Gauge, LOG_FULL, "", full);
+        for (full, status, body) in [(0, "200", "ok\n"), (1, "503", "free some on its disk\n")] {
+            let mut metrics = Metrics::new();
+            put(&mut metrics, MetricKind::Gauge, LOG_FULL, "", full);
             let request = "GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-            let said = answer_of(Ready(figures), request, None).await;
-            assert!(is(&said, status, says), "{said}");
+            let response = send_to(Ready(metrics), request, None).await;
+            assert!(has_status_and_body(&response, status, body), "{response}");
         }
     }
 
@@ -244,9 +254,9 @@ mod tests {
                 "there are /, /status.json, /health, /live, /ready and /metrics\n",
             ),
         ] {
-            let said = answer(request, Some(Arc::new(Observer::new(Default::default())))).await;
-            assert!(is(&said, status, body), "{request}: {said}");
-            let head = said.split_once("\r\n\r\n").unwrap().0;
+            let response = send(request, Some(Arc::new(Observer::new(Default::default())))).await;
+            assert!(has_status_and_body(&response, status, body), "{request}: {response}");
+            let head = response.split_once("\r\n\r\n").unwrap().0;
             assert!(headers.iter().all(|header| head.contains(header)), "{request}: {head}");
         }
     }
@@ -257,16 +267,16 @@ mod tests {
         let address = format!("http://{}", listener.local_addr().unwrap());
         let server = tokio::spawn(serve(listener, Arc::new(Ready(Vec::new())), readiness(), None));
         let channel = tonic::transport::Endpoint::from_shared(address).unwrap().connect().await.unwrap();
-        let asked = tonic_health::pb::HealthCheckRequest::default();
-        let said =
-            tonic_health::pb::health_client::HealthClient::new(channel).check(asked).await.unwrap_err();
-        assert!(said.message().contains("grpc-status header missing"), "{said}");
+        let request = tonic_health::pb::HealthCheckRequest::default();
+        let response =
+            tonic_health::pb::health_client::HealthClient::new(channel).check(request).await.unwrap_err();
+        assert!(response.message().contains("grpc-status header missing"), "{response}");
         server.abort();
     }
 
     #[tokio::test(start_paused = true)]
     async fn incomplete_request_times_out() {
-        let said = answer_of(Ready(Vec::new()), "GET /health HTTP/1.1\r\nHo", None).await;
-        assert!(said.is_empty() || said.starts_with("HTTP/1.1 408"), "{said}");
+        let response = send_to(Ready(Vec::new()), "GET /health HTTP/1.1\r\nHo", None).await;
+        assert!(response.is_empty() || response.starts_with("HTTP/1.1 408"), "{response}");
     }
 }

@@ -11,8 +11,8 @@ pub use crate::config::LogFormat;
 ///
 /// # Errors
 /// Fails if the filter is invalid.
-pub fn init(format: LogFormat, wanted: &str) -> Result<(), ConfigError> {
-    let builder = tracing_subscriber::fmt().with_env_filter(filter(wanted)?).with_writer(std::io::stderr);
+pub fn init(format: LogFormat, configured: &str) -> Result<(), ConfigError> {
+    let builder = tracing_subscriber::fmt().with_env_filter(filter(configured)?).with_writer(std::io::stderr);
     let builder = builder.with_ansi(std::io::stderr().is_terminal());
     // An error means that the host program has already set a subscriber, which stays in effect.
     let _ = match format {
@@ -23,12 +23,12 @@ pub fn init(format: LogFormat, wanted: &str) -> Result<(), ConfigError> {
 }
 
 /// Parses a filter in `tracing`'s syntax (`info`, `runtime_real=debug`). The variable `CAIRN_LOG` overrides
-/// `wanted`.
-pub fn filter(wanted: &str) -> Result<EnvFilter, ConfigError> {
+/// `configured`.
+pub fn filter(configured: &str) -> Result<EnvFilter, ConfigError> {
     // An empty variable counts as unset.
     match std::env::var_os("CAIRN_LOG").filter(|filter| !filter.is_empty()) {
         Some(filter) => parse("CAIRN_LOG", &filter.to_string_lossy()),
-        None => parse("log_filter", wanted),
+        None => parse("log_filter", configured),
     }
 }
 
@@ -56,8 +56,8 @@ mod tests {
             assert!(parse("log_filter", filter).is_ok(), "{filter}");
         }
         for filter in ["(((", "runtime_real=loud"] {
-            let said = parse("log_filter", filter).unwrap_err().to_string();
-            assert!(said.starts_with("log_filter: ") && said.contains(filter), "{said}");
+            let message = parse("log_filter", filter).unwrap_err().to_string();
+            assert!(message.starts_with("log_filter: ") && message.contains(filter), "{message}");
         }
     }
 }

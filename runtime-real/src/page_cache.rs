@@ -55,13 +55,13 @@ pub(crate) struct PageCache {
 }
 
 /// The state of one directory's page cache.
-enum Found {
+enum MarkerState {
     /// The directory is not formatted, so no write to it was ever acknowledged.
     Blank,
     /// A volume of a release without marker files, which relied on the kernel's boot id.
     Unmarked,
     /// The cache has survived since this id was chosen.
-    Kept(u64, File),
+    Intact(u64, File),
     /// The cache was lost, or its state is unknown.
     Lost,
 }
@@ -70,39 +70,42 @@ impl PageCache {
     /// Determines whether the previous process's page cache has survived. A loss in one directory counts for
     /// all of them.
     pub(crate) fn of<'a>(directories: impl Iterator<Item = &'a Arc<DataDir>>) -> PageCache {
-        let places: Vec<BorrowedFd<'_>> = directories.map(|directory| directory.fd()).collect();
-        PageCache::of_places(&places)
+        let descriptors: Vec<BorrowedFd<'_>> = directories.map(|directory| directory.fd()).collect();
+        PageCache::of_directories(&descriptors)
     }
 
-    fn of_places(places: &[BorrowedFd<'_>]) -> PageCache {
+    fn of_directories(directories: &[BorrowedFd<'_>]) -> PageCache {
         // A directory that cannot be inspected counts as lost.
-        let found: Vec<Found> = places.iter().map(|place| find(*place).unwrap_or(Found::Lost)).collect();
-        let kept: BTreeSet<u64> = found
+        let found: Vec<MarkerState> = directories
             .iter()
-            .filter_map(|found| if let Found::Kept(id, _) = found { Some(*id) } else { None })
+            .map(|directory| read_marker(*directory).unwrap_or(MarkerState::Lost))
             .collect();
-        let unmarked = found.iter().any(|found| matches!(found, Found::Unmarked));
-        let lost = found.iter().any(|found| matches!(found, Found::Lost));
-        let id = match (lost, unmarked, kept.first()) {
-            (false, false, Some(id)) if kept.len() == 1 => *id,
+        let intact_ids: BTreeSet<u64> = found
+            .iter()
+            .filter_map(|found| if let MarkerState::Intact(id, _) = found { Some(*id) } else { None })
+            .collect();
+        let unmarked = found.iter().any(|found| matches!(found, MarkerState::Unmarked));
+        let lost = found.iter().any(|found| matches!(found, MarkerState::Lost));
+        let id = match (lost, unmarked, intact_ids.first()) {
+            (false, false, Some(id)) if intact_ids.len() == 1 => *id,
             (false, true, None) => kernel_boot().unwrap_or_else(random_u64),
             _ => random_u64(),
         };
         let mut marked = Vec::new();
         let mut failed = None;
-        for (place, found) in places.iter().zip(found) {
-            let made = match found {
-                Found::Kept(old, file) if old == id => Ok(file),
-                _ => mark(*place, id),
+        for (directory, found) in directories.iter().zip(found) {
+            let marker = match found {
+                MarkerState::Intact(old, file) if old == id => Ok(file),
+                _ => mark(*directory, id),
             };
-            let marked_here = made.and_then(|file| {
-                let place = place.try_clone_to_owned()?;
+            let result = marker.and_then(|file| {
+                let directory = directory.try_clone_to_owned()?;
                 let is_set = hint::is_set(file.as_fd()).unwrap_or(false);
-                let has_mark = if is_set { Ok(()) } else { hint::set(file.as_fd()) };
-                marked.push((place, file));
-                has_mark
+                let result = if is_set { Ok(()) } else { hint::set(file.as_fd()) };
+                marked.push((directory, file));
+                result
             });
-            failed = failed.or(marked_here.err());
+            failed = failed.or(result.err());
         }
         let Some(error) = failed else { return PageCache { boot: BootId(id), marked } };
         tracing::warn!(
@@ -129,19 +132,19 @@ impl PageCache {
         let end = machine.await;
         if matches!(end, End::Halted { failed: false, .. }) && syncfs_reports_errors() {
             is_writing.store(true, Ordering::Relaxed);
-            let (told, mut hears) = tokio::sync::mpsc::channel(self.marked.len().max(1));
-            for (place, file) in self.marked {
-                let told = told.clone();
+            let (sender, mut receiver) = tokio::sync::mpsc::channel(self.marked.len().max(1));
+            for (directory, file) in self.marked {
+                let sender = sender.clone();
                 // Use a plain thread: on a hung disk, a runtime task would keep the process from exiting.
                 std::thread::spawn(move || {
-                    let written = write_all(place.as_fd(), &file);
-                    // `place` shares the directory's lock, which must be free when the shutdown returns.
-                    drop(place);
-                    told.blocking_send(written)
+                    let written = flush_volume(directory.as_fd(), &file);
+                    // `directory` shares the directory's lock, which must be free when the shutdown returns.
+                    drop(directory);
+                    sender.blocking_send(written)
                 });
             }
-            drop(told);
-            while let Some(written) = hears.recv().await {
+            drop(sender);
+            while let Some(written) = receiver.recv().await {
                 if let Err(error) = written {
                     tracing::warn!(
                         "cannot flush a disk: {error}; data written with durability async is at risk"
@@ -155,12 +158,12 @@ impl PageCache {
 
 /// Syncs a whole file system and records the clean shutdown. On failure it clears the hint, because a later
 /// successful sync does not bring the data back.
-fn write_all(place: BorrowedFd<'_>, file: &File) -> io::Result<()> {
+fn flush_volume(directory: BorrowedFd<'_>, file: &File) -> io::Result<()> {
     let write = || -> io::Result<()> {
         // Reports every writeback error since the file was opened at startup.
         syncfs(file)?;
         file.set_len(0)?;
-        file.write_all_at(journals(place)?.as_bytes(), 0)?;
+        file.write_all_at(journal_summary(directory)?.as_bytes(), 0)?;
         file.sync_all()
     };
     let written = write();
@@ -180,38 +183,38 @@ fn syncfs_reports_errors() -> bool {
 }
 
 /// Returns the clean-shutdown record for a directory, which lists its journals and their lengths.
-fn journals(place: BorrowedFd<'_>) -> io::Result<String> {
-    let mut names = names(place, JOURNAL)?;
+fn journal_summary(directory: BorrowedFd<'_>) -> io::Result<String> {
+    let mut names = names(directory, JOURNAL)?;
     names.sort();
-    let mut note = String::from("all is on the disk\n");
+    let mut summary = String::from("all is on the disk\n");
     for name in names {
-        let length = statat(place, name.as_str(), AtFlags::empty())?.st_size;
-        note += &format!("{name} {length}\n");
+        let length = statat(directory, name.as_str(), AtFlags::empty())?.st_size;
+        summary += &format!("{name} {length}\n");
     }
-    Ok(note)
+    Ok(summary)
 }
 
 /// Whether the marker file has a valid clean-shutdown record. Erases the record, so that it counts for one
 /// start only.
-fn was_written(place: BorrowedFd<'_>, mut file: &File) -> io::Result<bool> {
-    let mut note = String::new();
-    file.read_to_string(&mut note)?;
-    if note.is_empty() {
+fn was_flushed(directory: BorrowedFd<'_>, mut file: &File) -> io::Result<bool> {
+    let mut summary = String::new();
+    file.read_to_string(&mut summary)?;
+    if summary.is_empty() {
         return Ok(false);
     }
-    let is_of_now = note == journals(place)?;
+    let is_current = summary == journal_summary(directory)?;
     file.set_len(0)?;
     file.sync_all()?;
-    Ok(is_of_now)
+    Ok(is_current)
 }
 
-fn marks(place: BorrowedFd<'_>) -> io::Result<Vec<String>> {
-    names(place, PREFIX)
+fn markers(directory: BorrowedFd<'_>) -> io::Result<Vec<String>> {
+    names(directory, PREFIX)
 }
 
-fn names(place: BorrowedFd<'_>, prefix: &str) -> io::Result<Vec<String>> {
+fn names(directory: BorrowedFd<'_>, prefix: &str) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in Dir::read_from(place)? {
+    for entry in Dir::read_from(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.starts_with(prefix) {
             names.push(name);
@@ -220,46 +223,47 @@ fn names(place: BorrowedFd<'_>, prefix: &str) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-fn find(place: BorrowedFd<'_>) -> io::Result<Found> {
-    match statat(place, IDENTITY, AtFlags::empty()) {
-        Err(rustix::io::Errno::NOENT) => return Ok(Found::Blank),
+fn read_marker(directory: BorrowedFd<'_>) -> io::Result<MarkerState> {
+    match statat(directory, IDENTITY, AtFlags::empty()) {
+        Err(rustix::io::Errno::NOENT) => return Ok(MarkerState::Blank),
         other => other?,
     };
-    let marks = marks(place)?;
-    let [mark] = marks.as_slice() else {
-        return Ok(if marks.is_empty() { Found::Unmarked } else { Found::Lost });
+    let markers = markers(directory)?;
+    let [mark] = markers.as_slice() else {
+        return Ok(if markers.is_empty() { MarkerState::Unmarked } else { MarkerState::Lost });
     };
-    let Ok(id) = u64::from_str_radix(&mark[PREFIX.len()..], 16) else { return Ok(Found::Lost) };
+    let Ok(id) = u64::from_str_radix(&mark[PREFIX.len()..], 16) else { return Ok(MarkerState::Lost) };
     let open =
-        |access| openat(place, mark.as_str(), access | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
-    let (file, was_written) = match open(OFlags::RDWR) {
+        |access| openat(directory, mark.as_str(), access | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
+    let (file, was_flushed) = match open(OFlags::RDWR) {
         // A file system that has become read-only still has its page cache.
         Err(rustix::io::Errno::ROFS) => (File::from(open(OFlags::RDONLY)?), false),
         file => {
             let file = File::from(file?);
-            let was_written = was_written(place, &file)?;
-            (file, was_written)
+            let was_flushed = was_flushed(directory, &file)?;
+            (file, was_flushed)
         }
     };
-    let is_same = was_written || hint::is_set(file.as_fd())?;
-    Ok(if is_same { Found::Kept(id, file) } else { Found::Lost })
+    let is_same = was_flushed || hint::is_set(file.as_fd())?;
+    Ok(if is_same { MarkerState::Intact(id, file) } else { MarkerState::Lost })
 }
 
-/// Sets the cache id of the directory `place`. The file name is durable before any write is acknowledged
+/// Sets the cache id of the directory `directory`. The file name is durable before any write is acknowledged
 /// under that id, so that a disk that is pulled out cannot return without a marker file.
-fn mark(place: BorrowedFd<'_>, id: u64) -> io::Result<File> {
+fn mark(directory: BorrowedFd<'_>, id: u64) -> io::Result<File> {
     let name = format!("{PREFIX}{id:016x}");
-    let old = marks(place)?;
+    let old = markers(directory)?;
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     if let Some(first) = old.first() {
         // Reuse the file: on a full disk, a rename can succeed where creating a file would fail.
-        renameat(place, first.as_str(), place, name.as_str())?;
+        renameat(directory, first.as_str(), directory, name.as_str())?;
     }
-    let file = File::from(openat(place, name.as_str(), flags | OFlags::CREATE, Mode::from_raw_mode(0o644))?);
+    let file =
+        File::from(openat(directory, name.as_str(), flags | OFlags::CREATE, Mode::from_raw_mode(0o644))?);
     for other in old.iter().skip(1).filter(|other| **other != name) {
-        unlinkat(place, other.as_str(), AtFlags::empty())?;
+        unlinkat(directory, other.as_str(), AtFlags::empty())?;
     }
-    fsync(place)?;
+    fsync(directory)?;
     Ok(file)
 }
 
@@ -289,8 +293,8 @@ mod hint {
 
     fn call(file: BorrowedFd<'_>, command: libc::c_int, mut hint: u64) -> io::Result<u64> {
         // SAFETY: both commands take a pointer to one u64, which is read or written during the call only.
-        let done = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut hint) };
-        if done == -1 { Err(io::Error::last_os_error()) } else { Ok(hint) }
+        let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut hint) };
+        if result == -1 { Err(io::Error::last_os_error()) } else { Ok(hint) }
     }
 }
 
@@ -311,13 +315,13 @@ mod tests {
 
     fn boot(volumes: &[&tempfile::TempDir]) -> BootId {
         let open: Vec<File> = volumes.iter().map(|volume| File::open(volume.path()).unwrap()).collect();
-        PageCache::of_places(&open.iter().map(AsFd::as_fd).collect::<Vec<_>>()).boot()
+        PageCache::of_directories(&open.iter().map(AsFd::as_fd).collect::<Vec<_>>()).boot()
     }
 
     fn mark_of(volume: &Path) -> std::path::PathBuf {
-        let marks = marks(File::open(volume).unwrap().as_fd()).unwrap();
-        assert_eq!(marks.len(), 1, "{marks:?}");
-        volume.join(&marks[0])
+        let markers = markers(File::open(volume).unwrap().as_fd()).unwrap();
+        assert_eq!(markers.len(), 1, "{markers:?}");
+        volume.join(&markers[0])
     }
 
     /// Gives the marker file a new inode, as a remount would.
@@ -361,7 +365,7 @@ mod tests {
         };
         let open = || {
             let open = [&a, &b].map(|volume| File::open(volume.path()).unwrap());
-            PageCache::of_places(&open.each_ref().map(AsFd::as_fd))
+            PageCache::of_directories(&open.each_ref().map(AsFd::as_fd))
         };
         std::fs::write(journal(&a, 1), "").unwrap();
         let first = open();
@@ -396,7 +400,8 @@ mod tests {
 
     #[test]
     fn copied_or_duplicate_marker_gives_a_new_cache_id() {
-        let (old, new) = (volume(true), volume(true));
+        let old = volume(true);
+        let new = volume(true);
         let first = boot(&[&old]);
         let mark = mark_of(old.path());
         std::fs::copy(&mark, new.path().join(mark.file_name().unwrap())).unwrap();

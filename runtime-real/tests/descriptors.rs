@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the CPU time of this process. `stat` is `/proc/self/stat`, opened before the descriptors ran out.
-fn worked(stat: &File) -> Duration {
+fn cpu_time(stat: &File) -> Duration {
     let mut text = [0; 1024];
     let length = stat.read_at(&mut text, 0).unwrap();
     let text = String::from_utf8_lossy(&text[..length]);
@@ -57,21 +57,21 @@ async fn pending_connections_are_served_once_descriptors_are_available() {
     for stream in &mut waiting[..2] {
         stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
     }
-    let before = worked(&stat);
-    let lacking = Duration::from_secs(1);
-    let mut answer = [0; 1];
+    let before = cpu_time(&stat);
+    let outage = Duration::from_secs(1);
+    let mut byte = [0; 1];
     assert!(
-        timeout(lacking, waiting[0].read(&mut answer)).await.is_err(),
+        timeout(outage, waiting[0].read(&mut byte)).await.is_err(),
         "the connection was accepted without a descriptor"
     );
-    let worked = worked(&stat) - before;
-    assert!(worked < lacking / 2, "{worked:?} of CPU time in {lacking:?}: a task is busy-looping");
+    let cpu_time = cpu_time(&stat) - before;
+    assert!(cpu_time < outage / 2, "{cpu_time:?} of CPU time in {outage:?}: a task is busy-looping");
 
     setrlimit(Resource::Nofile, limit).unwrap();
     for stream in &mut waiting[..2] {
-        let mut said = String::new();
-        timeout(TIMEOUT, stream.read_to_string(&mut said)).await.expect("the request is served").unwrap();
-        assert!(said.ends_with("ok\n"), "{said}");
+        let mut response = String::new();
+        timeout(TIMEOUT, stream.read_to_string(&mut response)).await.expect("the request is served").unwrap();
+        assert!(response.ends_with("ok\n"), "{response}");
     }
     for port in &ports[..2] {
         assert!(rig::fetch(*port, "/health").await.ends_with("ok\n"));

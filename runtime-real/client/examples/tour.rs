@@ -26,10 +26,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     cluster.open("/tour/twice").await?.read_to_string(&mut text).await?;
 
     let mut out = tokio::io::stdout();
-    let mut said = format!("{} lines; bytes from the middle: {middle:?}\n", text.lines().count());
+    let mut report = format!("{} lines; bytes from the middle: {middle:?}\n", text.lines().count());
     for entry in cluster.list("/tour").all().await? {
-        said.push_str(&format!("{} has {} bytes\n", entry.path, entry.length));
+        report.push_str(&format!("{} has {} bytes\n", entry.path, entry.length));
     }
-    out.write_all(said.as_bytes()).await?;
+    out.write_all(report.as_bytes()).await?;
     Ok(out.flush().await?)
 }

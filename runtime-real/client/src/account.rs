@@ -11,28 +11,28 @@ use nix::unistd::{Gid, Group, Uid, User, getgrouplist, getgroups};
 const HAS_NSS: bool = !cfg!(all(target_env = "gnu", target_feature = "crt-static"));
 
 /// Runs a lookup if this build supports it.
-fn asked<T>(ask: impl FnOnce() -> nix::Result<Option<T>>) -> Option<T> {
-    if HAS_NSS { ask().ok().flatten() } else { None }
+fn query_nss<T>(query: impl FnOnce() -> nix::Result<Option<T>>) -> Option<T> {
+    if HAS_NSS { query().ok().flatten() } else { None }
 }
 
 /// Returns the name of the user with this uid.
 pub fn user_name(id: u32) -> Option<String> {
-    asked(|| User::from_uid(Uid::from_raw(id))).map(|user| user.name)
+    query_nss(|| User::from_uid(Uid::from_raw(id))).map(|user| user.name)
 }
 
 /// Returns the name of the group with this gid.
 pub fn group_name(id: u32) -> Option<String> {
-    asked(|| Group::from_gid(Gid::from_raw(id))).map(|group| group.name)
+    query_nss(|| Group::from_gid(Gid::from_raw(id))).map(|group| group.name)
 }
 
 /// Returns the uid of a user.
 pub fn user_id(name: &str) -> Option<u32> {
-    asked(|| User::from_name(name)).map(|user| user.uid.as_raw())
+    query_nss(|| User::from_name(name)).map(|user| user.uid.as_raw())
 }
 
 /// Returns the gid of a group.
 pub fn group_id(name: &str) -> Option<u32> {
-    asked(|| Group::from_name(name)).map(|group| group.gid.as_raw())
+    query_nss(|| Group::from_name(name)).map(|group| group.gid.as_raw())
 }
 
 /// Returns the identity of a local user, with `gid` as the first group. An id without a name is represented
@@ -50,7 +50,7 @@ pub fn identity(uid: u32, gid: u32) -> Identity {
 /// Returns the identity of the local user with this name. A user without an account is in one group of the same
 /// name.
 pub fn named(name: &str) -> Identity {
-    let account = asked(|| User::from_name(name)).and_then(|user| names(user.uid, user.gid));
+    let account = query_nss(|| User::from_name(name)).and_then(|user| names(user.uid, user.gid));
     Identity {
         user: name.into(),
         groups: account.map_or_else(|| vec![name.into()], |account| account.groups),

@@ -87,14 +87,14 @@ impl IntoFuture for OpenAppend {
             };
             match cluster.through_links(vec![path], open).await? {
                 ClientResponse::Appending { handle, file, length, term } => Ok(FileAppender {
-                    frame: cluster.tuning().frame_bytes.max(1) as usize,
+                    frame_length: cluster.tuning().frame_bytes.max(1) as usize,
                     cluster,
                     handle,
                     file,
                     length,
                     term,
                     buffered: BytesMut::new(),
-                    waiting: VecDeque::new(),
+                    in_flight: VecDeque::new(),
                     ending: None,
                     is_closing: false,
                     is_closed: false,
@@ -105,12 +105,12 @@ impl IntoFuture for OpenAppend {
     }
 }
 
-type Answer = oneshot::Receiver<Result<ClientResponse>>;
+type PendingResponse = oneshot::Receiver<Result<ClientResponse>>;
 
 /// An append in flight. Await it to get the file offset at which the record was committed.
 #[derive(Debug)]
 #[must_use = "await it to learn whether the record was appended"]
-pub struct Appending(Answer);
+pub struct Appending(PendingResponse);
 
 impl Future for Appending {
     type Output = Result<u64>;
@@ -140,9 +140,9 @@ pub struct FileAppender {
     length: u64,
     term: u64,
     buffered: BytesMut,
-    frame: usize,
-    waiting: VecDeque<Appending>,
-    ending: Option<Answer>,
+    frame_length: usize,
+    in_flight: VecDeque<Appending>,
+    ending: Option<PendingResponse>,
     is_closing: bool,
     is_closed: bool,
 }
@@ -194,33 +194,33 @@ impl FileAppender {
         if !self.buffered.is_empty() {
             let part = self.buffered.split().freeze();
             let part = self.append(part);
-            self.waiting.push_back(part);
+            self.in_flight.push_back(part);
         }
     }
 
     /// Ready when fewer than `limit` records of the stream are in flight.
-    fn poll_waiting(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<()>> {
-        while self.waiting.len() >= limit
-            && let Some(first) = self.waiting.front_mut()
+    fn poll_in_flight(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<()>> {
+        while self.in_flight.len() >= limit
+            && let Some(first) = self.in_flight.front_mut()
         {
-            let answer = ready!(Pin::new(first).poll(cx));
-            self.waiting.pop_front();
-            answer?;
+            let response = ready!(Pin::new(first).poll(cx));
+            self.in_flight.pop_front();
+            response?;
         }
         Poll::Ready(Ok(()))
     }
 
     fn poll_end(&mut self, cx: &mut Context<'_>, request: ClientRequest) -> Poll<Result<()>> {
         let cluster = &self.cluster;
-        let answer = self.ending.get_or_insert_with(|| cluster.start(request));
-        let answer = ready!(Pin::new(answer).poll(cx)).unwrap_or(Err(ClientError::Closed));
+        let response = self.ending.get_or_insert_with(|| cluster.start(request));
+        let response = ready!(Pin::new(response).poll(cx)).unwrap_or(Err(ClientError::Closed));
         self.ending = None;
-        Poll::Ready(answer.map(drop))
+        Poll::Ready(response.map(drop))
     }
 
     fn poll_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.send_buffered();
-        ready!(self.poll_waiting(cx, 1))?;
+        ready!(self.poll_in_flight(cx, 1))?;
         self.poll_end(cx, ClientRequest::Flush { handle: self.handle })
     }
 
@@ -229,7 +229,7 @@ impl FileAppender {
             return Poll::Ready(Ok(()));
         }
         self.send_buffered();
-        ready!(self.poll_waiting(cx, 1))?;
+        ready!(self.poll_in_flight(cx, 1))?;
         if !std::mem::replace(&mut self.is_closing, true) {
             // The response to a flush that the caller cancelled must not be taken for the response to the close.
             self.ending = None;
@@ -254,13 +254,13 @@ impl AsyncWrite for FileAppender {
         if self.is_closed {
             return Poll::Ready(Err(ClientError::BadHandle.into()));
         }
-        ready!(self.poll_waiting(cx, MAX_RECORDS_IN_FLIGHT))?;
-        let taken = bytes.len().min(self.frame - self.buffered.len());
-        self.buffered.extend_from_slice(&bytes[..taken]);
-        if self.buffered.len() == self.frame {
+        ready!(self.poll_in_flight(cx, MAX_RECORDS_IN_FLIGHT))?;
+        let count = bytes.len().min(self.frame_length - self.buffered.len());
+        self.buffered.extend_from_slice(&bytes[..count]);
+        if self.buffered.len() == self.frame_length {
             self.send_buffered();
         }
-        Poll::Ready(Ok(taken))
+        Poll::Ready(Ok(count))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -62,7 +62,8 @@ impl Cluster {
         expected: Option<NodeAcls>,
     ) -> Result<FileStatus> {
         let NodeAcls { access, default } = acls;
-        let (access, remove_default) = (Some(access), default.is_none());
+        let access = Some(access);
+        let remove_default = default.is_none();
         self.file_status(MasterRequest::SetAcl { file, access, default, remove_default, expected }).await
     }
 
@@ -81,7 +82,7 @@ impl Cluster {
         name: impl Into<String>,
         value: Option<Vec<u8>>,
     ) -> Result<()> {
-        self.done(MasterRequest::SetXattr { file, name: name.into(), value, exists: None }).await
+        self.execute(MasterRequest::SetXattr { file, name: name.into(), value, exists: None }).await
     }
 
     /// Gives `copy` the owner, group, ACLs, mode and modification time of `source`. Returns `false` if this user
@@ -100,7 +101,7 @@ impl Cluster {
         }
         let mode = if is_owned { source.mode } else { source.mode & WITHOUT_SET_ID };
         if has_id(copy) {
-            let mode = Some(mode).filter(|_| copy.kind != FileKind::Link);
+            let mode = if copy.kind == FileKind::Link { None } else { Some(mode) };
             self.set_mode_and_time(copy.node, mode, source.modified_at()).await?;
         } else {
             self.chmod(&copy.path, mode).await?;
@@ -124,9 +125,9 @@ impl Cluster {
             }
             (owner, group) => MasterRequest::Chown { path: file.path.clone(), owner, group },
         };
-        match self.done(request).await {
+        match self.execute(request).await {
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => Ok(false),
-            done => done.map(|()| true),
+            result => result.map(|()| true),
         }
     }
 }

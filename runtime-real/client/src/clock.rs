@@ -36,7 +36,8 @@ impl HostClock {
 
     pub(crate) fn enable_precision(&self) {
         let mut setting = self.setting.lock().unwrap_or_else(PoisonError::into_inner);
-        (setting.is_precise, setting.is_sent) = (true, false);
+        setting.is_precise = true;
+        setting.is_sent = false;
     }
 
     /// Returns the current time. The state machine learns of any step before it gets a later request.
@@ -50,10 +51,12 @@ impl HostClock {
         let elapsed = i128::from(self.monotonic.now().0);
         let estimate = unix_time(wall).as_nanos() - elapsed;
         if estimate >= setting.at_zero + MIN_STEP_NANOS {
-            (setting.at_zero, setting.is_sent) = (estimate, false);
+            setting.at_zero = estimate;
+            setting.is_sent = false;
         }
         if !std::mem::replace(&mut setting.is_sent, true) {
-            let (at_zero, is_precise) = (UnixNs::from_nanos(setting.at_zero), setting.is_precise);
+            let at_zero = UnixNs::from_nanos(setting.at_zero);
+            let is_precise = setting.is_precise;
             drop(self.mailbox.call(ClientRequest::SetClock { at_zero, is_precise }));
         }
         let now = UnixNs::from_nanos(setting.at_zero + elapsed);

@@ -40,9 +40,9 @@ struct Handle {
     mailbox: Mailbox<Client>,
     config: ClientConfig,
     /// The error that every call returns if the configured master addresses are invalid.
-    refused: Option<String>,
+    options_error: Option<String>,
     silence: Silence,
-    waits: Arc<Mutex<Option<String>>>,
+    last_notice: Arc<Mutex<Option<String>>>,
     identity: Identity,
     recent: Mutex<Recent>,
     clock: Arc<HostClock>,
@@ -122,7 +122,7 @@ impl ClusterBuilder {
     /// Panics if called outside a tokio runtime.
     pub fn connect(self) -> Cluster {
         let options = self.options;
-        let refused = match options.validate() {
+        let options_error = match options.validate() {
             Err(error @ ConfigError::Value { key: "masters", .. }) => Some(error.to_string()),
             _ => None,
         };
@@ -135,23 +135,26 @@ impl ClusterBuilder {
             masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         };
         let node = Node::new("client".into(), Budget::unlimited(), membership);
-        let (mailbox, silence) = (node.mailbox.clone(), node.silence());
+        let mailbox = node.mailbox.clone();
+        let silence = node.silence();
         let clock = Arc::new(HostClock::new(node.clock, mailbox.clone()));
-        let waits: Arc<Mutex<Option<String>>> = Arc::default();
-        let told = waits.clone();
+        let last_notice: Arc<Mutex<Option<String>>> = Arc::default();
+        let notice = last_notice.clone();
         let node = node.with_listener(move |text| {
-            *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
+            *notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
         // The task needs no supervision: once the client has halted, every call fails with `Closed`.
-        drop(environment::run(Client::new(setup).with_gf_kernel(cairn_node::gf_simd::quickest()), node));
-        let (config, recent, level) = (options.tuning, Mutex::default(), KnownLevel::default());
+        drop(environment::run(Client::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest()), node));
+        let config = options.tuning;
+        let recent = Mutex::default();
+        let level = KnownLevel::default();
         Cluster {
             client: Arc::new(Handle {
                 mailbox,
                 config,
-                refused,
+                options_error,
                 silence,
-                waits,
+                last_notice,
                 identity,
                 recent,
                 clock,
@@ -163,7 +166,7 @@ impl ClusterBuilder {
     }
 }
 
-fn found(identity: Option<&Path>, masters: &str) -> std::result::Result<ClusterBuilder, ConfigError> {
+fn builder_from(identity: Option<&Path>, masters: &str) -> std::result::Result<ClusterBuilder, ConfigError> {
     let mut options = membership::options(identity)?;
     options.name_masters(&masters.split(',').map(str::to_owned).collect::<Vec<_>>());
     Ok(Cluster::builder().options(options))
@@ -190,7 +193,7 @@ impl Cluster {
     /// Fails if the settings file is invalid.
     pub fn find() -> std::result::Result<ClusterBuilder, ConfigError> {
         let identity = std::env::var_os("CAIRN_IDENTITY").map(PathBuf::from);
-        found(identity.as_deref(), &std::env::var("CAIRN_MASTER").unwrap_or_default())
+        builder_from(identity.as_deref(), &std::env::var("CAIRN_MASTER").unwrap_or_default())
     }
 
     /// Returns a builder for a client with custom settings.
@@ -307,7 +310,7 @@ impl Cluster {
     /// Describes what an operation has started waiting for since the last call, if anything: more
     /// chunkservers, or one that holds a certain chunk. The operation resumes automatically.
     pub fn waits_for(&self) -> Option<String> {
-        self.client.waits.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.client.last_notice.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Clears the cache of a mount's recent writes, because some of them were lost.
@@ -326,10 +329,10 @@ impl Cluster {
         &self,
         request: ClientRequest,
     ) -> tokio::sync::oneshot::Receiver<Result<ClientResponse>> {
-        if let Some(why) = &self.client.refused {
-            let (answer, receiver) = tokio::sync::oneshot::channel();
-            let error = MasterError::InvalidArgument(why.clone());
-            let _ = answer.send(Err(ClientError::Master(error)));
+        if let Some(reason) = &self.client.options_error {
+            let (sender, receiver) = tokio::sync::oneshot::channel();
+            let error = MasterError::InvalidArgument(reason.clone());
+            let _ = sender.send(Err(ClientError::Master(error)));
             return receiver;
         }
         // Reading the clock passes any step of it on to the state machine.
@@ -370,10 +373,10 @@ mod tests {
     #[test]
     fn environment_overrides_the_settings_file() {
         let no_identity = Some(Path::new("none"));
-        let named = found(no_identity, "m1.example:7400, m2.example:7400").unwrap();
+        let named = builder_from(no_identity, "m1.example:7400, m2.example:7400").unwrap();
         assert_eq!(named.options.masters, ["m1.example:7400", "m2.example:7400"]);
         assert_eq!(named.options.identity, Path::new("none"));
-        let others = found(no_identity, "").unwrap();
+        let others = builder_from(no_identity, "").unwrap();
         assert_eq!(others.options.masters, membership::options(no_identity).unwrap().masters);
     }
 }

@@ -73,7 +73,8 @@ impl OpenEdit {
     }
 
     async fn open_at(&self, path: String) -> Result<File> {
-        let (Options { cluster, mode, storage, .. }, create) = (self.options.clone(), self.create);
+        let Options { cluster, mode, storage, .. } = self.options.clone();
+        let create = self.create;
         let status = match cluster.file_status(MasterRequest::Stat { path: path.clone() }).await {
             Err(ClientError::Master(MasterError::NotFound(_))) if create => {
                 let created =
@@ -128,7 +129,7 @@ impl File {
         let state = State {
             stored: (status.id, status.length),
             pack_key: status.pack_key,
-            looked: Instant::now(),
+            refreshed_at: Instant::now(),
             held: WriteBuffer::default(),
             unsent: None,
             guard: None,
@@ -142,7 +143,7 @@ impl File {
             path,
             storage: (status.replication, quorum.min(status.replication)),
             state: std::sync::Mutex::new(state),
-            turn: Mutex::default(),
+            send_lock: Mutex::default(),
             reader: Mutex::default(),
             zeros: std::sync::Mutex::default(),
             ahead: std::sync::Mutex::default(),
@@ -169,10 +170,10 @@ pub struct File {
     storage: (u8, u8),
     state: std::sync::Mutex<State>,
     /// Allows one change in flight at a time. Other tasks can still read and buffer writes.
-    turn: Mutex<()>,
+    send_lock: Mutex<()>,
     reader: Mutex<Option<Arc<FileReader>>>,
     zeros: std::sync::Mutex<holes::Zeros>,
-    ahead: std::sync::Mutex<read_ahead::Ahead>,
+    ahead: std::sync::Mutex<read_ahead::ReadAhead>,
 }
 
 #[derive(Debug)]
@@ -181,7 +182,7 @@ struct State {
     stored: (FileId, u64),
     /// Follows from the file's storage class when it was last looked at.
     pack_key: PackKey,
-    looked: Instant,
+    refreshed_at: Instant,
     held: WriteBuffer,
     /// The times of the first and the last buffered write.
     unsent: Option<(Instant, SystemTime)>,
@@ -217,11 +218,11 @@ impl State {
 
     /// Records the version reported by the master. `before` was current when the request was sent; a version
     /// learned since then may be newer.
-    fn hear(&mut self, before: (FileId, u64), now: (FileId, u64)) {
+    fn update_version(&mut self, before: (FileId, u64), now: (FileId, u64)) {
         if self.stored == before || now > self.stored {
             self.stored = now;
         }
-        self.looked = Instant::now();
+        self.refreshed_at = Instant::now();
     }
 
     fn check(&self) -> Result<()> {
@@ -278,7 +279,7 @@ impl File {
     /// Appends `bytes`, even with concurrent writers, and makes them visible to all clients. Returns their
     /// offset. If the future is dropped, they may or may not be appended.
     pub async fn append(&self, bytes: impl Into<Bytes>) -> Result<u64> {
-        let (data, _turn) = (bytes.into(), self.sent().await?);
+        let (data, _guard) = (bytes.into(), self.flush_and_lock().await?);
         if data.is_empty() {
             return Ok(self.state().stored.1);
         }
@@ -290,8 +291,8 @@ impl File {
     /// all clients.
     pub async fn set_len(&self, length: u64) -> Result<()> {
         // Flush first, so that a failure below loses no write that would have to be reported later.
-        let _turn = self.sent().await?;
-        let (_, from) = self.look().await?;
+        let _guard = self.flush_and_lock().await?;
+        let (_, from) = self.fetch_version().await?;
         let edit = if length <= from { FileEdit::Cut { length } } else { FileEdit::Grow { from, length } };
         self.change(Vec::from([edit]), |_| {}).await.map(drop)
     }
@@ -299,7 +300,7 @@ impl File {
     /// Waits until all writes are stored and visible to all clients. A failure is permanent: the file must be
     /// reopened, and writes since the last successful `sync` may or may not be stored.
     pub async fn sync(&self) -> Result<()> {
-        self.sent().await.map(drop)
+        self.flush_and_lock().await.map(drop)
     }
 
     /// Syncs and closes the file.
@@ -309,8 +310,8 @@ impl File {
 
     /// Returns the file's length in bytes, including writes through this `File`.
     pub async fn len(&self) -> Result<u64> {
-        if self.state().looked.elapsed() >= STATUS_TTL {
-            self.look().await?;
+        if self.state().refreshed_at.elapsed() >= STATUS_TTL {
+            self.fetch_version().await?;
         }
         Ok(self.state().end())
     }
@@ -334,7 +335,7 @@ impl File {
     /// Fetches the file's content id and length from the cluster, bypassing the cache. The content id changes
     /// whenever bytes are removed or overwritten.
     pub async fn refresh(&self) -> Result<(FileId, u64)> {
-        self.look().await?;
+        self.fetch_version().await?;
         Ok(self.seen())
     }
 
@@ -349,18 +350,17 @@ impl File {
         self.node
     }
 
-    /// Fetches the stored content id and length.
-    async fn look(&self) -> Result<(FileId, u64)> {
+    async fn fetch_version(&self) -> Result<(FileId, u64)> {
         let before = self.state().stored;
         let status = self.cluster.file_status(MasterRequest::StatFile { file: self.node }).await?;
         let mut state = self.state();
-        state.hear(before, (status.id, status.length));
+        state.update_version(before, (status.id, status.length));
         state.pack_key = status.pack_key;
         Ok(state.stored)
     }
 
     async fn read_stored(&self, offset: u64, length: usize) -> Result<Bytes> {
-        let (mut tries, mut turn) = (0, None);
+        let (mut tries, mut guard) = (0, None);
         loop {
             let began = Instant::now();
             let read = match self.reader(tries > 0).await {
@@ -381,9 +381,9 @@ impl File {
                 }
                 read => return read,
             }
-            if turn.is_none() {
+            if guard.is_none() {
                 // At least keep this `File` from changing the content again.
-                turn = Some(self.turn.lock().await);
+                guard = Some(self.send_lock.lock().await);
             }
         }
     }
@@ -394,16 +394,16 @@ impl File {
     }
 
     /// Returns a reader of the current content.
-    async fn reader(&self, is_again: bool) -> Result<Arc<FileReader>> {
+    async fn reader(&self, is_retry: bool) -> Result<Arc<FileReader>> {
         let mut last = self.reader.lock().await;
-        if is_again || self.state().looked.elapsed() >= STATUS_TTL {
-            match self.look().await {
+        if is_retry || self.state().refreshed_at.elapsed() >= STATUS_TTL {
+            match self.fetch_version().await {
                 // Another client deleted or replaced the file. The old content stays readable while the trash
                 // retains it.
-                Err(ClientError::Master(MasterError::NotFound(_))) if !is_again => {
-                    self.state().looked = Instant::now();
+                Err(ClientError::Master(MasterError::NotFound(_))) if !is_retry => {
+                    self.state().refreshed_at = Instant::now();
                 }
-                looked => drop(looked?),
+                result => drop(result?),
             }
         }
         let (content, length) = self.state().stored;

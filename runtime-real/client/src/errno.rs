@@ -6,7 +6,7 @@ use nix::errno::Errno;
 /// Returns the errno that describes an error best. It is `ENOENT` only if the master has said that the file does not exist.
 pub fn errno(error: &ClientError) -> i32 {
     (match error {
-        ClientError::Master(refused) => of_master(refused),
+        ClientError::Master(error) => of_master(error),
         ClientError::Stale(_) => Errno::ESTALE,
         ClientError::Timeout(_) => Errno::ETIMEDOUT,
         ClientError::BadHandle => Errno::EBADF,

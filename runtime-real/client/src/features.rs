@@ -22,8 +22,8 @@ impl KnownLevel {
     }
 }
 
-fn is_current(level: u32, asked: Instant) -> bool {
-    level >= levels::LATEST || asked.elapsed() < LEVEL_TTL
+fn is_current(level: u32, fetched_at: Instant) -> bool {
+    level >= levels::LATEST || fetched_at.elapsed() < LEVEL_TTL
 }
 
 impl Cluster {
@@ -32,26 +32,26 @@ impl Cluster {
     pub async fn feature_level(&self) -> Result<u32> {
         let known = *self.known_level().lock();
         match known {
-            Some((level, asked)) if is_current(level, asked) => Ok(level),
-            _ => self.ask_level().await,
+            Some((level, fetched_at)) if is_current(level, fetched_at) => Ok(level),
+            _ => self.fetch_level().await,
         }
     }
 
     /// Like [`Cluster::feature_level`], but waits only for the first answer, and refreshes it in the background.
     /// During an outage, a second request would double the time until an operation fails.
     pub(crate) async fn last_feature_level(&self) -> Result<u32> {
-        if let Some((level, asked)) = &mut *self.known_level().lock() {
-            if !is_current(*level, *asked) {
-                *asked = Instant::now();
+        if let Some((level, fetched_at)) = &mut *self.known_level().lock() {
+            if !is_current(*level, *fetched_at) {
+                *fetched_at = Instant::now();
                 let cluster = self.clone();
-                tokio::spawn(async move { cluster.ask_level().await });
+                tokio::spawn(async move { cluster.fetch_level().await });
             }
             return Ok(*level);
         }
-        self.ask_level().await
+        self.fetch_level().await
     }
 
-    async fn ask_level(&self) -> Result<u32> {
+    async fn fetch_level(&self) -> Result<u32> {
         let level = match self.master(MasterRequest::FeatureLevel).await {
             Ok(MasterReply::FeatureLevel { level }) => level,
             Ok(other) => unreachable!("unexpected response to FeatureLevel: {other:?}"),
@@ -62,12 +62,12 @@ impl Cluster {
         Ok(level)
     }
 
-    /// Fails unless the masters support level 7. `what` names the feature that needs it.
-    pub(crate) async fn require_safety_level(&self, what: &str) -> Result<()> {
+    /// Fails unless the masters support level 7. `feature` is named in the error.
+    pub(crate) async fn require_safety_level(&self, feature: &str) -> Result<()> {
         if self.feature_level().await? >= levels::SAFETY {
             return Ok(());
         }
-        let text = format!("{what} is not supported until all masters are upgraded");
+        let text = format!("{feature} is not supported until all masters are upgraded");
         Err(ClientError::Master(MasterError::Protocol(text)))
     }
 }

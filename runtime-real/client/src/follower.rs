@@ -57,9 +57,9 @@ impl FileFollower {
         while self.ready.is_empty() {
             let (handle, offset) = (self.reader.handle, self.position);
             let request = ClientRequest::Follow { handle, offset, length: STEP_BYTES };
-            let answer = self.reader.cluster.call(request).await?;
-            let ClientResponse::Data(parts) = answer else {
-                unreachable!("unexpected response to Follow: {answer:?}")
+            let response = self.reader.cluster.call(request).await?;
+            let ClientResponse::Data(parts) = response else {
+                unreachable!("unexpected response to Follow: {response:?}")
             };
             self.ready.extend(parts.into_iter().filter(|part| !part.is_empty()));
         }

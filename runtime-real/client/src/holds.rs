@@ -52,7 +52,8 @@ pub(crate) struct HoldGuard {
 impl HoldGuard {
     pub(crate) fn new(cluster: &Cluster, handle: HandleId, content: FileId) -> HoldGuard {
         let Identity { user, groups } = cluster.identity();
-        let (holds, user) = (cluster.holds().clone(), (user, groups));
+        let holds = cluster.holds().clone();
+        let user = (user, groups);
         let start_task = || {
             holds.runtime.spawn(holds.clone().maintain(user.clone()));
             Readers::new()
@@ -82,7 +83,9 @@ impl Holds {
 
     /// Returns a user's client, and whether each of its open contents is due for a hold. Removes a user without readers.
     fn open_contents(&self, user: &User) -> Option<(Cluster, HashMap<FileId, bool>)> {
-        let (mut users, mut open, now) = (self.users(), HashMap::new(), Instant::now());
+        let mut users = self.users();
+        let mut open = HashMap::new();
+        let now = Instant::now();
         let readers = users.get(user)?;
         let Some(first) = readers.values().next() else {
             users.remove(user);
@@ -95,7 +98,8 @@ impl Holds {
     }
 
     async fn maintain(self: Arc<Self>, user: User) {
-        let (mut session, mut pause) = (None::<Session>, DELAY);
+        let mut session = None::<Session>;
+        let mut pause = DELAY;
         loop {
             tokio::time::sleep(std::mem::replace(&mut pause, UPDATE_INTERVAL)).await;
             let Some((cluster, open)) = self.open_contents(&user) else { break };
@@ -115,7 +119,7 @@ impl Holds {
         }
         if let Some(Session { cluster, pack, .. }) = session {
             // If this fails, the pack expires.
-            let _ = cluster.done(MasterRequest::EndPack { pack }).await;
+            let _ = cluster.execute(MasterRequest::EndPack { pack }).await;
         }
     }
 }
@@ -192,6 +196,6 @@ impl Cluster {
     /// Keeps such a pack from expiring, without a log record.
     #[doc(hidden)]
     pub async fn renew_holder(&self, holder: FileId) -> Result<()> {
-        self.done(MasterRequest::TestLock { holder, file: holder, lock: Lock::default() }).await
+        self.execute(MasterRequest::TestLock { holder, file: holder, lock: Lock::default() }).await
     }
 }

@@ -12,7 +12,8 @@ use cairn_node::membership::Membership;
 /// Returns the user running this process and their groups, primary group first. A user without a name is
 /// represented by their uid.
 pub fn current() -> Identity {
-    let (uid, gid) = (Uid::effective(), Gid::effective());
+    let uid = Uid::effective();
+    let gid = Gid::effective();
     account::names(uid, gid).unwrap_or_else(|| {
         let read = |file| String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()).into_owned();
         lookup(&read("/etc/passwd"), &read("/etc/group"), uid.as_raw(), gid.as_raw())

@@ -16,13 +16,14 @@ impl Cluster {
 
     /// Atomically swaps two existing files or directories.
     pub async fn exchange(&self, first: impl Into<String>, second: impl Into<String>) -> Result<()> {
-        self.done(MasterRequest::Exchange { first: first.into(), second: second.into() }).await
+        self.execute(MasterRequest::Exchange { first: first.into(), second: second.into() }).await
     }
 
     /// Creates a file without a name, as `O_TMPFILE` does. Open it with [`Cluster::edit_found`]. The master
     /// deletes it after a minute, unless [`Cluster::hard_link`] has given it a name or a mount holds it open.
     pub async fn make_unnamed(&self, directory: impl Into<String>, mode: u16) -> Result<FileStatus> {
-        let (directory, options) = (directory.into(), self.storage());
+        let directory = directory.into();
+        let options = self.storage();
         self.file_status(MasterRequest::MakeUnnamed { directory, mode, options }).await
     }
 
@@ -35,8 +36,9 @@ impl Cluster {
         hold: Vec<Hold>,
         release: Vec<FileId>,
     ) -> Result<Vec<FileId>> {
-        let (mut holds, mut releases, mut all) =
-            (hold.chunks(MAX_HOLDS), release.chunks(MAX_HOLDS), Vec::new());
+        let mut holds = hold.chunks(MAX_HOLDS);
+        let mut releases = release.chunks(MAX_HOLDS);
+        let mut all = Vec::new();
         loop {
             let hold = holds.next().unwrap_or_default().to_vec();
             let release = releases.next().unwrap_or_default().to_vec();

@@ -12,16 +12,16 @@ use super::{Boxed, Cluster, Result};
 const OPEN_AND_STICKY: u16 = 0o1002;
 
 /// Splits a path before the first `..` that follows a name.
-fn split_at_parent_component(way: &str) -> (&str, Option<&str>) {
+fn split_at_parent_component(target_path: &str) -> (&str, Option<&str>) {
     let (mut at, mut has_name) = (0, false);
-    for name in way.split('/') {
+    for name in target_path.split('/') {
         if name == ".." && has_name {
-            return (&way[..at], Some(&way[at..]));
+            return (&target_path[..at], Some(&target_path[at..]));
         }
         has_name |= !matches!(name, "" | "." | "..");
         at += name.len() + 1;
     }
-    (way, None)
+    (target_path, None)
 }
 
 impl Cluster {
@@ -47,32 +47,33 @@ impl Cluster {
         self.resolved(path.into(), true).await
     }
 
-    fn resolved(&self, named: String, check_trust: bool) -> Boxed<'_, String> {
-        Box::pin(self.resolve(named, check_trust))
+    fn resolved(&self, original: String, check_trust: bool) -> Boxed<'_, String> {
+        Box::pin(self.resolve(original, check_trust))
     }
 
-    async fn resolve(&self, named: String, check_trust: bool) -> Result<String> {
+    async fn resolve(&self, original: String, check_trust: bool) -> Result<String> {
         // A suffix that starts with `..` is deferred until the names before it are resolved.
-        let (mut path, mut waiting) = (named.clone(), Vec::new());
+        let mut path = original.clone();
+        let mut remainders = Vec::new();
         for _ in 0..=MAX_LINKS {
-            let (from, way) = match self.first_link(&path).await? {
+            let (from, target_path) = match self.first_link(&path).await? {
                 Some((end, link)) => {
                     if check_trust {
                         self.check_trusted(&path[..end], &link).await?;
                     }
                     (path[..end].to_owned(), format!("{}{}", target_as_path(&link.notes), &path[end..]))
                 }
-                None => match waiting.pop() {
-                    Some(way) => (format!("{path}/."), way),
+                None => match remainders.pop() {
+                    Some(target_path) => (format!("{path}/."), target_path),
                     None => return Ok(path),
                 },
             };
-            let (now, later) = split_at_parent_component(&way);
-            waiting.extend(later.map(String::from));
-            path = target_of(&from, &escape_target(&unescape(now)))
-                .ok_or_else(|| ClientError::Master(MasterError::NotFound(way.clone())))?;
+            let (head, tail) = split_at_parent_component(&target_path);
+            remainders.extend(tail.map(String::from));
+            path = target_of(&from, &escape_target(&unescape(head)))
+                .ok_or_else(|| ClientError::Master(MasterError::NotFound(target_path.clone())))?;
         }
-        let text = format!("{named}: too many links in the path, or a cycle");
+        let text = format!("{original}: too many links in the path, or a cycle");
         Err(ClientError::Master(MasterError::InvalidArgument(text)))
     }
 
@@ -117,19 +118,19 @@ impl Cluster {
     pub(super) async fn through_links<T, F: Future<Output = Result<T>>>(
         &self,
         paths: Vec<String>,
-        act: impl Fn(Vec<String>) -> F,
+        operation: impl Fn(Vec<String>) -> F,
     ) -> Result<T> {
-        let refused = match act(paths.clone()).await {
+        let first_error = match operation(paths.clone()).await {
             Err(
                 error @ ClientError::Master(MasterError::InvalidArgument(_) | MasterError::NotADirectory(_)),
             ) => error,
-            done => return done,
+            result => return result,
         };
         let mut real = Vec::with_capacity(paths.len());
         for path in &paths {
             let is_link = self.stat(path).await.is_ok_and(|status| status.kind == FileKind::Link);
             real.push(if is_link { self.real_path(path).await? } else { path.clone() });
         }
-        if real == paths { Err(refused) } else { act(real).await }
+        if real == paths { Err(first_error) } else { operation(real).await }
     }
 }

@@ -23,7 +23,7 @@ impl Cluster {
             let MasterReply::Members { members, more, .. } = as_principal.master(request).await? else {
                 unreachable!("unexpected response to ListMembers")
             };
-            after = members.last().map(|last| last.name.clone()).filter(|_| more);
+            after = if more { members.last().map(|last| last.name.clone()) } else { None };
             let found = members.into_iter().find(|member| member.name == name);
             if found.is_some() || after.is_none() {
                 return Ok(found);

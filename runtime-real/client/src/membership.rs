@@ -20,7 +20,7 @@ pub use cairn_node::membership::Membership;
 pub fn of(options: &ClientOptions) -> Membership {
     match identity(options).and_then(|identity| identity.map(Credentials::new).transpose()) {
         Ok(credentials) => credentials.map_or(Membership::None, Membership::Member),
-        Err(why) => Membership::Unusable(why.into()),
+        Err(reason) => Membership::Unusable(reason.into()),
     }
 }
 

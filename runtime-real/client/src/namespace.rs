@@ -17,25 +17,25 @@ const PAGE: u32 = 1000;
 /// The number of chunks examined per page of a scan.
 const FSCK_PAGE: u32 = 10_000;
 /// The maximum total length of the paths deleted in one request. Masters accept requests of up to 1 MiB.
-const STEP_BYTES: usize = 512 * 1024;
+const BATCH_BYTES: usize = 512 * 1024;
 
 /// Takes as many files as one request can delete, and at least one.
-fn step_of(files: &mut std::iter::Peekable<impl Iterator<Item = FileToDelete>>) -> Vec<FileToDelete> {
-    let (mut step, mut bytes) = (Vec::new(), 0);
+fn next_batch(files: &mut std::iter::Peekable<impl Iterator<Item = FileToDelete>>) -> Vec<FileToDelete> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
     while let Some(file) = files.next_if(|file| {
-        step.is_empty() || step.len() < PAGE as usize && bytes + file.path.len() <= STEP_BYTES
+        batch.is_empty() || batch.len() < PAGE as usize && bytes + file.path.len() <= BATCH_BYTES
     }) {
         bytes += file.path.len();
-        step.push(file);
+        batch.push(file);
     }
-    step
+    batch
 }
 
 impl Cluster {
     /// Creates a directory. With `parents`, also creates missing ancestors and succeeds if the directory
     /// exists.
     pub async fn mkdir(&self, path: impl Into<String>, parents: bool, mode: u16) -> Result<()> {
-        self.done(MasterRequest::Mkdir { path: path.into(), parents, mode }).await
+        self.execute(MasterRequest::Mkdir { path: path.into(), parents, mode }).await
     }
 
     /// Lists a directory (or one file), page by page in name order.
@@ -51,7 +51,9 @@ impl Cluster {
     /// Creates a symbolic link at `path`. The target is not checked. Convert one that is not UTF-8 with
     /// [`name::escape_target`](crate::name::escape_target).
     pub async fn symlink(&self, target: impl Into<String>, path: impl Into<String>) -> Result<FileStatus> {
-        let (path, target, options) = (path.into(), target.into(), StorageOptions::default());
+        let path = path.into();
+        let target = target.into();
+        let options = StorageOptions::default();
         self.file_status(MasterRequest::MakeNode { path, mode: 0o777, kind: FileKind::Link, target, options })
             .await
     }
@@ -65,7 +67,7 @@ impl Cluster {
         class: Option<StorageClass>,
         replicas: u8,
     ) -> Result<()> {
-        self.done(MasterRequest::SetClass { path: path.into(), class, replicas }).await
+        self.execute(MasterRequest::SetClass { path: path.into(), class, replicas }).await
     }
 
     /// Sets the class [`StorageClass::Cold`] with an age threshold. Each chunk has `replicas` replicas (0 for
@@ -78,7 +80,7 @@ impl Cluster {
         replicas: u8,
     ) -> Result<()> {
         let after_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        self.done(MasterRequest::SetColdAfter { path: path.into(), replicas, after_ms }).await
+        self.execute(MasterRequest::SetColdAfter { path: path.into(), replicas, after_ms }).await
     }
 
     /// Returns the storage class of a file or directory, and the path at which it was set.
@@ -112,12 +114,12 @@ impl Cluster {
     /// constant time, unless files in the tree are being appended to: the snapshot includes every
     /// acknowledged append.
     pub async fn create_snapshot(&self, path: impl Into<String>, name: impl Into<String>) -> Result<()> {
-        self.done(MasterRequest::CreateSnapshot { path: path.into(), name: name.into() }).await
+        self.execute(MasterRequest::CreateSnapshot { path: path.into(), name: name.into() }).await
     }
 
     /// Deletes a snapshot permanently.
     pub async fn delete_snapshot(&self, path: impl Into<String>, name: impl Into<String>) -> Result<()> {
-        self.done(MasterRequest::DeleteSnapshot { path: path.into(), name: name.into() }).await
+        self.execute(MasterRequest::DeleteSnapshot { path: path.into(), name: name.into() }).await
     }
 
     /// Lists snapshots, oldest first, and snapshot schedules: those of one directory, or with `None` all that
@@ -152,7 +154,7 @@ impl Cluster {
     /// Sets a directory's schedule for creating snapshots automatically and deleting the oldest. An empty
     /// schedule stops creating them and leaves the existing ones.
     pub async fn keep_snapshots(&self, path: impl Into<String>, schedule: Schedule) -> Result<()> {
-        self.done(MasterRequest::KeepSnapshots { path: path.into(), schedule }).await
+        self.execute(MasterRequest::KeepSnapshots { path: path.into(), schedule }).await
     }
 
     async fn list_classes(&self, path: Option<String>) -> Result<Vec<ClassStatus>> {
@@ -164,7 +166,7 @@ impl Cluster {
 
     /// Atomically renames a file or directory. With `replace`, an existing file at `to` is replaced.
     pub async fn rename(&self, from: impl Into<String>, to: impl Into<String>, replace: bool) -> Result<()> {
-        self.done(MasterRequest::Rename { from: from.into(), to: to.into(), replace }).await
+        self.execute(MasterRequest::Rename { from: from.into(), to: to.into(), replace }).await
     }
 
     /// Moves a file, or with `recursive` a whole tree, to the trash.
@@ -192,38 +194,41 @@ impl Cluster {
         let files = files.into_iter().map(|(path, only)| FileToDelete { path: path.into(), only });
         // Collect first: holding the caller's iterator would keep this future from being `Send`.
         let files: Vec<FileToDelete> = files.collect();
-        let (mut files, mut answers) = (files.into_iter().peekable(), Vec::new());
+        let mut files = files.into_iter().peekable();
+        let mut results = Vec::new();
         let mut failed = None;
         while files.peek().is_some() {
-            let step = step_of(&mut files);
+            let batch = next_batch(&mut files);
             if let Some(error) = &failed {
-                answers.extend(step.iter().map(|_| Err(MasterError::clone(error))));
+                results.extend(batch.iter().map(|_| Err(MasterError::clone(error))));
                 continue;
             }
-            match self.master(MasterRequest::DeleteFiles { files: step.clone() }).await {
+            match self.master(MasterRequest::DeleteFiles { files: batch.clone() }).await {
                 Ok(MasterReply::Deleted { files }) => {
-                    answers.extend(files.into_iter().zip(&step).map(|(file, asked)| file.at(&asked.path)));
+                    results.extend(
+                        files.into_iter().zip(&batch).map(|(file, requested)| file.at(&requested.path)),
+                    );
                 }
                 Ok(other) => unreachable!("unexpected response to DeleteFiles: {other:?}"),
-                Err(error) if answers.is_empty() => return Err(error),
+                Err(error) if results.is_empty() => return Err(error),
                 Err(error) => {
                     let error = match error {
                         ClientError::Master(error) => error,
                         error => MasterError::Unavailable(error.to_string()),
                     };
-                    answers.extend(step.iter().map(|_| Err(error.clone())));
+                    results.extend(batch.iter().map(|_| Err(error.clone())));
                     failed = Some(error);
                 }
             }
         }
-        Ok(answers)
+        Ok(results)
     }
 
     /// Moves a file to the trash if it still has the id `file`. Otherwise fails with [`MasterError::Changed`]
     /// or [`MasterError::NotFound`]. See [`Cluster::delete_files`].
     pub async fn delete_if(&self, path: impl Into<String>, file: FileId) -> Result<TrashId> {
-        let mut answers = self.delete_files([(path, Some(file))]).await?;
-        Ok(answers.pop().unwrap_or_else(|| unreachable!("one result per file"))?)
+        let mut results = self.delete_files([(path, Some(file))]).await?;
+        Ok(results.pop().unwrap_or_else(|| unreachable!("one result per file"))?)
     }
 
     /// Lists the restorable entries of the trash, page by page, oldest first.
@@ -254,7 +259,8 @@ impl Cluster {
         replace: bool,
         mode: u16,
     ) -> Result<FileStatus> {
-        let (sources, to) = (sources.into_iter().map(Into::into).collect(), to.into());
+        let sources = sources.into_iter().map(Into::into).collect();
+        let to = to.into();
         let concat =
             |sources| self.file_status(MasterRequest::Concat { sources, to: to.clone(), replace, mode });
         self.through_links(sources, concat).await
@@ -269,7 +275,9 @@ impl Cluster {
         replaces: Replaces,
         notes: impl Into<String>,
     ) -> Result<FileStatus> {
-        let (from, to, notes) = (from.into(), to.into(), notes.into());
+        let from = from.into();
+        let to = to.into();
+        let notes = notes.into();
         self.file_status(MasterRequest::Publish { from, to, replaces, notes }).await
     }
 
@@ -283,25 +291,27 @@ impl Cluster {
         notes: impl Into<String>,
         mode: u16,
     ) -> Result<FileStatus> {
-        let (from, to, notes) = (from.into(), to.into(), notes.into());
+        let from = from.into();
+        let to = to.into();
+        let notes = notes.into();
         self.file_status(MasterRequest::PublishNew { from, to, replaces, notes, mode }).await
     }
 
     /// Changes permission bits.
     pub async fn chmod(&self, path: impl Into<String>, mode: u16) -> Result<()> {
-        self.done(MasterRequest::Chmod { path: path.into(), mode }).await
+        self.execute(MasterRequest::Chmod { path: path.into(), mode }).await
     }
 
     /// Sets the modification time, for example to preserve it on a copy.
     pub async fn set_modified(&self, path: impl Into<String>, modified: UnixMs) -> Result<()> {
-        self.done(MasterRequest::SetModified { path: path.into(), modified }).await
+        self.execute(MasterRequest::SetModified { path: path.into(), modified }).await
     }
 
     /// Permanently deletes entries from the trash and frees their space immediately. Entries that no longer
     /// exist are skipped.
     pub async fn purge_trash(&self, entries: &[TrashId]) -> Result<()> {
         for entries in entries.chunks(PAGE as usize) {
-            self.done(MasterRequest::PurgeTrash { entries: entries.to_vec() }).await?;
+            self.execute(MasterRequest::PurgeTrash { entries: entries.to_vec() }).await?;
         }
         Ok(())
     }
@@ -313,7 +323,7 @@ impl Cluster {
         owner: Option<String>,
         group: Option<String>,
     ) -> Result<()> {
-        self.done(MasterRequest::Chown { path: path.into(), owner, group }).await
+        self.execute(MasterRequest::Chown { path: path.into(), owner, group }).await
     }
 
     /// Returns the cluster's status.
@@ -326,13 +336,13 @@ impl Cluster {
 
     /// Starts or cancels draining a chunkserver. [`Cluster::status`] shows when it can be removed.
     pub async fn drain(&self, server: ServerId, draining: bool) -> Result<()> {
-        self.done(MasterRequest::Drain { server, draining }).await
+        self.execute(MasterRequest::Drain { server, draining }).await
     }
 
     /// Confirms that every chunkserver that joined after a restored backup has connected or is permanently
     /// lost. Append logs whose last chunk is on none of the connected ones then continue without its records.
     pub async fn finish_restore(&self) -> Result<()> {
-        self.done(MasterRequest::FinishRestore).await
+        self.execute(MasterRequest::FinishRestore).await
     }
 
     /// Starts to seal `chunk`, or else the last chunk of the append log at `path`, and returns its state. Poll
@@ -354,12 +364,12 @@ impl Cluster {
     /// voter once it has caught up, or stays a learner if `votes` is false. [`Cluster::status`] shows its
     /// progress.
     pub async fn add_master(&self, address: impl Into<String>, votes: bool) -> Result<()> {
-        self.done(MasterRequest::AddMaster { address: Address::new(&address.into()), votes }).await
+        self.execute(MasterRequest::AddMaster { address: Address::new(&address.into()), votes }).await
     }
 
     /// Removes a master from the cluster. It stops voting and shuts down.
     pub async fn remove_master(&self, address: impl Into<String>) -> Result<()> {
-        self.done(MasterRequest::RemoveMaster { address: Address::new(&address.into()) }).await
+        self.execute(MasterRequest::RemoveMaster { address: Address::new(&address.into()) }).await
     }
 
     /// Scans all chunks and reports those that have problems.
@@ -395,7 +405,7 @@ impl Cluster {
         })
     }
 
-    pub(crate) async fn done(&self, request: MasterRequest) -> Result<()> {
+    pub(crate) async fn execute(&self, request: MasterRequest) -> Result<()> {
         self.master(request).await.map(|_| ())
     }
 }

@@ -63,25 +63,25 @@ impl CairnStore {
         }
     }
 
-    /// Runs `act`. If the parent directories of `location` are missing, creates them and retries once.
+    /// Runs `operation`. If the parent directories of `location` are missing, creates them and retries once.
     async fn with_parents<T, F: Future<Output = crate::Result<T>>>(
         &self,
         location: &Path,
-        act: impl Fn() -> F,
+        operation: impl Fn() -> F,
     ) -> object_store::Result<T> {
-        let mut done = act().await;
-        if matches!(done, Err(ClientError::Master(MasterError::NotFound(_)))) {
+        let mut result = operation().await;
+        if matches!(result, Err(ClientError::Master(MasterError::NotFound(_)))) {
             let path = self.path(location);
-            let above = path.rsplit_once('/').map_or("", |(above, _)| above);
-            if !above.is_empty() {
+            let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+            if !parent.is_empty() {
                 self.cluster
-                    .mkdir(above, true, DEFAULT_DIRECTORY_MODE)
+                    .mkdir(parent, true, DEFAULT_DIRECTORY_MODE)
                     .await
                     .map_err(|error| failure(location, error))?;
             }
-            done = act().await;
+            result = operation().await;
         }
-        done.map_err(|error| failure(location, error))
+        result.map_err(|error| failure(location, error))
     }
 
     async fn create(&self, location: &Path, replace: bool) -> object_store::Result<FileWriter> {
@@ -119,7 +119,7 @@ impl CairnStore {
             for entry in entries {
                 let name = match location.as_ref() {
                     "" => entry.path.clone(),
-                    above => format!("{above}/{}", entry.path),
+                    parent => format!("{parent}/{}", entry.path),
                 };
                 match Path::parse(name) {
                     Ok(location) if entry.directory => directories.push(location),
@@ -220,8 +220,8 @@ impl ObjectStore for CairnStore {
     ) -> object_store::Result<Box<dyn MultipartUpload>> {
         check(&options.attributes, "put_multipart_opts")?;
         let writer = self.create(location, true).await?;
-        let (steps, taken) = mpsc::unbounded_channel();
-        tokio::spawn(write(writer, taken));
+        let (steps, receiver) = mpsc::unbounded_channel();
+        tokio::spawn(write(writer, receiver));
         Ok(Box::new(Upload { location: location.clone(), steps }))
     }
 
@@ -270,19 +270,19 @@ impl ObjectStore for CairnStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
-        let due = vec![prefix.cloned().unwrap_or_default()];
-        let next = |(store, mut due): (CairnStore, Vec<Path>)| async move {
-            let directory = due.pop()?;
+        let pending = vec![prefix.cloned().unwrap_or_default()];
+        let next = |(store, mut pending): (CairnStore, Vec<Path>)| async move {
+            let directory = pending.pop()?;
             let found = match store.directory(&directory).await {
                 Ok((objects, directories)) => {
-                    due.extend(directories);
+                    pending.extend(directories);
                     objects.into_iter().map(Ok).collect()
                 }
                 Err(error) => vec![Err(error)],
             };
-            Some((stream::iter(found), (store, due)))
+            Some((stream::iter(found), (store, pending)))
         };
-        stream::unfold((self.clone(), due), next).flatten().boxed()
+        stream::unfold((self.clone(), pending), next).flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> object_store::Result<ListResult> {
@@ -293,7 +293,8 @@ impl ObjectStore for CairnStore {
     /// Copies no data: both objects share the same chunks.
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> object_store::Result<()> {
         self.object(from).await?;
-        let (source, target) = (self.path(from), self.path(to));
+        let source = self.path(from);
+        let target = self.path(to);
         let replace = matches!(options.mode, CopyMode::Overwrite);
         self.with_parents(to, || self.cluster.concat([&source], &target, replace, DEFAULT_FILE_MODE))
             .await
@@ -302,7 +303,8 @@ impl ObjectStore for CairnStore {
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> object_store::Result<()> {
         self.object(from).await?;
-        let (source, target) = (self.path(from), self.path(to));
+        let source = self.path(from);
+        let target = self.path(to);
         let replace = matches!(options.target_mode, RenameTargetMode::Overwrite);
         self.with_parents(to, || self.cluster.rename(&source, &target, replace)).await
     }
@@ -314,18 +316,19 @@ fn bytes_of(
     location: Path,
     range: Range<u64>,
 ) -> BoxStream<'static, object_store::Result<Bytes>> {
-    let next = move |(mut reader, left): (FileReader, u64)| {
+    let next = move |(mut reader, remaining): (FileReader, u64)| {
         let location = location.clone();
         async move {
-            if left == 0 {
+            if remaining == 0 {
                 return Ok(None);
             }
             let read = reader.next_bytes().await.map_err(|error| failure(&location, error))?;
-            let bytes =
-                read.map(|bytes| bytes.slice(..bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX))));
+            let bytes = read.map(|bytes| {
+                bytes.slice(..bytes.len().min(usize::try_from(remaining).unwrap_or(usize::MAX)))
+            });
             Ok(bytes.map(|bytes| {
-                let left = left - bytes.len() as u64;
-                (bytes, (reader, left))
+                let remaining = remaining - bytes.len() as u64;
+                (bytes, (reader, remaining))
             }))
         }
     };
@@ -344,21 +347,21 @@ async fn write(mut writer: FileWriter, mut steps: mpsc::UnboundedReceiver<Step>)
     while let Some(step) = steps.recv().await {
         // The caller may have stopped waiting, so send errors are ignored.
         match step {
-            Step::Write(payload, done) => {
+            Step::Write(payload, reply) => {
                 let mut written = Ok(());
                 for bytes in payload {
                     if written.is_ok() {
                         written = writer.write_bytes(bytes).await;
                     }
                 }
-                let _ = done.send(written);
+                let _ = reply.send(written);
             }
-            Step::Complete(done) => {
-                let _ = done.send(writer.close().await);
+            Step::Complete(reply) => {
+                let _ = reply.send(writer.close().await);
                 return;
             }
-            Step::Abort(done) => {
-                let _ = done.send(writer.abort().await);
+            Step::Abort(reply) => {
+                let _ = reply.send(writer.abort().await);
                 return;
             }
         }
@@ -374,16 +377,16 @@ struct Upload {
 
 impl Upload {
     /// Sends a command to the task and returns a future for its result.
-    fn ask<T: Send + 'static>(
+    fn submit<T: Send + 'static>(
         &self,
         step: impl FnOnce(oneshot::Sender<crate::Result<T>>) -> Step,
     ) -> Pin<Box<dyn Future<Output = object_store::Result<T>> + Send>> {
-        let (done, answer) = oneshot::channel();
-        // If the task has ended, `done` is dropped, which fails the future.
-        let _ = self.steps.send(step(done));
+        let (reply, response) = oneshot::channel();
+        // If the task has ended, `reply` is dropped, which fails the future.
+        let _ = self.steps.send(step(reply));
         let location = self.location.clone();
         Box::pin(async move {
-            answer.await.unwrap_or(Err(ClientError::BadHandle)).map_err(|error| failure(&location, error))
+            response.await.unwrap_or(Err(ClientError::BadHandle)).map_err(|error| failure(&location, error))
         })
     }
 }
@@ -391,14 +394,14 @@ impl Upload {
 #[async_trait]
 impl MultipartUpload for Upload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        self.ask(|done| Step::Write(data, done))
+        self.submit(|reply| Step::Write(data, reply))
     }
 
     async fn complete(&mut self) -> object_store::Result<PutResult> {
-        self.ask(Step::Complete).await.map(|status| put_result(&status))
+        self.submit(Step::Complete).await.map(|status| put_result(&status))
     }
 
     async fn abort(&mut self) -> object_store::Result<()> {
-        self.ask(Step::Abort).await
+        self.submit(Step::Abort).await
     }
 }

@@ -27,7 +27,7 @@ impl Cluster {
     ///
     /// A change that would exceed a limit fails at once with [`Reason::QuotaExceeded`](crate::Reason::QuotaExceeded).
     pub async fn set_quota(&self, path: impl Into<String>, limits: QuotaLimits, merge: bool) -> Result<()> {
-        self.done(MasterRequest::SetQuota { path: path.into(), limits, merge }).await
+        self.execute(MasterRequest::SetQuota { path: path.into(), limits, merge }).await
     }
 
     /// Removes all limits of a directory. Requires root.

@@ -81,10 +81,10 @@ impl Cluster {
     }
 }
 
-struct Ahead {
+struct PendingRead {
     offset: u64,
     length: u64,
-    answer: oneshot::Receiver<Result<ClientResponse>>,
+    response: oneshot::Receiver<Result<ClientResponse>>,
 }
 
 /// A file open for reading. Every byte is verified against its checksum before it is returned.
@@ -101,7 +101,7 @@ pub struct FileReader {
     /// The offset of the next byte to return.
     pub(super) position: u64,
     ready: VecDeque<Bytes>,
-    ahead: VecDeque<Ahead>,
+    ahead: VecDeque<PendingRead>,
     /// The size of the next read-ahead request.
     step: u64,
     pub(super) hold: Option<HoldGuard>,
@@ -133,7 +133,7 @@ impl FileReader {
         };
         // `Opened` is released API and cannot gain a flag. The state machine answers an empty read at the end
         // without network traffic, and fails it if the length is only a bound.
-        match data(reader.start(length, 0).answer.await) {
+        match data(reader.start(length, 0).response.await) {
             Ok(_) => {}
             Err(error @ ClientError::Timeout(_)) => reader.bound_error = Some(error),
             Err(error) => return Err(error),
@@ -209,7 +209,8 @@ impl FileReader {
 
     /// Like [`FileReader::read_at`], but fills `buffer`. Returns the number of bytes read.
     pub async fn read_into(&self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
-        let (end, mut filled) = (self.length.min(offset.saturating_add(buffer.len() as u64)), 0);
+        let end = self.length.min(offset.saturating_add(buffer.len() as u64));
+        let mut filled = 0;
         self.read_parts(offset, end, |part| {
             buffer[filled..filled + part.len()].copy_from_slice(&part);
             filled += part.len();
@@ -229,7 +230,7 @@ impl FileReader {
                 at += piece;
             }
             let Some(read) = reads.pop_front() else { return Ok(()) };
-            data(read.answer.await)?.into_iter().for_each(&mut take);
+            data(read.response.await)?.into_iter().for_each(&mut take);
         }
     }
 
@@ -249,7 +250,9 @@ impl FileReader {
                     .map(|at| (index, at, AHEAD_BYTES.min(span.end - at))),
             );
         }
-        let (mut pieces, mut reads, mut in_flight) = (pieces.into_iter(), VecDeque::new(), 0);
+        let mut pieces = pieces.into_iter();
+        let mut reads = VecDeque::new();
+        let mut in_flight = 0;
         loop {
             while in_flight + AHEAD_BYTES <= MAX_BYTES_IN_FLIGHT
                 && let Some((index, at, length)) = pieces.next()
@@ -259,15 +262,15 @@ impl FileReader {
             }
             let Some((index, read)) = reads.pop_front() else { break };
             in_flight -= read.length.max(MERGE_GAP_BYTES);
-            data(read.answer.await)?.iter().for_each(|part| buffers[index].extend_from_slice(part));
+            data(read.response.await)?.iter().for_each(|part| buffers[index].extend_from_slice(part));
         }
         let buffers: Vec<Bytes> = buffers.into_iter().map(BytesMut::freeze).collect();
-        let cut = |range: &Range<u64>| {
+        let extract = |range: &Range<u64>| {
             let index = spans.partition_point(|span| span.end < range.end);
             buffers[index]
                 .slice((range.start - spans[index].start) as usize..(range.end - spans[index].start) as usize)
         };
-        Ok(ranges.iter().map(|range| if range.is_empty() { Bytes::new() } else { cut(range) }).collect())
+        Ok(ranges.iter().map(|range| if range.is_empty() { Bytes::new() } else { extract(range) }).collect())
     }
 
     /// Returns the next bytes without consuming them, or nothing at the end of the file. [`FileReader::seek_to`] moves past them.
@@ -296,9 +299,9 @@ impl FileReader {
         }
         // A short forward seek within the buffered data keeps the read-ahead.
         let skip = position.checked_sub(self.position).map(|skip| skip as usize);
-        let here: usize = self.ready.iter().map(Bytes::len).sum();
+        let buffered: usize = self.ready.iter().map(Bytes::len).sum();
         match skip {
-            Some(mut skip) if skip <= here => {
+            Some(mut skip) if skip <= buffered => {
                 while let Some(first) = self.ready.front_mut() {
                     let step = skip.min(first.len());
                     first.advance(step);
@@ -318,14 +321,14 @@ impl FileReader {
         self.position = position;
     }
 
-    fn start(&self, offset: u64, length: u64) -> Ahead {
+    fn start(&self, offset: u64, length: u64) -> PendingRead {
         let request = ClientRequest::Read { handle: self.handle, offset, length: length as u32 };
-        Ahead { offset, length, answer: self.cluster.start(request) }
+        PendingRead { offset, length, response: self.cluster.start(request) }
     }
 
     fn read_ahead(&mut self) {
-        let here: u64 = self.ready.iter().map(|bytes| bytes.len() as u64).sum();
-        let mut next = self.ahead.back().map_or(self.position + here, |last| last.offset + last.length);
+        let buffered: u64 = self.ready.iter().map(|bytes| bytes.len() as u64).sum();
+        let mut next = self.ahead.back().map_or(self.position + buffered, |last| last.offset + last.length);
         while next < self.length && self.ahead.len() < MAX_READ_AHEAD_REQUESTS {
             // Start with one small read. From the second one on, assume sequential access.
             if self.step == FIRST_BYTES && !self.ahead.is_empty() {
@@ -347,18 +350,18 @@ impl FileReader {
         while self.ready.is_empty() && self.position < self.length {
             self.read_ahead();
             let Some(first) = self.ahead.front_mut() else { break };
-            let answer = ready!(Pin::new(&mut first.answer).poll(cx));
-            let asked = first.length;
+            let response = ready!(Pin::new(&mut first.response).poll(cx));
+            let requested = first.length;
             self.ahead.pop_front();
-            let parts = match data(answer) {
+            let parts = match data(response) {
                 Ok(parts) => parts,
                 Err(error) => {
                     self.ahead.clear();
                     return Poll::Ready(Err(error));
                 }
             };
-            let got: u64 = parts.iter().map(|part| part.len() as u64).sum();
-            assert!(got == asked, "a read of {asked} bytes within the file yielded {got}");
+            let received: u64 = parts.iter().map(|part| part.len() as u64).sum();
+            assert!(received == requested, "a read of {requested} bytes within the file yielded {received}");
             self.ready.extend(parts.into_iter().filter(|part| !part.is_empty()));
             self.step = (self.step * 4).min(AHEAD_BYTES);
             self.read_ahead();
@@ -368,9 +371,9 @@ impl FileReader {
 }
 
 fn data(
-    answer: std::result::Result<Result<ClientResponse>, oneshot::error::RecvError>,
+    response: std::result::Result<Result<ClientResponse>, oneshot::error::RecvError>,
 ) -> Result<Vec<Bytes>> {
-    match answer.unwrap_or(Err(ClientError::Closed))? {
+    match response.unwrap_or(Err(ClientError::Closed))? {
         ClientResponse::Data(parts) => Ok(parts),
         other => unreachable!("unexpected response to Read: {other:?}"),
     }
@@ -386,15 +389,15 @@ impl AsyncRead for FileReader {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         ready!(this.poll_ready(cx))?;
-        while into.remaining() > 0
+        while buffer.remaining() > 0
             && let Some(first) = this.ready.front_mut()
         {
-            let count = first.len().min(into.remaining());
-            into.put_slice(&first[..count]);
+            let count = first.len().min(buffer.remaining());
+            buffer.put_slice(&first[..count]);
             first.advance(count);
             if first.is_empty() {
                 this.ready.pop_front();
@@ -409,8 +412,8 @@ impl AsyncSeek for FileReader {
     fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
         let target = match to {
             SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::End(by) => self.exact_len()?.checked_add_signed(by),
-            SeekFrom::Current(by) => self.position.checked_add_signed(by),
+            SeekFrom::End(delta) => self.exact_len()?.checked_add_signed(delta),
+            SeekFrom::Current(delta) => self.position.checked_add_signed(delta),
         };
         let target = target.ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidInput, "cannot seek before the start of the file")

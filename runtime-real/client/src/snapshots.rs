@@ -27,7 +27,7 @@ impl Cluster {
         name: impl Into<String>,
         keep_as: impl Into<String>,
     ) -> Result<()> {
-        self.done(MasterRequest::RestoreSnapshot {
+        self.execute(MasterRequest::RestoreSnapshot {
             path: path.into(),
             name: name.into(),
             keep_as: keep_as.into(),
@@ -42,7 +42,8 @@ impl Cluster {
         from: impl Into<String>,
         to: impl Into<String>,
     ) -> Result<()> {
-        self.done(MasterRequest::RenameSnapshot { path: path.into(), from: from.into(), to: to.into() }).await
+        self.execute(MasterRequest::RenameSnapshot { path: path.into(), from: from.into(), to: to.into() })
+            .await
     }
 
     /// Lists the changes to a directory between two snapshots. If `to` is `None`, compares with the live
@@ -84,7 +85,7 @@ impl Cluster {
     pub async fn check_delete_with_snapshots(&self, path: impl Into<String>, recursive: bool) -> Result<()> {
         let path = path.into();
         let request = MasterRequest::DeleteWithSnapshots { path: path.clone(), recursive, dry_run: true };
-        match self.done(request).await {
+        match self.execute(request).await {
             Err(error) if is_unsupported(&error) => fallback::check_delete(self, &path, recursive).await,
             result => result,
         }
@@ -103,8 +104,10 @@ impl Cluster {
             MasterReply::Pack(pack) => pack.file,
             other => unreachable!("unexpected response to BeginPack: {other:?}"),
         };
-        let (path, name, cluster) = (path.into(), name.into(), self.clone());
-        let keeper = tokio::spawn(async move {
+        let path = path.into();
+        let name = name.into();
+        let cluster = self.clone();
+        let keepalive = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(KEEPALIVE_INTERVAL).await;
                 // Any request that names the pack keeps it alive, so the result is irrelevant.
@@ -113,8 +116,8 @@ impl Cluster {
         });
         let request =
             MasterRequest::BorrowSnapshot { path: path.clone(), name: name.clone(), pack, copy: copy.into() };
-        let borrowed = BorrowedSnapshot { cluster: self.clone(), path, name, pack, keeper };
-        match self.done(request).await {
+        let borrowed = BorrowedSnapshot { cluster: self.clone(), path, name, pack, keepalive };
+        match self.execute(request).await {
             Err(error) if is_unsupported(&error) => {
                 self.create_snapshot(&borrowed.path, &borrowed.name).await?
             }
@@ -131,7 +134,7 @@ pub struct BorrowedSnapshot {
     path: String,
     name: String,
     pack: FileId,
-    keeper: tokio::task::JoinHandle<()>,
+    keepalive: tokio::task::JoinHandle<()>,
 }
 
 impl BorrowedSnapshot {
@@ -142,13 +145,13 @@ impl BorrowedSnapshot {
             Ok(()) | Err(ClientError::Master(MasterError::NotFound(_))) => {}
             Err(error) => return Err(error),
         }
-        self.cluster.done(MasterRequest::EndPack { pack: self.pack }).await
+        self.cluster.execute(MasterRequest::EndPack { pack: self.pack }).await
     }
 }
 
 impl Drop for BorrowedSnapshot {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.keepalive.abort();
     }
 }
 
@@ -169,13 +172,18 @@ impl Differences {
     /// reflect another point in time.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Difference>>> {
         // After a restart of the comparison, the number of differences that were already returned.
-        let mut told = 0_u64;
+        let mut lines_returned = 0_u64;
         while !self.ended {
-            let (path, from, to, after) = (self.path.clone(), self.from.clone(), self.to.clone(), self.after);
+            let path = self.path.clone();
+            let from = self.from.clone();
+            let to = self.to.clone();
+            let after = self.after;
             match self.cluster.master(MasterRequest::DiffSnapshots { path, from, to, after }).await {
                 Ok(MasterReply::Differences { mut differences, next }) => {
-                    (self.after, self.ended) = (next, next.is_none());
-                    let known = (told.saturating_sub(after.map_or(0, |place| place.line)) as usize)
+                    self.after = next;
+                    self.ended = next.is_none();
+                    let known = (lines_returned.saturating_sub(after.map_or(0, |position| position.line))
+                        as usize)
                         .min(differences.len());
                     differences.drain(..known);
                     if !differences.is_empty() {
@@ -184,11 +192,12 @@ impl Differences {
                 }
                 Ok(other) => unreachable!("unexpected response to DiffSnapshots: {other:?}"),
                 Err(ClientError::Master(MasterError::Changed(_)))
-                    if after.is_some_and(|place| place.line == 0 || self.to.is_some()) =>
+                    if after.is_some_and(|position| position.line == 0 || self.to.is_some()) =>
                 {
-                    told = told.max(self.after.take().map_or(0, |place| place.line));
+                    lines_returned =
+                        lines_returned.max(self.after.take().map_or(0, |position| position.line));
                 }
-                Err(error) if is_unsupported(&error) && after.is_none() && told == 0 => {
+                Err(error) if is_unsupported(&error) && after.is_none() && lines_returned == 0 => {
                     let all =
                         fallback::diff(&self.cluster, &self.path, &self.from, self.to.as_deref()).await?;
                     self.ended = true;

@@ -61,7 +61,7 @@ impl std::error::Error for CopyError {
 pub struct TreeCopy {
     cluster: Cluster,
     replace: bool,
-    due: Vec<Task>,
+    pending: Vec<Task>,
     running: JoinSet<Result<Outcome, CopyError>>,
     /// Hard-linked sources whose first name is being copied or has been, with the id of the copy.
     linked: HashMap<FileId, Option<FileId>>,
@@ -87,7 +87,7 @@ impl Cluster {
         let copy = TreeCopy {
             cluster: self.clone(),
             replace: false,
-            due: Vec::new(),
+            pending: Vec::new(),
             running: JoinSet::new(),
             linked: HashMap::new(),
             further_names: Vec::new(),
@@ -100,7 +100,7 @@ impl Cluster {
 impl TreeCopy {
     /// Adds another tree. Hard links between the trees are kept too.
     pub fn and(mut self, from: impl Into<String>, to: impl Into<String>) -> TreeCopy {
-        self.due.push(Task::Find { from: from.into(), to: to.into() });
+        self.pending.push(Task::Find { from: from.into(), to: to.into() });
         self
     }
 
@@ -121,11 +121,11 @@ impl TreeCopy {
     /// can continue with the other entries.
     pub async fn next_entry(&mut self) -> Option<Result<CopiedEntry, CopyError>> {
         loop {
-            if self.running.is_empty() && self.due.is_empty() {
+            if self.running.is_empty() && self.pending.is_empty() {
                 self.begin_next_phase();
             }
             while self.running.len() < MAX_CONCURRENCY
-                && let Some(task) = self.due.pop()
+                && let Some(task) = self.pending.pop()
             {
                 self.running.spawn(task.run(self.cluster.clone(), self.replace));
             }
@@ -155,22 +155,22 @@ impl TreeCopy {
     fn enqueue(&mut self, entry: Entry) {
         if !entry.source.directory && entry.source.names > 1 {
             match self.linked.get(&entry.source.node) {
-                Some(Some(copy)) => return self.due.push(Task::Link(entry, *copy)),
+                Some(Some(copy)) => return self.pending.push(Task::Link(entry, *copy)),
                 Some(None) => return self.further_names.push(entry),
                 None => self.linked.insert(entry.source.node, None),
             };
         }
-        self.due.push(Task::Copy(entry));
+        self.pending.push(Task::Copy(entry));
     }
 
     fn begin_next_phase(&mut self) {
         // If the first name of a file has failed, the next one takes its place.
         self.linked.retain(|_, copy| copy.is_some());
         std::mem::take(&mut self.further_names).into_iter().for_each(|entry| self.enqueue(entry));
-        if self.due.is_empty()
+        if self.pending.is_empty()
             && let Some((_, deepest)) = self.directories.pop_last()
         {
-            self.due.extend(deepest.into_iter().map(|(entry, copy)| Task::Finish(entry, Box::new(copy))));
+            self.pending.extend(deepest.into_iter().map(|(entry, copy)| Task::Finish(entry, Box::new(copy))));
         }
     }
 }

@@ -16,10 +16,12 @@ impl Cluster {
         directory: impl Into<String>,
         max_depth: Option<u32>,
     ) -> Result<Vec<FileStatus>> {
-        let (mut due, mut running, mut found) = (vec![(directory.into(), 1)], JoinSet::new(), Vec::new());
+        let mut pending = vec![(directory.into(), 1)];
+        let mut running = JoinSet::new();
+        let mut found = Vec::new();
         loop {
             while running.len() < MAX_LISTINGS_IN_FLIGHT
-                && let Some((path, depth)) = due.pop()
+                && let Some((path, depth)) = pending.pop()
             {
                 let listing = self.list(&path);
                 running.spawn(async move { (path, depth, listing.all().await) });
@@ -37,7 +39,7 @@ impl Cluster {
             for mut entry in entries {
                 entry.path = format!("{}/{}", path.trim_end_matches('/'), entry.path);
                 if entry.directory && max_depth.is_none_or(|max| depth < max) {
-                    due.push((entry.path.clone(), depth + 1));
+                    pending.push((entry.path.clone(), depth + 1));
                 }
                 found.push(entry);
             }

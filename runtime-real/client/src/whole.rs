@@ -25,11 +25,11 @@ impl Cluster {
     /// # Errors
     /// Returns the master's error, or [`ClientError::Timeout`] with the address that does not respond.
     pub async fn ping(&self) -> Result<()> {
-        let asked = self.master(MasterRequest::Stat { path: "/".into() });
-        match tokio::time::timeout(PING_TIMEOUT, asked).await {
-            Ok(answer) => answer.map(drop),
+        let request = self.master(MasterRequest::Stat { path: "/".into() });
+        match tokio::time::timeout(PING_TIMEOUT, request).await {
+            Ok(response) => response.map(drop),
             Err(_) => Err(ClientError::Timeout(match self.silent_for(Duration::ZERO) {
-                Some((master, why)) => format!("the master at {master} does not respond: {why}"),
+                Some((master, reason)) => format!("the master at {master} does not respond: {reason}"),
                 None => "no master responds".into(),
             })),
         }

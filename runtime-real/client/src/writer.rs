@@ -77,13 +77,13 @@ impl IntoFuture for CreateFile {
             let CreateFile { options: Options { cluster, path, mode, storage: options }, replace } = self;
             match cluster.call(ClientRequest::Create { path, replace, mode, options }).await? {
                 ClientResponse::Created { handle, upload, .. } => Ok(FileWriter {
-                    frame: cluster.tuning().frame_bytes.max(1) as usize,
+                    frame_length: cluster.tuning().frame_bytes.max(1) as usize,
                     cluster,
                     handle,
                     upload,
                     buffered: BytesMut::new(),
                     rest: Bytes::new(),
-                    waiting: VecDeque::new(),
+                    in_flight: VecDeque::new(),
                     closing: None,
                     status: None,
                     failed: None,
@@ -105,7 +105,7 @@ impl Cluster {
     }
 }
 
-type Answer = oneshot::Receiver<Result<ClientResponse>>;
+type PendingResponse = oneshot::Receiver<Result<ClientResponse>>;
 
 /// A new file being written. It appears atomically on [`FileWriter::close`], and is discarded if the writer
 /// is dropped before that.
@@ -122,9 +122,9 @@ pub struct FileWriter {
     /// The remainder of the last [`FileWriter::write_bytes`] call, for which there was no room yet. It is
     /// sent before any later data.
     rest: Bytes,
-    frame: usize,
-    waiting: VecDeque<Answer>,
-    closing: Option<Answer>,
+    frame_length: usize,
+    in_flight: VecDeque<PendingResponse>,
+    closing: Option<PendingResponse>,
     status: Option<FileStatus>,
     failed: Option<ClientError>,
 }
@@ -146,7 +146,7 @@ impl FileWriter {
     fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let max = WRITE_BYTES.min(self.cluster.tuning().write_window_bytes.max(1) as usize);
         while !self.rest.is_empty() {
-            ready!(self.poll_waiting(cx, MAX_PENDING_WRITES))?;
+            ready!(self.poll_in_flight(cx, MAX_PENDING_WRITES))?;
             let piece = self.rest.split_to(self.rest.len().min(max));
             self.send(piece);
         }
@@ -162,7 +162,8 @@ impl FileWriter {
     /// Discards the file and frees its space. Dropping the writer does the same without waiting for the
     /// master, so it may have no effect if the process exits immediately.
     pub async fn abort(self) -> Result<()> {
-        let (cluster, upload) = (self.cluster.clone(), self.upload);
+        let cluster = self.cluster.clone();
+        let upload = self.upload;
         drop(self);
         cluster.abort_upload(upload).await
     }
@@ -180,7 +181,7 @@ impl FileWriter {
     }
 
     fn send(&mut self, data: Bytes) {
-        self.waiting.push_back(self.cluster.start(ClientRequest::Write { handle: self.handle, data }));
+        self.in_flight.push_back(self.cluster.start(ClientRequest::Write { handle: self.handle, data }));
     }
 
     fn send_buffered(&mut self) {
@@ -191,18 +192,18 @@ impl FileWriter {
     }
 
     /// Ready when fewer than `limit` writes are pending.
-    fn poll_waiting(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<()>> {
+    fn poll_in_flight(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<()>> {
         if let Some(error) = &self.failed {
             return Poll::Ready(Err(error.clone()));
         }
-        while let Some(first) = self.waiting.front_mut() {
-            let answer = match Pin::new(first).poll(cx) {
-                Poll::Ready(answer) => answer.unwrap_or(Err(ClientError::Closed)),
-                Poll::Pending if self.waiting.len() < limit => break,
+        while let Some(first) = self.in_flight.front_mut() {
+            let response = match Pin::new(first).poll(cx) {
+                Poll::Ready(response) => response.unwrap_or(Err(ClientError::Closed)),
+                Poll::Pending if self.in_flight.len() < limit => break,
                 Poll::Pending => return Poll::Pending,
             };
-            self.waiting.pop_front();
-            if let Err(error) = answer {
+            self.in_flight.pop_front();
+            if let Err(error) = response {
                 self.failed = Some(error.clone());
                 // No write can follow a failed one. The result of the abort is irrelevant.
                 drop(self.cluster.start(ClientRequest::Abort { handle: self.handle }));
@@ -218,7 +219,7 @@ impl FileWriter {
             ready!(self.poll_rest(cx))?;
             self.send_buffered();
         }
-        self.poll_waiting(cx, 1)
+        self.poll_in_flight(cx, 1)
     }
 
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Result<FileStatus>> {
@@ -230,9 +231,9 @@ impl FileWriter {
         }
         let (cluster, handle) = (&self.cluster, self.handle);
         let closing = self.closing.get_or_insert_with(|| cluster.start(ClientRequest::Close { handle }));
-        let answer = ready!(Pin::new(closing).poll(cx)).unwrap_or(Err(ClientError::Closed));
+        let response = ready!(Pin::new(closing).poll(cx)).unwrap_or(Err(ClientError::Closed));
         self.closing = None;
-        match answer {
+        match response {
             Ok(ClientResponse::Status(status)) => {
                 self.status = Some(status.clone());
                 Poll::Ready(Ok(status))
@@ -260,17 +261,17 @@ impl AsyncWrite for FileWriter {
             return Poll::Ready(Err(ClientError::BadHandle.into()));
         }
         ready!(self.poll_rest(cx))?;
-        ready!(self.poll_waiting(cx, MAX_PENDING_WRITES))?;
-        let frame = self.frame;
+        ready!(self.poll_in_flight(cx, MAX_PENDING_WRITES))?;
+        let frame_length = self.frame_length;
         if self.buffered.capacity() == 0 {
-            self.buffered.reserve(frame);
+            self.buffered.reserve(frame_length);
         }
-        let taken = bytes.len().min(frame - self.buffered.len());
-        self.buffered.extend_from_slice(&bytes[..taken]);
-        if self.buffered.len() == frame {
+        let count = bytes.len().min(frame_length - self.buffered.len());
+        self.buffered.extend_from_slice(&bytes[..count]);
+        if self.buffered.len() == frame_length {
             self.send_buffered();
         }
-        Poll::Ready(Ok(taken))
+        Poll::Ready(Ok(count))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

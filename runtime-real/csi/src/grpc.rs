@@ -26,27 +26,26 @@ use tonic::{Request, Response, Status};
 const GRACE: Duration = Duration::from_secs(2);
 const MAX_REQUEST_BYTES: usize = 256 * 1024;
 
-/// The result of a call.
-pub(crate) type Answer<T> = Result<T, Status>;
+pub(crate) type RpcResult<T> = Result<T, Status>;
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The services behind one socket.
 pub(crate) trait Services: Send + Sync + 'static {
     /// Answers a call of `method`, such as `/csi.v1.Identity/Probe`.
-    fn answer(&self, method: &str, request: Bytes) -> impl Future<Output = Answer<Bytes>> + Send;
+    fn dispatch(&self, method: &str, request: Bytes) -> impl Future<Output = RpcResult<Bytes>> + Send;
 }
 
-pub(crate) fn decode<T: Message + Default>(request: Bytes) -> Answer<T> {
+pub(crate) fn decode<T: Message + Default>(request: Bytes) -> RpcResult<T> {
     T::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-pub(crate) fn encode(response: impl Message) -> Answer<Bytes> {
+pub(crate) fn encode(response: impl Message) -> RpcResult<Bytes> {
     Ok(response.encode_to_vec().into())
 }
 
 /// Converts an error of the cluster that has no special meaning for the call.
-pub(crate) fn from_cluster(error: ClientError) -> Status {
+pub(crate) fn to_status(error: ClientError) -> Status {
     let text = error.to_string();
     match error {
         ClientError::Master(error) => match error {
@@ -69,10 +68,10 @@ pub(crate) fn from_cluster(error: ClientError) -> Status {
 }
 
 /// Turns a missing path into `None`.
-pub(crate) fn if_exists<T>(result: cairn_client::Result<T>) -> Answer<Option<T>> {
+pub(crate) fn if_exists<T>(result: cairn_client::Result<T>) -> RpcResult<Option<T>> {
     match result {
         Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => Ok(None),
-        result => result.map(Some).map_err(from_cluster),
+        result => result.map(Some).map_err(to_status),
     }
 }
 
@@ -97,7 +96,8 @@ pub(crate) fn listen(path: &Path) -> anyhow::Result<UnixListener> {
 
 /// Installs the handlers of SIGTERM and SIGINT, and returns a future that waits for either.
 pub(crate) fn termination() -> std::io::Result<impl Future<Output = ()>> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -112,19 +112,19 @@ pub(crate) async fn serve<S: Services>(
     services: Arc<S>,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let answer = move |method: String, request| -> Boxed<Answer<Bytes>> {
+    let handler = move |method: String, request| -> Boxed<RpcResult<Bytes>> {
         let services = services.clone();
         Box::pin(async move {
-            let answer = services.answer(&method, request).await;
-            if let Err(status) = &answer {
+            let response = services.dispatch(&method, request).await;
+            if let Err(status) = &response {
                 tracing::warn!(method, code = ?status.code(), error = ?status.message(), "call failed");
             }
-            answer
+            response
         })
     };
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
     let incoming = UnixListenerStream::new(listener);
-    let server = Server::builder().serve_with_incoming_shutdown(Router(Arc::new(answer)), incoming, async {
+    let server = Server::builder().serve_with_incoming_shutdown(Router(Arc::new(handler)), incoming, async {
         let _ = stopped.await;
     });
     let deadline = async {
@@ -139,7 +139,7 @@ pub(crate) async fn serve<S: Services>(
 }
 
 #[derive(Clone)]
-struct Router(Arc<dyn Fn(String, Bytes) -> Boxed<Answer<Bytes>> + Send + Sync>);
+struct Router(Arc<dyn Fn(String, Bytes) -> Boxed<RpcResult<Bytes>> + Send + Sync>);
 
 impl Service<http::Request<Body>> for Router {
     type Response = http::Response<Body>;
@@ -164,7 +164,7 @@ struct Call {
 
 impl UnaryService<Bytes> for Call {
     type Response = Bytes;
-    type Future = Boxed<Answer<Response<Bytes>>>;
+    type Future = Boxed<RpcResult<Response<Bytes>>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         // The work goes on if the caller gives up: a clone can take longer than any caller waits.

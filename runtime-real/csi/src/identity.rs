@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use tonic::Status;
 
-use crate::grpc::{self, Answer, Client, encode};
+use crate::grpc::{self, Client, RpcResult, encode};
 use crate::schema::{
     BoolValue, Capabilities, Capability, CapabilityType, Empty, GetPluginInfoResponse, ProbeResponse,
 };
@@ -28,7 +28,7 @@ pub(crate) fn driver_name(text: &str) -> Result<String, String> {
 }
 
 /// Answers the calls of the Identity service, and rejects all others.
-pub(crate) fn answer(driver: &str, method: &str) -> Answer<Bytes> {
+pub(crate) fn dispatch(driver: &str, method: &str) -> RpcResult<Bytes> {
     match method {
         "/csi.v1.Identity/GetPluginInfo" => encode(GetPluginInfoResponse {
             name: driver.into(),

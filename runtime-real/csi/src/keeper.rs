@@ -47,20 +47,20 @@ type Held = BTreeMap<String, OwnedFd>;
 /// Runs the subcommand.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let place = || args.state_dir.display().to_string();
-    let directory = StateDir::open(&args.state_dir).with_context(place)?;
+    let state_path = || args.state_dir.display().to_string();
+    let directory = StateDir::open(&args.state_dir).with_context(state_path)?;
     let _lock = tokio::select! {
-        lock = directory.lock("keeper") => lock.with_context(place)?,
+        lock = directory.lock("keeper") => lock.with_context(state_path)?,
         _ = terminate.recv() => return Ok(()),
     };
-    let listener = Listener::bind(&directory.socket(SOCKET)).with_context(place)?;
-    tracing::info!("the keeper is listening in {}", place());
+    let listener = Listener::bind(&directory.socket(SOCKET)).with_context(state_path)?;
+    tracing::info!("the keeper is listening in {}", state_path());
     Ok(keep(&listener, Duration::from_secs(args.patience), &mut terminate).await?)
 }
 
-async fn keep(listener: &Listener, patience: Duration, terminate: &mut Signal) -> io::Result<()> {
+async fn keep(listener: &Listener, plugin_timeout: Duration, terminate: &mut Signal) -> io::Result<()> {
     let (mut held, mut is_stopping) = (Held::new(), false);
-    let mut deadline = Instant::now() + patience;
+    let mut deadline = Instant::now() + plugin_timeout;
     // While no plugin has the descriptors, exiting would end the mounts.
     while !(is_stopping && held.is_empty()) {
         let plugin = tokio::select! {
@@ -70,7 +70,7 @@ async fn keep(listener: &Listener, patience: Duration, terminate: &mut Signal) -
                 continue;
             }
             () = sleep_until(deadline), if !held.is_empty() => {
-                tracing::error!("no node plugin for {patience:?}; ending {} mounts, whose pods must restart", held.len());
+                tracing::error!("no node plugin for {plugin_timeout:?}; ending {} mounts, whose pods must restart", held.len());
                 held.clear();
                 continue;
             }
@@ -88,7 +88,7 @@ async fn keep(listener: &Listener, patience: Duration, terminate: &mut Signal) -
             _ = terminate.recv() => break,
         }
         tracing::info!("the node plugin has gone; holding {} mounts", held.len());
-        deadline = Instant::now() + patience;
+        deadline = Instant::now() + plugin_timeout;
     }
     Ok(())
 }

@@ -228,10 +228,13 @@ impl Node {
 
     /// Starts to supervise a mount. Without a connection it is dead.
     fn supervise(self: &Arc<Self>, record: Record, connection: Option<Arc<Connection>>) -> Entry {
-        let (status, stop) = (watch::Sender::new(Status::Starting(None)), watch::Sender::new(None));
+        let status = watch::Sender::new(Status::Starting(None));
+        let stop = watch::Sender::new(None);
         let (volume, device) = (record.volume.clone(), record.device.clone());
         let entry = Entry { volume, device, status: status.subscribe(), stop };
-        let (node, name, stop) = (self.clone(), name_of(&record.volume.id), entry.stop.subscribe());
+        let node = self.clone();
+        let name = name_of(&record.volume.id);
+        let stop = entry.stop.subscribe();
         match connection {
             Some(connection) => {
                 drop(tokio::spawn(Supervisor { node, name, record, connection, status, stop }.run()))
@@ -250,17 +253,20 @@ impl Node {
 
     /// Mounts a volume, unless a concurrent call has. It replaces a dead mount.
     fn mount(self: &Arc<Self>, volume: &Volume) -> Result<Entry, Error> {
-        let (mut volumes, name, path) = (self.volumes(), name_of(&volume.id), &volume.staging_path);
+        let mut volumes = self.volumes();
+        let name = name_of(&volume.id);
+        let path = &volume.staging_path;
         if volumes.is_handing_over {
             return Err(Error::Unavailable("the node plugin is stopping".to_owned()));
         }
-        let is_rival = |entry: &&Entry| entry.volume.id == volume.id || entry.volume.staging_path == *path;
-        match volumes.by_name.values().filter(|entry| !entry.has_ended()).find(is_rival) {
+        let conflicts = |entry: &&Entry| entry.volume.id == volume.id || entry.volume.staging_path == *path;
+        match volumes.by_name.values().filter(|entry| !entry.has_ended()).find(conflicts) {
             Some(entry) if entry.volume == *volume => return Ok(entry.clone()),
             Some(Entry { volume: Volume { id, staging_path, .. }, .. }) => {
-                let how = if *id == volume.id && staging_path == path { " with other options" } else { "" };
+                let suffix =
+                    if *id == volume.id && staging_path == path { " with other options" } else { "" };
                 return Err(Error::Conflict(format!(
-                    "volume {id:?} is already staged at {}{how}",
+                    "volume {id:?} is already staged at {}{suffix}",
                     staging_path.display()
                 )));
             }
@@ -301,7 +307,8 @@ impl Mounts {
         let program = std::env::current_exe().map_err(&failed)?;
         let lock = directory.lock("plugin").await.map_err(&failed)?;
         let (keeper, mut inherited, maintain) = Link::open(directory.clone()).await;
-        let (names, cluster) = (directory.names().map_err(&failed)?, cluster.clone());
+        let names = directory.names().map_err(&failed)?;
+        let cluster = cluster.clone();
         let node =
             Arc::new(Node { directory, cluster, program, keeper, volumes: Mutex::default(), _lock: lock });
         for name in names {
@@ -369,15 +376,16 @@ impl Mounts {
     pub async fn unstage(&self, id: &str, staging_path: &Path) -> Result<(), Error> {
         let path = table::place(staging_path).unwrap_or_else(|_| staging_path.to_owned());
         let entry = self.0.entry(id).filter(|entry| entry.volume.staging_path == path);
-        let is_others =
+        let is_other_volume =
             |other: &Entry| other.volume.id != id && other.volume.staging_path == path && !other.has_ended();
         // A plugin that was killed while staging leaves a mount without an entry.
-        if !self.0.volumes().by_name.values().any(is_others) {
+        if !self.0.volumes().by_name.values().any(is_other_volume) {
             unmount(path, entry.as_ref().is_none_or(Entry::has_ended)).await?;
         }
         let Some(entry) = entry else { return Ok(()) };
         entry.finish().await?;
-        let (mut volumes, name) = (self.0.volumes(), name_of(id));
+        let mut volumes = self.0.volumes();
+        let name = name_of(id);
         if volumes.by_name.get(&name).is_some_and(Entry::has_ended) {
             self.0.directory.forget(&name).map_err(failed(&self.0.directory.saved_state(&name)))?;
             volumes.by_name.remove(&name);
@@ -413,19 +421,19 @@ impl Mounts {
 
 /// Unmounts whatever Cairn has mounted at a path. A dead mount has nothing to lose, so it goes even if it is in use.
 async fn unmount(path: PathBuf, is_dead: bool) -> Result<(), Error> {
-    let place = path.clone();
-    let unmounting = tokio::task::spawn_blocking(move || match table::at(&place)? {
-        Some(_) if !is_dead => Ok(rustix::mount::unmount(&place, UnmountFlags::NOFOLLOW)?),
-        _ => detach(&place),
+    let mount_point = path.clone();
+    let unmounting = tokio::task::spawn_blocking(move || match table::at(&mount_point)? {
+        Some(_) if !is_dead => Ok(rustix::mount::unmount(&mount_point, UnmountFlags::NOFOLLOW)?),
+        _ => detach(&mount_point),
     });
     match timeout(CALL_TIMEOUT, unmounting)
         .await
-        .map(|done| done.unwrap_or_else(|end| Err(io::Error::other(end))))
+        .map(|result| result.unwrap_or_else(|end| Err(io::Error::other(end))))
     {
         Ok(Err(error)) if Errno::from_io_error(&error) == Some(Errno::BUSY) => {
             Err(Error::InUse(format!("{} is in use; stop the programs that use it", path.display())))
         }
-        Ok(done) => done.map_err(failed(&path)),
+        Ok(result) => result.map_err(failed(&path)),
         Err(_) => Err(Error::Pending(format!("{} is still being unmounted", path.display()))),
     }
 }

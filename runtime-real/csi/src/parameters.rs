@@ -7,7 +7,7 @@ use cairn_core_types::message::QuotaLimits;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-use crate::grpc::Answer;
+use crate::grpc::RpcResult;
 use crate::schema::{Map, VolumeCapability, access};
 
 const DEFAULT_MODE: u16 = 0o777;
@@ -20,7 +20,7 @@ pub(crate) fn missing(field: &str) -> Status {
     Status::invalid_argument(format!("{field} is required"))
 }
 
-pub(crate) fn required<'a>(field: &str, value: &'a str) -> Answer<&'a str> {
+pub(crate) fn required<'a>(field: &str, value: &'a str) -> RpcResult<&'a str> {
     if value.is_empty() { Err(missing(field)) } else { Ok(value) }
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    pub(crate) fn parse(map: &Map) -> Answer<Parameters> {
+    pub(crate) fn parse(map: &Map) -> RpcResult<Parameters> {
         let mut parsed =
             Parameters { class: None, replicas: None, inodes: None, mode: DEFAULT_MODE, delegations: false };
         for (key, value) in own_entries(map) {
@@ -108,7 +108,7 @@ pub(crate) struct Attributes {
 }
 
 impl Attributes {
-    pub(crate) fn parse(map: &Map) -> Answer<Attributes> {
+    pub(crate) fn parse(map: &Map) -> RpcResult<Attributes> {
         let (mut path, mut delegations) = (None, false);
         for (key, value) in own_entries(map) {
             let invalid = |advice| invalid("volume attribute", key, value, advice);
@@ -164,7 +164,7 @@ impl Rejected {
     pub(crate) fn into_status(self, unsupported: tonic::Code) -> Status {
         match self {
             Rejected::Missing(field) => missing(field),
-            Rejected::Unsupported(why) => Status::new(unsupported, why),
+            Rejected::Unsupported(reason) => Status::new(unsupported, reason),
         }
     }
 }
@@ -174,7 +174,7 @@ impl Access {
         capability: Option<&VolumeCapability>,
         delegations: bool,
     ) -> Result<Access, Rejected> {
-        let unsupported = |why: &str| Err(Rejected::Unsupported(why.to_owned()));
+        let unsupported = |reason: &str| Err(Rejected::Unsupported(reason.to_owned()));
         let capability = capability.ok_or(Rejected::Missing("volume_capability"))?;
         if capability.block.is_some() {
             return unsupported("volumeMode Block is not supported; use Filesystem");

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tonic::Status;
 
-use crate::grpc::Answer;
+use crate::grpc::RpcResult;
 
 /// The objects with operations in progress, by a description such as "volume a".
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl Pending {
     }
 
     /// Begins an operation that excludes all others on `object`.
-    pub(crate) fn exclusive(&self, object: String) -> Answer<Guard<'_>> {
+    pub(crate) fn exclusive(&self, object: String) -> RpcResult<Guard<'_>> {
         let mut all = self.all();
         if all.contains_key(&object) {
             return Err(aborted(&object));
@@ -38,7 +38,7 @@ impl Pending {
     }
 
     /// Begins an operation that only excludes exclusive ones.
-    pub(crate) fn shared(&self, object: String) -> Answer<Guard<'_>> {
+    pub(crate) fn shared(&self, object: String) -> RpcResult<Guard<'_>> {
         match self.all().entry(object.clone()).or_insert(Use::Shared(0)) {
             Use::Exclusive => return Err(aborted(&object)),
             Use::Shared(count) => *count += 1,

@@ -103,14 +103,15 @@ pub async fn run(args: Args) -> Result<()> {
         Task::Master { daemon: Daemon { name, data, mut command }, pod } => {
             start::restrict_keys(&data)?;
             let records = Records::new(Api::of_pod()?, name);
-            let founds = persist(async || start::master(&records, &data, pod.ends_with("-0")).await).await;
-            command.push(if founds { "--new-cluster" } else { "--join" }.into());
+            let creates_cluster =
+                retry_until_ok(async || start::master(&records, &data, pod.ends_with("-0")).await).await;
+            command.push(if creates_cluster { "--new-cluster" } else { "--join" }.into());
             command
         }
         Task::Chunkserver(Daemon { name, data, command }) => {
             start::restrict_keys(&data)?;
             let records = Records::new(Api::of_pod()?, name);
-            persist(async || start::chunkserver(&records, &data).await).await;
+            retry_until_ok(async || start::chunkserver(&records, &data).await).await;
             command
         }
         Task::Client { from, to, command } => {
@@ -125,11 +126,11 @@ pub async fn run(args: Args) -> Result<()> {
 
 /// Repeats `step` until it succeeds, and logs each new reason why it does not. Exiting instead would make the
 /// kubelet back off for minutes.
-async fn persist<T>(mut step: impl AsyncFnMut() -> Result<T>) -> T {
+async fn retry_until_ok<T>(mut step: impl AsyncFnMut() -> Result<T>) -> T {
     let mut last = String::new();
     loop {
         match step().await.map_err(|error| format!("{error:#}")) {
-            Ok(done) => return done,
+            Ok(value) => return value,
             Err(reason) if reason == last => {}
             Err(reason) => {
                 tracing::warn!("{reason}");
@@ -156,7 +157,7 @@ async fn keep_cluster(
     let routes = axum::Router::new().route("/ready", axum::routing::get(ready));
     tokio::spawn(axum::serve(listener, routes).into_future());
     loop {
-        persist(async || {
+        retry_until_ok(async || {
             let reconciled = cluster::reconcile(&records, masters, cluster::now()).await;
             // An operator needs the identity most when the cluster is in trouble.
             reconciled.and(export_identity(&records, export).await)

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum};
 use crate::errors::broken_body;
-use crate::space::Room;
+use crate::space::Reservation;
 
 /// An upload fails if no bytes of its body arrive for this long.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,16 +25,16 @@ const INLINE_HASH_BYTES: usize = 64 * 1024;
 pub(crate) struct Content {
     pub(crate) body: Option<StreamingBlob>,
     pub(crate) length: Option<i64>,
-    pub(crate) claim: DeclaredChecksums,
+    pub(crate) declared: DeclaredChecksums,
     pub(crate) trailers: Option<TrailingHeaders>,
-    pub(crate) room: Option<Room>,
+    pub(crate) reservation: Option<Reservation>,
 }
 
 /// The length and hashes of a body that matches its declarations.
 pub(crate) struct Verified {
     pub(crate) length: u64,
     pub(crate) etag: String,
-    pub(crate) sums: StoredChecksum,
+    pub(crate) checksum: StoredChecksum,
 }
 
 enum Hasher {
@@ -54,7 +54,7 @@ pub(crate) struct Blocks {
 
 impl Blocks {
     pub(crate) fn new(mut content: Content) -> S3Result<Blocks> {
-        let hashing = Box::new(Hashing::new(std::mem::take(&mut content.claim))?);
+        let hashing = Box::new(Hashing::new(std::mem::take(&mut content.declared))?);
         Ok(Blocks { content, hasher: Some(Hasher::Idle(hashing)), rest: Bytes::new(), received: 0 })
     }
 
@@ -100,7 +100,10 @@ impl Blocks {
                 None => self.content.body = None,
             }
             self.received += self.rest.len() as u64;
-            self.content.room.iter_mut().try_for_each(|room| room.reserve(self.received))?;
+            self.content
+                .reservation
+                .iter_mut()
+                .try_for_each(|reservation| reservation.reserve(self.received))?;
         }
         Ok(true)
     }
@@ -125,8 +128,8 @@ impl Blocks {
                 "the body has {length} bytes, which is not the declared length"
             ));
         }
-        let (etag, sums) = self.take_hashing().await?.finish(self.content.trailers.as_ref())?;
-        Ok(Verified { length, etag, sums })
+        let (etag, checksum) = self.take_hashing().await?.finish(self.content.trailers.as_ref())?;
+        Ok(Verified { length, etag, checksum })
     }
 }
 

@@ -30,8 +30,8 @@ macro_rules! reject_unsupported {
 }
 pub(crate) use reject_unsupported;
 
-pub(crate) fn metadata(given: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
-    let metadata: BTreeMap<String, String> = given.into_iter().flatten().collect();
+pub(crate) fn user_metadata(headers: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
+    let metadata: BTreeMap<String, String> = headers.into_iter().flatten().collect();
     if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_METADATA {
         return Err(s3_error!(MetadataTooLarge, "user metadata must not exceed {MAX_METADATA} bytes"));
     }
@@ -60,8 +60,8 @@ fn check_tag_set(tags: Vec<(String, String)>, max: usize) -> S3Result<Vec<(Strin
     let is_valid = |(key, value): &(String, String)| {
         (1..=128).contains(&key.chars().count()) && value.chars().count() <= 256
     };
-    let is_double = |at: usize| tags[..at].iter().any(|other| other.0 == tags[at].0);
-    if tags.len() > max || !tags.iter().all(is_valid) || (0..tags.len()).any(is_double) {
+    let is_duplicate = |at: usize| tags[..at].iter().any(|other| other.0 == tags[at].0);
+    if tags.len() > max || !tags.iter().all(is_valid) || (0..tags.len()).any(is_duplicate) {
         return Err(s3_error!(
             InvalidTag,
             "there can be at most {max} tags, with unique keys of 1 to 128 characters \
@@ -73,13 +73,17 @@ fn check_tag_set(tags: Vec<(String, String)>, max: usize) -> S3Result<Vec<(Strin
 
 /// Percent-decodes part of a URL.
 pub(crate) fn decoded(text: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = text.as_bytes();
     while let Some((first, more)) = rest.split_first() {
         rest = more;
         let code = more.get(..2).filter(|digits| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
         let code = code.and_then(|digits| std::str::from_utf8(digits).ok());
         match code.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => (bytes.push(byte), rest = &more[2..]).0,
+            Some(byte) => {
+                bytes.push(byte);
+                rest = &more[2..];
+            }
             None => bytes.push(*first),
         }
     }
@@ -99,16 +103,16 @@ pub(crate) fn tags_of(header: Option<&str>) -> S3Result<Vec<(String, String)>> {
     check_tags(pairs(header.unwrap_or_default()))
 }
 
-pub(crate) fn limit(asked: Option<i32>) -> S3Result<i32> {
-    match asked {
+pub(crate) fn limit(requested: Option<i32>) -> S3Result<i32> {
+    match requested {
         Some(..0) => Err(s3_error!(InvalidArgument, "the page size must not be negative")),
-        asked => Ok(asked.unwrap_or(MAX_KEYS).min(MAX_KEYS)),
+        requested => Ok(requested.unwrap_or(MAX_KEYS).min(MAX_KEYS)),
     }
 }
 
 /// Rejects any version id but `null`, because buckets are unversioned.
-pub(crate) fn check_version(asked: Option<&str>) -> S3Result<()> {
-    match asked {
+pub(crate) fn check_version(version_id: Option<&str>) -> S3Result<()> {
+    match version_id {
         None | Some(ONLY_VERSION) => Ok(()),
         Some(_) => Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported")),
     }

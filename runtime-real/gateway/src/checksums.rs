@@ -28,7 +28,7 @@ fn header_of(algorithm: &str) -> String {
 /// Whether a header holds the checksum of an empty body.
 pub(crate) fn is_empty_body_checksum(name: &str, value: &str) -> bool {
     let algorithm = ALGORITHMS.into_iter().find(|algorithm| header_of(algorithm) == name);
-    hasher(algorithm).is_ok_and(|hasher| named(&values_of(hasher)).any(|(_, made)| made == value))
+    hasher(algorithm).is_ok_and(|hasher| named(&values_of(hasher)).any(|(_, computed)| computed == value))
 }
 
 /// The stored checksum of an object. The fields are empty if it has none.
@@ -53,7 +53,7 @@ pub(crate) struct DeclaredChecksums {
     /// The checksums from the headers.
     pub(crate) values: Values,
     /// The algorithms whose checksums will follow in trailers.
-    pub(crate) later: Vec<&'static str>,
+    pub(crate) trailing: Vec<&'static str>,
 }
 
 /// Collects the checksum fields of a request or response.
@@ -71,8 +71,8 @@ macro_rules! fields {
 
 /// Sets the checksum fields of a response.
 macro_rules! set_checksum {
-    ($sums:expr, $reply:expr) => {{
-        let [crc32, crc32c, sha1, sha256, crc64nvme] = $sums.by_algorithm();
+    ($checksum:expr, $reply:expr) => {{
+        let [crc32, crc32c, sha1, sha256, crc64nvme] = $checksum.by_algorithm();
         $reply.checksum_crc32 = crc32;
         $reply.checksum_crc32c = crc32c;
         $reply.checksum_sha1 = sha1;
@@ -96,17 +96,19 @@ impl DeclaredChecksums {
             return Err(s3_error!(InvalidDigest, "Content-MD5 must be 16 bytes encoded in base64"));
         }
         let trailers = text("x-amz-trailer").unwrap_or_default().to_lowercase();
-        let is_later = |algorithm: &&str| trailers.split(',').any(|name| name.trim() == header_of(algorithm));
+        let is_trailing =
+            |algorithm: &&str| trailers.split(',').any(|name| name.trim() == header_of(algorithm));
         Ok(DeclaredChecksums {
             md5,
             algorithm: None,
             values: ALGORITHMS.map(|algorithm| text(&header_of(algorithm)).filter(|value| !value.is_empty())),
-            later: ALGORITHMS.into_iter().filter(is_later).collect(),
+            trailing: ALGORITHMS.into_iter().filter(is_trailing).collect(),
         })
     }
 
     fn algorithms(&self) -> impl Iterator<Item = &str> {
-        let claimed = named(&self.values).map(|(algorithm, _)| algorithm).chain(self.later.iter().copied());
+        let claimed =
+            named(&self.values).map(|(algorithm, _)| algorithm).chain(self.trailing.iter().copied());
         self.algorithm.as_deref().into_iter().chain(claimed.map(|algorithm| -> &str { algorithm }))
     }
 
@@ -128,7 +130,7 @@ impl StoredChecksum {
 pub(crate) struct Hashing {
     md5: Md5,
     checksum: ChecksumHasher,
-    claim: DeclaredChecksums,
+    declared: DeclaredChecksums,
 }
 
 fn hasher<'a>(algorithms: impl IntoIterator<Item = &'a str>) -> S3Result<ChecksumHasher> {
@@ -153,8 +155,8 @@ fn hasher<'a>(algorithms: impl IntoIterator<Item = &'a str>) -> S3Result<Checksu
 }
 
 fn values_of(hasher: ChecksumHasher) -> Values {
-    let made: Checksum = hasher.finalize();
-    fields!(made)
+    let computed: Checksum = hasher.finalize();
+    fields!(computed)
 }
 
 /// Rejects a checksum algorithm and type that a multipart object cannot have.
@@ -170,8 +172,8 @@ pub(crate) fn check_joinable(algorithm: Option<&str>, is_full: bool) -> S3Result
 }
 
 impl Hashing {
-    pub(crate) fn new(claim: DeclaredChecksums) -> S3Result<Hashing> {
-        Ok(Hashing { md5: Md5::new(), checksum: hasher(claim.algorithms())?, claim })
+    pub(crate) fn new(declared: DeclaredChecksums) -> S3Result<Hashing> {
+        Ok(Hashing { md5: Md5::new(), checksum: hasher(declared.algorithms())?, declared })
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
@@ -182,23 +184,25 @@ impl Hashing {
     /// Verifies the body against the checksums in the headers and `trailers`. Returns the ETag and the
     /// checksum to store.
     pub(crate) fn finish(self, trailers: Option<&TrailingHeaders>) -> S3Result<(String, StoredChecksum)> {
-        let after = trailers.and_then(|trailers| trailers.read(DeclaredChecksums::of)).transpose()?;
-        self.finish_with(&after.unwrap_or_default().values)
+        let trailer_values =
+            trailers.and_then(|trailers| trailers.read(DeclaredChecksums::of)).transpose()?;
+        self.finish_with(&trailer_values.unwrap_or_default().values)
     }
 
-    fn finish_with(self, after: &Values) -> S3Result<(String, StoredChecksum)> {
+    fn finish_with(self, trailer_values: &Values) -> S3Result<(String, StoredChecksum)> {
         let digest = self.md5.finalize();
-        if self.claim.md5.as_ref().is_some_and(|claimed| *claimed != STANDARD.encode(digest)) {
+        if self.declared.md5.as_ref().is_some_and(|claimed| *claimed != STANDARD.encode(digest)) {
             return Err(s3_error!(BadDigest, "Content-MD5 does not match the body"));
         }
-        let made = values_of(self.checksum);
-        let value_of =
-            |wanted: &str| named(&made).find(|(algorithm, _)| *algorithm == wanted).map(|(_, value)| value);
-        let is_missing = |wanted: &&&str| named(after).all(|(algorithm, _)| algorithm != **wanted);
-        if let Some(algorithm) = self.claim.later.iter().find(is_missing) {
+        let computed = values_of(self.checksum);
+        let value_of = |wanted: &str| {
+            named(&computed).find(|(algorithm, _)| *algorithm == wanted).map(|(_, value)| value)
+        };
+        let is_missing = |wanted: &&&str| named(trailer_values).all(|(algorithm, _)| algorithm != **wanted);
+        if let Some(algorithm) = self.declared.trailing.iter().find(is_missing) {
             return Err(s3_error!(InvalidRequest, "the {algorithm} checksum is missing from the trailers"));
         }
-        for (algorithm, claimed) in named(&self.claim.values).chain(named(after)) {
+        for (algorithm, claimed) in named(&self.declared.values).chain(named(trailer_values)) {
             match value_of(algorithm) {
                 None => {
                     return Err(s3_error!(
@@ -206,13 +210,13 @@ impl Hashing {
                         "x-amz-trailer does not name the {algorithm} checksum"
                     ));
                 }
-                Some(made) if made != claimed => {
+                Some(computed) if computed != claimed => {
                     return Err(s3_error!(BadDigest, "the {algorithm} checksum does not match the body"));
                 }
                 Some(_) => {}
             }
         }
-        let algorithm = self.claim.algorithms().next().unwrap_or_default().to_owned();
+        let algorithm = self.declared.algorithms().next().unwrap_or_default().to_owned();
         let value = value_of(&algorithm).unwrap_or_default().to_owned();
         Ok((hex(&digest), StoredChecksum { algorithm, value, is_full: true }))
     }
@@ -227,7 +231,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 pub(crate) struct Part {
     pub(crate) length: u64,
     pub(crate) etag: String,
-    pub(crate) sums: StoredChecksum,
+    pub(crate) checksum: StoredChecksum,
 }
 
 /// Returns the ETag of a multipart object: the MD5 of the parts' MD5s, followed by the number of parts.
@@ -249,11 +253,11 @@ pub(crate) fn multipart_checksum(
     is_full: bool,
 ) -> Option<StoredChecksum> {
     let algorithm = algorithm?;
-    if parts.iter().any(|part| part.sums.algorithm != algorithm) {
+    if parts.iter().any(|part| part.checksum.algorithm != algorithm) {
         return None;
     }
     let values: Option<Vec<Vec<u8>>> =
-        parts.iter().map(|part| STANDARD.decode(&part.sums.value).ok()).collect();
+        parts.iter().map(|part| STANDARD.decode(&part.checksum.value).ok()).collect();
     let values = values?;
     let value = if is_full {
         let (kind, width) = match algorithm {
@@ -289,17 +293,22 @@ mod tests {
         })
         .unwrap();
         hashing.update(bytes);
-        let (etag, sums) = hashing.finish(None).unwrap();
-        Part { length: bytes.len() as u64, etag, sums }
+        let (etag, checksum) = hashing.finish(None).unwrap();
+        Part { length: bytes.len() as u64, etag, checksum }
     }
 
     #[test]
     fn part_checksums_combine_into_the_object_checksum() {
-        let (one, other) = (vec![7; 5000], b"the rest".to_vec());
+        let one = vec![7; 5000];
+        let other = b"the rest".to_vec();
         for algorithm in ["CRC32", "CRC32C", "CRC64NVME"] {
             let whole = hashed(&[one.clone(), other.clone()].concat(), algorithm);
             let parts = [hashed(&one, algorithm), hashed(&other, algorithm)];
-            assert_eq!(multipart_checksum(&parts, Some(algorithm), true), Some(whole.sums), "{algorithm}");
+            assert_eq!(
+                multipart_checksum(&parts, Some(algorithm), true),
+                Some(whole.checksum),
+                "{algorithm}"
+            );
         }
         let parts = [hashed(&one, "SHA256"), hashed(&other, "SHA256")];
         assert!(multipart_checksum(&parts, Some("SHA256"), false).unwrap().value.ends_with("=-2"));
@@ -321,32 +330,33 @@ mod tests {
     #[test]
     fn checksums_in_headers_and_trailers_are_all_verified() {
         type Lines<'a> = &'a [(&'static str, &'static str)];
-        let claim = |lines: Lines| {
+        let declared = |lines: Lines| {
             let line = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
             DeclaredChecksums::of(&lines.iter().map(line).collect())
         };
-        let told = |before: Lines, after: Lines| {
-            let done = claim(before).and_then(Hashing::new).and_then(|mut hashing| {
+        let outcome = |headers: Lines, trailers: Lines| {
+            let result = declared(headers).and_then(Hashing::new).and_then(|mut hashing| {
                 hashing.update(b"hello");
-                hashing.finish_with(&claim(after)?.values)
+                hashing.finish_with(&declared(trailers)?.values)
             });
-            done.map_or_else(|error| error.code().as_str().to_owned(), |(_, sums)| sums.value)
+            result.map_or_else(|error| error.code().as_str().to_owned(), |(_, checksum)| checksum.value)
         };
-        let (right, wrong) = (("x-amz-checksum-crc32", "NhCmhg=="), ("x-amz-checksum-crc32", "AAAAAA=="));
-        let (later, other) =
-            (("x-amz-trailer", "X-Amz-Checksum-CRC32"), ("x-amz-checksum-crc32c", "AAAAAA=="));
-        assert_eq!([told(&[right], &[]), told(&[later], &[right])], ["NhCmhg=="; 2]);
-        for (before, after, code) in [
+        let right = ("x-amz-checksum-crc32", "NhCmhg==");
+        let wrong = ("x-amz-checksum-crc32", "AAAAAA==");
+        let trailing = ("x-amz-trailer", "X-Amz-Checksum-CRC32");
+        let other = ("x-amz-checksum-crc32c", "AAAAAA==");
+        assert_eq!([outcome(&[right], &[]), outcome(&[trailing], &[right])], ["NhCmhg=="; 2]);
+        for (headers, trailers, code) in [
             (&[wrong][..], &[][..], "BadDigest"),
             (&[right, other], &[], "BadDigest"),
             (&[right, wrong], &[], "BadDigest"),
-            (&[later], &[wrong], "BadDigest"),
-            (&[right, later], &[wrong], "BadDigest"),
-            (&[later], &[], "InvalidRequest"),
-            (&[later], &[right, other], "InvalidRequest"),
+            (&[trailing], &[wrong], "BadDigest"),
+            (&[right, trailing], &[wrong], "BadDigest"),
+            (&[trailing], &[], "InvalidRequest"),
+            (&[trailing], &[right, other], "InvalidRequest"),
             (&[("content-md5", "AAAA")], &[], "InvalidDigest"),
         ] {
-            assert_eq!(told(before, after), code, "{before:?} {after:?}");
+            assert_eq!(outcome(headers, trailers), code, "{headers:?} {trailers:?}");
         }
         assert!(is_empty_body_checksum(wrong.0, wrong.1) && !is_empty_body_checksum(right.0, right.1));
     }

@@ -7,7 +7,7 @@ use cairn_client::FileStatus;
 use s3s::dto::{ETag, ETagCondition, Timestamp, TimestampFormat};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
-use crate::metadata::{Notes, etag, modified};
+use crate::metadata::{ObjectMetadata, etag, modified};
 
 /// The preconditions on one object. An empty ETag list means that there is no such condition.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +47,7 @@ fn etags(list: &[u8]) -> Option<Vec<ETagCondition>> {
     members.map(|member| ETagCondition::parse_http_header(member).ok()).collect()
 }
 
-fn has(list: &[ETagCondition], etag: &ETag, is_same: fn(&ETag, &ETag) -> bool) -> bool {
+fn matches_any(list: &[ETagCondition], etag: &ETag, is_same: fn(&ETag, &ETag) -> bool) -> bool {
     list.iter().any(|member| member.as_etag().is_none_or(|named| is_same(named, etag)))
 }
 
@@ -88,68 +88,71 @@ impl Conditions {
     }
 
     /// Whether a write is unconditional. `If-Modified-Since` applies only to reads.
-    pub(crate) fn are_none(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.if_match.is_empty() && self.if_none_match.is_empty() && self.unmodified_since.is_none()
     }
 
     /// Whether the object satisfies `If-Match` or, without that header, `If-Unmodified-Since`.
-    fn satisfies_match(&self, status: &FileStatus, notes: &Notes) -> bool {
+    fn satisfies_match(&self, status: &FileStatus, metadata: &ObjectMetadata) -> bool {
         match self.if_match.is_empty() {
             true => self.unmodified_since.as_ref().is_none_or(|since| modified(status) <= *since),
-            false => has(&self.if_match, &etag(status, notes), ETag::strong_cmp),
+            false => matches_any(&self.if_match, &etag(status, metadata), ETag::strong_cmp),
         }
     }
 
     /// Whether the client already has this version, according to `If-None-Match` or, without that header,
     /// `If-Modified-Since`.
-    fn is_not_modified(&self, status: &FileStatus, notes: &Notes) -> bool {
+    fn is_not_modified(&self, status: &FileStatus, metadata: &ObjectMetadata) -> bool {
         match self.if_none_match.is_empty() {
             true => self.modified_since.as_ref().is_some_and(|since| modified(status) <= *since),
-            false => has(&self.if_none_match, &etag(status, notes), ETag::weak_cmp),
+            false => matches_any(&self.if_none_match, &etag(status, metadata), ETag::weak_cmp),
         }
     }
 
     /// Checks the preconditions of a read.
-    pub(crate) fn check_reading(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
-        if !self.satisfies_match(status, notes) {
+    pub(crate) fn check_reading(&self, status: &FileStatus, metadata: &ObjectMetadata) -> S3Result<()> {
+        if !self.satisfies_match(status, metadata) {
             return Err(s3_error!(PreconditionFailed, "precondition failed: the object has changed"));
         }
-        if self.is_not_modified(status, notes) {
+        if self.is_not_modified(status, metadata) {
             let mut error = S3Error::new(S3ErrorCode::NotModified);
-            error.set_headers(not_modified_headers(status, notes));
+            error.set_headers(not_modified_headers(status, metadata));
             return Err(error);
         }
         Ok(())
     }
 
     /// Checks the preconditions on the source of a copy.
-    pub(crate) fn check_copying(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
-        match self.satisfies_match(status, notes) && !self.is_not_modified(status, notes) {
+    pub(crate) fn check_copying(&self, status: &FileStatus, metadata: &ObjectMetadata) -> S3Result<()> {
+        match self.satisfies_match(status, metadata) && !self.is_not_modified(status, metadata) {
             true => Ok(()),
             false => Err(s3_error!(PreconditionFailed, "precondition failed for the copy source")),
         }
     }
 
     /// Checks the preconditions for replacing, modifying or deleting an object.
-    pub(crate) fn check_changing(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
-        let is_unwanted = has(&self.if_none_match, &etag(status, notes), ETag::weak_cmp);
-        if self.satisfies_match(status, notes) && !is_unwanted { Ok(()) } else { Err(failed()) }
+    pub(crate) fn check_changing(&self, status: &FileStatus, metadata: &ObjectMetadata) -> S3Result<()> {
+        let is_unwanted = matches_any(&self.if_none_match, &etag(status, metadata), ETag::weak_cmp);
+        if self.satisfies_match(status, metadata) && !is_unwanted { Ok(()) } else { Err(failed()) }
     }
 }
 
 /// Returns the headers of a `304 Not Modified` response.
-fn not_modified_headers(status: &FileStatus, notes: &Notes) -> HeaderMap {
+fn not_modified_headers(status: &FileStatus, metadata: &ObjectMetadata) -> HeaderMap {
     let date = |time: &Timestamp| {
         let mut text = Vec::new();
         time.format(TimestampFormat::HttpDate, &mut text).ok()?;
         HeaderValue::from_bytes(&text).ok()
     };
-    let cached = notes.headers.cache_control.as_deref();
+    let cached = metadata.headers.cache_control.as_deref();
     let headers = [
-        (ETAG, etag(status, notes).to_http_header().ok()),
+        (ETAG, etag(status, metadata).to_http_header().ok()),
         (LAST_MODIFIED, date(&modified(status))),
         (CACHE_CONTROL, cached.and_then(|value| HeaderValue::from_str(value).ok())),
-        (EXPIRES, notes.headers.expires.as_ref().and_then(date).or_else(|| notes.headers.verbatim_expires())),
+        (
+            EXPIRES,
+            metadata.headers.expires.as_ref().and_then(date).or_else(|| metadata.headers.verbatim_expires()),
+        ),
     ];
     headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
@@ -165,15 +168,15 @@ mod tests {
     fn statuses(lines: &[(&'static str, &'static str)]) -> [u16; 2] {
         let mut status = crate::tests::status();
         status.modified.0 = 1_000_000_000_500;
-        let notes = Notes { etag: "a".into(), ..Notes::default() };
+        let metadata = ObjectMetadata { etag: "a".into(), ..ObjectMetadata::default() };
         let line = |&(name, value): &(&'static str, &'static str)| {
             (HeaderName::from_static(name), HeaderValue::from_static(value))
         };
         let mut headers: HeaderMap = lines.iter().map(line).collect();
         let Ok(conditions) = Conditions::take(&mut headers, "") else { return [400; 2] };
         assert!(headers.is_empty(), "{headers:?}");
-        [conditions.check_reading(&status, &notes), conditions.check_changing(&status, &notes)]
-            .map(|done| done.map_or_else(|error| error.status_code().unwrap().as_u16(), |()| 200))
+        [conditions.check_reading(&status, &metadata), conditions.check_changing(&status, &metadata)]
+            .map(|result| result.map_or_else(|error| error.status_code().unwrap().as_u16(), |()| 200))
     }
 
     #[test]
@@ -205,7 +208,8 @@ mod tests {
 
     #[test]
     fn date_conditions_apply_only_if_valid_and_without_etag_conditions() {
-        let (then, before) = ("Sun, 09 Sep 2001 01:46:40 GMT", "Sun, 09 Sep 2001 01:46:39 GMT");
+        let then = "Sun, 09 Sep 2001 01:46:40 GMT";
+        let before = "Sun, 09 Sep 2001 01:46:39 GMT";
         for same in [then, "Sunday, 09-Sep-01 01:46:40 GMT", "Sun Sep  9 01:46:40 2001"] {
             assert_eq!(statuses(&[("if-modified-since", same)]), [304, 200], "{same}");
         }

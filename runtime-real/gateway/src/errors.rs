@@ -5,7 +5,7 @@ use cairn_client::{ClientError, MasterError, Reason};
 use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
 /// Converts a client error to an S3 error. `bucket` is the path of the bucket's directory.
-pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
+pub(crate) fn s3_error_for(error: ClientError, bucket: &str) -> S3Error {
     let text = error.to_string();
     match &error {
         ClientError::Master(MasterError::NotFound(path)) if path == bucket => {
@@ -21,8 +21,8 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
             s3_error!(PreconditionFailed, "precondition failed: the object has changed or already exists")
         }
         ClientError::Master(MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {
-            let why = "key conflict: a name cannot be both an object and a directory of other objects";
-            s3_error!(InvalidRequest, "{why}")
+            let reason = "key conflict: a name cannot be both an object and a directory of other objects";
+            s3_error!(InvalidRequest, "{reason}")
         }
         ClientError::Master(cause) if cause.reason() == Some(Reason::QuotaExceeded) => {
             // The quota may be on a directory above the bucket, whose path the caller need not know.
@@ -86,8 +86,7 @@ pub(crate) fn is_missing(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::NotFound(_)))
 }
 
-/// Converts `NotFound` to `None`.
-pub(crate) fn if_there<T>(found: cairn_client::Result<T>) -> cairn_client::Result<Option<T>> {
+pub(crate) fn if_exists<T>(found: cairn_client::Result<T>) -> cairn_client::Result<Option<T>> {
     found.map(Some).or_else(|error| if is_missing(&error) { Ok(None) } else { Err(error) })
 }
 

@@ -23,8 +23,8 @@ struct Override(HeaderValue);
 /// Moves an `Expires` header that `s3s` would reject into `extensions`.
 pub(crate) fn take_header(headers: &mut HeaderMap, extensions: &mut Extensions) {
     let mut values = headers.get_all(EXPIRES).iter();
-    let only = values.next().filter(|_| values.next().is_none());
-    let Some(text) = only.and_then(|value| value.to_str().ok()) else { return };
+    let (Some(value), None) = (values.next(), values.next()) else { return };
+    let Ok(text) = value.to_str() else { return };
     if !text.is_empty() && Timestamp::parse(TimestampFormat::HttpDate, text).is_err() {
         extensions.insert(Verbatim(text.to_owned()));
         headers.remove(EXPIRES);

@@ -17,20 +17,20 @@ const DATES: std::ops::RangeInclusive<i64> = -30_610_224_000..=253_402_300_799;
 /// An object's headers and hashes. Fields with default values are not serialized.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Notes {
+pub(crate) struct ObjectMetadata {
     /// The file length for which the hashes are valid. The file may since have grown through another
     /// interface.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) length: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) etag: String,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) sums: StoredChecksum,
+    #[serde(rename = "sums", skip_serializing_if = "is_default")]
+    pub(crate) checksum: StoredChecksum,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) headers: Headers,
     /// User metadata (`x-amz-meta-*`).
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) metadata: BTreeMap<String, String>,
+    #[serde(rename = "metadata", skip_serializing_if = "is_default")]
+    pub(crate) user_metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) tags: Vec<(String, String)>,
     /// For a directory: whether it is a directory marker, an object whose key is the directory's name
@@ -39,23 +39,23 @@ pub(crate) struct Notes {
     pub(crate) marker: bool,
     /// For a directory that the gateway created: a hash of what it was like then. The gateway removes it with
     /// its last object if it still is. Empty for another directory that has had a marker.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) created: Option<String>,
+    #[serde(rename = "created", skip_serializing_if = "is_default")]
+    pub(crate) fingerprint: Option<String>,
     /// For a current or deleted directory marker: the permission bits that its ACL requested. Earlier releases
     /// go by this instead of `created`.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) asked: Option<u16>,
+    #[serde(rename = "asked", skip_serializing_if = "is_default")]
+    pub(crate) requested_mode: Option<u16>,
     /// The run-length encoded part sizes of a multipart object, as in `[[9, 5242880], [1, 17]]`. Empty for a
     /// single-part upload.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) parts: Vec<(u32, u64)>,
     /// For a bucket: anonymous clients may read it, provided that its directory also has the
-    /// [`crate::permissions::OPEN`] bit.
+    /// [`crate::permissions::PUBLIC_BIT`] bit.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) public: bool,
     /// For a public bucket: its permission bits before it was made public.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) before: Option<u16>,
+    #[serde(rename = "before", skip_serializing_if = "is_default")]
+    pub(crate) private_mode: Option<u16>,
     /// For a public bucket: a canned ACL made it public, which does not add it to other users' `ListBuckets`.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) unlisted: bool,
@@ -110,7 +110,7 @@ pub(crate) struct Upload {
     /// The user who began the upload, if a policy let it run as the bucket's owner.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) initiator: Option<String>,
-    /// Set once the parts have been concatenated. The hashes in the enclosing `Notes` then describe the whole
+    /// Set once the parts have been concatenated. The hashes in the enclosing `ObjectMetadata` then describe the whole
     /// object.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) joined: Option<Joined>,
@@ -129,14 +129,14 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-impl Notes {
+impl ObjectMetadata {
     /// Parses a file's object metadata, and drops the hashes and part sizes if the file's length has changed.
-    pub(crate) fn of(status: &FileStatus) -> Notes {
-        let mut notes: Notes = serde_json::from_str(&status.notes).unwrap_or_default();
-        if !status.directory && notes.length != status.length {
-            (notes.etag, notes.sums, notes.parts) = Default::default();
+    pub(crate) fn of(status: &FileStatus) -> ObjectMetadata {
+        let mut metadata: ObjectMetadata = serde_json::from_str(&status.notes).unwrap_or_default();
+        if !status.directory && metadata.length != status.length {
+            (metadata.etag, metadata.checksum, metadata.parts) = Default::default();
         }
-        notes
+        metadata
     }
 
     pub(crate) fn text(&self) -> String {
@@ -155,15 +155,15 @@ impl Notes {
             ..
         } = &self.headers;
         let values = [content_type, content_encoding, content_language, content_disposition, cache_control];
-        let is_no_value = |value: &String| HeaderValue::from_str(value).is_err();
-        let is_no_name = |name: &String| HeaderName::from_bytes(name.as_bytes()).is_err();
-        if let Some(wrong) = values
+        let is_invalid_value = |value: &String| HeaderValue::from_str(value).is_err();
+        let is_invalid_name = |name: &String| HeaderName::from_bytes(name.as_bytes()).is_err();
+        if let Some(invalid) = values
             .into_iter()
             .flatten()
-            .find(|value| is_no_value(value))
-            .or(self.metadata.keys().find(|name| is_no_name(name)))
+            .find(|value| is_invalid_value(value))
+            .or(self.user_metadata.keys().find(|name| is_invalid_name(name)))
         {
-            return Err(s3_error!(InvalidArgument, "{wrong:?} is not valid in an HTTP header"));
+            return Err(s3_error!(InvalidArgument, "{invalid:?} is not valid in an HTTP header"));
         }
         let text = self.text();
         if text.len() > MAX_OBJECT_METADATA_BYTES {
@@ -178,12 +178,12 @@ impl Notes {
 
 /// Returns a file's ETag. For a file written through another interface, it is not a hash of the content,
 /// which is also true of some ETags in S3.
-pub(crate) fn etag(status: &FileStatus, notes: &Notes) -> ETag {
-    match notes.etag.is_empty() {
+pub(crate) fn etag(status: &FileStatus, metadata: &ObjectMetadata) -> ETag {
+    match metadata.etag.is_empty() {
         true => {
             ETag::Strong(format!("{:016x}{:016x}-1", status.id.0, status.length ^ status.modified.0 << 20))
         }
-        false => ETag::Strong(notes.etag.clone()),
+        false => ETag::Strong(metadata.etag.clone()),
     }
 }
 
@@ -191,11 +191,26 @@ pub(crate) fn etag(status: &FileStatus, notes: &Notes) -> ETag {
 pub(crate) fn modified(status: &FileStatus) -> Timestamp {
     // Truncate to seconds, because S3 clients compare it with HTTP dates.
     let seconds = status.modified_at().seconds.clamp(*DATES.start(), *DATES.end());
-    let (epoch, distance) = (std::time::UNIX_EPOCH, std::time::Duration::from_secs(seconds.unsigned_abs()));
+    let epoch = std::time::UNIX_EPOCH;
+    let distance = std::time::Duration::from_secs(seconds.unsigned_abs());
     Timestamp::from(if seconds < 0 { epoch - distance } else { epoch + distance })
 }
 
 /// Returns the S3 checksum type: full-object or composite.
 pub(crate) fn checksum_type(is_full: bool) -> ChecksumType {
     ChecksumType::from_static(if is_full { ChecksumType::FULL_OBJECT } else { ChecksumType::COMPOSITE })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_keys_keep_their_released_names() {
+        let text = concat!(
+            r#"{"sums":{"algorithm":"CRC32","value":"AAAAAA==","is_full":true},"metadata":{"a":"b"},"#,
+            r#""created":"hash","asked":448,"before":493}"#
+        );
+        assert_eq!(serde_json::from_str::<ObjectMetadata>(text).unwrap().text(), text);
+    }
 }

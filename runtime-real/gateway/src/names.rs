@@ -10,7 +10,7 @@ use s3s::{S3Error, S3Result, s3_error};
 use crate::ids;
 
 /// The gateway's internal directory. This is not a valid bucket name.
-const OWN: &str = ".s3";
+const INTERNAL_DIRECTORY: &str = ".s3";
 /// S3's maximum length of a key, in bytes.
 pub(crate) const MAX_KEY: usize = 1024;
 
@@ -23,7 +23,7 @@ pub(crate) struct Root(String);
 
 /// The location of an object in the file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ObjectPath {
     /// The bucket's directory.
     pub(crate) bucket: String,
     /// The object's path, without a trailing slash.
@@ -32,7 +32,7 @@ pub(crate) struct Place {
     pub(crate) is_directory: bool,
 }
 
-impl Place {
+impl ObjectPath {
     /// Returns the key, without a trailing slash.
     pub(crate) fn key(&self) -> &str {
         &self.path[self.bucket.len() + 1..]
@@ -63,24 +63,24 @@ impl Root {
     }
 
     /// Returns the path of `name` in the gateway's internal directory.
-    pub(crate) fn own(&self, name: &str) -> String {
-        format!("{}/{OWN}/{name}", self.0)
+    pub(crate) fn internal(&self, name: &str) -> String {
+        format!("{}/{INTERNAL_DIRECTORY}/{name}", self.0)
     }
 
     /// Returns the private directory for a user's unfinished uploads.
     pub(crate) fn home(&self, user: &str) -> String {
-        self.own(&format!("users/{}", ids::of_user(user)))
+        self.internal(&format!("users/{}", ids::of_user(user)))
     }
 
     /// Maps a key to its location. Fails if the key cannot be represented as a path.
-    pub(crate) fn place(&self, bucket: &str, key: &str) -> S3Result<Place> {
+    pub(crate) fn object_path(&self, bucket: &str, key: &str) -> S3Result<ObjectPath> {
         check(key)?;
         let bucket = self.bucket(bucket);
         let (key, is_directory) = match key.strip_suffix('/') {
             Some(key) => (key, true),
             None => (key, false),
         };
-        Ok(Place { path: format!("{bucket}/{key}"), bucket, is_directory })
+        Ok(ObjectPath { path: format!("{bucket}/{key}"), bucket, is_directory })
     }
 }
 
@@ -91,16 +91,16 @@ pub(crate) fn can_begin_keys(directories: &str) -> bool {
 }
 
 fn check(key: &str) -> S3Result<()> {
-    let refuse = |why: &str| -> S3Result<()> { Err(s3_error!(InvalidArgument, "invalid key: {why}")) };
+    let reject = |reason: &str| -> S3Result<()> { Err(s3_error!(InvalidArgument, "invalid key: {reason}")) };
     let names = key.strip_suffix('/').unwrap_or(key);
     if names.is_empty() || names.split('/').any(str::is_empty) {
-        return refuse("it starts with a slash or has an empty path component");
+        return reject("it starts with a slash or has an empty path component");
     }
     if names.split('/').any(|name| name == "." || name == "..") {
-        return refuse("it has . or .. as a path component");
+        return reject("it has . or .. as a path component");
     }
     if !name::is_canonical(names) {
-        return refuse("it contains a control character");
+        return reject("it contains a control character");
     }
     if key.len() > MAX_KEY || names.split('/').any(|part| name::unescape(part).len() > MAX_NAME_BYTES) {
         let error: S3Error = s3_error!(
@@ -130,17 +130,21 @@ mod tests {
                 [("a", "a", false), ("a/b c/ü", "a/b c/ü", false), ("a/", "a", true), ("...", "...", false)]
             {
                 let path = format!("{top}/{path}");
-                assert_eq!(root.place("b", key).unwrap(), Place { bucket: top.clone(), path, is_directory });
+                assert_eq!(
+                    root.object_path("b", key).unwrap(),
+                    ObjectPath { bucket: top.clone(), path, is_directory }
+                );
             }
         }
         let escaped = name::escape(&[0xff; 255]);
-        assert_eq!(Root::new("/").place("b", &escaped).unwrap().key(), escaped);
-        let (long, deep) = ("x".repeat(256), "x/".repeat(513));
+        assert_eq!(Root::new("/").object_path("b", &escaped).unwrap().key(), escaped);
+        let long = "x".repeat(256);
+        let deep = "x/".repeat(513);
         for key in [
             "", "/", "/a", "a//b", "a//", ".", "a/..", "a/./b", "a\0b", "a\nb", "\u{91}41", "\u{91}2F",
             &long, &deep,
         ] {
-            assert!(Root::new("/").place("b", key).is_err(), "{key:?}");
+            assert!(Root::new("/").object_path("b", key).is_err(), "{key:?}");
         }
     }
 }

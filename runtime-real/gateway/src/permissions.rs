@@ -6,8 +6,8 @@ use s3s::dto::{BucketCannedACL, ObjectCannedACL};
 use s3s::{S3Result, s3_error};
 
 use crate::access::User;
-use crate::errors::refused;
-use crate::metadata::Notes;
+use crate::errors::s3_error_for;
+use crate::metadata::ObjectMetadata;
 use crate::names::{Root, is_bucket};
 use crate::store::set_mode;
 
@@ -18,10 +18,10 @@ pub(crate) const SEARCH: u16 = 1;
 /// In a directory with this bit, users cannot replace other users' files.
 pub(crate) const STICKY: u16 = 0o1000;
 /// Read and search permission for the group and others.
-const FOR_ALL: u16 = 0o055;
+const SHARED_BITS: u16 = 0o055;
 /// The mode bit of a bucket that anonymous clients may read. The bucket's metadata has a flag too, but any
 /// user with write access can change that, whereas only the owner and root can change the mode.
-pub(crate) const OPEN: u16 = 0o4000;
+pub(crate) const PUBLIC_BIT: u16 = 0o4000;
 
 /// The mode of an object that all users may read.
 const SHARED_MODE: u16 = 0o644;
@@ -57,13 +57,13 @@ impl NewMode {
 }
 
 /// Whether anonymous clients may read a bucket.
-pub(crate) fn is_open(bucket: &FileStatus) -> bool {
-    bucket.mode & OPEN != 0 && Notes::of(bucket).public
+pub(crate) fn is_public_bucket(bucket: &FileStatus) -> bool {
+    bucket.mode & PUBLIC_BIT != 0 && ObjectMetadata::of(bucket).public
 }
 
 /// Returns the permission bits that a canned ACL gives a new bucket, if any. Unsupported ACLs have been
 /// rejected earlier.
-pub(crate) fn of_bucket(acl: Option<&str>) -> Option<u16> {
+pub(crate) fn bucket_mode_for(acl: Option<&str>) -> Option<u16> {
     match acl {
         Some(BucketCannedACL::PRIVATE) => Some(0o700),
         Some(BucketCannedACL::AUTHENTICATED_READ) => Some(0o755),
@@ -73,7 +73,7 @@ pub(crate) fn of_bucket(acl: Option<&str>) -> Option<u16> {
 
 /// Converts an object's mode to that of a directory marker, by adding search permission wherever there is
 /// read permission.
-pub(crate) fn of_marker(mode: u16) -> u16 {
+pub(crate) fn marker_mode(mode: u16) -> u16 {
     mode | (mode & 0o444) >> 2
 }
 
@@ -90,17 +90,19 @@ impl User {
 
     /// Whether `ListBuckets` shows a bucket to this user. As in S3, the ACL `public-read` does not show it to
     /// more users: tools take the listed buckets for their own.
-    pub(crate) fn is_shown(&self, bucket: &FileStatus) -> bool {
-        let notes = Notes::of(bucket);
-        let before = notes.before.filter(|_| notes.unlisted && is_open(bucket) && !self.owns(bucket));
+    pub(crate) fn is_listed_for_user(&self, bucket: &FileStatus) -> bool {
+        let metadata = ObjectMetadata::of(bucket);
+        let private_mode = metadata
+            .private_mode
+            .filter(|_| metadata.unlisted && is_public_bucket(bucket) && !self.owns(bucket));
         self.may_enter(bucket)
-            && before.is_none_or(|mode| self.may_enter(&FileStatus { mode, ..bucket.clone() }))
+            && private_mode.is_none_or(|mode| self.may_enter(&FileStatus { mode, ..bucket.clone() }))
     }
 
     /// Returns the status of a bucket's directory.
     pub(crate) async fn bucket(&self, bucket: &str) -> S3Result<FileStatus> {
         let path = self.root.bucket(bucket);
-        let status = self.cluster.stat(&path).await.map_err(|error| refused(error, &path))?;
+        let status = self.cluster.stat(&path).await.map_err(|error| s3_error_for(error, &path))?;
         if !status.directory {
             return Err(s3_error!(NoSuchBucket, "no such bucket"));
         }
@@ -109,7 +111,7 @@ impl User {
 
     /// Returns the permission bits that a canned ACL gives an object, if any. Unsupported ACLs have been
     /// rejected earlier. For the `bucket-owner-*` ACLs, see [`crate::access::owner_bits`].
-    pub(crate) async fn of_object(
+    pub(crate) async fn object_mode(
         &self,
         acl: Option<&str>,
         bucket: &str,
@@ -124,17 +126,17 @@ impl User {
             }
             Some(ObjectCannedACL::AUTHENTICATED_READ) => {
                 if self.bucket(bucket).await?.mode & SEARCH == 0 {
-                    let why =
+                    let reason =
                         "other users cannot access this bucket: store the object without authenticated-read";
-                    return Err(s3_error!(NotImplemented, "{why}"));
+                    return Err(s3_error!(NotImplemented, "{reason}"));
                 }
                 Ok(Some(SHARED_MODE))
             }
             Some(ObjectCannedACL::PUBLIC_READ) => {
-                if !is_open(&self.bucket(bucket).await?) {
-                    let why = "an object can be public-read only in a public bucket: make the bucket public, or \
+                if !is_public_bucket(&self.bucket(bucket).await?) {
+                    let reason = "an object can be public-read only in a public bucket: make the bucket public, or \
                         allow everyone s3:GetObject on this key in its policy";
-                    return Err(s3_error!(NotImplemented, "{why}"));
+                    return Err(s3_error!(NotImplemented, "{reason}"));
                 }
                 Ok(Some(SHARED_MODE))
             }
@@ -144,9 +146,9 @@ impl User {
 
     /// Applies a canned ACL to an existing bucket.
     pub(crate) async fn set_bucket_acl(&self, bucket: &str, acl: &str) -> S3Result<()> {
-        let to_s3_error = |error| refused(error, &self.root.bucket(bucket));
+        let to_s3_error = |error| s3_error_for(error, &self.root.bucket(bucket));
         let is_public = acl == BucketCannedACL::PUBLIC_READ;
-        if !is_public && of_bucket(Some(acl)).is_none() {
+        if !is_public && bucket_mode_for(Some(acl)).is_none() {
             return Err(s3_error!(InvalidArgument, "the ACL {acl} does not apply to buckets"));
         }
         change_public(&self.cluster, self.root.path(), bucket, is_public, is_public)
@@ -157,7 +159,7 @@ impl User {
             let mode = if acl == BucketCannedACL::PRIVATE {
                 status.mode & 0o700
             } else {
-                status.mode & 0o777 | FOR_ALL
+                status.mode & 0o777 | SHARED_BITS
             };
             set_mode(&self.cluster, &status, mode).await.map_err(to_s3_error)?;
         }
@@ -192,13 +194,18 @@ async fn change_public(
         );
         return Err(ClientError::Master(MasterError::InvalidArgument(text)));
     }
-    let notes = Notes::of(&status);
-    let (mode, before) = match public {
-        true => (status.mode | OPEN | FOR_ALL, Some(notes.before.unwrap_or(status.mode & !OPEN))),
+    let metadata = ObjectMetadata::of(&status);
+    let (mode, private_mode) = match public {
+        true => (
+            status.mode | PUBLIC_BIT | SHARED_BITS,
+            Some(metadata.private_mode.unwrap_or(status.mode & !PUBLIC_BIT)),
+        ),
         // Remove the permissions that making the bucket public had added.
-        false => (status.mode & !OPEN & !(FOR_ALL & !notes.before.unwrap_or(FOR_ALL)), None),
+        false => {
+            (status.mode & !PUBLIC_BIT & !(SHARED_BITS & !metadata.private_mode.unwrap_or(SHARED_BITS)), None)
+        }
     };
-    let text = Notes { public, before, unlisted, ..notes }.text();
+    let text = ObjectMetadata { public, private_mode, unlisted, ..metadata }.text();
     // The earlier mode is recorded before it is widened, or a concurrent call would record the wider one.
     if !public {
         cluster.chmod(&path, mode).await?;
@@ -207,12 +214,12 @@ async fn change_public(
     if public { cluster.chmod(&path, mode).await } else { Ok(()) }
 }
 
-/// Sets the `OPEN` bit on buckets that were made public by a release without that bit.
+/// Sets the `PUBLIC_BIT` bit on buckets that were made public by a release without that bit.
 pub(crate) async fn migrate_public_buckets(cluster: &Cluster, root: &Root) -> cairn_client::Result<()> {
     let mut listing = cluster.list(root.path());
     while let Some(page) = listing.next_page().await? {
-        for status in page.iter().filter(|status| status.directory && Notes::of(status).public) {
-            cluster.chmod(root.bucket(&status.path), status.mode | OPEN).await?;
+        for status in page.iter().filter(|status| status.directory && ObjectMetadata::of(status).public) {
+            cluster.chmod(root.bucket(&status.path), status.mode | PUBLIC_BIT).await?;
         }
     }
     Ok(())
@@ -224,18 +231,18 @@ mod tests {
 
     #[test]
     fn canned_acls_map_to_permission_bits() {
-        assert_eq!(of_bucket(Some("private")), Some(0o700));
-        assert_eq!(of_bucket(Some("authenticated-read")), Some(0o755));
-        assert_eq!(of_bucket(None), None);
-        assert_eq!([0o600, 0o644, 0o640].map(of_marker), [0o700, 0o755, 0o750]);
+        assert_eq!(bucket_mode_for(Some("private")), Some(0o700));
+        assert_eq!(bucket_mode_for(Some("authenticated-read")), Some(0o755));
+        assert_eq!(bucket_mode_for(None), None);
+        assert_eq!([0o600, 0o644, 0o640].map(marker_mode), [0o700, 0o755, 0o750]);
     }
 
     #[test]
     fn public_bucket_needs_both_mode_bit_and_metadata_flag() {
-        let notes = Notes { public: true, ..Notes::default() }.text();
+        let metadata = ObjectMetadata { public: true, ..ObjectMetadata::default() }.text();
         let bucket =
-            |mode| FileStatus { directory: true, mode, notes: notes.clone(), ..crate::tests::status() };
-        assert!(is_open(&bucket(0o4755)) && !is_open(&bucket(0o755)));
-        assert!(!is_open(&FileStatus { notes: String::new(), ..bucket(0o4755) }));
+            |mode| FileStatus { directory: true, mode, notes: metadata.clone(), ..crate::tests::status() };
+        assert!(is_public_bucket(&bucket(0o4755)) && !is_public_bucket(&bucket(0o755)));
+        assert!(!is_public_bucket(&FileStatus { notes: String::new(), ..bucket(0o4755) }));
     }
 }

@@ -7,17 +7,17 @@ use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 
 use crate::access::User;
-use crate::errors::refused;
-use crate::metadata::{Notes, etag, modified};
+use crate::errors::s3_error_for;
+use crate::metadata::{ObjectMetadata, etag, modified};
 use crate::objects::listing::{Directories, ListQuery, Listed, MAX_KEYS_SCANNED, list};
-use crate::permissions::{READ, SEARCH, is_open};
+use crate::permissions::{READ, SEARCH, is_public_bucket};
 
 /// The number of directory entries to read per request to the master.
 const PAGE: u32 = 1_000;
 
-pub(crate) type Answer<T> = S3Result<S3Response<T>>;
+pub(crate) type ApiResult<T> = S3Result<S3Response<T>>;
 
-pub(crate) fn answer<T>(output: T) -> Answer<T> {
+pub(crate) fn respond<T>(output: T) -> ApiResult<T> {
     Ok(S3Response::new(output))
 }
 
@@ -25,9 +25,9 @@ pub(crate) fn answer<T>(output: T) -> Answer<T> {
 /// earlier releases may still have it.
 pub(crate) fn encoding_of(header: Option<String>) -> Option<String> {
     let encodings = header.as_deref()?.split(',');
-    let kept: Vec<_> =
+    let remaining: Vec<_> =
         encodings.filter(|encoding| !encoding.trim().eq_ignore_ascii_case("aws-chunked")).collect();
-    Some(kept.join(",").trim().to_owned()).filter(|kept| !kept.is_empty())
+    Some(remaining.join(",").trim().to_owned()).filter(|remaining| !remaining.is_empty())
 }
 
 /// Extracts the request headers that are stored with an object.
@@ -48,12 +48,12 @@ pub(crate) use headers;
 
 /// Fills a GET or HEAD response with the object's headers, applying the request's `response-*` overrides.
 macro_rules! describe {
-    ($output:expr, $input:expr, $status:expr, $notes:expr, $span:expr) => {{
-        let (status, notes): (&FileStatus, &Notes) = ($status, $notes);
+    ($output:expr, $input:expr, $status:expr, $metadata:expr, $span:expr) => {{
+        let (status, metadata): (&FileStatus, &ObjectMetadata) = ($status, $metadata);
         $output.accept_ranges = Some("bytes".into());
-        $output.e_tag = Some(etag(status, notes));
+        $output.e_tag = Some(etag(status, metadata));
         $output.last_modified = Some(modified(status));
-        let headers = notes.headers.clone();
+        let headers = metadata.headers.clone();
         let content_type = $input.response_content_type.or(headers.content_type);
         $output.content_type = Some(content_type.unwrap_or_else(|| "binary/octet-stream".into()));
         let encoding = $crate::responses::encoding_of(headers.content_encoding);
@@ -62,13 +62,13 @@ macro_rules! describe {
         $output.content_disposition = $input.response_content_disposition.or(headers.content_disposition);
         $output.cache_control = $input.response_cache_control.or(headers.cache_control);
         $output.expires = headers.expires;
-        $output.metadata = Some(notes.metadata.clone().into_iter().collect());
+        $output.metadata = Some(metadata.user_metadata.clone().into_iter().collect());
         $output.parts_count = $span.parts;
         $output.content_range = $span.header(status);
         $output.content_length = Some($span.length() as i64);
-        if $span.is_whole && !notes.sums.value.is_empty() {
-            set_checksum!(notes.sums, $output);
-            $output.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
+        if $span.is_whole && !metadata.checksum.value.is_empty() {
+            set_checksum!(metadata.checksum, $output);
+            $output.checksum_type = Some(metadata::checksum_type(metadata.checksum.is_full));
         }
     }};
 }
@@ -82,7 +82,7 @@ impl Encoding {
         Encoding(Some(EncodingType::from_static(EncodingType::URL)))
     }
 
-    pub(crate) fn asked(kind: &Option<EncodingType>) -> S3Result<Encoding> {
+    pub(crate) fn parse(kind: &Option<EncodingType>) -> S3Result<Encoding> {
         match kind.as_ref().map(EncodingType::as_str) {
             None | Some("" | EncodingType::URL) => Ok(Encoding(kind.clone())),
             Some(other) => Err(s3_error!(InvalidArgument, "encoding-type must be url, not {other:?}")),
@@ -129,7 +129,7 @@ impl User {
                 | MasterError::PermissionDenied { .. },
             )) => Ok((Vec::new(), false)),
             Ok(other) => Err(s3_error!(InternalError, "unexpected reply to List: {other:?}")),
-            Err(error) => Err(refused(error, "")),
+            Err(error) => Err(s3_error_for(error, "")),
         }
     }
 
@@ -162,7 +162,7 @@ impl Directories for User {
         match self.cluster.stat(path).await {
             Ok(status) => Ok(Some(status)),
             Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => Ok(None),
-            Err(error) => Err(refused(error, "")),
+            Err(error) => Err(s3_error_for(error, "")),
         }
     }
 }
@@ -179,10 +179,10 @@ impl User {
     pub(crate) async fn objects(
         &self,
         bucket: &str,
-        wanted: ListQuery,
+        query: ListQuery,
         encoding: &Encoding,
     ) -> S3Result<Page> {
-        let (listed, next) = list(self, &self.root.bucket(bucket), &wanted, MAX_KEYS_SCANNED).await?;
+        let (listed, next) = list(self, &self.root.bucket(bucket), &query, MAX_KEYS_SCANNED).await?;
         let (mut contents, mut common) = (Vec::new(), Vec::new());
         for listed in listed {
             match listed {
@@ -196,10 +196,11 @@ impl User {
 
 fn object(user: &User, key: &str, status: &FileStatus) -> Object {
     // Hide the hash from users without read permission: it would confirm a guess at the content.
-    let notes = if user.may(status, READ) { Notes::of(status) } else { Notes::default() };
+    let metadata =
+        if user.may(status, READ) { ObjectMetadata::of(status) } else { ObjectMetadata::default() };
     Object {
         key: Some(key.to_owned()),
-        e_tag: Some(etag(status, &notes)),
+        e_tag: Some(etag(status, &metadata)),
         last_modified: Some(modified(status)),
         size: Some(bytes(status) as i64),
         storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
@@ -214,9 +215,9 @@ pub(crate) fn bytes(status: &FileStatus) -> u64 {
 }
 
 /// Returns up to `max` of the parts of a multipart object. Parts are numbered from 1.
-pub(crate) fn parts_of(notes: &Notes, after: i32, max: i32) -> GetObjectAttributesParts {
+pub(crate) fn parts_of(metadata: &ObjectMetadata, after: i32, max: i32) -> GetObjectAttributesParts {
     let lengths =
-        notes.parts.iter().flat_map(|(count, length)| std::iter::repeat_n(*length, *count as usize));
+        metadata.parts.iter().flat_map(|(count, length)| std::iter::repeat_n(*length, *count as usize));
     let part = |(number, length): (i32, u64)| ObjectPart {
         part_number: Some(number),
         size: Some(length as i64),
@@ -267,13 +268,15 @@ pub(crate) fn grants(
 ) -> Vec<Grant> {
     let status = object.unwrap_or(bucket);
     let grant = |kind, permission, name: Option<&String>, uri| {
-        let (id, display_name) = (name.cloned(), name.cloned());
+        let id = name.cloned();
+        let display_name = name.cloned();
         let grantee = Grantee { id, display_name, type_: Type::from_static(kind), email_address: None, uri };
         Grant { grantee: Some(grantee), permission: Some(Permission::from_static(permission)) }
     };
     let mut grants = vec![grant(Type::CANONICAL_USER, Permission::FULL_CONTROL, Some(&status.owner), None)];
     if status.mode & READ != 0 && (bucket.mode & SEARCH != 0 || is_public_by_policy) {
-        let group = if is_open(bucket) || is_public_by_policy { "AllUsers" } else { "AuthenticatedUsers" };
+        let group =
+            if is_public_bucket(bucket) || is_public_by_policy { "AllUsers" } else { "AuthenticatedUsers" };
         let uri = format!("http://acs.amazonaws.com/groups/global/{group}");
         grants.insert(0, grant(Type::GROUP, Permission::READ, None, Some(uri)));
     }
@@ -295,14 +298,14 @@ mod tests {
 
     #[test]
     fn aws_chunked_is_removed_from_content_encoding() {
-        for (sent, kept) in [
+        for (sent, remaining) in [
             ("aws-chunked", None),
             ("gzip,aws-chunked", Some("gzip")),
             ("aws-chunked, gzip", Some("gzip")),
             ("deflate, gzip", Some("deflate, gzip")),
             ("", None),
         ] {
-            assert_eq!(encoding_of(Some(sent.into())).as_deref(), kept, "{sent}");
+            assert_eq!(encoding_of(Some(sent.into())).as_deref(), remaining, "{sent}");
         }
     }
 }

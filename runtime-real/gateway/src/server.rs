@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::network::Network;
 use crate::http::hosts::Hosts;
-use crate::http::idle::{IDLE_TIMEOUT, Requests, Sent};
+use crate::http::idle::{IDLE_TIMEOUT, Requests, ResponseBody};
 use crate::http::{Counts, Frontend};
 use crate::keys::Keys;
 use crate::lifecycle;
@@ -30,7 +30,7 @@ use crate::uploads::parts::now_ms;
 
 /// Limits for unauthenticated connections. One address may be a proxy for many clients, and each response may
 /// buffer several MiB of an object.
-const ANONYMOUS_LIMITS: Limits = Limits { all: 1024, of_one: 256, answers: 256 };
+const ANONYMOUS_LIMITS: Limits = Limits { total: 1024, per_address: 256, responses: 256 };
 /// The server closes a connection if the client accepts no response data for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a connection's read buffer. Upload data is queued in these buffers, and larger ones
@@ -174,20 +174,22 @@ impl Gateway {
     ) -> Result<Gateway, GatewayError> {
         let GatewayOptions { cluster, root, origins } = options;
         let Serving { domains, bucket_mode } = serving;
-        let wrong = || domains.iter().find(|domain| Hosts::new(&[(*domain).clone()]).is_none());
-        let hosts =
-            Hosts::new(&domains).ok_or_else(|| GatewayError::Domain(wrong().cloned().unwrap_or_default()))?;
+        let invalid_domain = || domains.iter().find(|domain| Hosts::new(&[(*domain).clone()]).is_none());
+        let hosts = Hosts::new(&domains)
+            .ok_or_else(|| GatewayError::Domain(invalid_domain().cloned().unwrap_or_default()))?;
         let store = Store::new(cluster, &root, bucket_mode, &controls);
         store.prepare().await?;
         for warning in store.keys.warnings().await? {
             tracing::warn!("S3: {warning}");
         }
-        let (address, stop) = (listener.local_addr()?, CancellationToken::new());
-        let (keys, counts) = (store.keys.clone(), Arc::new(Counts::default()));
+        let address = listener.local_addr()?;
+        let stop = CancellationToken::new();
+        let keys = store.keys.clone();
+        let counts = Arc::new(Counts::default());
         tokio::spawn(sweep(store.clone(), stop.clone()));
         let passes = Arc::new(lifecycle::Metrics::default());
         tokio::spawn(lifecycle::work(store.clone(), controls.day_ms.max(1), passes.clone(), stop.clone()));
-        let to = |store| {
+        let frontend_for = |store| {
             Frontend::new(
                 store,
                 hosts.clone(),
@@ -196,14 +198,15 @@ impl Gateway {
                 counts.clone(),
             )
         };
-        let mut door = to(store.clone());
+        let mut frontend = frontend_for(store.clone());
         if let Some(cluster) = lagging {
             let keys = Arc::new(Keys::lagging(cluster.clone(), &root, store.cluster.is_closed().await?));
             let buckets = Arc::new(store.buckets.through(cluster.clone()));
-            door.lagging = Some(Box::new(to(Store { cluster, keys, buckets, ..store })));
+            frontend.lagging = Some(Box::new(frontend_for(Store { cluster, keys, buckets, ..store })));
         }
-        let door = Arc::new(door);
-        let (ended, serving) = (CancellationToken::new(), serve(listener, door, stop.clone()));
+        let frontend = Arc::new(frontend);
+        let ended = CancellationToken::new();
+        let serving = serve(listener, frontend, stop.clone());
         let guard = ended.clone().drop_guard();
         let serving = tokio::spawn(async move {
             let _guard = guard;
@@ -228,26 +231,30 @@ impl Gateway {
         let metric = |kind: &str, name: &str, help: &str, value: u64| {
             format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
         };
-        let figure =
+        let counter =
             |name, help, value: &AtomicU64| metric("counter", name, help, value.load(Ordering::Relaxed));
         let age = match self.passes.oldest_pass_ms.load(Ordering::Relaxed) {
             0 => 0,
             end => now_ms().saturating_sub(end) / 1000,
         };
         [
-            figure("cairn_gateway_requests_total", "S3 requests served.", requests),
-            figure("cairn_gateway_refused_total", "S3 requests rejected with a client error (4xx).", refused),
-            figure(
+            counter("cairn_gateway_requests_total", "S3 requests served.", requests),
+            counter(
+                "cairn_gateway_refused_total",
+                "S3 requests rejected with a client error (4xx).",
+                refused,
+            ),
+            counter(
                 "cairn_gateway_failed_total",
                 "S3 requests that failed with a server error (5xx).",
                 failed,
             ),
-            figure(
+            counter(
                 "cairn_gateway_lifecycle_expired_total",
                 "Objects that lifecycle rules moved to the trash.",
                 &self.passes.expired,
             ),
-            figure(
+            counter(
                 "cairn_gateway_lifecycle_failed_total",
                 "Objects and directories to which a lifecycle rule could not be applied.",
                 &self.passes.failed,
@@ -282,13 +289,13 @@ impl Drop for Gateway {
     }
 }
 
-async fn serve(listener: TcpListener, door: Arc<Frontend>, stop: CancellationToken) {
+async fn serve(listener: TcpListener, frontend: Arc<Frontend>, stop: CancellationToken) {
     // HTTP/1 only: an HTTP/2 client could open many requests and leave the responses unread indefinitely.
     let mut server = http1::Builder::new();
     // The time for the headers starts when the previous response ends, so it also limits idle time.
     server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(READ_BYTES);
     server.max_headers(MAX_HEADERS);
-    let crowd = ConnectionLimiter::new(ANONYMOUS_LIMITS);
+    let limiter = ConnectionLimiter::new(ANONYMOUS_LIMITS);
     // Each connection holds a sender, so the channel closes when the last connection ends.
     let (open, mut all_ended) = mpsc::channel::<()>(1);
     loop {
@@ -309,40 +316,41 @@ async fn serve(listener: TcpListener, door: Arc<Frontend>, stop: CancellationTok
         let _ = stream.set_nodelay(true);
         // Drop a client that stops reading its response.
         let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT.as_millis() as u32);
-        let (place, requests) = (Arc::new(crowd.enter(peer.ip())), Requests::new());
-        let answers = {
-            let (door, place, requests) = (door.clone(), place.clone(), requests.clone());
+        let slot = Arc::new(limiter.admit(peer.ip()));
+        let requests = Requests::new();
+        let service = {
+            let (frontend, slot, requests) = (frontend.clone(), slot.clone(), requests.clone());
             service_fn(move |request: s3s::HttpRequest<Incoming>| {
                 let in_flight = requests.begin();
-                let (door, place) = (door.clone(), place.clone());
+                let (frontend, slot) = (frontend.clone(), slot.clone());
                 async move {
-                    let (answer, taken) = door.answer((peer, place), request).await?;
-                    Ok::<_, s3s::HttpError>(answer.map(|body| Sent {
+                    let (response, permit) = frontend.handle(peer, slot, request).await?;
+                    Ok::<_, s3s::HttpError>(response.map(|body| ResponseBody {
                         body: Box::pin(body),
                         _request: in_flight,
-                        _taken: taken,
+                        _permit: permit,
                     }))
                 }
             })
         };
-        let connection = server.serve_connection(TokioIo::new(stream), answers);
+        let connection = server.serve_connection(TokioIo::new(stream), service);
         let (stop, open) = (stop.clone(), open.clone());
         tokio::spawn(async move {
             let _open = open;
             let mut connection = pin!(connection);
-            let mut ends = pin!(async {
+            let mut should_close = pin!(async {
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    () = requests.silence() => {}
+                    () = requests.until_idle() => {}
                 }
             });
-            let mut is_ending = false;
+            let mut is_closing = false;
             let ended = loop {
                 tokio::select! {
                     ended = connection.as_mut() => break ended,
-                    () = place.lost.cancelled() => break Ok(()),
-                    () = &mut ends, if !is_ending => {
-                        is_ending = true;
+                    () = slot.evicted.cancelled() => break Ok(()),
+                    () = &mut should_close, if !is_closing => {
+                        is_closing = true;
                         // Requests in flight still complete.
                         connection.as_mut().graceful_shutdown();
                     }

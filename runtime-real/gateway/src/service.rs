@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use s3s::dto::*;
 use s3s::{S3, S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::absent_configs::without;
+use crate::absent_configs::absent_configurations;
 use crate::access::{Caller, User, owner_bits};
 use crate::buckets::calls::{minimum_size, stamped};
 use crate::buckets::creating;
@@ -13,15 +13,16 @@ use crate::buckets::storage::{from_xml, to_xml};
 use crate::checks::{bucket_tags, check_tags, limit, tag_pairs};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
-use crate::errors::refused;
+use crate::errors::s3_error_for;
 use crate::http::access_log::BareEtag;
-use crate::metadata::{self, Notes, etag, modified};
+use crate::metadata::{self, ObjectMetadata, etag, modified};
 use crate::names::is_bucket;
 use crate::objects::listing::{Directories as _, ListQuery};
 use crate::objects::{copying, deleting, reading, writing};
-use crate::permissions::is_open;
+use crate::permissions::is_public_bucket;
 use crate::responses::{
-    Answer, Encoding, ONLY_VERSION, answer, bytes, grants, only_version, owner, parts_of, read_token, tag_set,
+    ApiResult, Encoding, ONLY_VERSION, bytes, grants, only_version, owner, parts_of, read_token, respond,
+    tag_set,
 };
 use crate::store::{Store, set_mode};
 use crate::uploads;
@@ -42,31 +43,31 @@ impl Store {
     }
 }
 
-fn only_canned() -> S3Error {
+fn grants_unsupported() -> S3Error {
     s3_error!(NotImplemented, "grants are not supported: use a canned ACL in x-amz-acl, or a bucket policy")
 }
 
 #[async_trait]
 impl S3 for Store {
-    async fn create_bucket(&self, req: S3Request<CreateBucketInput>) -> Answer<CreateBucketOutput> {
+    async fn create_bucket(&self, req: S3Request<CreateBucketInput>) -> ApiResult<CreateBucketOutput> {
         creating::create(self, req).await
     }
 
-    async fn delete_bucket(&self, req: S3Request<DeleteBucketInput>) -> Answer<DeleteBucketOutput> {
+    async fn delete_bucket(&self, req: S3Request<DeleteBucketInput>) -> ApiResult<DeleteBucketOutput> {
         let user = User::of(&req.extensions)?;
         user.delete_bucket(&self.root.bucket(&req.input.bucket)).await?;
         self.buckets.forget(user.admitted_bucket()?.status.node).await;
-        answer(DeleteBucketOutput::default())
+        respond(DeleteBucketOutput::default())
     }
 
-    async fn head_bucket(&self, _: S3Request<HeadBucketInput>) -> Answer<HeadBucketOutput> {
-        answer(HeadBucketOutput { bucket_region: Some(REGION.into()), ..HeadBucketOutput::default() })
+    async fn head_bucket(&self, _: S3Request<HeadBucketInput>) -> ApiResult<HeadBucketOutput> {
+        respond(HeadBucketOutput { bucket_region: Some(REGION.into()), ..HeadBucketOutput::default() })
     }
 
-    async fn list_buckets(&self, req: S3Request<ListBucketsInput>) -> Answer<ListBucketsOutput> {
+    async fn list_buckets(&self, req: S3Request<ListBucketsInput>) -> ApiResult<ListBucketsOutput> {
         let user = User::of(&req.extensions)?;
         let input = req.input;
-        let only = Caller::of(&req.extensions)?.requester.scope.clone().and_then(|scope| scope.bucket);
+        let only_bucket = Caller::of(&req.extensions)?.requester.scope.clone().and_then(|scope| scope.bucket);
         let is_paged = input.prefix.is_some() || input.continuation_token.is_some();
         let max = match input.max_buckets {
             None if is_paged => MAX_BUCKETS as usize,
@@ -85,8 +86,10 @@ impl S3 for Store {
             after = entries.last().map(|last| last.path.clone()).or(after);
             // Users see only the buckets that they can access.
             let shown = entries.into_iter().filter(|status| {
-                let is_it = status.directory && is_bucket(&status.path) && status.path.starts_with(prefix);
-                is_it && only.as_ref().is_none_or(|only| *only == status.path) && user.is_shown(status)
+                let is_match = status.directory && is_bucket(&status.path) && status.path.starts_with(prefix);
+                is_match
+                    && only_bucket.as_ref().is_none_or(|only_bucket| *only_bucket == status.path)
+                    && user.is_listed_for_user(status)
             });
             buckets.extend(shown.map(|status| {
                 let creation_date = Some(modified(&status));
@@ -95,8 +98,8 @@ impl S3 for Store {
         }
         let has_more = buckets.len() > max;
         buckets.truncate(max);
-        let last = buckets.last().filter(|_| has_more).and_then(|last| last.name.as_deref());
-        answer(ListBucketsOutput {
+        let last = if has_more { buckets.last().and_then(|last| last.name.as_deref()) } else { None };
+        respond(ListBucketsOutput {
             continuation_token: last.map(|last| crate::checksums::hex(last.as_bytes())),
             buckets: Some(buckets),
             owner: Some(owner(&user.name)),
@@ -107,139 +110,149 @@ impl S3 for Store {
     async fn get_bucket_request_payment(
         &self,
         _: S3Request<GetBucketRequestPaymentInput>,
-    ) -> Answer<GetBucketRequestPaymentOutput> {
-        answer(GetBucketRequestPaymentOutput { payer: Some(Payer::from_static(Payer::BUCKET_OWNER)) })
+    ) -> ApiResult<GetBucketRequestPaymentOutput> {
+        respond(GetBucketRequestPaymentOutput { payer: Some(Payer::from_static(Payer::BUCKET_OWNER)) })
     }
 
-    async fn get_bucket_acl(&self, req: S3Request<GetBucketAclInput>) -> Answer<GetBucketAclOutput> {
+    async fn get_bucket_acl(&self, req: S3Request<GetBucketAclInput>) -> ApiResult<GetBucketAclOutput> {
         let user = User::of(&req.extensions)?;
         let status = user.bucket(&req.input.bucket).await?;
-        answer(GetBucketAclOutput {
+        respond(GetBucketAclOutput {
             grants: Some(grants(&status, None, false)),
             owner: Some(owner(&status.owner)),
         })
     }
 
-    async fn get_object_acl(&self, req: S3Request<GetObjectAclInput>) -> Answer<GetObjectAclOutput> {
+    async fn get_object_acl(&self, req: S3Request<GetObjectAclInput>) -> ApiResult<GetObjectAclOutput> {
         let user = User::of(&req.extensions)?;
-        let (status, _) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
+        let (status, _) = user.readable(&self.root.object_path(&req.input.bucket, &req.input.key)?).await?;
         let is_public = user.is_public_by_policy(&req.input.key);
         let grants = Some(grants(&user.bucket(&req.input.bucket).await?, Some(&status), is_public));
-        answer(GetObjectAclOutput {
+        respond(GetObjectAclOutput {
             grants,
             owner: Some(owner(&status.owner)),
             ..GetObjectAclOutput::default()
         })
     }
 
-    async fn put_bucket_acl(&self, req: S3Request<PutBucketAclInput>) -> Answer<PutBucketAclOutput> {
-        let acl =
-            req.input.acl.filter(|_| req.input.access_control_policy.is_none()).ok_or_else(only_canned)?;
+    async fn put_bucket_acl(&self, req: S3Request<PutBucketAclInput>) -> ApiResult<PutBucketAclOutput> {
+        let (Some(acl), None) = (req.input.acl, &req.input.access_control_policy) else {
+            return Err(grants_unsupported());
+        };
         self.check_public(Some(acl.as_str()))?;
         User::of(&req.extensions)?.set_bucket_acl(&req.input.bucket, acl.as_str()).await?;
         self.buckets.invalidate();
-        answer(PutBucketAclOutput::default())
+        respond(PutBucketAclOutput::default())
     }
 
-    async fn put_object_acl(&self, req: S3Request<PutObjectAclInput>) -> Answer<PutObjectAclOutput> {
-        let (user, input) = (User::of(&req.extensions)?, req.input);
-        let acl = input.acl.filter(|_| input.access_control_policy.is_none()).ok_or_else(only_canned)?;
-        let place = self.root.place(&input.bucket, &input.key)?;
-        let (status, notes) = user.readable(&place).await?;
-        match user.of_object(Some(acl.as_str()), &input.bucket, &input.key).await? {
-            Some(mode) if status.directory => user.set_marker_mode(&place, notes, mode).await?,
+    async fn put_object_acl(&self, req: S3Request<PutObjectAclInput>) -> ApiResult<PutObjectAclOutput> {
+        let user = User::of(&req.extensions)?;
+        let input = req.input;
+        let (Some(acl), None) = (input.acl, &input.access_control_policy) else {
+            return Err(grants_unsupported());
+        };
+        let object = self.root.object_path(&input.bucket, &input.key)?;
+        let (status, metadata) = user.readable(&object).await?;
+        match user.object_mode(Some(acl.as_str()), &input.bucket, &input.key).await? {
+            Some(mode) if status.directory => user.set_marker_mode(&object, metadata, mode).await?,
             Some(mode) => drop(
                 set_mode(&user.cluster, &status, mode)
                     .await
-                    .map_err(|error| refused(error, &place.bucket))?,
+                    .map_err(|error| s3_error_for(error, &object.bucket))?,
             ),
             None => user.apply_owner_acl(&status, owner_bits(Some(&acl))).await?,
         }
-        answer(PutObjectAclOutput::default())
+        respond(PutObjectAclOutput::default())
     }
 
     async fn get_bucket_tagging(
         &self,
         req: S3Request<GetBucketTaggingInput>,
-    ) -> Answer<GetBucketTaggingOutput> {
+    ) -> ApiResult<GetBucketTaggingOutput> {
         match self.documents(&req.extensions).await?.tags {
             tags if tags.is_empty() => Err(s3_error!(NoSuchTagSet, "the bucket has no tags")),
-            tags => answer(GetBucketTaggingOutput { tag_set: tag_set(tags) }),
+            tags => respond(GetBucketTaggingOutput { tag_set: tag_set(tags) }),
         }
     }
 
     async fn put_bucket_tagging(
         &self,
         req: S3Request<PutBucketTaggingInput>,
-    ) -> Answer<PutBucketTaggingOutput> {
+    ) -> ApiResult<PutBucketTaggingOutput> {
         let tags = bucket_tags(req.input.tagging)?;
         self.configure(&req.extensions, |documents| documents.tags = tags.clone()).await?;
-        answer(PutBucketTaggingOutput::default())
+        respond(PutBucketTaggingOutput::default())
     }
 
     async fn delete_bucket_tagging(
         &self,
         req: S3Request<DeleteBucketTaggingInput>,
-    ) -> Answer<DeleteBucketTaggingOutput> {
+    ) -> ApiResult<DeleteBucketTaggingOutput> {
         self.configure(&req.extensions, |documents| documents.tags = Vec::new()).await?;
-        answer(DeleteBucketTaggingOutput::default())
+        respond(DeleteBucketTaggingOutput::default())
     }
 
-    async fn get_bucket_cors(&self, req: S3Request<GetBucketCorsInput>) -> Answer<GetBucketCorsOutput> {
+    async fn get_bucket_cors(&self, req: S3Request<GetBucketCorsInput>) -> ApiResult<GetBucketCorsOutput> {
         let text = self.documents(&req.extensions).await?.cors;
         let text = text.ok_or_else(|| s3_error!(NoSuchCORSConfiguration, "the bucket has no CORS rules"))?;
-        answer(GetBucketCorsOutput { cors_rules: Some(from_xml::<CORSConfiguration>(&text)?.cors_rules) })
+        respond(GetBucketCorsOutput { cors_rules: Some(from_xml::<CORSConfiguration>(&text)?.cors_rules) })
     }
 
-    async fn put_bucket_cors(&self, req: S3Request<PutBucketCorsInput>) -> Answer<PutBucketCorsOutput> {
+    async fn put_bucket_cors(&self, req: S3Request<PutBucketCorsInput>) -> ApiResult<PutBucketCorsOutput> {
         let text = to_xml(&req.input.cors_configuration)?;
         self.configure(&req.extensions, |documents| documents.cors = Some(text.clone())).await?;
-        answer(PutBucketCorsOutput::default())
+        respond(PutBucketCorsOutput::default())
     }
 
     async fn delete_bucket_cors(
         &self,
         req: S3Request<DeleteBucketCorsInput>,
-    ) -> Answer<DeleteBucketCorsOutput> {
+    ) -> ApiResult<DeleteBucketCorsOutput> {
         self.configure(&req.extensions, |documents| documents.cors = None).await?;
-        answer(DeleteBucketCorsOutput::default())
+        respond(DeleteBucketCorsOutput::default())
     }
 
-    async fn get_bucket_policy(&self, req: S3Request<GetBucketPolicyInput>) -> Answer<GetBucketPolicyOutput> {
+    async fn get_bucket_policy(
+        &self,
+        req: S3Request<GetBucketPolicyInput>,
+    ) -> ApiResult<GetBucketPolicyOutput> {
         let policy = self.documents(&req.extensions).await?.policy;
         let policy = policy.ok_or_else(|| s3_error!(NoSuchBucketPolicy, "the bucket has no policy"))?;
-        answer(GetBucketPolicyOutput { policy: Some(policy.text) })
+        respond(GetBucketPolicyOutput { policy: Some(policy.text) })
     }
 
-    async fn put_bucket_policy(&self, req: S3Request<PutBucketPolicyInput>) -> Answer<PutBucketPolicyOutput> {
+    async fn put_bucket_policy(
+        &self,
+        req: S3Request<PutBucketPolicyInput>,
+    ) -> ApiResult<PutBucketPolicyOutput> {
         if req.input.confirm_remove_self_bucket_access == Some(true) {
             return Err(s3_error!(NotImplemented, "a bucket's owner can always replace its policy"));
         }
         let policy = stamped(&req.extensions, req.input.bucket, req.input.policy)?;
         self.check_policy(&policy).await?;
         self.configure(&req.extensions, |documents| documents.policy = Some(policy.clone())).await?;
-        answer(PutBucketPolicyOutput::default())
+        respond(PutBucketPolicyOutput::default())
     }
 
     async fn delete_bucket_policy(
         &self,
         req: S3Request<DeleteBucketPolicyInput>,
-    ) -> Answer<DeleteBucketPolicyOutput> {
+    ) -> ApiResult<DeleteBucketPolicyOutput> {
         self.configure(&req.extensions, |documents| documents.policy = None).await?;
-        answer(DeleteBucketPolicyOutput::default())
+        respond(DeleteBucketPolicyOutput::default())
     }
 
     async fn get_bucket_policy_status(
         &self,
         req: S3Request<GetBucketPolicyStatusInput>,
-    ) -> Answer<GetBucketPolicyStatusOutput> {
+    ) -> ApiResult<GetBucketPolicyStatusOutput> {
         let user = User::of(&req.extensions)?;
         let bucket = user.admitted_bucket()?;
         let policy =
             bucket.settings.policy.as_ref().filter(|(_, grantor)| grantor.user == bucket.status.owner);
-        let is_public =
-            self.is_public && is_open(&bucket.status) || policy.is_some_and(|(policy, _)| policy.is_public());
-        answer(GetBucketPolicyStatusOutput {
+        let is_public = self.is_public && is_public_bucket(&bucket.status)
+            || policy.is_some_and(|(policy, _)| policy.is_public());
+        respond(GetBucketPolicyStatusOutput {
             policy_status: Some(PolicyStatus { is_public: Some(is_public) }),
         })
     }
@@ -247,11 +260,11 @@ impl S3 for Store {
     async fn get_bucket_lifecycle_configuration(
         &self,
         req: S3Request<GetBucketLifecycleConfigurationInput>,
-    ) -> Answer<GetBucketLifecycleConfigurationOutput> {
+    ) -> ApiResult<GetBucketLifecycleConfigurationOutput> {
         let rules = self.documents(&req.extensions).await?.lifecycle;
         let rules = rules
             .ok_or_else(|| s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"))?;
-        answer(GetBucketLifecycleConfigurationOutput {
+        respond(GetBucketLifecycleConfigurationOutput {
             rules: Some(from_xml::<BucketLifecycleConfiguration>(&rules.text)?.rules),
             transition_default_minimum_object_size: Some(minimum_size(&rules)),
         })
@@ -260,13 +273,13 @@ impl S3 for Store {
     async fn put_bucket_lifecycle_configuration(
         &self,
         req: S3Request<PutBucketLifecycleConfigurationInput>,
-    ) -> Answer<PutBucketLifecycleConfigurationOutput> {
+    ) -> ApiResult<PutBucketLifecycleConfigurationOutput> {
         let size = req.input.transition_default_minimum_object_size;
         let text =
             self.lifecycle_document(req.input.lifecycle_configuration.unwrap_or_default(), size).await?;
         let rules = stamped(&req.extensions, req.input.bucket, text)?;
         self.configure(&req.extensions, |documents| documents.lifecycle = Some(rules.clone())).await?;
-        answer(PutBucketLifecycleConfigurationOutput {
+        respond(PutBucketLifecycleConfigurationOutput {
             transition_default_minimum_object_size: Some(minimum_size(&rules)),
         })
     }
@@ -274,42 +287,43 @@ impl S3 for Store {
     async fn delete_bucket_lifecycle(
         &self,
         req: S3Request<DeleteBucketLifecycleInput>,
-    ) -> Answer<DeleteBucketLifecycleOutput> {
+    ) -> ApiResult<DeleteBucketLifecycleOutput> {
         self.configure(&req.extensions, |documents| documents.lifecycle = None).await?;
-        answer(DeleteBucketLifecycleOutput::default())
+        respond(DeleteBucketLifecycleOutput::default())
     }
 
-    async fn put_object(&self, req: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
+    async fn put_object(&self, req: S3Request<PutObjectInput>) -> ApiResult<PutObjectOutput> {
         writing::put(self, req).await
     }
 
-    async fn get_object(&self, req: S3Request<GetObjectInput>) -> Answer<GetObjectOutput> {
+    async fn get_object(&self, req: S3Request<GetObjectInput>) -> ApiResult<GetObjectOutput> {
         reading::get(self, req).await
     }
 
-    async fn head_object(&self, req: S3Request<HeadObjectInput>) -> Answer<HeadObjectOutput> {
+    async fn head_object(&self, req: S3Request<HeadObjectInput>) -> ApiResult<HeadObjectOutput> {
         reading::head(self, req).await
     }
 
-    async fn delete_object(&self, req: S3Request<DeleteObjectInput>) -> Answer<DeleteObjectOutput> {
-        deleting::one(self, req).await
+    async fn delete_object(&self, req: S3Request<DeleteObjectInput>) -> ApiResult<DeleteObjectOutput> {
+        deleting::delete_object(self, req).await
     }
 
-    async fn delete_objects(&self, req: S3Request<DeleteObjectsInput>) -> Answer<DeleteObjectsOutput> {
-        deleting::many(self, req).await
+    async fn delete_objects(&self, req: S3Request<DeleteObjectsInput>) -> ApiResult<DeleteObjectsOutput> {
+        deleting::delete_objects(self, req).await
     }
 
-    async fn copy_object(&self, req: S3Request<CopyObjectInput>) -> Answer<CopyObjectOutput> {
+    async fn copy_object(&self, req: S3Request<CopyObjectInput>) -> ApiResult<CopyObjectOutput> {
         copying::copy(self, req).await
     }
 
-    async fn list_objects(&self, req: S3Request<ListObjectsInput>) -> Answer<ListObjectsOutput> {
+    async fn list_objects(&self, req: S3Request<ListObjectsInput>) -> ApiResult<ListObjectsOutput> {
         let input = req.input;
         let user = User::of(&req.extensions)?;
-        let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
-        let wanted = ListQuery::new(&input.prefix, &input.delimiter, &input.marker, limit);
-        let page = user.objects(&input.bucket, wanted, &encoding).await?;
-        answer(ListObjectsOutput {
+        let limit = limit(input.max_keys)?;
+        let encoding = Encoding::parse(&input.encoding_type)?;
+        let query = ListQuery::new(&input.prefix, &input.delimiter, &input.marker, limit);
+        let page = user.objects(&input.bucket, query, &encoding).await?;
+        respond(ListObjectsOutput {
             name: Some(input.bucket),
             prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
             marker: Some(encoding.of(&input.marker.unwrap_or_default())),
@@ -324,18 +338,19 @@ impl S3 for Store {
         })
     }
 
-    async fn list_objects_v2(&self, req: S3Request<ListObjectsV2Input>) -> Answer<ListObjectsV2Output> {
+    async fn list_objects_v2(&self, req: S3Request<ListObjectsV2Input>) -> ApiResult<ListObjectsV2Output> {
         let input = req.input;
         let user = User::of(&req.extensions)?;
-        let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
+        let limit = limit(input.max_keys)?;
+        let encoding = Encoding::parse(&input.encoding_type)?;
         let token = input.continuation_token.as_deref().map(read_token).transpose()?;
-        let wanted =
+        let query =
             ListQuery::new(&input.prefix, &input.delimiter, &token.or(input.start_after.clone()), limit);
-        let mut page = user.objects(&input.bucket, wanted, &encoding).await?;
+        let mut page = user.objects(&input.bucket, query, &encoding).await?;
         if input.fetch_owner != Some(true) {
             page.contents.iter_mut().for_each(|object| object.owner = None);
         }
-        answer(ListObjectsV2Output {
+        respond(ListObjectsV2Output {
             name: Some(input.bucket),
             prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
             delimiter: encoding.of_delimiter(input.delimiter),
@@ -355,89 +370,90 @@ impl S3 for Store {
     async fn get_object_tagging(
         &self,
         req: S3Request<GetObjectTaggingInput>,
-    ) -> Answer<GetObjectTaggingOutput> {
+    ) -> ApiResult<GetObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
-        let (_, notes) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
-        answer(GetObjectTaggingOutput { tag_set: tag_set(notes.tags), version_id: None })
+        let (_, metadata) = user.readable(&self.root.object_path(&req.input.bucket, &req.input.key)?).await?;
+        respond(GetObjectTaggingOutput { tag_set: tag_set(metadata.tags), version_id: None })
     }
 
     async fn put_object_tagging(
         &self,
         req: S3Request<PutObjectTaggingInput>,
-    ) -> Answer<PutObjectTaggingOutput> {
+    ) -> ApiResult<PutObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
-        let place = self.root.place(&req.input.bucket, &req.input.key)?;
+        let object = self.root.object_path(&req.input.bucket, &req.input.key)?;
         // Require read permission: without it the existing metadata is hidden, and the update would erase it.
-        let (status, notes) = user.readable(&place).await?;
-        Conditions::of(&req.extensions).check_changing(&status, &notes)?;
+        let (status, metadata) = user.readable(&object).await?;
+        Conditions::of(&req.extensions).check_changing(&status, &metadata)?;
         let tags = check_tags(tag_pairs(req.input.tagging))?;
-        user.put_object_metadata(&place, &Notes { tags, ..notes }, &status).await?;
-        answer(PutObjectTaggingOutput::default())
+        user.put_object_metadata(&object, &ObjectMetadata { tags, ..metadata }, &status).await?;
+        respond(PutObjectTaggingOutput::default())
     }
 
     async fn delete_object_tagging(
         &self,
         req: S3Request<DeleteObjectTaggingInput>,
-    ) -> Answer<DeleteObjectTaggingOutput> {
+    ) -> ApiResult<DeleteObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
-        let place = self.root.place(&req.input.bucket, &req.input.key)?;
-        let (status, notes) = user.readable(&place).await?;
-        Conditions::of(&req.extensions).check_changing(&status, &notes)?;
-        user.put_object_metadata(&place, &Notes { tags: Vec::new(), ..notes }, &status).await?;
-        answer(DeleteObjectTaggingOutput::default())
+        let object = self.root.object_path(&req.input.bucket, &req.input.key)?;
+        let (status, metadata) = user.readable(&object).await?;
+        Conditions::of(&req.extensions).check_changing(&status, &metadata)?;
+        user.put_object_metadata(&object, &ObjectMetadata { tags: Vec::new(), ..metadata }, &status).await?;
+        respond(DeleteObjectTaggingOutput::default())
     }
 
     async fn create_multipart_upload(
         &self,
         req: S3Request<CreateMultipartUploadInput>,
-    ) -> Answer<CreateMultipartUploadOutput> {
+    ) -> ApiResult<CreateMultipartUploadOutput> {
         uploads::create(self, req).await
     }
 
-    async fn upload_part(&self, req: S3Request<UploadPartInput>) -> Answer<UploadPartOutput> {
+    async fn upload_part(&self, req: S3Request<UploadPartInput>) -> ApiResult<UploadPartOutput> {
         uploads::put_part(req).await
     }
 
-    async fn upload_part_copy(&self, req: S3Request<UploadPartCopyInput>) -> Answer<UploadPartCopyOutput> {
+    async fn upload_part_copy(&self, req: S3Request<UploadPartCopyInput>) -> ApiResult<UploadPartCopyOutput> {
         uploads::copy_part(self, req).await
     }
 
     async fn complete_multipart_upload(
         &self,
         req: S3Request<CompleteMultipartUploadInput>,
-    ) -> Answer<CompleteMultipartUploadOutput> {
+    ) -> ApiResult<CompleteMultipartUploadOutput> {
         uploads::complete(req).await
     }
 
     async fn abort_multipart_upload(
         &self,
         req: S3Request<AbortMultipartUploadInput>,
-    ) -> Answer<AbortMultipartUploadOutput> {
+    ) -> ApiResult<AbortMultipartUploadOutput> {
         uploads::abort(req).await
     }
 
-    async fn list_parts(&self, req: S3Request<ListPartsInput>) -> Answer<ListPartsOutput> {
+    async fn list_parts(&self, req: S3Request<ListPartsInput>) -> ApiResult<ListPartsOutput> {
         uploads::parts(req).await
     }
 
     async fn list_multipart_uploads(
         &self,
         req: S3Request<ListMultipartUploadsInput>,
-    ) -> Answer<ListMultipartUploadsOutput> {
+    ) -> ApiResult<ListMultipartUploadsOutput> {
         uploads::list(req).await
     }
 
     async fn list_object_versions(
         &self,
         req: S3Request<ListObjectVersionsInput>,
-    ) -> Answer<ListObjectVersionsOutput> {
+    ) -> ApiResult<ListObjectVersionsOutput> {
         let input = req.input;
         let user = User::of(&req.extensions)?;
-        let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
-        let wanted = ListQuery::new(&input.prefix, &input.delimiter, &input.key_marker, limit);
-        let page = user.objects(&input.bucket, wanted, &encoding).await?;
+        let limit = limit(input.max_keys)?;
+        let encoding = Encoding::parse(&input.encoding_type)?;
+        let query = ListQuery::new(&input.prefix, &input.delimiter, &input.key_marker, limit);
+        let page = user.objects(&input.bucket, query, &encoding).await?;
         let next = page.next.map(|next| encoding.of(&next));
-        answer(ListObjectVersionsOutput {
+        respond(ListObjectVersionsOutput {
             name: Some(input.bucket),
             prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
             key_marker: Some(encoding.of(&input.key_marker.unwrap_or_default())),
@@ -456,34 +472,37 @@ impl S3 for Store {
     async fn get_object_attributes(
         &self,
         req: S3Request<GetObjectAttributesInput>,
-    ) -> Answer<GetObjectAttributesOutput> {
+    ) -> ApiResult<GetObjectAttributesOutput> {
         let user = User::of(&req.extensions)?;
-        let (status, notes) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
+        let (status, metadata) =
+            user.readable(&self.root.object_path(&req.input.bucket, &req.input.key)?).await?;
         // One header may list several attributes.
-        let asked = || req.input.object_attributes.iter().flat_map(|asked| asked.as_str().split(','));
-        let asks = |name| asked().any(|asked| asked.trim() == name);
+        let requested =
+            || req.input.object_attributes.iter().flat_map(|requested| requested.as_str().split(','));
+        let is_requested = |name| requested().any(|requested| requested.trim() == name);
         let mut output =
             GetObjectAttributesOutput { last_modified: Some(modified(&status)), ..Default::default() };
-        output.e_tag = asks(ObjectAttributes::ETAG).then(|| etag(&status, &notes));
-        output.object_size = asks(ObjectAttributes::OBJECT_SIZE).then_some(bytes(&status) as i64);
-        output.storage_class =
-            asks(ObjectAttributes::STORAGE_CLASS).then(|| StorageClass::from_static(StorageClass::STANDARD));
-        if asks(ObjectAttributes::OBJECT_PARTS) && !notes.parts.is_empty() {
-            let (max, after) = (limit(req.input.max_parts)?, req.input.part_number_marker.unwrap_or(0));
-            output.object_parts = Some(parts_of(&notes, after, max));
+        output.e_tag = is_requested(ObjectAttributes::ETAG).then(|| etag(&status, &metadata));
+        output.object_size = is_requested(ObjectAttributes::OBJECT_SIZE).then_some(bytes(&status) as i64);
+        output.storage_class = is_requested(ObjectAttributes::STORAGE_CLASS)
+            .then(|| StorageClass::from_static(StorageClass::STANDARD));
+        if is_requested(ObjectAttributes::OBJECT_PARTS) && !metadata.parts.is_empty() {
+            let max = limit(req.input.max_parts)?;
+            let after = req.input.part_number_marker.unwrap_or(0);
+            output.object_parts = Some(parts_of(&metadata, after, max));
         }
-        if asks(ObjectAttributes::CHECKSUM) && !notes.sums.value.is_empty() {
+        if is_requested(ObjectAttributes::CHECKSUM) && !metadata.checksum.value.is_empty() {
             let mut checksum = Checksum::default();
-            set_checksum!(notes.sums, checksum);
-            checksum.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
+            set_checksum!(metadata.checksum, checksum);
+            checksum.checksum_type = Some(metadata::checksum_type(metadata.checksum.is_full));
             output.checksum = Some(checksum);
         }
-        let mut answer = S3Response::new(output);
-        answer.extensions.insert(BareEtag);
-        Ok(answer)
+        let mut response = S3Response::new(output);
+        response.extensions.insert(BareEtag);
+        Ok(response)
     }
 
-    without! {
+    absent_configurations! {
         get_bucket_accelerate_configuration(GetBucketAccelerateConfigurationInput) -> GetBucketAccelerateConfigurationOutput;
         get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
         get_bucket_logging(GetBucketLoggingInput) -> GetBucketLoggingOutput;

@@ -10,8 +10,8 @@ use cairn_core_types::message::QuotaStatus;
 use s3s::S3Result;
 
 use crate::access::User;
-use crate::errors::{quota_exceeded, refused};
-use crate::names::Place;
+use crate::errors::{quota_exceeded, s3_error_for};
+use crate::names::ObjectPath;
 use crate::responses::bytes;
 
 /// A single object up to this size is stored without asking first: that would cost more than it could save.
@@ -37,7 +37,7 @@ impl Staging {
 
 /// The space that one body may take. Dropping it ends the reservation.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct Reservation {
     staging: Arc<Staging>,
     user: String,
     /// The user's staged bytes that the master knows of.
@@ -47,7 +47,7 @@ pub(crate) struct Room {
     reserved: u64,
 }
 
-impl Room {
+impl Reservation {
     /// Extends the reservation to `length` bytes.
     pub(crate) fn reserve(&mut self, length: u64) -> S3Result<()> {
         let Some(more) = length.checked_sub(self.reserved).filter(|more| *more > 0) else { return Ok(()) };
@@ -56,7 +56,8 @@ impl Room {
                 "quota exceeded: the upload needs {length} bytes, but only {free} of {limit} are free"
             )));
         }
-        let (mut receiving, limit) = (self.staging.receiving(), self.staging.limit);
+        let mut receiving = self.staging.receiving();
+        let limit = self.staging.limit;
         let received = receiving.get(&self.user).copied().unwrap_or(0).saturating_add(more);
         if self.staged.saturating_add(received) > limit {
             return Err(quota_exceeded(format!(
@@ -70,7 +71,7 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for Reservation {
     fn drop(&mut self) {
         let mut receiving = self.staging.receiving();
         let left = receiving.remove(&self.user).unwrap_or(0).saturating_sub(self.reserved);
@@ -114,33 +115,38 @@ impl User {
         self.gateway.stat(path).await.map_or(0, |status| bytes(&status))
     }
 
-    /// Reserves space for a body of `length` bytes, if that is known, which becomes the object at `place`. If
+    /// Reserves space for a body of `length` bytes, if that is known, which becomes the object at `object`. If
     /// it is one part of that object, `part` is the path that it will get among the other parts.
-    pub(crate) async fn room(
+    pub(crate) async fn reservation(
         &self,
-        place: &Place,
+        object: &ObjectPath,
         part: Option<&str>,
         length: Option<i64>,
-    ) -> S3Result<Room> {
+    ) -> S3Result<Reservation> {
         let length = length.and_then(|length| u64::try_from(length).ok());
         let (staging, user) = (self.staging.clone(), self.name.clone());
-        let mut room = Room { staging, user, staged: 0, quota: None, reserved: 0 };
+        let mut reservation = Reservation { staging, user, staged: 0, quota: None, reserved: 0 };
         if part.is_some() || length.is_none_or(|length| length > UNCHECKED_BYTES) {
-            self.measure(&mut room, place, part).await.map_err(|error| refused(error, ""))?;
+            self.measure(&mut reservation, object, part).await.map_err(|error| s3_error_for(error, ""))?;
         }
-        room.reserve(length.unwrap_or(0))?;
-        Ok(room)
+        reservation.reserve(length.unwrap_or(0))?;
+        Ok(reservation)
     }
 
-    async fn measure(&self, room: &mut Room, place: &Place, part: Option<&str>) -> cairn_client::Result<()> {
+    async fn measure(
+        &self,
+        reservation: &mut Reservation,
+        object: &ObjectPath,
+        part: Option<&str>,
+    ) -> cairn_client::Result<()> {
         let home = self.root.home(&self.name);
         let old_part = async { Ok(if let Some(part) = part { self.length_at(part).await } else { 0 }) };
         let (staged, quotas, old_part) =
-            tokio::try_join!(self.usage(home.clone()), self.quotas(&place.path), old_part)?;
-        room.staged = staged.saturating_sub(old_part);
+            tokio::try_join!(self.usage(home.clone()), self.quotas(&object.path), old_part)?;
+        reservation.staged = staged.saturating_sub(old_part);
         // Publishing adds nothing to a quota that also covers the staged data.
         let free = |quota: &QuotaStatus| {
-            let limit = quota.limits.bytes.filter(|_| quota.path.len() >= place.bucket.len())?;
+            let limit = quota.limits.bytes.filter(|_| quota.path.len() >= object.bucket.len())?;
             Some((limit.saturating_sub(quota.usage.bytes), limit))
         };
         let Some((free, limit)) = quotas.iter().filter_map(free).min() else { return Ok(()) };
@@ -148,8 +154,8 @@ impl User {
             Some(part) => self.usage(crate::store::parent(part).to_owned()).await?.saturating_sub(old_part),
             None => 0,
         };
-        let free = free.saturating_add(self.length_at(&place.path).await).saturating_sub(other_parts);
-        room.quota = Some((free, limit));
+        let free = free.saturating_add(self.length_at(&object.path).await).saturating_sub(other_parts);
+        reservation.quota = Some((free, limit));
         Ok(())
     }
 }
@@ -161,14 +167,16 @@ mod tests {
     #[test]
     fn concurrent_bodies_share_the_staging_limit_until_they_end() {
         let staging = Arc::new(Staging::new(100));
-        let room = |user: &str| Room {
+        let reservation = |user: &str| Reservation {
             staging: staging.clone(),
             user: user.into(),
             staged: 10,
             quota: None,
             reserved: 0,
         };
-        let (mut first, mut second, mut other) = (room("ann"), room("ann"), room("bob"));
+        let mut first = reservation("ann");
+        let mut second = reservation("ann");
+        let mut other = reservation("bob");
         first.reserve(50).and(second.reserve(40)).and(second.reserve(30)).and(other.reserve(90)).unwrap();
         assert_eq!(second.reserve(41).unwrap_err().code().as_str(), "QuotaExceeded");
         drop(first);

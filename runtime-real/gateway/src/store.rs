@@ -18,11 +18,11 @@ use crate::body::{Blocks, Content, Verified};
 use crate::buckets::Buckets;
 use crate::checksums::StoredChecksum;
 use crate::conditions::Conditions;
-use crate::errors::{if_there, is_denied, is_missing, refused};
+use crate::errors::{if_exists, is_denied, is_missing, s3_error_for};
 use crate::ids;
 use crate::keys::Keys;
-use crate::metadata::Notes;
-use crate::names::{Place, Root};
+use crate::metadata::ObjectMetadata;
+use crate::names::{ObjectPath, Root};
 use crate::objects::delete_batches::DeleteBatches;
 use crate::objects::small::RecentDirectories;
 use crate::permissions::{NewMode, READ, SEARCH, STICKY, WRITE};
@@ -73,7 +73,7 @@ pub(crate) struct Stored {
     pub(crate) path: String,
     pub(crate) length: u64,
     pub(crate) etag: String,
-    pub(crate) sums: StoredChecksum,
+    pub(crate) checksum: StoredChecksum,
 }
 
 impl Store {
@@ -102,22 +102,23 @@ fn not_readable() -> S3Error {
 
 impl User {
     /// Returns an object's status and metadata.
-    pub(crate) async fn find(&self, place: &Place) -> S3Result<(FileStatus, Notes)> {
+    pub(crate) async fn find(&self, object: &ObjectPath) -> S3Result<(FileStatus, ObjectMetadata)> {
         let missing = || s3_error!(NoSuchKey, "no such object");
-        let status = match self.cluster.stat(&place.path).await {
+        let status = match self.cluster.stat(&object.path).await {
             // A component of the path is a file, so the object cannot exist.
             Err(ClientError::Master(MasterError::NotADirectory(_))) => return Err(missing()),
-            Err(error) if is_missing(&error) => return Err(self.absent(place).await),
-            status => status.map_err(|error| refused(error, &place.bucket))?,
+            Err(error) if is_missing(&error) => return Err(self.absent(object).await),
+            status => status.map_err(|error| s3_error_for(error, &object.bucket))?,
         };
         let status = match status.kind {
             FileKind::Regular => status,
-            FileKind::Link => self.follow(&place.bucket, &place.path).await.ok_or_else(missing)?,
+            FileKind::Link => self.follow(&object.bucket, &object.path).await.ok_or_else(missing)?,
             _ => return Err(missing()),
         };
-        let notes = Notes::of(&status);
-        let is_object = if place.is_directory { status.directory && notes.marker } else { !status.directory };
-        if is_object { Ok((status, notes)) } else { Err(missing()) }
+        let metadata = ObjectMetadata::of(&status);
+        let is_object =
+            if object.is_directory { status.directory && metadata.marker } else { !status.directory };
+        if is_object { Ok((status, metadata)) } else { Err(missing()) }
     }
 
     /// Resolves a symbolic link to an object. A link that leaves its bucket is ignored, because the bucket
@@ -130,13 +131,13 @@ impl User {
 
     /// Like `find`, but requires read permission, because hashes and metadata reveal information about the
     /// content.
-    pub(crate) async fn readable(&self, place: &Place) -> S3Result<(FileStatus, Notes)> {
-        let found = self.find(place).await.map_err(|error| match error.code() {
-            S3ErrorCode::NoSuchKey if !self.may_learn_absence(place.key()) => not_readable(),
+    pub(crate) async fn readable(&self, object: &ObjectPath) -> S3Result<(FileStatus, ObjectMetadata)> {
+        let found = self.find(object).await.map_err(|error| match error.code() {
+            S3ErrorCode::NoSuchKey if !self.may_learn_absence(object.key()) => not_readable(),
             _ => error,
         })?;
         // A policy grants access by name, and the file's other names are unknown.
-        if self.is_lent() && !found.0.directory && found.0.names > 1 {
+        if self.acts_as_owner() && !found.0.directory && found.0.names > 1 {
             return Err(s3_error!(
                 AccessDenied,
                 "a bucket policy does not grant access to a file with hard links"
@@ -149,72 +150,79 @@ impl User {
     }
 
     /// Returns the error for a missing path: `NoSuchBucket` or `NoSuchKey`.
-    pub(crate) async fn absent(&self, place: &Place) -> S3Error {
-        match self.cluster.stat(&place.bucket).await {
+    pub(crate) async fn absent(&self, object: &ObjectPath) -> S3Error {
+        match self.cluster.stat(&object.bucket).await {
             Err(error) if is_missing(&error) => s3_error!(NoSuchBucket, "no such bucket"),
             _ => s3_error!(NoSuchKey, "no such object"),
         }
     }
 
     /// Returns a new random path in this user's private directory.
-    pub(crate) fn own_path(&self) -> S3Result<String> {
+    pub(crate) fn temporary_path(&self) -> S3Result<String> {
         Ok(format!("{}/{}", self.root.home(&self.name), ids::random_name()?))
     }
 
     /// Runs an operation in this user's private directory. If the directory is missing or inaccessible, sets
     /// it up and retries.
-    pub(crate) async fn in_private_dir<T, F>(&self, act: impl Fn() -> F) -> cairn_client::Result<T>
+    pub(crate) async fn in_private_dir<T, F>(&self, operation: impl Fn() -> F) -> cairn_client::Result<T>
     where
         F: Future<Output = cairn_client::Result<T>>,
     {
-        match act().await {
+        match operation().await {
             Err(error) if is_missing(&error) || is_denied(&error) => {
-                self.make_home().await?;
-                act().await
+                self.create_staging_directory().await?;
+                operation().await
             }
-            done => done,
+            result => result,
         }
     }
 
-    /// Checks that an object can be published at `place`, before the client sends its body.
-    pub(crate) async fn check_place(&self, place: &Place, conditions: &Conditions) -> S3Result<Destination> {
-        let to_s3_error = |error| refused(error, &place.bucket);
-        let above = self.cluster.stat(parent(&place.path)).await;
-        let exists = above.is_ok();
-        let above = match above {
+    /// Checks that an object can be published at `object`, before the client sends its body.
+    pub(crate) async fn check_destination(
+        &self,
+        object: &ObjectPath,
+        conditions: &Conditions,
+    ) -> S3Result<Destination> {
+        let to_s3_error = |error| s3_error_for(error, &object.bucket);
+        let ancestor = self.cluster.stat(parent(&object.path)).await;
+        let exists = ancestor.is_ok();
+        let ancestor = match ancestor {
             // The missing directories will be created in the deepest existing ancestor.
             Err(ClientError::Master(MasterError::NotFound(missing)))
-                if missing.len() > place.bucket.len() =>
+                if missing.len() > object.bucket.len() =>
             {
                 self.cluster.stat(parent(&missing)).await
             }
-            above => above,
+            ancestor => ancestor,
         };
-        let above = match above {
+        let ancestor = match ancestor {
             // Other clients are creating and removing directories concurrently.
-            Err(ClientError::Master(MasterError::NotFound(missing))) if missing != place.bucket => {
+            Err(ClientError::Master(MasterError::NotFound(missing))) if missing != object.bucket => {
                 return Ok(Destination::default());
             }
-            above => above.map_err(to_s3_error)?,
+            ancestor => ancestor.map_err(to_s3_error)?,
         };
-        if !above.directory {
-            return Err(to_s3_error(ClientError::Master(MasterError::NotADirectory(above.path))));
+        if !ancestor.directory {
+            return Err(to_s3_error(ClientError::Master(MasterError::NotADirectory(ancestor.path))));
         }
         let denied = || s3_error!(AccessDenied, "you do not have permission to write to this key");
-        if !self.may(&above, WRITE | SEARCH) {
+        if !self.may(&ancestor, WRITE | SEARCH) {
             return Err(denied());
         }
-        let keeps_others = above.mode & STICKY != 0 && self.name != "root" && self.name != above.owner;
-        if keeps_others && self.cluster.stat(&place.path).await.is_ok_and(|there| there.owner != self.name) {
+        let is_sticky_for_user =
+            ancestor.mode & STICKY != 0 && self.name != "root" && self.name != ancestor.owner;
+        if is_sticky_for_user
+            && self.cluster.stat(&object.path).await.is_ok_and(|existing| existing.owner != self.name)
+        {
             return Err(denied());
         }
-        self.replaces(place, conditions).await.map(|_| Destination { pack_key: above.pack_key, exists })
+        self.replaces(object, conditions).await.map(|_| Destination { pack_key: ancestor.pack_key, exists })
     }
 
     /// Streams a body into a temporary file in the user's private directory, with backpressure on the client.
     /// `pack_key` is that of the final location.
     pub(crate) async fn store(&self, content: Content, mode: u16, pack_key: PackKey) -> S3Result<Stored> {
-        let to_s3_error = |error| refused(error, "");
+        let to_s3_error = |error| s3_error_for(error, "");
         let bulk = self.bulk.as_ref().filter(|_| content.length.is_some_and(|length| length >= BULK_BYTES));
         let bulk = bulk.and_then(|bulk| {
             Some((bulk.slots.try_acquire().ok()?, bulk.cluster.with_identity(self.cluster.identity())))
@@ -230,9 +238,9 @@ impl User {
                 let _ = file.flush().await;
             }
         }
-        let Verified { length, etag, sums } = blocks.verify().await?;
+        let Verified { length, etag, checksum } = blocks.verify().await?;
         file.close().await.map_err(to_s3_error)?;
-        Ok(Stored { path, length, etag, sums })
+        Ok(Stored { path, length, etag, checksum })
     }
 
     /// Creates a file in the user's private directory, and returns its path and writer.
@@ -242,7 +250,8 @@ impl User {
         mode: u16,
         pack_key: PackKey,
     ) -> S3Result<(String, FileWriter)> {
-        let (path, to_s3_error) = (self.own_path()?, |error| refused(error, ""));
+        let path = self.temporary_path()?;
+        let to_s3_error = |error| s3_error_for(error, "");
         let create = || cluster.create(&path).mode(mode).into_future();
         let mut file = self.in_private_dir(create).await.map_err(to_s3_error)?;
         file.set_pack_key(pack_key).await.map_err(to_s3_error)?;
@@ -250,13 +259,13 @@ impl User {
     }
 
     /// Checks the preconditions, and returns what the publish step may replace for them to still hold.
-    pub(crate) async fn replaces(&self, place: &Place, conditions: &Conditions) -> S3Result<Replaces> {
-        if conditions.are_none() {
+    pub(crate) async fn replaces(&self, object: &ObjectPath, conditions: &Conditions) -> S3Result<Replaces> {
+        if conditions.is_empty() {
             return Ok(Replaces::Anything);
         }
-        match self.find(place).await {
-            Ok((status, notes)) => {
-                conditions.check_changing(&status, &notes).map(|()| Replaces::File(status.id))
+        match self.find(object).await {
+            Ok((status, metadata)) => {
+                conditions.check_changing(&status, &metadata).map(|()| Replaces::File(status.id))
             }
             Err(error) if *error.code() == S3ErrorCode::NoSuchKey && conditions.if_match.is_empty() => {
                 Ok(Replaces::Nothing)
@@ -269,12 +278,12 @@ impl User {
     pub(crate) async fn publish(
         &self,
         from: &str,
-        place: &Place,
+        object: &ObjectPath,
         conditions: &Conditions,
-        notes: &Notes,
+        metadata: &ObjectMetadata,
         mode: NewMode,
     ) -> S3Result<FileStatus> {
-        let published = self.try_publish(from, place, conditions, notes, mode).await;
+        let published = self.try_publish(from, object, conditions, metadata, mode).await;
         if published.is_err() {
             self.discard(from, false).await;
         }
@@ -285,31 +294,32 @@ impl User {
     pub(crate) async fn try_publish(
         &self,
         from: &str,
-        place: &Place,
+        object: &ObjectPath,
         conditions: &Conditions,
-        notes: &Notes,
+        metadata: &ObjectMetadata,
         mode: NewMode,
     ) -> S3Result<FileStatus> {
-        let (text, to_s3_error) = (notes.checked_text()?, |error| refused(error, &place.bucket));
+        let text = metadata.checked_text()?;
+        let to_s3_error = |error| s3_error_for(error, &object.bucket);
         for attempt in 0..ATTEMPTS {
-            let replaces = self.replaces(place, conditions).await?;
+            let replaces = self.replaces(object, conditions).await?;
             let published =
-                match self.cluster.publish_new(from, &*place.path, replaces, &*text, mode.bits()).await {
+                match self.cluster.publish_new(from, &*object.path, replaces, &*text, mode.bits()).await {
                     // A master of an earlier release has neither ACLs nor this request.
                     Err(ClientError::Master(MasterError::Protocol(_))) => {
-                        self.cluster.publish(from, &place.path, replaces, &text).await
+                        self.cluster.publish(from, &object.path, replaces, &text).await
                     }
                     published => published,
                 };
             match published {
-                Ok(status) => return self.correct_mode(status, mode, place).await,
+                Ok(status) => return self.correct_mode(status, mode, object).await,
                 // Directories are created on demand, and removed when they become empty.
-                Err(error) if is_missing(&error) => self.make_parents(place).await?,
+                Err(error) if is_missing(&error) => self.make_parents(object).await?,
                 // Retry: the new object may also satisfy the preconditions.
                 Err(ClientError::Master(MasterError::Changed(_))) => {}
                 Err(error) => {
                     if attempt > 0 {
-                        self.prune(&place.bucket, parent(&place.path)).await;
+                        self.prune(&object.bucket, parent(&object.path)).await;
                     }
                     return Err(to_s3_error(error));
                 }
@@ -326,10 +336,10 @@ impl User {
         &self,
         status: FileStatus,
         mode: NewMode,
-        place: &Place,
+        object: &ObjectPath,
     ) -> S3Result<FileStatus> {
         let Some(mode) = mode.correction(&status) else { return Ok(status) };
-        set_mode(&self.cluster, &status, mode).await.map_err(|error| refused(error, &place.bucket))
+        set_mode(&self.cluster, &status, mode).await.map_err(|error| s3_error_for(error, &object.bucket))
     }
 
     /// Permanently deletes one of the gateway's temporary files. If that fails, a later sweep removes it.
@@ -379,11 +389,12 @@ pub(crate) async fn make_internal_directory(
 ) -> cairn_client::Result<bool> {
     match cluster.mkdir(path, false, mode).await {
         Err(ClientError::Master(MasterError::AlreadyExists(_))) => return Ok(false),
-        made => made?,
+        result => result?,
     }
     let status = cluster.stat(path).await?;
     if status.default_acl.is_some() {
-        let (file, access) = (status.node, Some(Acl::new(mode, None)));
+        let file = status.node;
+        let access = Some(Acl::new(mode, None));
         cluster
             .master(MasterRequest::SetAcl {
                 file,
@@ -399,14 +410,15 @@ pub(crate) async fn make_internal_directory(
 
 /// Deletes a path permanently, bypassing the trash. Returns whether it existed.
 pub(crate) async fn purge(cluster: &Cluster, path: &str, recursive: bool) -> cairn_client::Result<bool> {
-    let Some(entry) = if_there(cluster.delete(path, recursive).await)? else { return Ok(false) };
+    let Some(entry) = if_exists(cluster.delete(path, recursive).await)? else { return Ok(false) };
     cluster.purge_trash(&[entry]).await.map(|()| true)
 }
 
 /// Lists a directory. A missing directory counts as empty.
 pub(crate) async fn entries(cluster: &Cluster, directory: &str) -> cairn_client::Result<Vec<FileStatus>> {
-    let (mut listing, mut entries) = (cluster.list(directory), Vec::new());
-    while let Some(page) = if_there(listing.next_page().await)?.flatten() {
+    let mut listing = cluster.list(directory);
+    let mut entries = Vec::new();
+    while let Some(page) = if_exists(listing.next_page().await)?.flatten() {
         entries.extend(page);
     }
     Ok(entries)

@@ -7,9 +7,9 @@ use std::time::Duration;
 use cairn_client::FileStatus;
 use tokio_util::sync::CancellationToken;
 
-use crate::errors::if_there;
+use crate::errors::if_exists;
 use crate::lifecycle::DAY_MS;
-use crate::metadata::{Notes, Upload};
+use crate::metadata::{ObjectMetadata, Upload};
 use crate::names::is_bucket;
 use crate::permissions::migrate_public_buckets;
 use crate::store::{Store, entries, make_internal_directory, purge};
@@ -29,8 +29,8 @@ impl Store {
     /// Creates the directories that every gateway needs.
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
         self.keys.prepare().await?;
-        let users = self.root.own("users");
-        if if_there(self.cluster.stat(&users).await)?.is_some() {
+        let users = self.root.internal("users");
+        if if_exists(self.cluster.stat(&users).await)?.is_some() {
             return Ok(());
         }
         migrate_public_buckets(&self.cluster, &self.root).await?;
@@ -38,10 +38,10 @@ impl Store {
     }
 
     /// Removes unfinished uploads left by clients or by crashed gateways.
-    async fn clean(&self) -> cairn_client::Result<()> {
-        let users = self.root.own("users");
+    async fn remove_abandoned_uploads(&self) -> cairn_client::Result<()> {
+        let users = self.root.internal("users");
         let is_old = |status: &FileStatus| status.modified.0 + ABANDONED_AFTER_MS <= now_ms();
-        for directory in LEGACY_DIRECTORIES.map(|name| self.root.own(name)) {
+        for directory in LEGACY_DIRECTORIES.map(|name| self.root.internal(name)) {
             for status in entries(&self.cluster, &directory).await?.iter().filter(|status| is_old(status)) {
                 purge(&self.cluster, &format!("{directory}/{}", status.path), true).await?;
             }
@@ -50,7 +50,7 @@ impl Store {
             let home = format!("{users}/{}", home.path);
             for status in entries(&self.cluster, &home).await? {
                 let path = format!("{home}/{}", status.path);
-                let upload = Notes::of(&status).upload;
+                let upload = ObjectMetadata::of(&status).upload;
                 if is_old(&status)
                     && let Some(upload) = &upload
                     && self.has_rule_for(upload).await
@@ -60,14 +60,14 @@ impl Store {
                 let joined = upload.and_then(|upload| upload.joined);
                 let is_forgotten =
                     joined.is_some_and(|joined| joined.at + COMPLETED_UPLOAD_TTL_MS <= now_ms());
-                let is_left = match status.directory && (is_old(&status) || is_forgotten) {
+                let is_abandoned = match status.directory && (is_old(&status) || is_forgotten) {
                     // A missing parts directory was deleted when the upload completed.
-                    true => if_there(self.cluster.stat(format!("{path}/{PARTS}")).await)?
+                    true => if_exists(self.cluster.stat(format!("{path}/{PARTS}")).await)?
                         .as_ref()
                         .is_none_or(is_old),
                     false => is_old(&status),
                 };
-                if is_left {
+                if is_abandoned {
                     purge(&self.cluster, &path, true).await?;
                 }
             }
@@ -86,8 +86,8 @@ impl Store {
     }
 
     async fn upgrade(&self) -> cairn_client::Result<()> {
-        for path in LEGACY_DIRECTORIES.map(|name| self.root.own(name)) {
-            if if_there(self.cluster.stat(&path).await)?.is_some_and(|status| status.mode != UNLISTED) {
+        for path in LEGACY_DIRECTORIES.map(|name| self.root.internal(name)) {
+            if if_exists(self.cluster.stat(&path).await)?.is_some_and(|status| status.mode != UNLISTED) {
                 self.cluster.chmod(&path, UNLISTED).await?;
             }
         }
@@ -96,29 +96,29 @@ impl Store {
 }
 
 pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
-    let mut runs_for_long = false;
+    let mut is_later_sweep = false;
     loop {
         if let Err(error) = store.warn_of_mistakes().await {
             tracing::debug!("S3: cannot check the buckets' settings: {error}");
         }
-        let done = async {
-            match runs_for_long {
+        let result = async {
+            match is_later_sweep {
                 true => store.upgrade().await?,
                 // Listing the keys binds each to its user's principal.
                 false => drop(store.keys.list().await?),
             }
-            store.clean().await?;
+            store.remove_abandoned_uploads().await?;
             store.keys.remove_expired().await?;
             store.buckets.sweep().await
         };
-        let done: cairn_client::Result<()> = done.await;
-        if let Err(error) = done {
+        let result: cairn_client::Result<()> = result.await;
+        if let Err(error) = result {
             tracing::debug!("S3: the sweep for abandoned uploads failed: {error}");
         }
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(SWEEP_INTERVAL) => runs_for_long = true,
+            () = tokio::time::sleep(SWEEP_INTERVAL) => is_later_sweep = true,
         }
     }
 }

@@ -24,16 +24,16 @@ impl<T: Clone> TtlCache<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn get(&self, asked: &str) -> Option<T> {
-        let all = self.lock();
-        all.get(asked).filter(|(at, _)| at.elapsed() < TTL).map(|(_, answer)| answer.clone())
+    pub(crate) fn get(&self, key: &str) -> Option<T> {
+        let entries = self.lock();
+        entries.get(key).filter(|(stored_at, _)| stored_at.elapsed() < TTL).map(|(_, value)| value.clone())
     }
 
-    pub(crate) fn put(&self, asked: &str, answer: T) {
-        let mut all = self.lock();
-        if all.len() >= MAX_ENTRIES {
-            all.clear();
+    pub(crate) fn put(&self, key: &str, value: T) {
+        let mut entries = self.lock();
+        if entries.len() >= MAX_ENTRIES {
+            entries.clear();
         }
-        all.insert(asked.to_owned(), (Instant::now(), answer));
+        entries.insert(key.to_owned(), (Instant::now(), value));
     }
 }

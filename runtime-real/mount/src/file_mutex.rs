@@ -8,16 +8,16 @@ use tokio::sync::OwnedMutexGuard;
 use crate::locked;
 
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<HashMap<u64, Arc<tokio::sync::Mutex<()>>>>);
+pub(crate) struct FileMutexes(Mutex<HashMap<u64, Arc<tokio::sync::Mutex<()>>>>);
 
-impl Turns {
+impl FileMutexes {
     /// Waits for the file's mutex, in FIFO order.
     pub(crate) async fn take(&self, number: u64) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut all = locked(&self.0);
-            all.retain(|_, turn| Arc::strong_count(turn) > 1);
-            all.entry(number).or_default().clone()
+        let mutex = {
+            let mut mutexes = locked(&self.0);
+            mutexes.retain(|_, mutex| Arc::strong_count(mutex) > 1);
+            mutexes.entry(number).or_default().clone()
         };
-        turn.lock_owned().await
+        mutex.lock_owned().await
     }
 }

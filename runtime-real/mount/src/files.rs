@@ -27,7 +27,7 @@ pub(crate) struct OpenFile {
     /// The cluster handle with the identity of root if the mount has it, and otherwise of the user who opened it.
     pub(crate) cluster: Cluster,
     /// The file's maximum size and its replication target.
-    pub(crate) longest: u64,
+    pub(crate) max_length: u64,
     pub(crate) replication: u8,
     pub(crate) reader: File,
     /// The path at which it was opened for writing. A rescue directory uses it if the file has no known name.
@@ -39,7 +39,7 @@ pub(crate) struct OpenFile {
 pub(crate) struct Handle {
     pub(crate) id: u64,
     pub(crate) file: Arc<OpenFile>,
-    pub(crate) how: OpenMode,
+    pub(crate) open_mode: OpenMode,
     pub(crate) opener: Identity,
     pub(crate) opened: Instant,
     /// The kernel has released it. It stays for as long as it holds the file for unstored data.
@@ -66,7 +66,18 @@ pub(crate) struct Files {
     /// With masters that cannot hold files: unlinked files that are still open, and when they were unlinked. They are purged after the last handle
     /// closes.
     unlinked: Mutex<HashMap<u64, Unlinked>>,
-    last: AtomicU64,
+    last_handle: AtomicU64,
+}
+
+/// The arguments of [`Files::open`].
+pub(crate) struct OpenRequest {
+    pub(crate) id: u64,
+    pub(crate) opener: Identity,
+    /// The client through which the file's data is read and written.
+    pub(crate) cluster: Cluster,
+    /// Taken before the file's status was fetched.
+    pub(crate) epoch: RoomEpoch,
+    pub(crate) open_mode: OpenMode,
 }
 
 impl Handle {
@@ -78,24 +89,20 @@ impl Handle {
 
 impl Files {
     pub(crate) fn new(writes: Arc<Writes>) -> Files {
-        let (handles, by_file, unlinked, last) = Default::default();
-        Files { writes, handles, by_file, unlinked, last }
+        let (handles, by_file, unlinked, last_handle) = Default::default();
+        Files { writes, handles, by_file, unlinked, last_handle }
     }
 
     /// Allocates a handle number.
     pub(crate) fn handle(&self) -> u64 {
-        self.last.fetch_add(1, Ordering::Relaxed) + 1
+        self.last_handle.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Opens a file from a status that was requested after `epoch`.
-    pub(crate) async fn open(
-        &self,
-        id: u64,
-        (opener, cluster): (Identity, Cluster),
-        (status, epoch): (&FileStatus, RoomEpoch),
-        how: OpenMode,
-    ) -> Result<Arc<Handle>> {
-        let (number, identity) = (status.node.0, cluster.identity());
+    pub(crate) async fn open(&self, request: OpenRequest, status: &FileStatus) -> Result<Arc<Handle>> {
+        let OpenRequest { id, opener, cluster, epoch, open_mode } = request;
+        let number = status.node.0;
+        let identity = cluster.identity();
         // The reader of a stale handle may know a version that was lost.
         let file = match self
             .find(number, |other| other.file.cluster.identity() == identity && !self.is_stale(other))
@@ -103,7 +110,7 @@ impl Files {
             Some(other) => other.file.clone(),
             None => Arc::new(OpenFile {
                 number,
-                longest: MAX_EDITED_EXTENTS * MAX_BATCH.min(status.chunk_bytes),
+                max_length: MAX_EDITED_EXTENTS * MAX_BATCH.min(status.chunk_bytes),
                 replication: status.replication,
                 reader: cluster.edit_found(status.clone()).await?.mounted(),
                 cluster,
@@ -111,11 +118,17 @@ impl Files {
             }),
         };
         self.writes.step(|path| {
-            path.open(id, status, epoch, identity, how.writes);
+            path.open(id, status, epoch, identity, open_mode.writes);
             path.sight(status.node, file.reader.seen());
         });
-        let handle =
-            Arc::new(Handle { id, file, how, opener, opened: Instant::now(), is_released: false.into() });
+        let handle = Arc::new(Handle {
+            id,
+            file,
+            open_mode,
+            opener,
+            opened: Instant::now(),
+            is_released: false.into(),
+        });
         locked(&self.handles).insert(id, handle.clone());
         locked(&self.by_file).entry(number).or_default().push(handle.clone());
         Ok(handle)
@@ -135,8 +148,8 @@ impl Files {
     }
 
     /// Returns a handle of the file that matches the predicate.
-    pub(crate) fn find(&self, number: u64, is_it: impl Fn(&Handle) -> bool) -> Option<Arc<Handle>> {
-        locked(&self.by_file).get(&number)?.iter().find(|handle| is_it(handle)).cloned()
+    pub(crate) fn find(&self, number: u64, predicate: impl Fn(&Handle) -> bool) -> Option<Arc<Handle>> {
+        locked(&self.by_file).get(&number)?.iter().find(|handle| predicate(handle)).cloned()
     }
 
     pub(crate) fn has_handles(&self, number: u64) -> bool {
@@ -145,7 +158,7 @@ impl Files {
 
     /// Returns whether a program may have a writable shared mapping of the file, whose dirty pages only the kernel knows.
     pub(crate) fn may_be_mapped(&self, number: u64) -> bool {
-        self.find(number, |handle| handle.how.reads && handle.how.writes).is_some()
+        self.find(number, |handle| handle.open_mode.reads && handle.open_mode.writes).is_some()
     }
 
     /// Reads a range, including buffered writes. Also returns whether the bytes include appends whose offsets may still change.
@@ -188,9 +201,9 @@ impl Files {
         let Some(closed) = locked(&self.handles).remove(&id) else { return };
         self.writes.step(|path| path.remove(FileId(closed.file.number), id));
         let (number, mut by_file) = (closed.file.number, locked(&self.by_file));
-        let left = by_file.entry(number).or_default();
-        left.retain(|other| !Arc::ptr_eq(other, &closed));
-        if left.is_empty() {
+        let remaining = by_file.entry(number).or_default();
+        remaining.retain(|other| !Arc::ptr_eq(other, &closed));
+        if remaining.is_empty() {
             by_file.remove(&number);
             drop(by_file);
             self.free(number);

@@ -57,12 +57,13 @@ pub async fn take_over(
     let path = negotiated.map_or_else(|| options.path.clone(), |known| numbered(FileId(known.root)));
     let mut root = mounted_directory(&cluster, &path).await?;
     root.path = options.path.clone();
-    let starting = Starting::new(cluster, (&root, at), &options, extra_groups).await?;
-    let lock_waits = starting.kernel.resume(saved, negotiated.is_some()).await?;
+    let starting = Starting::new(cluster, &root, at, &options, extra_groups).await?;
+    let lock_waits = starting.file_system.resume(saved, negotiated.is_some()).await?;
     before_serving().map_err(|error| MountError::Kernel { at: at.to_owned(), error, hint: "" })?;
-    let place = at.to_owned();
-    let attach = move |kernel: std::sync::Arc<crate::Kernel>, runtime, tell| {
-        kernel.serve_connection((&place, &options), (connection, negotiated), &lock_waits, runtime, tell)
+    let mount_point = at.to_owned();
+    let attach = move |file_system: std::sync::Arc<crate::FileSystem>, runtime, on_exit| {
+        let inherited = crate::fuse::InheritedConnection { connection, earlier: negotiated, lock_waits };
+        file_system.serve_connection(&mount_point, &options, inherited, runtime, on_exit)
     };
     starting.serve(at, attach).await
 }
@@ -79,7 +80,7 @@ impl Mounted {
         // unstored changes if they take long.
         let stopping = async {
             lock_waits = tokio::select! {
-                stopped = self.kernel.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
+                stopped = self.file_system.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
                 _ = self.unmounted() => return self.flush().await.and(Err("the mount has ended".to_owned())),
             };
             // A failure concerns only single files. Their data is rescued, and the state marks them as lost.
@@ -89,7 +90,7 @@ impl Mounted {
                 .map_err(|error| format!("not all changes are stored: {error}"))
         };
         self.rescuer.stop(stopping).await?;
-        Ok(self.kernel.save(lock_waits).await)
+        Ok(self.file_system.save(lock_waits).await)
     }
 }
 

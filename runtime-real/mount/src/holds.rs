@@ -54,7 +54,7 @@ impl Holds {
     /// Keeps the holds up to date until the mount ends.
     pub(crate) async fn maintain(self: Arc<Self>, masters: Arc<Masters>, mut ended: Ended) {
         while tokio::time::timeout(UPDATE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err() {
-            if masters.are_latest()
+            if masters.support_all_features()
                 && let Err(error) = self.update(DELAY).await
             {
                 tracing::warn!("cannot tell the master which files are open: {error}");
@@ -73,7 +73,8 @@ impl Holds {
             tracing::warn!("cannot tell the master which files are open: {error}");
         }
         let saved = |holder: &Holder| {
-            let requested = holder.requested.iter().map(|(file, how)| (*file, *how)).collect();
+            let requested =
+                holder.requested.iter().map(|(file, is_writable)| (*file, *is_writable)).collect();
             Some(SavedHolder { identity: holder.cluster.identity(), pack: holder.pack?.0, requested })
         };
         self.holders.lock().await.iter().filter_map(saved).collect()
@@ -96,7 +97,8 @@ impl Holds {
         let mut open: Vec<(Identity, HashMap<FileId, Use>)> =
             holders.iter().map(|holder| (holder.cluster.identity(), HashMap::new())).collect();
         for handle in self.files.handles() {
-            let (file, identity) = (FileId(handle.file.number), handle.file.cluster.identity());
+            let file = FileId(handle.file.number);
+            let identity = handle.file.cluster.identity();
             // Files in snapshots cannot be held.
             if file.of_present() != file {
                 continue;
@@ -108,18 +110,18 @@ impl Holds {
                 open.len() - 1
             });
             let used = open[index].1.entry(file).or_default();
-            used.is_writable |= handle.how.writes;
+            used.is_writable |= handle.open_mode.writes;
             used.is_due |= handle.opened.elapsed() >= delay;
         }
         let mut updated = Ok(());
         for (holder, (_, files)) in holders.iter_mut().zip(&open) {
-            let mut done = holder.update(files).await;
-            if let Err(ClientError::Master(MasterError::UploadGone(_))) = done {
+            let mut result = holder.update(files).await;
+            if let Err(ClientError::Master(MasterError::UploadGone(_))) = result {
                 // The master has not heard from this host for too long, and has released everything.
                 (holder.pack, holder.requested) = Default::default();
-                done = holder.update(files).await;
+                result = holder.update(files).await;
             }
-            updated = updated.and(done);
+            updated = updated.and(result);
         }
         // An idle pack is reused for a while, and then left to expire.
         holders.retain(|holder| {

@@ -36,7 +36,7 @@ use cairn_core_types::path::numbered;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use fuse::{Kernel, Unmounter};
+use fuse::{FileSystem, Unmounter};
 use rescuer::Rescuer;
 use write_path::Writes;
 
@@ -47,10 +47,11 @@ pub const SCHEME: &str = "cairn://";
 /// Returns the mount table's name for a cluster and path. Shell metacharacters are percent-encoded, because
 /// `mount -o remount` passes the name to a shell.
 pub fn source(masters: &[String], path: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.,:-_[]".contains(&byte);
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.,:-_[]".contains(&byte);
     let named = format!("{}{path}", masters.join(","));
-    let shown = |byte: u8| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    named.bytes().map(shown).collect()
+    let escape =
+        |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    named.bytes().map(escape).collect()
 }
 
 /// The extended attribute of a mount's root directory that describes an unacknowledged loss. Removing it acknowledges the loss.
@@ -139,13 +140,13 @@ pub enum MountError {
 type Ended = watch::Receiver<Option<Result<(), String>>>;
 
 /// Reports that result.
-type Tell = Box<dyn FnOnce(Result<(), String>) + Send>;
+type OnExit = Box<dyn FnOnce(Result<(), String>) + Send>;
 
 /// A mount, which is served for as long as this value exists.
 #[derive(Debug)]
 pub struct Mounted {
     unmounter: Unmounter,
-    kernel: Arc<Kernel>,
+    file_system: Arc<FileSystem>,
     at: PathBuf,
     writes: Arc<Writes>,
     rescuer: Arc<Rescuer>,
@@ -161,9 +162,11 @@ const MAPPINGS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Mounts a directory of the cluster at `at`, a directory that exists.
 pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result<Mounted, MountError> {
     let root = mounted_directory(&cluster, &options.path).await?;
-    let (starting, place) = (Starting::new(cluster, (&root, at), &options, Vec::new()).await?, at.to_owned());
-    let attach =
-        move |kernel: Arc<Kernel>, runtime, tell| Ok((kernel.mount(&place, &options, runtime, tell)?, ()));
+    let starting = Starting::new(cluster, &root, at, &options, Vec::new()).await?;
+    let mount_point = at.to_owned();
+    let attach = move |file_system: Arc<FileSystem>, runtime, on_exit| {
+        Ok((file_system.mount(&mount_point, &options, runtime, on_exit)?, ()))
+    };
     Ok(starting.serve(at, attach).await?.0)
 }
 
@@ -179,14 +182,15 @@ async fn mounted_directory(cluster: &Cluster, path: &str) -> Result<FileStatus, 
 
 /// A file system that is ready for the kernel's requests.
 struct Starting {
-    kernel: Arc<Kernel>,
+    file_system: Arc<FileSystem>,
     masters: Arc<Masters>,
 }
 
 impl Starting {
     async fn new(
         cluster: Cluster,
-        (root, at): (&FileStatus, &Path),
+        root: &FileStatus,
+        at: &Path,
         options: &MountOptions,
         extra_groups: Vec<String>,
     ) -> Result<Starting, MountError> {
@@ -195,37 +199,41 @@ impl Starting {
             writes: Writes::start(cluster.clone(), is_write_back),
             cluster: cluster.clone(),
             root: root.node,
-            are_current: false.into(),
+            support_file_numbers: false.into(),
             level: 0.into(),
         });
-        masters.ask().await?;
-        let kernel = Arc::new(Kernel::new(masters.clone(), (root, at), options, extra_groups).await);
+        masters.refresh_features().await?;
+        let file_system = Arc::new(FileSystem::new(masters.clone(), root, at, options, extra_groups).await);
         if is_write_back {
             delegations::begin(&cluster).await?;
         }
-        Ok(Starting { kernel, masters })
+        Ok(Starting { file_system, masters })
     }
 
     /// Connects the file system to the kernel with `attach`, and starts the background work.
     async fn serve<T: Send + 'static>(
         self,
         at: &Path,
-        attach: impl FnOnce(Arc<Kernel>, Handle, Tell) -> std::io::Result<(Unmounter, T)> + Send + 'static,
+        attach: impl FnOnce(Arc<FileSystem>, Handle, OnExit) -> std::io::Result<(Unmounter, T)> + Send + 'static,
     ) -> Result<(Mounted, T), MountError> {
-        let Starting { kernel, masters } = self;
-        let (rescuer, (tell, ended)) = (kernel.rescuer(), watch::channel(None));
-        let (served, runtime) = (kernel.clone(), Handle::current());
+        let Starting { file_system, masters } = self;
+        let rescuer = file_system.rescuer();
+        let (on_exit, ended) = watch::channel(None);
+        let served = file_system.clone();
+        let runtime = Handle::current();
         // Mounting waits for the runtime, so it must not block one of its worker threads.
-        let mounting = move || attach(served, runtime, Box::new(move |end| drop(tell.send(Some(end)))));
+        let mounting = move || attach(served, runtime, Box::new(move |end| drop(on_exit.send(Some(end)))));
         let mounted =
             tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|end| Err(std::io::Error::other(end)));
         let (unmounter, result) =
             mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
-        tokio::spawn(kernel.clone().watch_losses(ended.clone()));
-        let (cluster, writes, at) = (masters.cluster.clone(), masters.writes.clone(), at.to_owned());
-        tokio::spawn(kernel.holds().maintain(masters.clone(), ended.clone()));
+        tokio::spawn(file_system.clone().watch_losses(ended.clone()));
+        let cluster = masters.cluster.clone();
+        let writes = masters.writes.clone();
+        let at = at.to_owned();
+        tokio::spawn(file_system.holds().maintain(masters.clone(), ended.clone()));
         tokio::spawn(masters.await_upgrade(ended.clone()));
-        Ok((Mounted { unmounter, kernel, at, writes, rescuer, cluster, ended }, result))
+        Ok((Mounted { unmounter, file_system, at, writes, rescuer, cluster, ended }, result))
     }
 }
 
@@ -235,7 +243,7 @@ struct Masters {
     cluster: Cluster,
     /// The cluster's id of the mounted directory.
     root: FileId,
-    are_current: AtomicBool,
+    support_file_numbers: AtomicBool,
     level: AtomicU32,
     writes: Arc<Writes>,
 }
@@ -243,27 +251,28 @@ struct Masters {
 impl Masters {
     /// Returns whether the masters accept numbered paths and the timestamps of writes. Earlier releases need
     /// full paths.
-    fn are_current(&self) -> bool {
-        self.are_current.load(Ordering::Relaxed)
+    fn support_file_numbers(&self) -> bool {
+        self.support_file_numbers.load(Ordering::Relaxed)
     }
 
     /// Returns whether the masters support precise times, holes, held and unnamed files, quotas and ACLs.
-    fn are_latest(&self) -> bool {
+    fn support_all_features(&self) -> bool {
         self.level.load(Ordering::Relaxed) >= levels::SAFETY
     }
 
     fn naming(&self) -> Naming {
-        Naming { root: self.root, by_number: self.are_current() }
+        Naming { root: self.root, by_number: self.support_file_numbers() }
     }
 
-    async fn ask(&self) -> Result<(), ClientError> {
+    async fn refresh_features(&self) -> Result<(), ClientError> {
         match self.cluster.stat(numbered(self.root)).await {
-            Ok(_) => self.are_current.store(true, Ordering::Relaxed),
+            Ok(_) => self.support_file_numbers.store(true, Ordering::Relaxed),
             Err(ClientError::Master(MasterError::InvalidPath { .. })) => {}
             Err(error) => return Err(error),
         }
         // Masters that cannot report their level count as `JOINED`, although they may be older.
-        let level = if self.are_current() { self.cluster.feature_level().await? } else { levels::MOUNTS };
+        let level =
+            if self.support_file_numbers() { self.cluster.feature_level().await? } else { levels::MOUNTS };
         self.writes.step(|path| path.set_level(level));
         self.level.store(level, Ordering::Relaxed);
         Ok(())
@@ -274,13 +283,13 @@ impl Masters {
         while self.level.load(Ordering::Relaxed) < levels::LATEST
             && tokio::time::timeout(locks::KEEPALIVE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err()
         {
-            let _ = self.ask().await;
+            let _ = self.refresh_features().await;
         }
     }
 }
 
-fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn hint(error: &std::io::Error) -> &'static str {
@@ -316,17 +325,19 @@ impl Mounted {
     pub async fn unmount(self) -> Result<(), String> {
         let unmounting = async {
             let unmounter = self.unmounter.clone();
-            let asked = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
-            let mut ended =
-                asked.map_err(|end| end.to_string()).and_then(|done| done.map_err(|error| error.to_string()));
+            let joined = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
+            let mut ended = joined
+                .map_err(|end| end.to_string())
+                .and_then(|done| done.map_err(|error| error.to_string()));
             if ended.is_ok() {
                 let in_use =
                     || Err("the mount is still in use; programs that use it lose access now".to_owned());
                 ended =
                     tokio::time::timeout(UNMOUNT_GRACE, self.unmounted()).await.unwrap_or_else(|_| in_use());
             }
-            if ended.is_err() && !self.kernel.write_back_mappings(MAPPINGS_TIMEOUT).await {
-                ended = ended.map_err(|why| format!("{why}; unsynced changes to mapped files may be lost"));
+            if ended.is_err() && !self.file_system.write_back_mappings(MAPPINGS_TIMEOUT).await {
+                ended =
+                    ended.map_err(|reason| format!("{reason}; unsynced changes to mapped files may be lost"));
             }
             self.flush().await.and(ended)
         };

@@ -15,7 +15,7 @@ use cairn_core_mount::write_path::{FileCall, Reply};
 use cairn_core_types::message::Lock;
 use tokio::sync::OwnedMutexGuard;
 
-use crate::file_mutex::Turns;
+use crate::file_mutex::FileMutexes;
 use crate::write_path::Writes;
 use close_notices::HandleLocks;
 pub(crate) use shared_memory::is_liveness_lock;
@@ -27,7 +27,7 @@ pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct Locks {
     cluster: Cluster,
     writes: Arc<Writes>,
-    turns: Turns,
+    mutexes: FileMutexes,
     /// The open handles that were used for locking, by file.
     handles: Mutex<BTreeMap<(FileId, u64), HandleLocks>>,
     /// The number of close notices so far.
@@ -40,8 +40,8 @@ pub(crate) struct Locks {
 
 impl Locks {
     pub(crate) fn new(cluster: Cluster, writes: Arc<Writes>) -> Locks {
-        let (turns, handles, notices, open_notices, last_refused) = Default::default();
-        Locks { cluster, writes, turns, handles, notices, open_notices, last_refused }
+        let (mutexes, handles, notices, open_notices, last_refused) = Default::default();
+        Locks { cluster, writes, mutexes, handles, notices, open_notices, last_refused }
     }
 
     fn holder(&self) -> Option<FileId> {
@@ -61,7 +61,7 @@ impl Locks {
     }
 
     /// Serializes the lock calls on a file with its close notices.
-    pub(crate) async fn turn(&self, file: FileId) -> OwnedMutexGuard<()> {
-        self.turns.take(file.0).await
+    pub(crate) async fn lock_file(&self, file: FileId) -> OwnedMutexGuard<()> {
+        self.mutexes.take(file.0).await
     }
 }

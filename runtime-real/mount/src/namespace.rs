@@ -52,14 +52,14 @@ impl MountNamespace {
 
     /// Runs `work` in the namespace. In another namespace, relative paths start at its root.
     pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
-        let Some((path, wanted)) = &self.0 else { return Ok(work()) };
+        let Some((path, expected)) = &self.0 else { return Ok(work()) };
         proc_directory()?;
         // mount(8) passes the path of one of its own descriptors, which ends with it.
         let of_processes = std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path().join("ns/mnt"));
         let namespace = std::iter::once(path.clone())
             .chain(of_processes)
             .filter_map(|path| open(&path).ok())
-            .find(|file| identity(file).is_ok_and(|found| found == *wanted))
+            .find(|file| identity(file).is_ok_and(|found| found == *expected))
             .ok_or_else(|| io::Error::other("the mount namespace has no process any more"))?;
         let inside = || {
             // SAFETY: only unsharing the descriptor table is unsafe. This unshares the root and working directory.

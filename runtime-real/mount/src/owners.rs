@@ -45,30 +45,28 @@ where
     K: Clone + Eq + Hash + Send + 'static,
     V: Clone + Send + 'static,
 {
-    /// Returns the cached value for `about`, or looks it up with `ask`, which may block.
-    async fn get(&self, about: &K, ask: fn(&K) -> V, otherwise: V) -> V {
-        let known = locked(&self.0)
-            .get(about)
-            .filter(|(at, _)| at.elapsed() < CACHE_TTL)
-            .map(|known| known.1.clone());
+    /// Returns the cached value for `key`, or looks it up with `lookup`, which may block.
+    async fn get(&self, key: &K, lookup: fn(&K) -> V, fallback: V) -> V {
+        let known =
+            locked(&self.0).get(key).filter(|(at, _)| at.elapsed() < CACHE_TTL).map(|known| known.1.clone());
         if let Some(known) = known {
             return known;
         }
-        let asked = about.clone();
-        let answer = tokio::task::spawn_blocking(move || ask(&asked)).await.unwrap_or(otherwise);
-        let mut all = locked(&self.0);
-        if all.len() >= MAX_CACHE_ENTRIES {
-            all.clear();
+        let owned_key = key.clone();
+        let value = tokio::task::spawn_blocking(move || lookup(&owned_key)).await.unwrap_or(fallback);
+        let mut entries = locked(&self.0);
+        if entries.len() >= MAX_CACHE_ENTRIES {
+            entries.clear();
         }
-        all.insert(about.clone(), (Instant::now(), answer.clone()));
-        answer
+        entries.insert(key.clone(), (Instant::now(), value.clone()));
+        value
     }
 }
 
 impl LookupCache<u32, Option<String>> {
     /// Returns an id's name, or else its number. A missing account is not cached: it may be created at any moment, and a file would keep the number.
-    async fn name(&self, id: u32, ask: fn(&u32) -> Option<String>) -> String {
-        self.get(&id, ask, None).await.unwrap_or_else(|| {
+    async fn name(&self, id: u32, lookup: fn(&u32) -> Option<String>) -> String {
+        self.get(&id, lookup, None).await.unwrap_or_else(|| {
             locked(&self.0).remove(&id);
             id.to_string()
         })
@@ -102,17 +100,23 @@ impl Owners {
     }
 
     /// Returns the identity of a local thread, with the thread's own groups: a container's groups are in no
-    /// account, and an account's groups may have changed since login. `besides` lists groups to include in
+    /// account, and an account's groups may have changed since login. `account_groups` lists groups to include in
     /// any case.
-    pub(crate) async fn identity(&self, (uid, gid): (u32, u32), thread: u32, besides: &[String]) -> Identity {
+    pub(crate) async fn identity(
+        &self,
+        uid: u32,
+        gid: u32,
+        thread: u32,
+        account_groups: &[String],
+    ) -> Identity {
         let fallback = Identity { user: "nobody".into(), groups: Vec::new() };
         let mut identity =
             self.identities.get(&(uid, gid), |ids| account::identity(ids.0, ids.1), fallback).await;
         // Root only needs its primary group.
-        let own = if uid == 0 { Some(Vec::new()) } else { process::groups(thread) };
-        if let Some(own) = own {
+        let process_groups = if uid == 0 { Some(Vec::new()) } else { process::groups(thread) };
+        if let Some(process_groups) = process_groups {
             identity.groups.truncate(1);
-            for id in std::iter::once(gid).chain(own) {
+            for id in std::iter::once(gid).chain(process_groups) {
                 let name = |id: &u32| account::group_name(*id).unwrap_or_else(|| id.to_string());
                 let name = self.group_names.get(&id, name, id.to_string()).await;
                 // A file has the numeric id as its group if it was assigned before the group had a name, or
@@ -122,10 +126,10 @@ impl Owners {
                 identity.groups.extend(std::iter::once(name).chain(number));
             }
         }
-        identity.groups.extend_from_slice(besides);
+        identity.groups.extend_from_slice(account_groups);
         identity.groups.extend_from_slice(&self.extra_groups);
-        let mut met = HashSet::new();
-        identity.groups.retain(|name| met.insert(name.clone()));
+        let mut unique = HashSet::new();
+        identity.groups.retain(|name| unique.insert(name.clone()));
         if identity.groups.len() > MAX_GROUPS {
             // Prefer the groups that were seen on files.
             let seen = locked(&self.groups.0);
@@ -162,15 +166,15 @@ mod tests {
 
     #[tokio::test]
     async fn repeated_lookups_are_served_from_the_cache() {
-        static ASKED: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-        let answers = LookupCache::default();
-        let ask = |about: &u32| {
-            ASKED.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-            about * 2
+        static LOOKUPS: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
+        let cache = LookupCache::default();
+        let lookup = |key: &u32| {
+            LOOKUPS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            key * 2
         };
         for _ in 0..3 {
-            assert_eq!(answers.get(&4, ask, 0).await, 8);
+            assert_eq!(cache.get(&4, lookup, 0).await, 8);
         }
-        assert_eq!(ASKED.load(std::sync::atomic::Ordering::Relaxed), 1);
+        assert_eq!(LOOKUPS.load(std::sync::atomic::Ordering::Relaxed), 1);
     }
 }

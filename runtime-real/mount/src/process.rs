@@ -71,7 +71,8 @@ mod tests {
     #[test]
     fn only_unhandled_terminating_signals_are_fatal() {
         let is_deadly = |pending: i32, handled: i32| {
-            let (pending, handled) = (1_u64 << (pending - 1), 1_u64 << (handled - 1));
+            let pending = 1_u64 << (pending - 1);
+            let handled = 1_u64 << (handled - 1);
             has_deadly_signal(&format!("SigPnd:\t0\nShdPnd:\t{pending:016x}\nSigCgt:\t{handled:016x}\n"))
         };
         assert!(is_deadly(libc::SIGKILL, libc::SIGALRM) && is_deadly(libc::SIGQUIT, libc::SIGALRM));

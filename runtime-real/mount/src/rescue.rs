@@ -55,8 +55,9 @@ pub fn open_default_log(rescue_dir: Option<&Path>, mount_point: &Path) -> io::Re
     };
     let parents = parents(rescue_dir, mount_point);
     // A fixed name is not safe in a directory that all users can write to.
-    let is_private =
-        |parent: &&PathBuf| !std::fs::metadata(parent).is_ok_and(|it| it.permissions().mode() & 0o002 != 0);
+    let is_private = |parent: &&PathBuf| {
+        !std::fs::metadata(parent).is_ok_and(|metadata| metadata.permissions().mode() & 0o002 != 0)
+    };
     parents.iter().find(is_private).map_or(Err(io::ErrorKind::NotFound.into()), open)
 }
 

@@ -147,9 +147,8 @@ impl Rescuer {
             _ if !state.unsaved.is_empty() => {
                 Err("changes were lost, and no rescue directory could be written".to_owned())
             }
-            (None, Some(copy)) => {
-                flushed.map_err(|why| format!("{why}. The unsent changes are saved in {}", copy.display()))
-            }
+            (None, Some(copy)) => flushed
+                .map_err(|reason| format!("{reason}. The unsent changes are saved in {}", copy.display())),
             (None, None) => flushed,
         }
     }
@@ -165,8 +164,8 @@ impl Rescuer {
     }
 
     async fn poll(&self, state: &mut State) {
-        let (writes, is_stopping) =
-            (&self.masters.writes, matches!(state.phase, Phase::Copying | Phase::Exiting));
+        let writes = &self.masters.writes;
+        let is_stopping = matches!(state.phase, Phase::Copying | Phase::Exiting);
         while let Some(rescue) = state.unsaved.last()
             && let Ok(directory) = self.save(rescue.clone()).await
         {
@@ -190,24 +189,27 @@ impl Rescuer {
             }
             self.rescue(state, None).await;
         }
-        let Some(mut unsent) = queued.filter(|_| state.phase != Phase::Flushing) else { return };
+        if state.phase == Phase::Flushing {
+            return;
+        }
+        let Some(mut unsent) = queued else { return };
         if is_stopping {
             writes.state().copy_unstored().into_iter().for_each(|file| unsent.extend(file));
         }
         if unsent == Unsent::default() {
             return remove(state.copy.take()).await;
         }
-        let why = if is_stopping { "the mount is stopping" } else { "the cluster is full" };
+        let reason = if is_stopping { "the mount is stopping" } else { "the cluster is full" };
         match self.save(self.with_paths(unsent)).await {
             Ok(copy) => {
                 tracing::warn!(
-                    "{why} and some changes are not stored yet; a copy of them is in {}",
+                    "{reason} and some changes are not stored yet; a copy of them is in {}",
                     copy.display()
                 );
                 remove(state.copy.replace(copy)).await;
             }
             Err(error) => tracing::error!(
-                "{why} and some changes are not stored yet; cannot save a copy of them: {error}"
+                "{reason} and some changes are not stored yet; cannot save a copy of them: {error}"
             ),
         }
         // Also after a failure: without deletions the cluster would stay full, and the queue is still in memory.
@@ -216,8 +218,8 @@ impl Rescuer {
 
     async fn on_queue_lost(&self, state: &mut State, Loss { reason, affected, unsent }: Loss) {
         self.is_fenced.store(true, Ordering::Relaxed);
-        let (count, first) =
-            (unsent.operations.len(), unsent.operations.first().and_then(|first| first.locations.first()));
+        let count = unsent.operations.len();
+        let first = unsent.operations.first().and_then(|first| first.locations.first());
         let first = first.map(|at| self.printable_path(at.base, &at.path)).unwrap_or_default();
         {
             // Each table would pass a lost version back to the other.
@@ -237,8 +239,9 @@ impl Rescuer {
 
     /// Saves the lost buffers of all files, behind the `queue` if that is lost too, and logs them. Returns a sentence that says where they are.
     async fn rescue(&self, state: &mut State, queue: Option<Unsent>) -> String {
-        let (replaces_copy, mut all, mut causes) =
-            (queue.is_some(), queue.unwrap_or_default(), HashMap::new());
+        let replaces_copy = queue.is_some();
+        let mut all = queue.unwrap_or_default();
+        let mut causes = HashMap::new();
         for LostFile { file, cause, unsent } in self.masters.writes.step(WritePath::take_lost) {
             locked(&self.nodes).cached(file.0).into_iter().for_each(|cached| cached.spoil());
             locked(&self.spoiled).insert(file.0);
@@ -308,7 +311,8 @@ impl Rescuer {
     /// The cluster path of a node, or one made of its inode number if the mount knows no name.
     fn path_of(&self, node: FileId) -> String {
         let known = locked(&self.nodes).path(if node == self.masters.root { ROOT } else { node.0 });
-        let opened_at = || self.files.find(node.0, |handle| handle.how.writes)?.file.path.get()?.clone();
+        let opened_at =
+            || self.files.find(node.0, |handle| handle.open_mode.writes)?.file.path.get()?.clone();
         let path = known.or_else(opened_at).unwrap_or_else(|| format!("/inode-{}", node.0));
         path.trim_end_matches('/').to_owned()
     }

@@ -25,13 +25,13 @@ pub fn all() -> io::Result<Vec<Entry>> {
 }
 
 /// Returns the most recent Cairn mount at `place`.
-pub fn at(place: &Path) -> io::Result<Option<Entry>> {
-    Ok(all()?.into_iter().rfind(|entry| entry.at == place))
+pub fn at(mount_point: &Path) -> io::Result<Option<Entry>> {
+    Ok(all()?.into_iter().rfind(|entry| entry.at == mount_point))
 }
 
 /// Like [`at`], in the given namespace.
-pub fn in_namespace(namespace: &MountNamespace, place: &Path) -> io::Result<Option<Entry>> {
-    namespace.enter(|| at(place))?
+pub fn in_namespace(namespace: &MountNamespace, mount_point: &Path) -> io::Result<Option<Entry>> {
+    namespace.enter(|| at(mount_point))?
 }
 
 /// Parses mountinfo, and returns the Cairn mounts, most recent last.
@@ -56,12 +56,12 @@ fn parse(table: &[u8]) -> Vec<Entry> {
 
 /// Decodes octal escapes, such as `\040` for a space.
 fn unescaped(field: &[u8]) -> OsString {
-    let (mut bytes, mut left) = (Vec::new(), field);
-    while let Some((first, rest)) = left.split_first() {
+    let (mut bytes, mut remaining) = (Vec::new(), field);
+    while let Some((first, rest)) = remaining.split_first() {
         let digits = rest.get(..3).filter(|_| *first == b'\\');
         let octal = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
         bytes.push(octal.unwrap_or(*first));
-        left = if octal.is_some() { &rest[3..] } else { rest };
+        remaining = if octal.is_some() { &rest[3..] } else { rest };
     }
     OsString::from_vec(bytes)
 }

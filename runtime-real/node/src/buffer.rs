@@ -29,8 +29,8 @@ impl Pool {
     /// Returns a buffer of `length` bytes. It may hold old data, so the caller must overwrite it.
     pub fn take(self: &Arc<Pool>, length: usize) -> Buffer {
         match self.take_page(length) {
-            Some(page) => Buffer { pooled: Some((page, self.clone())), own: Vec::new(), length },
-            None => Buffer { pooled: None, own: vec![0; length], length },
+            Some(page) => Buffer { pooled: Some((page, self.clone())), heap: Vec::new(), length },
+            None => Buffer { pooled: None, heap: vec![0; length], length },
         }
     }
 
@@ -50,7 +50,7 @@ impl Pool {
         state.free.pop()
     }
 
-    fn give_back(&self, page: HalfPage) {
+    fn release(&self, page: HalfPage) {
         let mut state = self.lock();
         state.in_use -= 1;
         if state.free.len() < MAX_FREE_BUFFERS {
@@ -68,14 +68,14 @@ impl Pool {
 pub struct Buffer {
     pooled: Option<(HalfPage, Arc<Pool>)>,
     /// The memory of a buffer that is not pooled.
-    own: Vec<u8>,
+    heap: Vec<u8>,
     length: usize,
 }
 
 impl Buffer {
     /// Returns the whole buffer for writing.
     pub fn space(&mut self) -> &mut [u8] {
-        &mut self.pooled.as_mut().map_or(&mut self.own[..], |(page, _)| page.bytes_mut())[..self.length]
+        &mut self.pooled.as_mut().map_or(&mut self.heap[..], |(page, _)| page.bytes_mut())[..self.length]
     }
 
     /// Keeps only the first `length` bytes.
@@ -83,29 +83,29 @@ impl Buffer {
         self.length = self.length.min(length);
     }
 
-    /// Converts the buffer into shared bytes. `hold` is dropped with their last reference.
-    pub fn freeze<H: Send + 'static>(self, hold: H) -> Bytes {
-        Bytes::from_owner(Guarded { buffer: self, _hold: hold })
+    /// Converts the buffer into shared bytes. `guard` is dropped with their last reference.
+    pub fn freeze<H: Send + 'static>(self, guard: H) -> Bytes {
+        Bytes::from_owner(Guarded { buffer: self, _guard: guard })
     }
 }
 
 impl Drop for Buffer {
     fn drop(&mut self) {
         if let Some((page, pool)) = self.pooled.take() {
-            pool.give_back(page);
+            pool.release(page);
         }
     }
 }
 
 struct Guarded<H> {
     buffer: Buffer,
-    _hold: H,
+    _guard: H,
 }
 
 impl<H> AsRef<[u8]> for Guarded<H> {
     fn as_ref(&self) -> &[u8] {
-        let Buffer { pooled, own, length } = &self.buffer;
-        &pooled.as_ref().map_or(&own[..], |(page, _)| page.bytes())[..*length]
+        let Buffer { pooled, heap, length } = &self.buffer;
+        &pooled.as_ref().map_or(&heap[..], |(page, _)| page.bytes())[..*length]
     }
 }
 
@@ -119,15 +119,15 @@ mod tests {
         let mut buffer = pool.take(MAX_PAYLOAD as usize);
         buffer.space()[..3].copy_from_slice(b"abc");
         buffer.truncate(3);
-        let at = buffer.space().as_ptr();
+        let address = buffer.space().as_ptr();
         let bytes = buffer.freeze(());
         let slice = bytes.slice(1..);
         drop(bytes);
         assert_eq!(pool.lock().in_use, 1);
         assert_eq!(&slice[..], b"bc");
         drop(slice);
-        let mut again = pool.take(MIN_POOLED_BYTES);
-        assert_eq!((again.space().as_ptr(), again.space().len()), (at, MIN_POOLED_BYTES));
+        let mut reused = pool.take(MIN_POOLED_BYTES);
+        assert_eq!((reused.space().as_ptr(), reused.space().len()), (address, MIN_POOLED_BYTES));
     }
 
     #[test]

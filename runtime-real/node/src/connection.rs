@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::buffer::Pool;
 
 /// Size of the read buffer, so that prefixes, headers and acknowledgements need only one system call.
-const AHEAD_BYTES: usize = 16 * 1024;
+const READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Limits on the frames and bytes of one vectored write.
 const BATCH_FRAMES: usize = 32;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
@@ -33,17 +33,17 @@ const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Budget {
     pub pool: Arc<Pool>,
-    all: Option<Arc<Semaphore>>,
-    each: usize,
+    total: Option<Arc<Semaphore>>,
+    per_connection: usize,
     /// Whether a payload in the first frame is rejected. The sender is not yet authenticated then, and a
     /// frame that opens a chunk has no payload.
     is_unauthenticated: bool,
 }
 
 impl Budget {
-    /// Limits payloads to `all` bytes over all connections, and to `each` bytes per connection. A payload
+    /// Limits payloads to `total` bytes over all connections, and to `per_connection` bytes per connection. A payload
     /// counts until its last reference is dropped.
-    pub fn new(all: u64, each: u64) -> Budget {
+    pub fn new(total: u64, per_connection: u64) -> Budget {
         // The limit must fit at least one frame.
         let bytes = |limit: u64| {
             limit.clamp(u64::from(cairn_core_types::payload::MAX_PAYLOAD), Semaphore::MAX_PERMITS as u64)
@@ -51,8 +51,8 @@ impl Budget {
         };
         Budget {
             pool: Arc::default(),
-            all: Some(Arc::new(Semaphore::new(bytes(all)))),
-            each: bytes(each),
+            total: Some(Arc::new(Semaphore::new(bytes(total)))),
+            per_connection: bytes(per_connection),
             is_unauthenticated: false,
         }
     }
@@ -60,7 +60,12 @@ impl Budget {
     /// Returns a budget without limits, for clients, which control how much they request and how long they
     /// keep it.
     pub fn unlimited() -> Budget {
-        Budget { pool: Arc::default(), all: None, each: Semaphore::MAX_PERMITS, is_unauthenticated: false }
+        Budget {
+            pool: Arc::default(),
+            total: None,
+            per_connection: Semaphore::MAX_PERMITS,
+            is_unauthenticated: false,
+        }
     }
 
     /// Returns the same budget for a connection whose peer is not yet authenticated.
@@ -71,7 +76,7 @@ impl Budget {
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub enum Broken {
+pub enum ConnectionError {
     #[error("closed by the other side")]
     Closed,
     #[error("{0}")]
@@ -79,7 +84,7 @@ pub enum Broken {
     #[error("protocol error: {0}")]
     Frame(#[from] FrameError),
     #[error("no progress for {} seconds", STALL_TIMEOUT.as_secs())]
-    Stuck,
+    Stalled,
     #[error("no memory for another payload for {} seconds", BUDGET_TIMEOUT.as_secs())]
     Budget,
 }
@@ -91,36 +96,43 @@ pub fn serve(
     queue: mpsc::UnboundedReceiver<Message>,
     budget: Budget,
     deliver: Box<dyn FnMut(Message) + Send>,
-) -> Pin<Box<dyn Future<Output = Result<(), Broken>> + Send>> {
+) -> Pin<Box<dyn Future<Output = Result<(), ConnectionError>> + Send>> {
     match stream {
-        Stream::Plain(stream) => serve_halves(stream.into_split(), queue, budget, deliver),
-        private => serve_halves(tokio::io::split(private), queue, budget, deliver),
+        Stream::Plain(stream) => {
+            let (reader, writer) = stream.into_split();
+            serve_halves(reader, writer, queue, budget, deliver)
+        }
+        tls => {
+            let (reader, writer) = tokio::io::split(tls);
+            serve_halves(reader, writer, queue, budget, deliver)
+        }
     }
 }
 
 fn serve_halves(
-    (from, to): (impl AsyncRead + Send + Unpin + 'static, impl AsyncWrite + Send + Unpin + 'static),
+    read_half: impl AsyncRead + Send + Unpin + 'static,
+    write_half: impl AsyncWrite + Send + Unpin + 'static,
     queue: mpsc::UnboundedReceiver<Message>,
     budget: Budget,
     deliver: Box<dyn FnMut(Message) + Send>,
-) -> Pin<Box<dyn Future<Output = Result<(), Broken>> + Send>> {
+) -> Pin<Box<dyn Future<Output = Result<(), ConnectionError>> + Send>> {
     Box::pin(async move {
-        let mut writer = Aborting(tokio::spawn(write_frames(to, queue)));
-        let mut reading = pin!(read_frames(from, &budget, deliver));
+        let mut writer = AbortOnDrop(tokio::spawn(write_frames(write_half, queue)));
+        let mut reading = pin!(read_frames(read_half, &budget, deliver));
         std::future::poll_fn(|cx| {
             if let Poll::Ready(end) = reading.as_mut().poll(cx) {
                 return Poll::Ready(end);
             }
             let ended = std::task::ready!(Pin::new(&mut writer.0).poll(cx));
-            Poll::Ready(ended.unwrap_or(Err(Broken::Closed)))
+            Poll::Ready(ended.unwrap_or(Err(ConnectionError::Closed)))
         })
         .await
     })
 }
 
-struct Aborting<T>(tokio::task::JoinHandle<T>);
+struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
 
-impl<T> Drop for Aborting<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -131,34 +143,43 @@ pub async fn read_frames(
     stream: impl AsyncRead + Unpin,
     budget: &Budget,
     mut deliver: impl FnMut(Message) + Send,
-) -> Result<(), Broken> {
-    let mut stream = BufReader::with_capacity(AHEAD_BYTES, stream);
-    let own = Arc::new(Semaphore::new(budget.each));
+) -> Result<(), ConnectionError> {
+    let mut stream = BufReader::with_capacity(READ_AHEAD_BYTES, stream);
+    let connection_budget = Arc::new(Semaphore::new(budget.per_connection));
     let mut header = Vec::new();
     let mut is_unauthenticated = budget.is_unauthenticated;
     loop {
         let mut prefix = [0; PREFIX_BYTES];
         // A connection may be idle indefinitely, but not in the middle of a frame.
-        let got = stream.read(&mut prefix).await?;
-        if got == 0 {
-            return Err(Broken::Closed);
+        let prefix_length = stream.read(&mut prefix).await?;
+        if prefix_length == 0 {
+            return Err(ConnectionError::Closed);
         }
-        let rest = read_frame(&mut stream, &mut prefix, got, &mut header, (budget, is_unauthenticated), &own);
+        let rest = read_frame(
+            &mut stream,
+            &prefix[..prefix_length],
+            &mut header,
+            budget,
+            &connection_budget,
+            is_unauthenticated,
+        );
         is_unauthenticated = false;
-        deliver(tokio::time::timeout(STALL_TIMEOUT, rest).await.map_err(|_| Broken::Stuck)??);
+        deliver(tokio::time::timeout(STALL_TIMEOUT, rest).await.map_err(|_| ConnectionError::Stalled)??);
     }
 }
 
 async fn read_frame(
     stream: &mut (impl AsyncRead + Unpin),
-    prefix: &mut [u8; PREFIX_BYTES],
-    got: usize,
+    first_bytes: &[u8],
     header: &mut Vec<u8>,
-    (budget, is_unauthenticated): (&Budget, bool),
-    own: &Arc<Semaphore>,
-) -> Result<Message, Broken> {
-    stream.read_exact(&mut prefix[got..]).await?;
-    let prefix = Prefix::parse(prefix)?;
+    budget: &Budget,
+    connection_budget: &Arc<Semaphore>,
+    is_unauthenticated: bool,
+) -> Result<Message, ConnectionError> {
+    let mut prefix = [0; PREFIX_BYTES];
+    prefix[..first_bytes.len()].copy_from_slice(first_bytes);
+    stream.read_exact(&mut prefix[first_bytes.len()..]).await?;
+    let prefix = Prefix::parse(&prefix)?;
     if is_unauthenticated && prefix.payload_length() > 0 {
         return Err(FrameError::Malformed.into());
     }
@@ -167,9 +188,10 @@ async fn read_frame(
     let payload = match prefix.payload_length() {
         0 => Bytes::new(),
         length => {
-            let permits = tokio::time::timeout(BUDGET_TIMEOUT, permits(length as u32, budget, own))
-                .await
-                .map_err(|_| Broken::Budget)?;
+            let permits =
+                tokio::time::timeout(BUDGET_TIMEOUT, permits(length as u32, budget, connection_budget))
+                    .await
+                    .map_err(|_| ConnectionError::Budget)?;
             let mut buffer = budget.pool.take(length);
             stream.read_exact(buffer.space()).await?;
             buffer.freeze(permits)
@@ -180,37 +202,37 @@ async fn read_frame(
 
 type Permits = [Option<OwnedSemaphorePermit>; 2];
 
-async fn permits(bytes: u32, budget: &Budget, own: &Arc<Semaphore>) -> Permits {
+async fn permits(bytes: u32, budget: &Budget, connection_budget: &Arc<Semaphore>) -> Permits {
     // The semaphores are never closed, so acquiring cannot fail.
-    let of_own = own.clone().acquire_many_owned(bytes).await.ok();
-    let of_all = match &budget.all {
-        Some(all) => all.clone().acquire_many_owned(bytes).await.ok(),
+    let connection_permit = connection_budget.clone().acquire_many_owned(bytes).await.ok();
+    let total_permit = match &budget.total {
+        Some(total) => total.clone().acquire_many_owned(bytes).await.ok(),
         None => None,
     };
-    [of_own, of_all]
+    [connection_permit, total_permit]
 }
 
 /// Writes messages as frames until the queue is closed.
 pub async fn write_frames(
     mut stream: impl AsyncWrite + Unpin,
     mut queue: mpsc::UnboundedReceiver<Message>,
-) -> Result<(), Broken> {
+) -> Result<(), ConnectionError> {
     let mut parts: Vec<Bytes> = Vec::new();
     while let Some(first) = queue.recv().await {
-        let mut length = put(&mut parts, &first)?;
+        let mut length = push_frame(&mut parts, &first)?;
         while length < BATCH_BYTES && parts.len() < 2 * BATCH_FRAMES {
-            let Ok(more) = queue.try_recv() else { break };
-            length += put(&mut parts, &more)?;
+            let Ok(message) = queue.try_recv() else { break };
+            length += push_frame(&mut parts, &message)?;
         }
         write_all(&mut stream, &mut parts).await?;
         // TLS buffers data that the kernel did not accept immediately.
-        tokio::time::timeout(STALL_TIMEOUT, stream.flush()).await.map_err(|_| Broken::Stuck)??;
+        tokio::time::timeout(STALL_TIMEOUT, stream.flush()).await.map_err(|_| ConnectionError::Stalled)??;
     }
-    tokio::time::timeout(STALL_TIMEOUT, stream.shutdown()).await.map_err(|_| Broken::Stuck)??;
+    tokio::time::timeout(STALL_TIMEOUT, stream.shutdown()).await.map_err(|_| ConnectionError::Stalled)??;
     Ok(())
 }
 
-fn put(parts: &mut Vec<Bytes>, message: &Message) -> Result<usize, Broken> {
+fn push_frame(parts: &mut Vec<Bytes>, message: &Message) -> Result<usize, ConnectionError> {
     let (head, payload) = frame::encode(message)?;
     let length = head.len() + payload.len();
     parts.push(head);
@@ -220,16 +242,19 @@ fn put(parts: &mut Vec<Bytes>, message: &Message) -> Result<usize, Broken> {
     Ok(length)
 }
 
-async fn write_all(stream: &mut (impl AsyncWrite + Unpin), parts: &mut Vec<Bytes>) -> Result<(), Broken> {
+async fn write_all(
+    stream: &mut (impl AsyncWrite + Unpin),
+    parts: &mut Vec<Bytes>,
+) -> Result<(), ConnectionError> {
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
-    let mut left = &mut slices[..];
-    while !left.is_empty() {
-        match tokio::time::timeout(STALL_TIMEOUT, stream.write_vectored(left))
+    let mut remaining = &mut slices[..];
+    while !remaining.is_empty() {
+        match tokio::time::timeout(STALL_TIMEOUT, stream.write_vectored(remaining))
             .await
-            .map_err(|_| Broken::Stuck)??
+            .map_err(|_| ConnectionError::Stalled)??
         {
-            0 => return Err(Broken::Closed),
-            written => IoSlice::advance_slices(&mut left, written),
+            0 => return Err(ConnectionError::Closed),
+            written => IoSlice::advance_slices(&mut remaining, written),
         }
     }
     parts.clear();
@@ -247,7 +272,9 @@ mod tests {
     fn data(record: u64, length: usize) -> Message {
         let bytes: Vec<u8> = (0..length).map(|i| (i as u64 * 7 + record) as u8).collect();
         let payload = Payload::new(65_000 * record, Bytes::from(bytes));
-        let (chunk, version, writer) = (ChunkId(7), ChunkVersion(1), WriterId(9));
+        let chunk = ChunkId(7);
+        let version = ChunkVersion(1);
+        let writer = WriterId(9);
         AppendMessage::Data { chunk, version, writer, record, committed: 0, payload }.into()
     }
 
@@ -269,56 +296,56 @@ mod tests {
 
     #[tokio::test]
     async fn frames_arrive_as_they_were_sent_and_in_order() {
-        let (near, far) = tokio::io::duplex(100_000);
+        let (local, remote) = tokio::io::duplex(100_000);
         let sent: Vec<Message> = (0..40)
             .map(|i| if i % 3 == 0 { small(i) } else { data(i, 40_000 * i as usize % (1 << 20)) })
             .collect();
-        let (queue, waiting) = mpsc::unbounded_channel();
+        let (queue, receiver) = mpsc::unbounded_channel();
         for message in &sent {
             queue.send(message.clone()).unwrap();
         }
         drop(queue);
-        let writer = tokio::spawn(write_frames(near, waiting));
-        let mut got = Vec::new();
-        let end = read_frames(far, &Budget::new(1 << 30, 1 << 30), collect(&mut got)).await;
-        assert!(matches!(end, Err(Broken::Closed)), "{end:?}");
-        assert!(got == sent);
+        let writer = tokio::spawn(write_frames(local, receiver));
+        let mut received = Vec::new();
+        let result = read_frames(remote, &Budget::new(1 << 30, 1 << 30), collect(&mut received)).await;
+        assert!(matches!(result, Err(ConnectionError::Closed)), "{result:?}");
+        assert!(received == sent);
         writer.await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn connection_fails_when_payload_memory_stays_exhausted() {
-        let (near, far) = tokio::io::duplex(1 << 23);
-        let (queue, waiting) = mpsc::unbounded_channel();
+        let (local, remote) = tokio::io::duplex(1 << 23);
+        let (queue, receiver) = mpsc::unbounded_channel();
         for record in 1..=3 {
             queue.send(data(record, 1 << 20)).unwrap();
         }
-        let _writer = tokio::spawn(write_frames(near, waiting));
-        let mut got = Vec::new();
+        let _writer = tokio::spawn(write_frames(local, receiver));
+        let mut received = Vec::new();
         let budget = Budget::new(2 << 20, 1 << 30);
-        let end = read_frames(far, &budget, collect(&mut got)).await;
-        assert!(matches!(end, Err(Broken::Budget)), "{end:?}");
-        assert_eq!(got.len(), 2);
-        drop(got);
-        assert_eq!(budget.all.unwrap().available_permits(), 2 << 20);
+        let result = read_frames(remote, &budget, collect(&mut received)).await;
+        assert!(matches!(result, Err(ConnectionError::Budget)), "{result:?}");
+        assert_eq!(received.len(), 2);
+        drop(received);
+        assert_eq!(budget.total.unwrap().available_permits(), 2 << 20);
     }
 
     #[tokio::test(start_paused = true)]
     async fn partial_frame_times_out() {
-        let (mut near, far) = tokio::io::duplex(1 << 20);
+        let (mut local, remote) = tokio::io::duplex(1 << 20);
         let (head, _) = frame::encode(&small(1)).unwrap();
-        near.write_all(&head[..head.len() - 1]).await.unwrap();
-        let mut got = Vec::new();
-        let end = read_frames(far, &Budget::unlimited(), collect(&mut got)).await;
-        assert!(matches!(end, Err(Broken::Stuck)), "{end:?}");
+        local.write_all(&head[..head.len() - 1]).await.unwrap();
+        let mut received = Vec::new();
+        let result = read_frames(remote, &Budget::unlimited(), collect(&mut received)).await;
+        assert!(matches!(result, Err(ConnectionError::Stalled)), "{result:?}");
     }
 
     #[tokio::test]
     async fn non_frame_input_fails_with_magic_error() {
-        let (mut near, far) = tokio::io::duplex(1 << 20);
-        near.write_all(b"GET / HTTP/1.1\r\nHost: cairn\r\n\r\n").await.unwrap();
-        let mut got = Vec::new();
-        let end = read_frames(far, &Budget::unlimited(), collect(&mut got)).await;
-        assert!(matches!(end, Err(Broken::Frame(FrameError::Magic))), "{end:?}");
+        let (mut local, remote) = tokio::io::duplex(1 << 20);
+        local.write_all(b"GET / HTTP/1.1\r\nHost: cairn\r\n\r\n").await.unwrap();
+        let mut received = Vec::new();
+        let result = read_frames(remote, &Budget::unlimited(), collect(&mut received)).await;
+        assert!(matches!(result, Err(ConnectionError::Frame(FrameError::Magic))), "{result:?}");
     }
 }

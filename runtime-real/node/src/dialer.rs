@@ -16,36 +16,36 @@ use super::socket;
 pub(super) struct Dialer {
     pub(super) budget: Budget,
     pub(super) membership: Membership,
-    pub(super) lacking: Arc<FailureThrottle>,
+    pub(super) exhaustion_log: Arc<FailureThrottle>,
 }
 
 impl Dialer {
     /// Returns a sink for messages to `address`, which queue while the connection is established. Responses
-    /// go to `deliver`, and `lost` is called when the connection ends.
+    /// go to `deliver`, and `on_lost` is called when the connection ends.
     pub(super) fn dial(
         &self,
         address: Address,
-        proven: Option<ServerId>,
+        expected_server: Option<ServerId>,
         deliver: Sink,
-        lost: Box<dyn FnOnce(Address) + Send>,
+        on_lost: Box<dyn FnOnce(Address) + Send>,
     ) -> Sink {
-        let (queue, waiting) = mpsc::unbounded_channel();
-        let Dialer { budget, membership, lacking } = self.clone();
+        let (queue, receiver) = mpsc::unbounded_channel();
+        let Dialer { budget, membership, exhaustion_log } = self.clone();
         tokio::spawn(async move {
-            let end = match membership.dial_server(&address.0, proven).await {
-                Ok(stream) => connection::serve(stream, waiting, budget, deliver).await,
+            let result = match membership.dial_server(&address.0, expected_server).await {
+                Ok(stream) => connection::serve(stream, receiver, budget, deliver).await,
                 Err(error) => {
                     // Log local resource exhaustion here: the state machine only sees an unreachable peer.
-                    if socket::is_resource_exhaustion(&error) && lacking.should_log() {
+                    if socket::is_resource_exhaustion(&error) && exhaustion_log.should_log() {
                         tracing::warn!("can't connect to {address}: {error}");
                     }
                     Err(error.into())
                 }
             };
-            if let Err(broken) = end {
-                tracing::debug!("connection to {address}: {broken}");
+            if let Err(error) = result {
+                tracing::debug!("connection to {address}: {error}");
             }
-            lost(address);
+            on_lost(address);
         });
         sink(queue)
     }

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::connection::Budget;
 use super::dialer::Dialer;
-use super::log_limit::Repeats;
+use super::log_limit::RecentLines;
 use super::mailbox::{Event, Mailbox, Sink, mailbox};
 use super::membership::Membership;
 use super::outgoing::{Inbox, Outgoing};
@@ -52,8 +52,8 @@ type Disk<M> = Box<dyn FnMut(&mut Vec<(OpId, DiskRequest)>, &M) + Send>;
 
 /// Notifies the state machine of a wall-clock adjustment, before any later input.
 struct WallWatch<M: Machine> {
-    told: WallClock,
-    tell: fn(WallClock) -> M::Request,
+    reported: WallClock,
+    make_request: fn(WallClock) -> M::Request,
 }
 
 type Listener = Box<dyn Fn(&str) + Send>;
@@ -69,10 +69,10 @@ pub struct Node<M: Machine> {
     pub clock: Clock,
     pub mailbox: Mailbox<M>,
     events: mpsc::UnboundedReceiver<Event<M>>,
-    in_a_row: u32,
+    consecutive_inputs: u32,
     wall: Option<WallWatch<M>>,
     /// The input that is held back while a clock update is delivered.
-    held: Option<Next<M::Request>>,
+    deferred: Option<Next<M::Request>>,
     conns: HashMap<ConnId, (Option<SocketAddr>, Sink)>,
     /// The remote address of the input being handled, if it came over the network.
     remote_addr: Option<SocketAddr>,
@@ -84,7 +84,7 @@ pub struct Node<M: Machine> {
     batch: Vec<(OpId, DiskRequest)>,
     dialer: Dialer,
     control: Outgoing<Mailbox<M>>,
-    warned: Repeats,
+    recent_warnings: RecentLines,
     /// Receives `Info` messages, which say what an operation is waiting for.
     listener: Option<Listener>,
     /// Receives audit messages.
@@ -102,9 +102,9 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             control: Outgoing::of(mailbox.clone(), membership.clone()),
             mailbox,
             events,
-            in_a_row: 0,
+            consecutive_inputs: 0,
             wall: None,
-            held: None,
+            deferred: None,
             conns: HashMap::new(),
             remote_addr: None,
             links: HashMap::new(),
@@ -113,8 +113,8 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             next_call: 1,
             disk: None,
             batch: Vec::new(),
-            dialer: Dialer { budget, membership, lacking: Default::default() },
-            warned: Repeats::default(),
+            dialer: Dialer { budget, membership, exhaustion_log: Default::default() },
+            recent_warnings: RecentLines::default(),
             listener: None,
             auditor: None,
         }
@@ -143,9 +143,13 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         self
     }
 
-    /// Reports wall-clock adjustments to the state machine, whose current setting is `told`.
-    pub fn with_wall_clock(mut self, told: WallClock, tell: fn(WallClock) -> M::Request) -> Node<M> {
-        self.wall = Some(WallWatch { told, tell });
+    /// Reports wall-clock adjustments to the state machine, whose current setting is `reported`.
+    pub fn with_wall_clock(
+        mut self,
+        reported: WallClock,
+        make_request: fn(WallClock) -> M::Request,
+    ) -> Node<M> {
+        self.wall = Some(WallWatch { reported, make_request });
         self
     }
 
@@ -153,12 +157,12 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     fn with_clock_update(&mut self, next: Next<M::Request>) -> Next<M::Request> {
         let Some(watch) = &mut self.wall else { return next };
         let wall = self.clock.wall();
-        if wall.at_zero.0.abs_diff(watch.told.at_zero.0) < CLOCK_STEP_MS {
+        if wall.at_zero.0.abs_diff(watch.reported.at_zero.0) < CLOCK_STEP_MS {
             return next;
         }
-        watch.told = wall;
-        let request = (watch.tell)(wall);
-        self.held = Some(next);
+        watch.reported = wall;
+        let request = (watch.make_request)(wall);
+        self.deferred = Some(next);
         let call = CallId(self.next_call);
         self.next_call += 1;
         Next::Input(Input::Call { call, request })
@@ -214,10 +218,10 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     /// Waits for the next mailbox event or for the timer.
     async fn wait(&mut self, wake: Option<Time>) -> Next<M::Request> {
         loop {
-            if self.in_a_row < MAX_CONSECUTIVE_INPUTS {
+            if self.consecutive_inputs < MAX_CONSECUTIVE_INPUTS {
                 match self.events.try_recv() {
                     Ok(event) => {
-                        self.in_a_row += 1;
+                        self.consecutive_inputs += 1;
                         match self.admit(event) {
                             Some(next) => return next,
                             None => continue,
@@ -229,7 +233,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             } else {
                 tokio::task::yield_now().await;
             }
-            self.in_a_row = 0;
+            self.consecutive_inputs = 0;
             if wake.is_some_and(|at| at <= self.clock.now()) {
                 // A busy state machine is due again immediately. Yield, because the callers that it has
                 // answered may need this thread.
@@ -266,15 +270,19 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             }
             Peer::Dial(address) => match message {
                 Message::Append(_) | Message::Read(_) => {
-                    let proven = message.private_to();
+                    let expected_server = message.private_to();
                     let link = self.links.entry(address).or_insert_with_key(|address| {
                         let number = self.next_link;
                         self.next_link += 1;
-                        let (to, told, peer) =
-                            (self.mailbox.clone(), self.mailbox.clone(), Peer::Dial(address.clone()));
+                        let to = self.mailbox.clone();
+                        let mailbox = self.mailbox.clone();
+                        let peer = Peer::Dial(address.clone());
                         let deliver = Box::new(move |message| to.message(peer.clone(), message));
-                        let lost = Box::new(move |address| told.link_lost(address, number));
-                        Link { number, sink: self.dialer.dial(address.clone(), proven, deliver, lost) }
+                        let on_lost = Box::new(move |address| mailbox.link_lost(address, number));
+                        Link {
+                            number,
+                            sink: self.dialer.dial(address.clone(), expected_server, deliver, on_lost),
+                        }
                     });
                     (link.sink)(message);
                 }
@@ -285,9 +293,11 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
 
     fn note(&mut self, level: Level, text: &str) {
         // A state machine repeats its warning with every retry, so demote the repeats.
-        let again = level == Level::Warn && self.warned.has(text, self.clock.now());
-        let level = if again { Level::Debug } else { level };
-        if let Some(listener) = self.listener.as_ref().filter(|_| level == Level::Info) {
+        let is_repeat = level == Level::Warn && self.recent_warnings.is_duplicate(text, self.clock.now());
+        let level = if is_repeat { Level::Debug } else { level };
+        if level == Level::Info
+            && let Some(listener) = &self.listener
+        {
             listener(text);
         }
         if level == Level::Audit {
@@ -310,7 +320,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         }
     }
 
-    fn carry_out(&mut self, effect: Effect<M::Response>) {
+    fn perform_effect(&mut self, effect: Effect<M::Response>) {
         match effect {
             Effect::Send { to, message } => self.send(to, message),
             Effect::Close { peer: Peer::Conn(conn) } => drop(self.conns.remove(&conn)),
@@ -343,7 +353,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
     }
 
     async fn next(&mut self, wake: Option<Time>) -> Next<M::Request> {
-        if let Some(next) = self.held.take() {
+        if let Some(next) = self.deferred.take() {
             return next;
         }
         let next = self.wait(wake).await;
@@ -370,7 +380,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
     }
 
     fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &M) {
-        effects.drain().for_each(|effect| self.carry_out(effect));
+        effects.drain().for_each(|effect| self.perform_effect(effect));
         if !self.batch.is_empty()
             && let Some(disk) = &mut self.disk
         {

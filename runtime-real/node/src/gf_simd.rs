@@ -4,9 +4,12 @@
 use cairn_core_types::erasure::GfKernel;
 
 /// Returns the fastest implementation, which daemons and clients use.
-pub fn quickest() -> GfKernel {
+pub fn fastest() -> GfKernel {
     // In the unoptimised `dev` profile, every intrinsic is a function call, so SIMD is slower.
-    vector().filter(|_| !cfg!(debug_assertions)).unwrap_or(GfKernel::PLAIN)
+    if cfg!(debug_assertions) {
+        return GfKernel::PLAIN;
+    }
+    vector().unwrap_or(GfKernel::PLAIN)
 }
 
 /// Returns the SIMD implementation, if this CPU supports one.
@@ -28,16 +31,17 @@ mod avx2 {
 
     use cairn_core_types::erasure::{STRIDE, times};
 
-    /// Register width in bytes.
-    const WIDE: usize = 32;
+    const VECTOR_BYTES: usize = 32;
 
     /// For each factor, its products with all low nibbles and all high nibbles. A shuffle works within each
     /// 128-bit lane, so the 16 products are stored twice.
-    static PRODUCTS: [[[u8; WIDE]; 2]; 256] = {
-        let mut products = [[[0; WIDE]; 2]; 256];
+    static PRODUCTS: [[[u8; VECTOR_BYTES]; 2]; 256] = {
+        let mut products = [[[0; VECTOR_BYTES]; 2]; 256];
         let mut i = 0;
-        while i < 256 * WIDE {
-            let (factor, at, half) = (i / WIDE, i % WIDE, (i % 16) as u8);
+        while i < 256 * VECTOR_BYTES {
+            let factor = i / VECTOR_BYTES;
+            let at = i % VECTOR_BYTES;
+            let half = (i % 16) as u8;
             products[factor][0][at] = times(factor as u8, half);
             products[factor][1][at] = times(factor as u8, half << 4);
             i += 1;
@@ -46,7 +50,7 @@ mod avx2 {
     };
 
     #[target_feature(enable = "avx2")]
-    fn load(bytes: &[u8; WIDE]) -> __m256i {
+    fn load(bytes: &[u8; VECTOR_BYTES]) -> __m256i {
         // SAFETY: the array is 32 bytes long, and the access needs no alignment.
         unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
     }
@@ -54,10 +58,13 @@ mod avx2 {
     #[target_feature(enable = "avx2")]
     pub(super) fn add(sum: &mut [u8], bytes: &[u8], factor: u8) {
         let length = sum.len().min(bytes.len());
-        let ((sums, last_sums), (wide, last)) = (sum[..length].as_chunks_mut(), bytes[..length].as_chunks());
+        let (sums, last_sums) = sum[..length].as_chunks_mut();
+        let (vectors, last) = bytes[..length].as_chunks();
         let [lower, upper] = &PRODUCTS[usize::from(factor)];
-        let (lower, upper, half) = (load(lower), load(upper), _mm256_set1_epi8(0x0f));
-        for (sum, bytes) in sums.iter_mut().zip(wide) {
+        let lower = load(lower);
+        let upper = load(upper);
+        let half = _mm256_set1_epi8(0x0f);
+        for (sum, bytes) in sums.iter_mut().zip(vectors) {
             // `GfKernel::sum` alternates between its inputs one stride at a time, which defeats the hardware
             // prefetcher. Prefetching the next stride doubles the speed. A prefetch is only a hint, so any
             // address is allowed.
@@ -88,14 +95,23 @@ mod tests {
         let before: Vec<u8> = (0..400).map(|_| rng.u64() as u8).collect();
         for factor in 0..=255 {
             for length in [0, 1, 31, 32, 33, 95, 257 + rng.below(64) as usize] {
-                let [to, from, more] = [(); 3].map(|()| rng.below(33) as usize);
-                for (room, given) in [(length, length), (length + more, length), (length, length + more)] {
-                    let [plain, quick] = [GfKernel::PLAIN, vector].map(|adder| {
+                let [to, from, extra] = [(); 3].map(|()| rng.below(33) as usize);
+                for (output_length, input_length) in
+                    [(length, length), (length + extra, length), (length, length + extra)]
+                {
+                    let [plain, simd] = [GfKernel::PLAIN, vector].map(|kernel| {
                         let mut sum = before.clone();
-                        (adder.add)(&mut sum[to..to + room], &bytes[from..from + given], factor);
+                        (kernel.add)(
+                            &mut sum[to..to + output_length],
+                            &bytes[from..from + input_length],
+                            factor,
+                        );
                         sum
                     });
-                    assert_eq!(plain, quick, "factor {factor}, {given} bytes at {from} to {room} at {to}");
+                    assert_eq!(
+                        plain, simd,
+                        "factor {factor}, {input_length} bytes at {from} to {output_length} at {to}"
+                    );
                 }
             }
         }

@@ -22,7 +22,8 @@ unsafe impl Sync for HalfPage {}
 impl HalfPage {
     /// Maps a zeroed huge page. Returns `None` if the kernel refuses.
     pub(crate) fn pair() -> Option<[HalfPage; 2]> {
-        let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: the mapping is new, and all addresses lie within it. It is twice as large as needed, so that it
         // contains an aligned range, and the rest is unmapped.
         unsafe {
@@ -30,12 +31,12 @@ impl HalfPage {
             if mapped == libc::MAP_FAILED {
                 return None;
             }
-            let before = mapped.addr().next_multiple_of(HUGE_PAGE) - mapped.addr();
-            let start = mapped.byte_add(before);
-            if before > 0 {
-                libc::munmap(mapped, before);
+            let padding = mapped.addr().next_multiple_of(HUGE_PAGE) - mapped.addr();
+            let start = mapped.byte_add(padding);
+            if padding > 0 {
+                libc::munmap(mapped, padding);
             }
-            libc::munmap(start.byte_add(HUGE_PAGE), HUGE_PAGE - before);
+            libc::munmap(start.byte_add(HUGE_PAGE), HUGE_PAGE - padding);
             // Ordinary pages work too, so a failure does not matter.
             #[cfg(target_os = "linux")]
             libc::madvise(start, HUGE_PAGE, libc::MADV_HUGEPAGE);

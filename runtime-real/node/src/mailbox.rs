@@ -77,25 +77,25 @@ pub(super) fn mailbox<M: Machine>() -> (Mailbox<M>, mpsc::UnboundedReceiver<Even
 
 impl<M: Machine<Request: Send, Response: Send> + 'static> Inbox for Mailbox<M> {
     fn message(&self, from: Peer, message: Message) {
-        self.put(Event::Input(Input::Message { from, message }));
+        self.send_event(Event::Input(Input::Message { from, message }));
     }
 
     fn lost(&self, peer: Peer) {
-        self.put(Event::Input(Input::PeerLost { peer }));
+        self.send_event(Event::Input(Input::PeerLost { peer }));
     }
 
     fn new_conn(&self, caller: &Caller, sink: Sink) -> ConnId {
         let conn = ConnId(self.conns.fetch_add(1, Ordering::Relaxed));
-        self.put(Event::Opened { conn, from: caller.from, sink });
+        self.send_event(Event::Opened { conn, from: caller.from, sink });
         if let Some(by) = &caller.proof {
-            self.put(Event::Input(Input::Proven { peer: Peer::Conn(conn), by: (**by).clone() }));
+            self.send_event(Event::Input(Input::Proven { peer: Peer::Conn(conn), by: (**by).clone() }));
         }
         conn
     }
 
     fn handled(&self) -> oneshot::Receiver<()> {
-        let (here, reached) = oneshot::channel();
-        self.put(Event::Reached(here));
+        let (sender, reached) = oneshot::channel();
+        self.send_event(Event::Reached(sender));
         reached
     }
 }
@@ -103,27 +103,27 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Inbox for Mailbox<M> {
 impl<M: Machine> Mailbox<M> {
     /// Reports that an outgoing data connection ended.
     pub(super) fn link_lost(&self, address: Address, link: u64) {
-        self.put(Event::LinkLost { address, link });
+        self.send_event(Event::LinkLost { address, link });
     }
 
     /// Reports that a disk operation completed.
     pub fn disk_done(&self, op: OpId, result: cairn_core_types::disk::DiskResult) {
-        self.put(Event::Input(Input::DiskDone { op, result }));
+        self.send_event(Event::Input(Input::DiskDone { op, result }));
     }
 
     /// Sends a call to the state machine. The receiver fails if the node has stopped.
     pub fn call(&self, request: M::Request) -> oneshot::Receiver<M::Response> {
-        let (reply, answer) = oneshot::channel();
-        self.put(Event::Call { request, reply });
-        answer
+        let (reply, response) = oneshot::channel();
+        self.send_event(Event::Call { request, reply });
+        response
     }
 
     /// Stops the node's event loop without a clean shutdown, as a crash would.
     pub fn stop(&self) {
-        self.put(Event::Stop);
+        self.send_event(Event::Stop);
     }
 
-    fn put(&self, event: Event<M>) {
+    fn send_event(&self, event: Event<M>) {
         // If the node has stopped, the event is dropped. A caller notices, because its `reply` is dropped
         // too.
         let _ = self.sender.send(event);

@@ -44,11 +44,11 @@ impl Membership {
         let dial = || socket::dial(address);
         match self {
             Membership::None => dial().await.map(Stream::Plain),
-            Membership::Unusable(why) => Err(io::Error::other(&**why)),
+            Membership::Unusable(reason) => Err(io::Error::other(&**reason)),
             Membership::Member(credentials) | Membership::Founder(credentials) => {
                 match with_handshake_timeout(address, credentials.to_master(dial().await?)).await {
                     Err(_) if matches!(self, Membership::Founder(_)) => dial().await.map(Stream::Plain),
-                    private => private,
+                    result => result,
                 }
             }
             Membership::Invited(authority) => {
@@ -71,9 +71,9 @@ impl Membership {
 
 async fn with_handshake_timeout(
     address: &str,
-    proving: impl Future<Output = io::Result<Stream>>,
+    handshake: impl Future<Output = io::Result<Stream>>,
 ) -> io::Result<Stream> {
-    timeout(HANDSHAKE_TIMEOUT, proving).await.unwrap_or_else(|_| {
+    timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| {
         let text =
             format!("{address} did not complete the TLS handshake within {} s", HANDSHAKE_TIMEOUT.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, text))

@@ -66,15 +66,15 @@ pub struct Outgoing<I> {
     channels: HashMap<Address, Channel>,
     sessions: HashMap<Address, Session>,
     /// Limits the logging of connection failures per master, across sessions.
-    reach: HashMap<Address, Arc<FailureThrottle>>,
-    post: PeerStreams,
+    failure_log: HashMap<Address, Arc<FailureThrottle>>,
+    peer_streams: PeerStreams,
     pub(super) silence: Silence,
 }
 
 struct Session {
     queue: mpsc::Sender<Bytes>,
     /// Cancelled before the machine is told that the session ended.
-    over: CancellationToken,
+    closed: CancellationToken,
     _end_when_dropped: DropGuard,
 }
 
@@ -88,11 +88,11 @@ impl<I: Inbox> Outgoing<I> {
     pub(super) fn of(inbox: I, membership: Membership) -> Outgoing<I> {
         Outgoing {
             inbox: Arc::new(inbox),
-            post: PeerStreams::new(membership.clone()),
+            peer_streams: PeerStreams::new(membership.clone()),
             membership,
             channels: HashMap::new(),
             sessions: HashMap::new(),
-            reach: HashMap::new(),
+            failure_log: HashMap::new(),
             silence: Silence::default(),
         }
     }
@@ -107,8 +107,8 @@ impl<I: Inbox> Outgoing<I> {
                     control::request_to_proto(client, request, &identity, stale_ms, time, age_ms, &body),
                 );
             }
-            Message::FromServer(message) => self.tell(address, message),
-            Message::Masters(peer_message) => self.post.write(address, peer_message),
+            Message::FromServer(message) => self.send_on_session(address, message),
+            Message::Masters(peer_message) => self.peer_streams.write(address, peer_message),
             message => {
                 tracing::error!("cannot send this kind of message on an outgoing connection: {message}")
             }
@@ -128,23 +128,26 @@ impl<I: Inbox> Outgoing<I> {
         if let Ok(channel) = &channel {
             self.channels.insert(address.clone(), channel.clone());
         }
-        call(address, channel, self.inbox.clone(), self.silence.clone(), (request, proto));
+        call(address, channel, self.inbox.clone(), self.silence.clone(), request, proto);
     }
 
-    fn tell(&mut self, address: Address, message: FromServer) {
-        let starts = matches!(message, FromServer::Register { .. });
-        if self.sessions.get(&address).is_some_and(|session| session.over.is_cancelled()) {
+    fn send_on_session(&mut self, address: Address, message: FromServer) {
+        let is_registration = matches!(message, FromServer::Register { .. });
+        if self.sessions.get(&address).is_some_and(|session| session.closed.is_cancelled()) {
             self.sessions.remove(&address);
         }
         if !self.sessions.contains_key(&address) {
             // Only a registration starts a session. Other messages belong to a session whose end the state
             // machine has not seen yet.
-            if !starts {
+            if !is_registration {
                 return;
             }
-            let reach = self.reach.entry(address.clone()).or_default().clone();
+            let failure_log = self.failure_log.entry(address.clone()).or_default().clone();
             let channel = channel(&address, &self.membership);
-            self.sessions.insert(address.clone(), dial(address.clone(), channel, self.inbox.clone(), reach));
+            self.sessions.insert(
+                address.clone(),
+                open_session(address.clone(), channel, self.inbox.clone(), failure_log),
+            );
         }
         let queue = &self.sessions[&address].queue;
         if queue.try_send(control::from_server_to_proto(&message).encode_to_vec().into()).is_err() {
@@ -183,33 +186,34 @@ impl Service<Uri> for MasterConnector {
     }
 }
 
-/// Like [`dial`], this is not generic, so its task is compiled once in this crate instead of in every
+/// Like [`open_session`], this is not generic, so its task is compiled once in this crate instead of in every
 /// dependent one.
 fn call(
     address: Address,
     channel: Result<Channel, Status>,
     inbox: Arc<dyn Inbox>,
     silence: Silence,
-    (request, proto): (RequestId, proto::MasterRequest),
+    request: RequestId,
+    proto: proto::MasterRequest,
 ) {
-    silence.asked(&address);
+    silence.on_request(&address);
     tokio::spawn(async move {
-        let result = ask(channel, proto).await.map_err(|error| match error {
+        let result = send_request(channel, proto).await.map_err(|error| match error {
             MasterError::Protocol(text) if text.contains(NO_GRPC) => {
                 MasterError::Protocol(format!("{address} is not a Cairn master's gRPC port"))
             }
             error => error,
         });
-        silence.answered(&address, &result);
+        silence.on_response(&address, &result);
         inbox.message(Peer::Dial(address), Message::MasterReply { request, result });
     });
 }
 
-async fn ask(
+async fn send_request(
     channel: Result<Channel, Status>,
     request: proto::MasterRequest,
 ) -> Result<MasterReply, MasterError> {
-    let channel = channel.map_err(|status| failure(&status))?;
+    let channel = channel.map_err(|status| to_master_error(&status))?;
     let (path, request, decode_reply) = encode_call(request)?;
     decode_reply(unary(channel, path, request).await?)
 }
@@ -248,22 +252,21 @@ async fn unary(channel: Channel, path: &'static str, request: Bytes) -> Result<B
     };
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => Err(failure(&status)),
+        Ok(Err(status)) => Err(to_master_error(&status)),
         Err(_) => Err(MasterError::Unavailable(format!("no response within {} s", CALL_TIMEOUT.as_secs()))),
     }
 }
 
-/// Maps a transport failure to an error for the state machine.
-fn failure(status: &Status) -> MasterError {
+fn to_master_error(status: &Status) -> MasterError {
     let text = match std::error::Error::source(status) {
         Some(cause) => root_cause(cause),
         None => status.message().to_owned(),
     };
     match status.code() {
         Code::Unimplemented => {
-            let why = if text.is_empty() { text } else { format!(" ({text})") };
+            let reason = if text.is_empty() { text } else { format!(" ({text})") };
             MasterError::Protocol(format!(
-                "the master does not know this request{why}: it runs an earlier release; \
+                "the master does not know this request{reason}: it runs an earlier release; \
             upgrade the masters first"
             ))
         }
@@ -278,32 +281,34 @@ pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     chain.last().map_or_else(String::new, ToString::to_string)
 }
 
-fn dial(
+fn open_session(
     address: Address,
     channel: Result<Channel, Status>,
     inbox: Arc<dyn Inbox>,
-    reach: Arc<FailureThrottle>,
+    failure_log: Arc<FailureThrottle>,
 ) -> Session {
     let (queue, messages) = mpsc::channel(MAX_QUEUED);
-    let over = CancellationToken::new();
-    let session = Session { queue, over: over.clone(), _end_when_dropped: over.clone().drop_guard() };
+    let closed = CancellationToken::new();
+    let session = Session { queue, closed: closed.clone(), _end_when_dropped: closed.clone().drop_guard() };
     tokio::spawn(async move {
         let ended = tokio::select! {
             biased;
-            () = over.cancelled() => None,
-            ended = run_session(&address, channel, messages, &*inbox, &reach) => Some(ended),
+            () = closed.cancelled() => None,
+            ended = run_session(&address, channel, messages, &*inbox, &failure_log) => Some(ended),
         };
         // `None` means that this node closed the session.
         if let Some(ended) = ended {
-            let why =
-                ended.map_or_else(|status| failure(&status).to_string(), |()| "it ended the session".into());
-            if reach.should_log() {
-                tracing::warn!("no session with the master at {address}: {why}; trying again");
+            let reason = ended.map_or_else(
+                |status| to_master_error(&status).to_string(),
+                |()| "it ended the session".into(),
+            );
+            if failure_log.should_log() {
+                tracing::warn!("no session with the master at {address}: {reason}; trying again");
             } else {
-                tracing::debug!("no session with the master at {address}: {why}");
+                tracing::debug!("no session with the master at {address}: {reason}");
             }
         }
-        over.cancel();
+        closed.cancel();
         inbox.lost(Peer::Dial(address));
     });
     session
@@ -315,7 +320,7 @@ async fn run_session(
     channel: Result<Channel, Status>,
     messages: mpsc::Receiver<Bytes>,
     inbox: &dyn Inbox,
-    reach: &FailureThrottle,
+    failure_log: &FailureThrottle,
 ) -> Result<(), Status> {
     let mut grpc = Grpc::new(channel?).max_decoding_message_size(MAX_CONTROL_BYTES);
     grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
@@ -323,13 +328,13 @@ async fn run_session(
     let path = PathAndQuery::from_static(SESSION_PATH);
     let mut incoming = grpc.streaming(request, path, Encoded).await?.into_inner();
     while let Some(message) = incoming.message().await? {
-        if reach.over().is_some() {
+        if failure_log.on_success().is_some() {
             tracing::info!("the master at {address} is back");
         }
-        let refused =
-            |why: String| Status::invalid_argument(format!("invalid message from the master: {why}"));
-        let message = proto::ToServer::decode(message).map_err(|error| refused(error.to_string()))?;
-        let message = control::to_server_from_proto(message).map_err(|error| refused(error.to_string()))?;
+        let invalid =
+            |reason: String| Status::invalid_argument(format!("invalid message from the master: {reason}"));
+        let message = proto::ToServer::decode(message).map_err(|error| invalid(error.to_string()))?;
+        let message = control::to_server_from_proto(message).map_err(|error| invalid(error.to_string()))?;
         inbox.message(Peer::Dial(address.clone()), Message::ToServer(message));
     }
     Ok(())

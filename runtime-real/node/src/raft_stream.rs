@@ -29,63 +29,67 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One master's outgoing streams to its peers.
 pub(super) struct PeerStreams {
-    lines: HashMap<Address, PeerStream>,
+    streams: HashMap<Address, PeerStream>,
     membership: Membership,
 }
 
 struct PeerStream {
     queue: mpsc::Sender<Bytes>,
-    over: CancellationToken,
-    began: Instant,
+    closed: CancellationToken,
+    opened_at: Instant,
     _end_when_dropped: DropGuard,
 }
 
 impl PeerStreams {
     pub(super) fn new(membership: Membership) -> PeerStreams {
-        PeerStreams { lines: HashMap::new(), membership }
+        PeerStreams { streams: HashMap::new(), membership }
     }
 
     /// Queues a message for a peer. Must be called on the tokio runtime.
     pub(super) fn write(&mut self, address: Address, peer_message: Bytes) {
-        if let Some(line) = self.lines.get(&address).filter(|line| line.over.is_cancelled()) {
-            if line.began.elapsed() < RECONNECT_INTERVAL {
+        if let Some(stream) = self.streams.get(&address).filter(|stream| stream.closed.is_cancelled()) {
+            if stream.opened_at.elapsed() < RECONNECT_INTERVAL {
                 return;
             }
-            self.lines.remove(&address);
+            self.streams.remove(&address);
         }
-        let line = self.lines.entry(address.clone()).or_insert_with(|| begin(address, &self.membership));
+        let stream =
+            self.streams.entry(address.clone()).or_insert_with(|| open_stream(address, &self.membership));
         let peer_message = proto::MasterLetter { letter: peer_message.into() }.encode_to_vec();
         // If the queue is full, drop the message; it will be sent again.
-        let _ = line.queue.try_send(peer_message.into());
+        let _ = stream.queue.try_send(peer_message.into());
     }
 }
 
-fn begin(address: Address, membership: &Membership) -> PeerStream {
+fn open_stream(address: Address, membership: &Membership) -> PeerStream {
     let (queue, peer_messages) = mpsc::channel(MAX_QUEUED);
-    let over = CancellationToken::new();
+    let closed = CancellationToken::new();
     let channel = channel(&address, membership);
-    let line = PeerStream {
+    let stream = PeerStream {
         queue,
-        over: over.clone(),
-        began: Instant::now(),
-        _end_when_dropped: over.clone().drop_guard(),
+        closed: closed.clone(),
+        opened_at: Instant::now(),
+        _end_when_dropped: closed.clone().drop_guard(),
     };
     tokio::spawn(async move {
-        let _over = over.clone().drop_guard();
+        let _close_on_exit = closed.clone().drop_guard();
         tokio::select! {
             biased;
-            () = over.cancelled() => {}
-            ended = carry(channel, peer_messages) => {
+            () = closed.cancelled() => {}
+            ended = forward(channel, peer_messages) => {
                 if let Err(status) = ended {
                     tracing::debug!("cannot send peer messages to the master at {address}: {}", status.message());
                 }
             }
         }
     });
-    line
+    stream
 }
 
-async fn carry(channel: Result<Channel, Status>, peer_messages: mpsc::Receiver<Bytes>) -> Result<(), Status> {
+async fn forward(
+    channel: Result<Channel, Status>,
+    peer_messages: mpsc::Receiver<Bytes>,
+) -> Result<(), Status> {
     let mut grpc = Grpc::new(channel?);
     grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
     let request = Request::new(ReceiverStream::new(peer_messages));

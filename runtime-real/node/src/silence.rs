@@ -25,16 +25,15 @@ impl Silence {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a request was sent to the master at `address`.
-    pub(super) fn asked(&self, address: &Address) {
-        let begun =
+    pub(super) fn on_request(&self, address: &Address) {
+        let new_pending =
             || Pending { since: Instant::now(), address: address.clone(), reason: "no response".into() };
-        self.lock().get_or_insert_with(begun);
+        self.lock().get_or_insert_with(new_pending);
     }
 
     /// Records a response. It ends the wait unless the request will be retried, in which case its error
     /// becomes the reason.
-    pub(super) fn answered(&self, address: &Address, result: &Result<MasterReply, MasterError>) {
+    pub(super) fn on_response(&self, address: &Address, result: &Result<MasterReply, MasterError>) {
         let pending = &mut *self.lock();
         match result {
             Err(error @ (MasterError::Unavailable(reason) | MasterError::Busy(reason))) => {
@@ -65,18 +64,19 @@ mod tests {
 
     #[test]
     fn wait_ends_only_with_a_non_retryable_response() {
-        let (silence, address) = (Silence::default(), Address::new("a:1"));
+        let silence = Silence::default();
+        let address = Address::new("a:1");
         assert_eq!(silence.after(Duration::ZERO), None);
-        silence.asked(&address);
+        silence.on_request(&address);
         assert_eq!(silence.after(Duration::ZERO), Some((address.clone(), "no response".into())));
-        silence.answered(&address, &Err(MasterError::Unavailable("refused".into())));
-        silence.asked(&address);
+        silence.on_response(&address, &Err(MasterError::Unavailable("refused".into())));
+        silence.on_request(&address);
         assert_eq!(silence.after(Duration::ZERO), Some((address.clone(), "refused".into())));
         assert_eq!(silence.after(Duration::from_secs(3600)), None);
-        let refusal = MasterError::Unavailable("the master at b:1 leads".into());
-        silence.answered(&address, &Err(refusal));
+        let redirect = MasterError::Unavailable("the master at b:1 leads".into());
+        silence.on_response(&address, &Err(redirect));
         assert_eq!(silence.after(Duration::ZERO), Some((Address::new("b:1"), "no response".into())));
-        silence.answered(&address, &Err(MasterError::NotFound("/x".into())));
+        silence.on_response(&address, &Err(MasterError::NotFound("/x".into())));
         assert_eq!(silence.after(Duration::ZERO), None);
     }
 }

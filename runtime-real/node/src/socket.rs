@@ -38,9 +38,9 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 
 /// Connects to `host:port`, trying each address of the name. Name resolution has a separate timeout.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
-    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out resolving {address:?}"));
-    let found = timeout(RESOLVE_TIMEOUT, resolve(address)).await.map_err(|_| late())?;
-    dial_first(&found.map_err(|error| explained(&error))?).await
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out resolving {address:?}"));
+    let found = timeout(RESOLVE_TIMEOUT, resolve(address)).await.map_err(|_| timed_out())?;
+    dial_first(&found.map_err(|error| with_remedy(&error))?).await
 }
 
 /// Held for reading during each name lookup.
@@ -66,33 +66,33 @@ pub fn pause_lookups() -> RwLockWriteGuard<'static, ()> {
 
 /// Returns the first successful connection to any of `addresses`, or else the first error.
 async fn dial_first(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    let mut waiting = addresses.iter().copied();
+    let mut untried = addresses.iter().copied();
     let mut attempts = JoinSet::new();
-    let mut failed: Option<io::Error> = None;
-    let mut next = Instant::now();
+    let mut first_error: Option<io::Error> = None;
+    let mut next_attempt = Instant::now();
     loop {
-        let more = waiting.len() > 0;
+        let has_more = untried.len() > 0;
         tokio::select! {
             biased;
             Some(ended) = attempts.join_next() => match ended {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => {
-                    failed.get_or_insert(error);
-                    next = Instant::now();
+                    first_error.get_or_insert(error);
+                    next_attempt = Instant::now();
                 }
                 // Attempts neither panic nor are aborted while this waits for them.
                 Err(_) => {}
             },
-            () = sleep_until(next), if more => {
-                if let Some(address) = waiting.next() {
+            () = sleep_until(next_attempt), if has_more => {
+                if let Some(address) = untried.next() {
                     attempts.spawn(connect(address));
                 }
-                next = Instant::now() + ATTEMPT_DELAY;
+                next_attempt = Instant::now() + ATTEMPT_DELAY;
             }
             else => break,
         }
     }
-    Err(failed.unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address")))
+    Err(first_error.unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address")))
 }
 
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
@@ -100,26 +100,26 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
         let text = format!("{address} did not answer within {} s", CONNECT_TIMEOUT.as_secs());
         io::Error::new(io::ErrorKind::TimedOut, text)
     })?;
-    let stream = connected.map_err(|error| explained(&error))?;
+    let stream = connected.map_err(|error| with_remedy(&error))?;
     tune(&stream)?;
     Ok(stream)
 }
 
 /// Adds a remedy to an operating system error if it indicates local resource exhaustion.
-pub fn explained(error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), Explained(error.to_string(), lack(error)))
+pub fn with_remedy(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), ErrorWithRemedy(error.to_string(), remedy_for(error)))
 }
 
 /// Returns whether [`dial`] failed because of local resource exhaustion, regardless of the peer.
 pub fn is_resource_exhaustion(error: &io::Error) -> bool {
-    let explained = error.get_ref().and_then(|inner| inner.downcast_ref::<Explained>());
-    explained.is_some_and(|explained| explained.1.is_some())
+    let error_with_remedy = error.get_ref().and_then(|inner| inner.downcast_ref::<ErrorWithRemedy>());
+    error_with_remedy.is_some_and(|error_with_remedy| error_with_remedy.1.is_some())
 }
 
 #[derive(Debug)]
-struct Explained(String, Option<&'static str>);
+struct ErrorWithRemedy(String, Option<&'static str>);
 
-impl fmt::Display for Explained {
+impl fmt::Display for ErrorWithRemedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.1 {
             Some(remedy) => write!(f, "{}: {remedy}", self.0),
@@ -128,10 +128,10 @@ impl fmt::Display for Explained {
     }
 }
 
-impl std::error::Error for Explained {}
+impl std::error::Error for ErrorWithRemedy {}
 
 /// Describes the exhausted resource and the remedy. Returns `None` for other errors.
-pub fn lack(error: &io::Error) -> Option<&'static str> {
+pub fn remedy_for(error: &io::Error) -> Option<&'static str> {
     use rustix::io::Errno;
     let errno = Errno::from_io_error(error)?;
     Some(match errno {
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     /// Returns an address at which connection attempts hang, because its accept queue is full.
-    async fn silent() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
+    async fn unresponsive_listener() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(1).unwrap();
@@ -168,38 +168,41 @@ mod tests {
 
     #[tokio::test]
     async fn unresponsive_address_does_not_block_the_others() {
-        let (dead, _waiting, _full) = silent().await;
-        let refuses = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let (dead, _waiting, _full) = unresponsive_listener().await;
+        let closed_port = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = alive.local_addr().unwrap();
-        let begun = Instant::now();
-        let stream = dial_first(&[refuses, dead, dead, address]).await.unwrap();
+        let start = Instant::now();
+        let stream = dial_first(&[closed_port, dead, dead, address]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), address);
-        assert!(begun.elapsed() < CONNECT_TIMEOUT, "{:?}", begun.elapsed());
+        assert!(start.elapsed() < CONNECT_TIMEOUT, "{:?}", start.elapsed());
     }
 
     #[tokio::test]
     async fn connection_errors_have_readable_messages() {
-        let refuses = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let said = dial(&refuses.to_string()).await.unwrap_err().to_string();
-        assert_eq!(said, "Connection refused (os error 111)");
-        let (dead, _waiting, _full) = silent().await;
-        let said = dial_first(&[dead]).await.unwrap_err().to_string();
-        assert_eq!(said, format!("{dead} did not answer within 4 s"));
-        let said = explained(&io::Error::from_raw_os_error(24)).to_string();
-        assert!(said.starts_with("Too many open files (os error 24): ") && said.contains("ulimit"), "{said}");
-        assert!(is_resource_exhaustion(&explained(&io::Error::from_raw_os_error(24))));
-        assert!(!is_resource_exhaustion(&explained(&io::Error::from_raw_os_error(111))));
+        let closed_port = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let message = dial(&closed_port.to_string()).await.unwrap_err().to_string();
+        assert_eq!(message, "Connection refused (os error 111)");
+        let (dead, _waiting, _full) = unresponsive_listener().await;
+        let message = dial_first(&[dead]).await.unwrap_err().to_string();
+        assert_eq!(message, format!("{dead} did not answer within 4 s"));
+        let message = with_remedy(&io::Error::from_raw_os_error(24)).to_string();
+        assert!(
+            message.starts_with("Too many open files (os error 24): ") && message.contains("ulimit"),
+            "{message}"
+        );
+        assert!(is_resource_exhaustion(&with_remedy(&io::Error::from_raw_os_error(24))));
+        assert!(!is_resource_exhaustion(&with_remedy(&io::Error::from_raw_os_error(111))));
     }
 
     #[tokio::test]
     async fn both_ends_enable_keepalive_and_user_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (near, far) = tokio::join!(dial_first(std::slice::from_ref(&address)), listener.accept());
-        let far = far.unwrap().0;
-        tune(&far).unwrap();
-        for stream in [near.unwrap(), far] {
+        let (client, server) = tokio::join!(dial_first(std::slice::from_ref(&address)), listener.accept());
+        let server = server.unwrap().0;
+        tune(&server).unwrap();
+        for stream in [client.unwrap(), server] {
             let socket = socket2::SockRef::from(&stream);
             assert_eq!(socket.tcp_user_timeout().unwrap(), Some(USER_TIMEOUT));
             assert!(socket.keepalive().unwrap() && stream.nodelay().unwrap());

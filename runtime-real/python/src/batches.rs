@@ -55,10 +55,10 @@ fn prepare_all<'a>(
     for path in paths {
         let (parent, name) = path.0.rsplit_once('/').unwrap_or_default();
         if !parents.contains_key(parent) {
-            let made = process
+            let real_path = process
                 .wait(py, prepared(&cluster, &path.0))?
                 .map_err(|error| Failure::from(error).raised(py, path))?;
-            parents.insert(parent, made[..made.len() - name.len()].into());
+            parents.insert(parent, real_path[..real_path.len() - name.len()].into());
         }
         real.push(format!("{}{name}", parents[parent]));
     }

@@ -23,21 +23,25 @@ use crate::writers::{Editor, Sink, Writer};
 
 const DIRECTORY_MODE: u16 = CreationMode::encode(0o777, 0o022);
 
-/// Runs `act` on `path`. The master does not follow symbolic links among a path's directories, so if it meets one, `act` runs again on the real path.
+/// Runs `operation` on `path`. The master does not follow symbolic links among a path's directories, so if it meets one, `operation` runs again on the real path.
 pub(crate) async fn through_links<T, F: Future<Output = Result<T>>>(
     cluster: &Cluster,
     path: &str,
     is_change: bool,
-    act: impl Fn(String) -> F,
+    operation: impl Fn(String) -> F,
 ) -> Result<T> {
-    let refused = match act(path.into()).await {
+    let first_error = match operation(path.into()).await {
         Err(error @ ClientError::Master(MasterError::NotADirectory(_))) => error,
-        done => return done,
+        result => return result,
     };
     let (parent, name) = path.rsplit_once('/').unwrap_or_default();
     let real =
         if is_change { cluster.trusted_path(parent).await? } else { cluster.real_path(parent).await? };
-    if real == parent { Err(refused) } else { act(format!("{}/{name}", real.trim_end_matches('/'))).await }
+    if real == parent {
+        Err(first_error)
+    } else {
+        operation(format!("{}/{name}", real.trim_end_matches('/'))).await
+    }
 }
 
 /// Creates the missing directories above `path`. Returns it without symbolic links among them.
@@ -129,8 +133,8 @@ impl Client {
         // Stale reads are only for those who ask, because a program may delete what it believes to be unused.
         options.tuning.stale_ms = stale_ms.unwrap_or(0);
         options.validate().map_err(invalid)?;
-        if let Membership::Unusable(why) = membership::of(&options) {
-            return Err(PyValueError::new_err(why.to_string()));
+        if let Membership::Unusable(reason) = membership::of(&options) {
+            return Err(PyValueError::new_err(reason.to_string()));
         }
         Ok(Client { key: format!("{options:?}"), options })
     }

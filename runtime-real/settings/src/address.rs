@@ -2,13 +2,13 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use super::{ConfigError, fault};
+use super::{ConfigError, problem};
 
-/// Checks that an address has the form `host:port`. `zero` permits port 0.
+/// Checks that an address has the form `host:port`.
 ///
 /// # Errors
 /// Describes what is wrong with the address.
-pub fn check(address: &str, zero: bool) -> Result<(), String> {
+pub fn check(address: &str, allows_port_zero: bool) -> Result<(), String> {
     if address.contains("://") {
         return Err("write the host without `http://`".into());
     }
@@ -25,19 +25,20 @@ pub fn check(address: &str, zero: bool) -> Result<(), String> {
             Err(_) => "the port is missing".into(),
         });
     };
-    let named = |host: &str| host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
+    let is_valid_host =
+        |host: &str| host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match bracketed {
         Some(inside) if inside.parse::<Ipv6Addr>().is_ok() => {}
         Some(_) => return Err("the text in brackets is not an IPv6 address".into()),
         None if host.is_empty() => return Err("the host is missing".into()),
-        None if !named(host) => return Err("the host name is invalid".into()),
+        None if !is_valid_host(host) => return Err("the host name is invalid".into()),
         None => {}
     }
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     match port.parse::<u16>() {
-        Ok(port) if digits && (zero || port != 0) => Ok(()),
-        _ => Err(format!("the port must be between {} and 65535", u8::from(!zero))),
+        Ok(port) if digits && (allows_port_zero || port != 0) => Ok(()),
+        _ => Err(format!("the port must be between {} and 65535", u8::from(!allows_port_zero))),
     }
 }
 
@@ -62,11 +63,11 @@ pub(super) fn is_elsewhere(address: &str) -> bool {
 /// Rejects a list of masters that is empty or has an invalid address.
 pub(super) fn check_masters(masters: &[String]) -> Result<(), ConfigError> {
     if masters.is_empty() {
-        return Err(fault("masters", "name at least one master (host:port)"));
+        return Err(problem("masters", "name at least one master (host:port)"));
     }
     for master in masters {
-        check(master, false).map_err(|why| {
-            fault("masters", format!("{master:?} is not a master's address: use host:port ({why})"))
+        check(master, false).map_err(|reason| {
+            problem("masters", format!("{master:?} is not a master's address: use host:port ({reason})"))
         })?;
     }
     Ok(())
@@ -93,7 +94,7 @@ mod tests {
             assert_eq!(check(good, false), Ok(()), "{good}");
         }
         assert_eq!(check("localhost:0", true), Ok(()));
-        for (bad, why) in [
+        for (bad, reason) in [
             ("", "port is missing"),
             ("localhost", "port is missing"),
             ("7400", "host is missing, as in 127.0.0.1:7400"),
@@ -112,8 +113,8 @@ mod tests {
             ("a b:7400", "host name is invalid"),
             ("u@h:7400", "host name is invalid"),
         ] {
-            let said = check(bad, false).unwrap_err();
-            assert!(said.contains(why), "{bad}: {said}");
+            let message = check(bad, false).unwrap_err();
+            assert!(message.contains(reason), "{bad}: {message}");
         }
     }
 }

@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use cairn_core_types::config::SettingError;
+use cairn_core_types::config::{CHUNK_UNIT, MAX_CHUNK_BYTES, SettingError};
 use serde::de::DeserializeOwned;
 
-use super::reader::{self, Notes, OutOfRange, Shown};
-use super::tree::{Content, Fault, Node, fault};
+use super::reader::{self, Findings, OutOfRange, Quoted};
+use super::tree::{Content, Node, Problem, problem};
 use super::values::Kind;
 use super::{ChunkserverOptions, ClientOptions, ConfigError, MasterOptions, keys, text, tree};
 
@@ -26,23 +26,23 @@ pub(super) fn load<T: Settings>(file: &Path) -> Result<T, ConfigError> {
 
 /// Parses the contents of a configuration file.
 pub(super) fn parse<T: Settings>(file: &Path, bytes: &[u8]) -> Result<T, ConfigError> {
-    let refused = |what: String| ConfigError::Parse { file: file.to_owned(), what };
-    let text = text::decode(bytes).map_err(|what| refused(format!("the file {what}")))?;
-    tree::parse(&text).and_then(|root| settings(&root)).map_err(|fault| refused(fault.to_string()))
+    let parse_error = |what: String| ConfigError::Parse { file: file.to_owned(), what };
+    let text = text::decode(bytes).map_err(|what| parse_error(format!("the file {what}")))?;
+    tree::parse(&text).and_then(|root| settings(&root)).map_err(|problem| parse_error(problem.to_string()))
 }
 
-fn settings<T: Settings>(root: &Node) -> Result<T, Fault> {
+fn settings<T: Settings>(root: &Node) -> Result<T, Problem> {
     let others = [
         ("a master's settings", reader::keys::<MasterOptions>()),
         ("a chunkserver's settings", reader::keys::<ChunkserverOptions>()),
         ("a client's settings", reader::keys::<ClientOptions>()),
     ];
     keys::check(root, &reader::keys::<T>(), &others)?;
-    let notes = Notes::default();
+    let findings = Findings::default();
     let merged = without_repeated_alias(root)?;
-    let read: T = reader::read(merged.as_deref().unwrap_or(root), &notes)?;
+    let read: T = reader::read(merged.as_deref().unwrap_or(root), &findings)?;
     let checked = read.check_tuning();
-    if let Some(out) = notes.out_of_range.into_inner().first() {
+    if let Some(out) = findings.out_of_range.into_inner().first() {
         return Err(out_of_range(out, checked.err()));
     }
     checked.map(|()| read).map_err(|error| in_file(root, &error))
@@ -50,7 +50,7 @@ fn settings<T: Settings>(root: &Node) -> Result<T, Fault> {
 
 /// `secure` and `closed` are one setting, and serde rejects a field that is given twice. If the file has both and they agree, this returns the
 /// file without `secure`.
-fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Fault> {
+fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Problem> {
     let given = |key| entry(root, key).filter(|entry| !matches!(entry.value.content, Content::Empty));
     let (Some(closed), Some(secure), Content::Section(entries)) =
         (given("closed"), given("secure"), &root.content)
@@ -62,7 +62,7 @@ fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Fault> {
             "secure: contradicts `closed` in line {}, which is another name for the same setting; remove one of them",
             closed.line
         );
-        return Err(fault(secure.line, what));
+        return Err(problem(secure.line, what));
     }
     let others = entries.iter().filter(|entry| entry.key != secure.key).cloned().collect();
     Node::new(root.line, Content::Section(others)).map(Some)
@@ -70,14 +70,16 @@ fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Fault> {
 
 /// Builds the error for a number that does not fit its type. Validation saw the clamped value, and may have
 /// reported narrower limits.
-fn out_of_range(out: &OutOfRange, checked: Option<SettingError>) -> Fault {
+fn out_of_range(out: &OutOfRange, checked: Option<SettingError>) -> Problem {
     let key = out.key.rsplit('.').next().unwrap_or(&out.key);
     let permitted = match checked {
         Some(SettingError::Range { setting, min, max, .. }) if setting == key => permitted(key, min, max),
-        Some(error @ SettingError::ChunkBytes { setting, .. }) if setting == key => must(&error),
+        Some(SettingError::ChunkBytes { setting, .. }) if setting == key => {
+            format!("it must be a multiple of {CHUNK_UNIT} up to {MAX_CHUNK_BYTES}")
+        }
         _ => permitted(key, 0, out.max),
     };
-    fault(out.line, format!("{} is {}; {permitted}", out.key, out.written))
+    problem(out.line, format!("{} is {}; {permitted}", out.key, out.written))
 }
 
 fn permitted(key: &str, min: u64, max: u64) -> String {
@@ -88,14 +90,8 @@ fn permitted(key: &str, min: u64, max: u64) -> String {
     }
 }
 
-/// Extracts the description of the permitted values from a validation error.
-fn must(error: &SettingError) -> String {
-    let said = error.to_string();
-    said.split_once("; ").map_or(said.clone(), |(_, must)| must.to_owned())
-}
-
 /// Adds the line number and the written value to a validation error.
-fn in_file(root: &Node, error: &SettingError) -> Fault {
+fn in_file(root: &Node, error: &SettingError) -> Problem {
     let setting = match error {
         SettingError::Range { setting, .. }
         | SettingError::ChunkBytes { setting, .. }
@@ -107,15 +103,15 @@ fn in_file(root: &Node, error: &SettingError) -> Fault {
         (Some(entry), SettingError::Range { min, max, .. })
             if let Content::Text(text) = &entry.value.content =>
         {
-            let what = format!("tuning.{setting} is {}; {}", Shown(text), permitted(setting, *min, *max));
-            fault(entry.line, what)
+            let what = format!("tuning.{setting} is {}; {}", Quoted(text), permitted(setting, *min, *max));
+            problem(entry.line, what)
         }
-        (Some(entry), _) => fault(entry.line, format!("tuning.{error}")),
+        (Some(entry), _) => problem(entry.line, format!("tuning.{error}")),
         (None, SettingError::Relation { other, .. }) => {
             let cause = entry(root, "tuning").and_then(|tuning| entry(&tuning.value, other));
-            fault(cause.map_or(0, |cause| cause.line), format!("tuning.{error}"))
+            problem(cause.map_or(0, |cause| cause.line), format!("tuning.{error}"))
         }
-        (None, _) => fault(0, format!("tuning.{error}")),
+        (None, _) => problem(0, format!("tuning.{error}")),
     }
 }
 

@@ -1,24 +1,31 @@
 //! Detects unknown configuration keys, and suggests the intended one.
 
-use super::tree::{Content, Fault, Node, fault};
+use super::tree::{Content, Node, Problem, problem};
 
 /// The valid keys of each section, by section name. The top level has an empty name.
-pub(super) type Known = Vec<(String, &'static [&'static str])>;
+pub(super) type KnownKeys = Vec<(String, &'static [&'static str])>;
 
 /// Rejects the first unknown key. `others` has the keys of the other roles, each with a description for the
 /// hint.
-pub(super) fn check(root: &Node, known: &Known, others: &[(&str, Known)]) -> Result<(), Fault> {
+pub(super) fn check(root: &Node, known: &KnownKeys, others: &[(&str, KnownKeys)]) -> Result<(), Problem> {
     check_section(root, "", known, others)
 }
 
-fn check_section(node: &Node, section: &str, known: &Known, others: &[(&str, Known)]) -> Result<(), Fault> {
-    let (Some(keys), Content::Section(entries)) = (of(known, section), &node.content) else { return Ok(()) };
+fn check_section(
+    node: &Node,
+    section: &str,
+    known: &KnownKeys,
+    others: &[(&str, KnownKeys)],
+) -> Result<(), Problem> {
+    let (Some(keys), Content::Section(entries)) = (keys_of(known, section), &node.content) else {
+        return Ok(());
+    };
     for entry in entries {
         if !keys.contains(&entry.key.as_str()) {
             let hint = hint(&entry.key, section, keys, known, others);
-            let place = if section.is_empty() { String::new() } else { format!(" under `{section}:`") };
-            let key = super::reader::Shown(&entry.key);
-            return Err(fault(entry.line, format!("there is no setting {key}{place}; {hint}")));
+            let location = if section.is_empty() { String::new() } else { format!(" under `{section}:`") };
+            let key = super::reader::Quoted(&entry.key);
+            return Err(problem(entry.line, format!("there is no setting {key}{location}; {hint}")));
         }
         if section.is_empty() {
             check_section(&entry.value, &entry.key, known, others)?;
@@ -27,7 +34,7 @@ fn check_section(node: &Node, section: &str, known: &Known, others: &[(&str, Kno
     Ok(())
 }
 
-fn of(known: &Known, section: &str) -> Option<&'static [&'static str]> {
+fn keys_of(known: &KnownKeys, section: &str) -> Option<&'static [&'static str]> {
     known.iter().find(|(name, _)| name == section).map(|(_, keys)| *keys)
 }
 
@@ -35,24 +42,24 @@ fn hint(
     key: &str,
     section: &str,
     keys: &'static [&'static str],
-    known: &Known,
-    others: &[(&str, Known)],
+    known: &KnownKeys,
+    others: &[(&str, KnownKeys)],
 ) -> String {
-    if let Some(meant) = nearest(key, keys) {
-        return format!("did you mean {meant}?");
+    if let Some(intended) = nearest(key, keys) {
+        return format!("did you mean {intended}?");
     }
     let elsewhere = known.iter().filter(|(name, _)| name != section);
     for (name, keys) in elsewhere {
-        if let Some(meant) = nearest(key, keys) {
+        if let Some(intended) = nearest(key, keys) {
             return match name.as_str() {
-                "" => format!("{meant} belongs at the top level, not under `{section}:`"),
-                name => format!("{meant} belongs under `{name}:`, indented"),
+                "" => format!("{intended} belongs at the top level, not under `{section}:`"),
+                name => format!("{intended} belongs under `{name}:`, indented"),
             };
         }
     }
-    for (whose, known) in others {
+    for (description, known) in others {
         if known.iter().any(|(_, keys)| keys.contains(&key)) {
-            return format!("it is one of {whose}");
+            return format!("it is one of {description}");
         }
     }
     format!("valid keys are {}", keys.join(", "))
@@ -64,28 +71,29 @@ fn nearest(key: &str, keys: &'static [&'static str]) -> Option<&'static str> {
     if key.len() > 64 {
         return None;
     }
-    let plain = |key: &str| key.to_lowercase().replace(['-', '_', ' ', '.'], "");
-    let asked = plain(key);
-    let whole = keys.iter().find(|known| plain(known) == asked);
+    let normalize = |key: &str| key.to_lowercase().replace(['-', '_', ' ', '.'], "");
+    let normalized = normalize(key);
+    let exact = keys.iter().find(|known| normalize(known) == normalized);
     // People often omit the unit suffix.
-    let begun = || {
-        let mut begun = keys.iter().filter(|known| asked.len() > 3 && plain(known).starts_with(&asked));
-        begun.next().filter(|_| begun.next().is_none())
+    let by_prefix = || {
+        let mut by_prefix =
+            keys.iter().filter(|known| normalized.len() > 3 && normalize(known).starts_with(&normalized));
+        by_prefix.next().filter(|_| by_prefix.next().is_none())
     };
-    let alike = || {
+    let similar = || {
         // Words may also be in the wrong order.
         let sorted = |key: &str| {
-            let mut words: Vec<String> = key.split(['_', '-']).map(plain).collect();
+            let mut words: Vec<String> = key.split(['_', '-']).map(normalize).collect();
             words.sort();
             words.concat()
         };
         let distance = |known: &&&str| {
-            let as_is = strsim::damerau_levenshtein(&plain(known), &asked);
+            let as_is = strsim::damerau_levenshtein(&normalize(known), &normalized);
             as_is.min(strsim::damerau_levenshtein(&sorted(known), &sorted(key)))
         };
-        keys.iter().min_by_key(distance).filter(|known| distance(known) * 4 <= asked.len().max(4))
+        keys.iter().min_by_key(distance).filter(|known| distance(known) * 4 <= normalized.len().max(4))
     };
-    whole.or_else(begun).or_else(alike).copied()
+    exact.or_else(by_prefix).or_else(similar).copied()
 }
 
 #[cfg(test)]
@@ -96,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_nearest_key_is_found() {
-        for (typed, meant) in [
+        for (typed, intended) in [
             ("log-format", Some("log_format")),
             ("logFormat", Some("log_format")),
             ("log_fromat", Some("log_format")),
@@ -110,7 +118,7 @@ mod tests {
             ("colour", None),
             ("", None),
         ] {
-            assert_eq!(nearest(typed, KEYS), meant, "{typed}");
+            assert_eq!(nearest(typed, KEYS), intended, "{typed}");
         }
         assert_eq!(nearest(&"l".repeat(1 << 20), KEYS), None);
     }

@@ -7,8 +7,8 @@
 mod address;
 mod file;
 mod keys;
-mod place;
 mod reader;
+mod search;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -315,10 +315,10 @@ impl MasterOptions {
     /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.data.as_os_str().is_empty() {
-            return Err(fault("data", "specify a directory"));
+            return Err(problem("data", "specify a directory"));
         }
         if self.closed && !self.may_expose_http() && address::is_elsewhere(&self.http_listen) {
-            return Err(fault("http_listen", monitored(&self.http_listen)));
+            return Err(problem("http_listen", exposed_http_message(&self.http_listen)));
         }
         if !self.masters.is_empty() {
             address::check_masters(&self.masters)?;
@@ -330,7 +330,7 @@ impl MasterOptions {
                     "is needed with `masters`: other masters cannot connect to {own}. Set the address by which they \
             know this master"
                 );
-                return Err(fault("advertise", what));
+                return Err(problem("advertise", what));
             }
         }
         Ok(self.tuning.validate()?)
@@ -365,21 +365,22 @@ impl ChunkserverOptions {
     /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.data.is_empty() || self.data.iter().any(|data| data.as_os_str().is_empty()) {
-            return Err(fault("data", "specify at least one directory"));
+            return Err(problem("data", "specify at least one directory"));
         }
         if self.media.len() > 1 && self.media.len() != self.data.len() {
-            let (media, data) = (self.media.len(), self.data.len());
+            let media = self.media.len();
+            let data = self.data.len();
             let what = format!("{media} values for {data} directories; specify one for each, or one for all");
-            return Err(fault("media", what));
+            return Err(problem("media", what));
         }
         address::check_masters(&self.masters)?;
         if !self.advertise.is_empty() {
-            address::check(&self.advertise, true).map_err(|cure| {
-                fault("advertise", format!("{:?} is not a valid address: {cure}", self.advertise))
+            address::check(&self.advertise, true).map_err(|remedy| {
+                problem("advertise", format!("{:?} is not a valid address: {remedy}", self.advertise))
             })?;
         }
         if self.connections == 0 {
-            return Err(fault("connections", "is 0; it must be at least 1"));
+            return Err(problem("connections", "is 0; it must be at least 1"));
         }
         Ok(self.tuning.validate(MAX_PAYLOAD)?)
     }
@@ -406,10 +407,10 @@ impl ChunkserverOptions {
             insecure_any_interface: true (--insecure-any-interface)",
                 self.listen
             );
-            return Err(fault("listen", what));
+            return Err(problem("listen", what));
         }
         if is_member && !self.may_expose_http() && address::is_elsewhere(&self.http_listen) {
-            return Err(fault("http_listen", monitored(&self.http_listen)));
+            return Err(problem("http_listen", exposed_http_message(&self.http_listen)));
         }
         Ok(())
     }
@@ -440,7 +441,7 @@ impl ClientOptions {
     /// exists of `$XDG_CONFIG_HOME/cairn/client.yaml`, `~/.config/cairn/client.yaml` and
     /// `/etc/cairn/client.yaml`, or returns the defaults.
     pub fn find() -> Result<ClientOptions, ConfigError> {
-        place::SearchEnv::current()
+        search::SearchEnv::current()
             .file()
             .map_or_else(|| Ok(ClientOptions::default()), |file| file::load(&file))
     }
@@ -448,7 +449,7 @@ impl ClientOptions {
     /// Returns the identity file: the configured one, else this account's, else this machine's.
     pub fn identity_file(&self) -> Option<PathBuf> {
         match self.identity.as_os_str().as_encoded_bytes() {
-            b"" => place::SearchEnv::current().find(place::IDENTITY),
+            b"" => search::SearchEnv::current().find(search::IDENTITY),
             b"none" => None,
             _ => Some(self.identity.clone()),
         }
@@ -456,12 +457,12 @@ impl ClientOptions {
 
     /// Returns the default path of this account's identity file.
     pub fn identity_home() -> Option<PathBuf> {
-        place::SearchEnv::current().homes().next().map(|home| home.join(place::IDENTITY))
+        search::SearchEnv::current().homes().next().map(|home| home.join(search::IDENTITY))
     }
 
     /// Returns Cairn's cache directory for this account.
     pub fn cache_home() -> Option<PathBuf> {
-        place::cache()
+        search::cache()
     }
 
     /// Replaces the configured masters with those from the command line or `$CAIRN_MASTER`, if there are any.
@@ -476,7 +477,7 @@ impl ClientOptions {
 }
 
 /// Returns the error for a non-loopback `http_listen` in a secure cluster.
-fn monitored(http_listen: &str) -> String {
+fn exposed_http_message(http_listen: &str) -> String {
     format!(
         "{http_listen} is not a loopback address: it exposes metrics, but no file names, without \
             authentication. Allow that with http_any_interface: true (--http-any-interface); the \
@@ -484,7 +485,7 @@ fn monitored(http_listen: &str) -> String {
     )
 }
 
-fn fault(key: &'static str, what: impl Into<String>) -> ConfigError {
+fn problem(key: &'static str, what: impl Into<String>) -> ConfigError {
     ConfigError::Value { key, what: what.into() }
 }
 

@@ -10,23 +10,23 @@ use serde::de::value::{SeqDeserializer, StrDeserializer};
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::tree::{Content, Entry, Fault, Node, fault};
-use super::values::{self, Kind, Refused};
+use super::tree::{Content, Entry, Node, Problem, problem};
+use super::values::{self, Kind, NumberError};
 
 /// The key of a daemon's data directories, which is special in two ways. Paths may contain commas. An empty
 /// value is an error, because the default would create a new cluster or volume in a directory that the user
 /// did not name.
 const PATHS: &str = "data";
 
-impl serde::de::Error for Fault {
+impl serde::de::Error for Problem {
     fn custom<T: std::fmt::Display>(message: T) -> Self {
-        fault(0, message.to_string())
+        problem(0, message.to_string())
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for Problem {}
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.line {
             0 => f.write_str(&self.what),
@@ -48,7 +48,7 @@ pub(super) struct OutOfRange {
 
 /// Information collected during deserialization.
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(super) struct Findings {
     /// The valid keys of each section, by section name. The top level has an empty name.
     pub(super) keys: RefCell<Vec<(String, &'static [&'static str])>>,
     /// Numbers that were clamped to the range of their type.
@@ -56,22 +56,22 @@ pub(super) struct Notes {
 }
 
 /// Deserializes a struct from the parsed file.
-pub(super) fn read<T: DeserializeOwned>(root: &Node, notes: &Notes) -> Result<T, Fault> {
-    T::deserialize(Value { node: root, key: "", section: "", notes })
+pub(super) fn read<T: DeserializeOwned>(root: &Node, findings: &Findings) -> Result<T, Problem> {
+    T::deserialize(Value { node: root, key: "", section: "", findings })
 }
 
 /// Reads a top-level entry as a boolean.
-pub(super) fn flag(entry: &Entry) -> Result<bool, Fault> {
-    let value = Value { node: &entry.value, key: &entry.key, section: "", notes: &Notes::default() };
+pub(super) fn flag(entry: &Entry) -> Result<bool, Problem> {
+    let value = Value { node: &entry.value, key: &entry.key, section: "", findings: &Findings::default() };
     serde::Deserialize::deserialize(value)
 }
 
 /// Returns the valid keys of the configuration `T` and its sections.
 pub(super) fn keys<T: DeserializeOwned>() -> Vec<(String, &'static [&'static str])> {
-    let notes = Notes::default();
+    let findings = Findings::default();
     // An error would only mean that fewer keys are known.
-    let _ = read::<T>(&Node::sections(&["tuning"]), &notes);
-    notes.keys.into_inner()
+    let _ = read::<T>(&Node::sections(&["tuning"]), &findings);
+    findings.keys.into_inner()
 }
 
 #[derive(Clone, Copy)]
@@ -79,7 +79,7 @@ struct Value<'a> {
     node: &'a Node,
     key: &'a str,
     section: &'a str,
-    notes: &'a Notes,
+    findings: &'a Findings,
 }
 
 impl Value<'_> {
@@ -87,50 +87,52 @@ impl Value<'_> {
         if self.section.is_empty() { self.key.to_owned() } else { format!("{}.{}", self.section, self.key) }
     }
 
-    fn refuse(&self, what: impl std::fmt::Display) -> Fault {
-        fault(self.node.line, format!("{}: {what}", self.name()))
+    fn invalid(&self, what: impl std::fmt::Display) -> Problem {
+        problem(self.node.line, format!("{}: {what}", self.name()))
     }
 
-    /// Returns the value as text. `wanted` is the hint for a value that is a list or a section.
-    fn text(&self, wanted: &str) -> Result<&str, Fault> {
+    /// Returns the value as text. `usage` is the hint for a value that is a list or a section.
+    fn text(&self, usage: &str) -> Result<&str, Problem> {
         match &self.node.content {
             Content::Text(text) => Ok(text),
             Content::Empty => Ok(""),
-            Content::List(_) => Err(self.refuse(format_args!("a list is not allowed here; {wanted}"))),
+            Content::List(_) => Err(self.invalid(format_args!("a list is not allowed here; {usage}"))),
             Content::Section(_) => {
-                Err(self.refuse(format_args!("nested settings are not allowed here; {wanted}")))
+                Err(self.invalid(format_args!("nested settings are not allowed here; {usage}")))
             }
         }
     }
 
-    fn number(&self, max: u64) -> Result<u64, Fault> {
+    fn number(&self, max: u64) -> Result<u64, Problem> {
         let kind = Kind::of(self.key);
         let text = self.text("give one number")?;
-        let out = |instead| {
-            let (key, line, written) = (self.name(), self.node.line, text.to_owned());
-            self.notes.out_of_range.borrow_mut().push(OutOfRange { key, line, written, max });
-            Ok(instead)
+        let out_of_range = |substitute| {
+            let key = self.name();
+            let line = self.node.line;
+            let written = text.to_owned();
+            self.findings.out_of_range.borrow_mut().push(OutOfRange { key, line, written, max });
+            Ok(substitute)
         };
         match values::number(kind, text) {
             Ok(number) if number <= max => Ok(number),
-            Ok(_) | Err(Refused::Huge) => out(max),
-            Err(Refused::Negative) => out(0),
-            Err(Refused::Unclear(cure)) => {
-                Err(self.refuse(format_args!("{} is invalid; {cure}", Shown(text))))
+            Ok(_) | Err(NumberError::Huge) => out_of_range(max),
+            Err(NumberError::Negative) => out_of_range(0),
+            Err(NumberError::Unclear(remedy)) => {
+                Err(self.invalid(format_args!("{} is invalid; {remedy}", Quoted(text))))
             }
         }
     }
 
     /// Returns the entries of a list, which may also be written as a single string.
-    fn list(&self) -> Result<Vec<String>, Fault> {
+    fn list(&self) -> Result<Vec<String>, Problem> {
         let is_path = self.key == PATHS;
         let mut all = Vec::new();
         let mut add = |text: &str, alone: bool| {
             if is_path {
                 if alone && text.contains(',') {
-                    return Err(self.refuse(format_args!(
+                    return Err(self.invalid(format_args!(
                         "{} could be one directory or several; write each in a line of its own, after `- `",
-                        Shown(text)
+                        Quoted(text)
                     )));
                 }
                 all.push(text.to_owned());
@@ -148,37 +150,35 @@ impl Value<'_> {
                     match &node.content {
                         Content::Text(text) if !text.trim().is_empty() => add(text, false)?,
                         Content::Text(_) | Content::Empty => {
-                            return Err(entry.refuse("an entry is empty; fill it in, or remove it"));
+                            return Err(entry.invalid("an entry is empty; fill it in, or remove it"));
                         }
                         _ => {
-                            return Err(
-                                entry.refuse("an entry is not a plain value; write one per line, after `- `")
-                            );
+                            return Err(entry
+                                .invalid("an entry is not a plain value; write one per line, after `- `"));
                         }
                     }
                 }
             }
             Content::Section(_) => {
-                return Err(
-                    self.refuse("nested settings are not allowed here; write one entry per line, after `- `")
-                );
+                return Err(self
+                    .invalid("nested settings are not allowed here; write one entry per line, after `- `"));
             }
         }
         Ok(all)
     }
 
-    fn entries(&self) -> Result<&[Entry], Fault> {
+    fn entries(&self) -> Result<&[Entry], Problem> {
         match &self.node.content {
             Content::Section(entries) => Ok(entries),
             Content::Empty => Ok(&[]),
             Content::Text(text) if self.key.is_empty() => {
                 Err(super::syntax::no_settings(self.node.line, text))
             }
-            Content::List(_) if self.key.is_empty() => Err(fault(
+            Content::List(_) if self.key.is_empty() => Err(problem(
                 self.node.line,
                 "the file is a list; settings are written `key: value`, without `- `",
             )),
-            _ => Err(self.refuse(format_args!(
+            _ => Err(self.invalid(format_args!(
                 "this is a section; write `{}:`, then `  key: value` indented below it",
                 self.key
             ))),
@@ -187,9 +187,9 @@ impl Value<'_> {
 }
 
 /// Quotes a value for a message, truncating it if it is long.
-pub(super) struct Shown<'a>(pub(super) &'a str);
+pub(super) struct Quoted<'a>(pub(super) &'a str);
 
-impl std::fmt::Display for Shown<'_> {
+impl std::fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0.char_indices().nth(60) {
             Some((end, _)) => write!(f, "{:?}…", &self.0[..end]),
@@ -200,7 +200,7 @@ impl std::fmt::Display for Shown<'_> {
 
 macro_rules! numbers {
     ($($method:ident $visit:ident $type:ident;)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
             let number = self.number($type::MAX.into())?;
             visitor.$visit($type::try_from(number).unwrap_or($type::MAX))
         })*
@@ -208,18 +208,18 @@ macro_rules! numbers {
 }
 
 impl<'de> Deserializer<'de> for Value<'_> {
-    type Error = Fault;
+    type Error = Problem;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
         let text = self.text("give one value")?;
         visitor.visit_str(if self.key == PATHS { text } else { text.trim() })
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
         let text = self.text("give yes or no")?;
-        let truth = values::truth(text);
-        visitor.visit_bool(truth.ok_or_else(|| {
-            self.refuse(format_args!("{} is neither yes nor no; give true or false", Shown(text)))
+        let boolean = values::boolean(text);
+        visitor.visit_bool(boolean.ok_or_else(|| {
+            self.invalid(format_args!("{} is neither yes nor no; give true or false", Quoted(text)))
         })?)
     }
 
@@ -230,7 +230,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
         deserialize_u64 visit_u64 u64;
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
         visitor.visit_some(self)
     }
 
@@ -238,14 +238,14 @@ impl<'de> Deserializer<'de> for Value<'_> {
         self,
         _name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Fault> {
+    ) -> Result<V::Value, Problem> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
         // Entries are deserialized as plain strings, so add the key and line to their errors.
         let entries = SeqDeserializer::new(self.list()?.into_iter());
-        visitor.visit_seq(entries).map_err(|fault: Fault| self.refuse(fault))
+        visitor.visit_seq(entries).map_err(|problem: Problem| self.invalid(problem))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -253,17 +253,17 @@ impl<'de> Deserializer<'de> for Value<'_> {
         _name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Fault> {
+    ) -> Result<V::Value, Problem> {
         let text = self.text("give one word")?;
-        let meant = variants.iter().find(|word| word.eq_ignore_ascii_case(text.trim()));
-        let meant = meant.ok_or_else(|| {
+        let intended = variants.iter().find(|word| word.eq_ignore_ascii_case(text.trim()));
+        let intended = intended.ok_or_else(|| {
             // List a variant only once if it also has a capitalized spelling.
             let mut words: Vec<String> = variants.iter().map(|word| word.to_lowercase()).collect();
             words.sort();
             words.dedup();
-            self.refuse(format_args!("{} is not one of: {}", Shown(text), words.join(", ")))
+            self.invalid(format_args!("{} is not one of: {}", Quoted(text), words.join(", ")))
         })?;
-        visitor.visit_enum(StrDeserializer::new(meant))
+        visitor.visit_enum(StrDeserializer::new(intended))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -271,10 +271,10 @@ impl<'de> Deserializer<'de> for Value<'_> {
         _name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Fault> {
-        self.notes.keys.borrow_mut().push((self.key.to_owned(), fields));
+    ) -> Result<V::Value, Problem> {
+        self.findings.keys.borrow_mut().push((self.key.to_owned(), fields));
         let entries = self.entries()?.iter();
-        visitor.visit_map(Entries { entries, value: None, section: self.key, notes: self.notes })
+        visitor.visit_map(Entries { entries, value: None, section: self.key, findings: self.findings })
     }
 
     forward_to_deserialize_any! {
@@ -288,13 +288,13 @@ struct Entries<'a> {
     entries: std::slice::Iter<'a, Entry>,
     value: Option<&'a Entry>,
     section: &'a str,
-    notes: &'a Notes,
+    findings: &'a Findings,
 }
 
 impl<'de> MapAccess<'de> for Entries<'_> {
-    type Error = Fault;
+    type Error = Problem;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Fault> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Problem> {
         self.value = None;
         for entry in self.entries.by_ref() {
             if !matches!(entry.value.content, Content::Empty) {
@@ -305,22 +305,22 @@ impl<'de> MapAccess<'de> for Entries<'_> {
                 let what = format!(
                     "{PATHS}: no directory is named; specify one, or remove the line to use the default"
                 );
-                return Err(fault(entry.line, what));
+                return Err(problem(entry.line, what));
             }
         }
         let key = self.value.map(|entry| StrDeserializer::new(&entry.key));
         key.map(|key| seed.deserialize(key)).transpose()
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Fault> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Problem> {
         let Some(entry) = self.value.take() else {
-            return Err(fault(0, "a value was requested before its key"));
+            return Err(problem(0, "a value was requested before its key"));
         };
         seed.deserialize(Value {
             node: &entry.value,
             key: &entry.key,
             section: self.section,
-            notes: self.notes,
+            findings: self.findings,
         })
     }
 }

@@ -2,10 +2,10 @@
 
 use granit_parser::{ErrorKind, ScanError};
 
-use super::tree::{Fault, fault};
+use super::tree::{Problem, problem};
 
 /// Converts a parser error in `text` into a message for the user.
-pub(super) fn explain(text: &str, error: &ScanError) -> Fault {
+pub(super) fn explain(text: &str, error: &ScanError) -> Problem {
     let at = error.marker().line().max(1);
     let lines: Vec<&str> = text.lines().collect();
     let line = |number: usize| lines.get(number - 1).copied().unwrap_or_default();
@@ -16,21 +16,21 @@ pub(super) fn explain(text: &str, error: &ScanError) -> Fault {
         suspects.insert(1, at + 1);
     }
     for &number in &suspects {
-        if let Some(cure) = of_line(line(number)) {
-            return fault(number, cure);
+        if let Some(remedy) = of_line(line(number)) {
+            return problem(number, remedy);
         }
     }
     let last = suspects.into_iter().find(|number| !line(*number).trim().is_empty()).unwrap_or(at);
-    fault(last, of_kind(error.kind()))
+    problem(last, of_kind(error.kind()))
 }
 
 /// Builds the error for a file that consists of a single string.
-pub(super) fn no_settings(line: usize, text: &str) -> Fault {
-    let cure = of_line(text).unwrap_or_else(|| {
-        let text = super::reader::Shown(text);
+pub(super) fn no_settings(line: usize, text: &str) -> Problem {
+    let remedy = of_line(text).unwrap_or_else(|| {
+        let text = super::reader::Quoted(text);
         format!("{text} is not a setting; settings are written `key: value`, one per line")
     });
-    fault(line, cure)
+    problem(line, remedy)
 }
 
 /// Detects common mistakes that are visible in a single line.
@@ -84,8 +84,8 @@ fn of_line(line: &str) -> Option<String> {
 
 /// Whether `text` looks like the name of a setting.
 fn is_key(text: &str) -> bool {
-    let peer_messages = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.chars().all(peer_messages)
+    let is_key_character = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.chars().all(is_key_character)
 }
 
 fn is_tab(kind: &ErrorKind) -> bool {

@@ -12,15 +12,15 @@ fn read<T: Settings>(text: &str) -> Result<T, String> {
 }
 
 fn master(text: &str) -> MasterOptions {
-    read(text).unwrap_or_else(|said| panic!("{text:?}: {said}"))
+    read(text).unwrap_or_else(|message| panic!("{text:?}: {message}"))
 }
 
 fn chunkserver(text: &str) -> ChunkserverOptions {
-    read(text).unwrap_or_else(|said| panic!("{text:?}: {said}"))
+    read(text).unwrap_or_else(|message| panic!("{text:?}: {message}"))
 }
 
 fn client(text: &str) -> ClientOptions {
-    read(text).unwrap_or_else(|said| panic!("{text:?}: {said}"))
+    read(text).unwrap_or_else(|message| panic!("{text:?}: {message}"))
 }
 
 fn example(name: &str) -> String {
@@ -30,7 +30,7 @@ fn example(name: &str) -> String {
 
 /// Returns an example file with all keys uncommented. A commented key follows the `#` directly or is
 /// indented; prose follows a single space.
-fn in_force(name: &str) -> String {
+fn uncommented(name: &str) -> String {
     let line = |line: &str| match line.strip_prefix('#') {
         Some(key) if !key.starts_with(' ') || key.starts_with("  ") => format!("{key}\n"),
         _ => format!("{line}\n"),
@@ -51,15 +51,15 @@ fn examples_set_nothing() {
 
 #[test]
 fn examples_spell_out_the_defaults() {
-    assert_eq!(master(&in_force("master.yaml")), MasterOptions::default());
-    assert_eq!(chunkserver(&in_force("chunkserver.yaml")), ChunkserverOptions::default());
-    assert_eq!(client(&in_force("client.yaml")), ClientOptions::default());
+    assert_eq!(master(&uncommented("master.yaml")), MasterOptions::default());
+    assert_eq!(chunkserver(&uncommented("chunkserver.yaml")), ChunkserverOptions::default());
+    assert_eq!(client(&uncommented("client.yaml")), ClientOptions::default());
 }
 
 #[test]
 fn examples_name_every_key() {
     fn written<T: Settings>(name: &str) {
-        let text = in_force(name);
+        let text = uncommented(name);
         for key in reader::keys::<T>().iter().flat_map(|(_, keys)| keys.iter()) {
             assert!(
                 text.lines().any(|line| line.trim_start().starts_with(&format!("{key}:"))),
@@ -106,8 +106,12 @@ fn empty_file_or_value_yields_defaults() {
     assert_eq!(master("http_listen: \"\"\n").http_listen, "");
     // An empty `data` is an error, so that no cluster is created in a directory that the user did not name.
     for text in ["data:\n", "data: ~\n", "data:\n#  - /srv/disk1\nlog_filter: warn\n", "<<: {data: }\n"] {
-        let said = [read::<MasterOptions>(text).unwrap_err(), read::<ChunkserverOptions>(text).unwrap_err()];
-        assert!(said.iter().all(|said| said.contains("line 1: data: no directory is named")), "{said:?}");
+        let message =
+            [read::<MasterOptions>(text).unwrap_err(), read::<ChunkserverOptions>(text).unwrap_err()];
+        assert!(
+            message.iter().all(|message| message.contains("line 1: data: no directory is named")),
+            "{message:?}"
+        );
     }
 }
 
@@ -123,14 +127,14 @@ fn string_values_are_not_coerced_to_other_types() {
 
 #[test]
 fn booleans_accept_common_spellings() {
-    for (word, meant) in
+    for (word, intended) in
         [("yes", true), ("On", true), ("true", true), ("no", false), ("off", false), ("\"false\"", false)]
     {
-        assert_eq!(master(&format!("require_formatted: {word}\n")).require_formatted, meant, "{word}");
+        assert_eq!(master(&format!("require_formatted: {word}\n")).require_formatted, intended, "{word}");
     }
-    let said = read::<MasterOptions>("require_formatted: maybe\n").unwrap_err();
+    let message = read::<MasterOptions>("require_formatted: maybe\n").unwrap_err();
     assert_eq!(
-        said,
+        message,
         "f.yaml: line 1: require_formatted: \"maybe\" is neither yes nor no; give true or false"
     );
 }
@@ -177,10 +181,10 @@ fn single_value_is_accepted_as_a_list() {
         assert_eq!(chunkserver(text).masters, ["a:1", "b:2"], "{text}");
         assert_eq!(client(text).masters, ["a:1", "b:2"], "{text}");
     }
-    let said = read::<ChunkserverOptions>("data: /srv/a,/srv/b\n").unwrap_err();
-    assert!(said.contains("line 1: data: ") && said.contains("in a line of its own"), "{said}");
-    let said = read::<ChunkserverOptions>("masters:\n  - a:1\n  -\n").unwrap_err();
-    assert!(said.contains("line 3: masters: an entry is empty"), "{said}");
+    let message = read::<ChunkserverOptions>("data: /srv/a,/srv/b\n").unwrap_err();
+    assert!(message.contains("line 1: data: ") && message.contains("in a line of its own"), "{message}");
+    let message = read::<ChunkserverOptions>("masters:\n  - a:1\n  -\n").unwrap_err();
+    assert!(message.contains("line 3: masters: an entry is empty"), "{message}");
 }
 
 #[test]
@@ -203,24 +207,24 @@ fn references_and_merged_sections_are_followed() {
 
 #[test]
 fn durability_is_case_insensitive() {
-    for (word, meant) in [
+    for (word, intended) in [
         ("sync", Durability::Sync),
         ("Sync", Durability::Sync),
         ("async", Durability::Async),
         ("ASYNC", Durability::Async),
     ] {
-        assert_eq!(client(&format!("tuning:\n  durability: {word}\n")).tuning.durability, meant);
+        assert_eq!(client(&format!("tuning:\n  durability: {word}\n")).tuning.durability, intended);
     }
-    let said = read::<ClientOptions>("tuning:\n  durability: lazy\n").unwrap_err();
-    assert_eq!(said, "f.yaml: line 2: tuning.durability: \"lazy\" is not one of: async, sync");
+    let message = read::<ClientOptions>("tuning:\n  durability: lazy\n").unwrap_err();
+    assert_eq!(message, "f.yaml: line 2: tuning.durability: \"lazy\" is not one of: async, sync");
 }
 
 /// An invalid list entry is reported with its key and line, and with the valid values.
 #[test]
 fn invalid_list_entry_is_reported_with_its_line() {
     for media in ["nvme", "[hdd, nvme]"] {
-        let said = read::<ChunkserverOptions>(&format!("rack: r\nmedia: {media}\n")).unwrap_err();
-        assert!(said.starts_with("f.yaml: line 2: media: ") && said.contains("`ssd`"), "{said}");
+        let message = read::<ChunkserverOptions>(&format!("rack: r\nmedia: {media}\n")).unwrap_err();
+        assert!(message.starts_with("f.yaml: line 2: media: ") && message.contains("`ssd`"), "{message}");
     }
 }
 
@@ -277,14 +281,14 @@ fn refusals() {
         "a: &a [*a]\n",
         "{log_filter: a\n",
     ] {
-        let said = read::<MasterOptions>(text).expect_err(text);
+        let message = read::<MasterOptions>(text).expect_err(text);
         for jargon in ["expected", "serde", "scalar", "u64", "u16", "struct", "field", "variant", "mapping"] {
-            assert!(!said.contains(jargon), "{text:?}: {said}");
+            assert!(!message.contains(jargon), "{text:?}: {message}");
         }
         all.push_str(&format!(
             "{}\n    {}\n",
             text.trim_end().replace('\n', "⏎").replace('\t', "→"),
-            said.replace("f.yaml: ", "")
+            message.replace("f.yaml: ", "")
         ));
     }
     insta::assert_snapshot!(all);
@@ -293,22 +297,22 @@ fn refusals() {
 #[test]
 fn load_errors_name_the_file_and_the_cause() {
     let home = tempfile::tempdir().unwrap();
-    let said = |file: &Path| MasterOptions::load(file).unwrap_err().to_string();
-    assert!(said(home.path()).contains("is a directory"), "{}", said(home.path()));
+    let message = |file: &Path| MasterOptions::load(file).unwrap_err().to_string();
+    assert!(message(home.path()).contains("is a directory"), "{}", message(home.path()));
     let file = home.path().join("m.yaml");
-    assert!(said(&file).contains("No such file"), "{}", said(&file));
+    assert!(message(&file).contains("No such file"), "{}", message(&file));
     std::fs::write(&file, b"\x7fELF\x02\x01\0\0\0").unwrap();
     assert!(
-        said(&file)
+        message(&file)
             .ends_with("m.yaml: the file is not a text file; settings are lines such as `log_filter: info`")
     );
     std::fs::write(&file, b"# Gr\xf6\xdfe\nlog_filter: warn\n").unwrap();
     assert_eq!(MasterOptions::load(&file).unwrap().log_filter, "warn");
     std::fs::write(&file, b"log_filter: w\xe4rn\n").unwrap();
     assert!(
-        said(&file).contains("line 1: ") && said(&file).contains("save the file as UTF-8"),
+        message(&file).contains("line 1: ") && message(&file).contains("save the file as UTF-8"),
         "{}",
-        said(&file)
+        message(&file)
     );
 }
 
@@ -317,13 +321,13 @@ fn settings_out_of_range_are_named() {
     let mut master = MasterOptions::default();
     master.validate().unwrap();
     master.tuning.log_segment_bytes = 0;
-    let said = master.validate().unwrap_err().to_string();
-    assert_eq!(said, "tuning: log_segment_bytes is 0; it must be at least 1024");
+    let message = master.validate().unwrap_err().to_string();
+    assert_eq!(message, "tuning: log_segment_bytes is 0; it must be at least 1024");
 
     let named = |text: &str| self::master(text).validate().map_err(|error| error.to_string());
     assert_eq!(named("masters: m1:7400, m2:7400\nadvertise: m1:7400\nlisten: 0.0.0.0:7400\n"), Ok(()));
-    let said = named("masters: m1:7400\nlisten: 0.0.0.0:7400\n").unwrap_err();
-    assert!(said.starts_with("advertise: is needed with `masters`"), "{said}");
+    let message = named("masters: m1:7400\nlisten: 0.0.0.0:7400\n").unwrap_err();
+    assert!(message.starts_with("advertise: is needed with `masters`"), "{message}");
     assert!(named("masters: m1\n").unwrap_err().starts_with("masters: \"m1\""));
 
     let defaults = ChunkserverOptions::default();
@@ -346,8 +350,8 @@ fn settings_out_of_range_are_named() {
             "tuning: append_window_bytes",
         ),
     ] {
-        let said = bad.validate().unwrap_err().to_string();
-        assert!(said.starts_with(name), "{said}");
+        let message = bad.validate().unwrap_err().to_string();
+        assert!(message.starts_with(name), "{message}");
     }
     ChunkserverOptions { advertise: "cs1:0".into(), ..defaults }.validate().unwrap();
 
@@ -430,12 +434,12 @@ proptest! {
 
     #[test]
     fn any_text_is_settings_or_refused(text in pieces()) {
-        for said in [
+        for message in [
             read::<MasterOptions>(&text).err(),
             read::<ChunkserverOptions>(&text).err(),
             read::<ClientOptions>(&text).err(),
         ].into_iter().flatten() {
-            prop_assert!(said.starts_with("f.yaml: ") && said.len() < 2000, "{}", said);
+            prop_assert!(message.starts_with("f.yaml: ") && message.len() < 2000, "{}", message);
         }
     }
 

@@ -17,15 +17,15 @@ const MAX_MERGED: usize = 10_000;
 
 /// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct Problem {
     /// The line number, or 0 if unknown.
     pub(super) line: usize,
     /// The problem and its remedy.
     pub(super) what: String,
 }
 
-pub(super) fn fault(line: usize, what: impl Into<String>) -> Fault {
-    Fault { line, what: what.into() }
+pub(super) fn problem(line: usize, what: impl Into<String>) -> Problem {
+    Problem { line, what: what.into() }
 }
 
 /// A value in the tree.
@@ -54,7 +54,7 @@ pub(super) struct Entry {
 }
 
 impl Node {
-    pub(super) fn new(line: usize, content: Content) -> Result<Rc<Node>, Fault> {
+    pub(super) fn new(line: usize, content: Content) -> Result<Rc<Node>, Problem> {
         let below = match &content {
             Content::Empty | Content::Text(_) => None,
             Content::List(list) => list.iter().map(|node| node.depth).max(),
@@ -62,7 +62,7 @@ impl Node {
         };
         let depth = below.map_or(0, |below| below + 1);
         if depth > MAX_DEPTH {
-            return Err(fault(line, "this is nested too deeply; settings have two levels"));
+            return Err(problem(line, "this is nested too deeply; settings have two levels"));
         }
         Ok(Rc::new(Node { line, content, depth }))
     }
@@ -95,7 +95,7 @@ struct Builder {
 }
 
 /// Parses a file, which may have only one non-empty document.
-pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Fault> {
+pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Problem> {
     let options = granit_parser::options! {
         emit_comments: false, flow_nesting_limit: MAX_DEPTH, block_nesting_limit: MAX_DEPTH,
     };
@@ -114,35 +114,35 @@ pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Fault> {
             line {}",
                         first.line
                     );
-                    return Err(fault(second.line, what));
+                    return Err(problem(second.line, what));
                 }
                 (None, Some(first)) => only = Some(first),
                 (_, None) => {}
             }
         } else {
-            builder.take(event, line)?;
+            builder.on_event(event, line)?;
         }
     }
     only.map_or_else(|| Node::new(1, Content::Empty), Ok)
 }
 
 impl Builder {
-    fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), Fault> {
+    fn on_event(&mut self, event: Event<'_>, line: usize) -> Result<(), Problem> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 self.check(&text, line)?;
-                let text_asked = checked(tag.as_deref(), line)?;
-                let plain = style == ScalarStyle::Plain && !text_asked;
+                let is_tagged_as_text = has_string_tag(tag.as_deref(), line)?;
+                let plain = style == ScalarStyle::Plain && !is_tagged_as_text;
                 let empty = plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let content = if empty { Content::Empty } else { Content::Text(text.into_owned()) };
                 self.value(Node::new(line, content)?, anchor)?;
             }
             Event::SequenceStart(_, anchor, tag) => {
-                checked(tag.as_deref(), line)?;
+                has_string_tag(tag.as_deref(), line)?;
                 self.open.push((Open::List(Vec::new()), line, anchor));
             }
             Event::MappingStart(_, anchor, tag) => {
-                checked(tag.as_deref(), line)?;
+                has_string_tag(tag.as_deref(), line)?;
                 let section = Open::Section { entries: Vec::new(), key: None, merged: Vec::new() };
                 self.open.push((section, line, anchor));
             }
@@ -156,16 +156,16 @@ impl Builder {
             }
             Event::Alias(anchor) => {
                 let named = self.anchors.get(&anchor).cloned();
-                self.value(named.ok_or_else(|| fault(line, "this value refers to itself"))?, 0)?;
+                self.value(named.ok_or_else(|| problem(line, "this value refers to itself"))?, 0)?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn check(&self, text: &str, line: usize) -> Result<(), Fault> {
+    fn check(&self, text: &str, line: usize) -> Result<(), Problem> {
         if self.patched && text.contains(char::REPLACEMENT_CHARACTER) {
-            return Err(fault(
+            return Err(problem(
                 line,
                 format!("{text:?} has characters that are not UTF-8; save the file as UTF-8"),
             ));
@@ -173,7 +173,7 @@ impl Builder {
         Ok(())
     }
 
-    fn value(&mut self, node: Rc<Node>, anchor: usize) -> Result<(), Fault> {
+    fn value(&mut self, node: Rc<Node>, anchor: usize) -> Result<(), Problem> {
         if anchor != 0 {
             self.anchors.insert(anchor, node.clone());
         }
@@ -183,7 +183,7 @@ impl Builder {
             Some((Open::Section { entries, key, merged }, ..)) => match key.take() {
                 None => {
                     let Content::Text(name) = &node.content else {
-                        return Err(fault(
+                        return Err(problem(
                             node.line,
                             "a key is missing here; settings are written `key: value`",
                         ));
@@ -198,12 +198,12 @@ impl Builder {
     }
 
     /// Adds the entries merged with `<<`. The section's own entries take precedence, then earlier merges.
-    fn merge(&mut self, mut entries: Vec<Entry>, merged: &[Rc<Node>]) -> Result<Vec<Entry>, Fault> {
-        let mut have: HashMap<String, usize> = HashMap::new();
+    fn merge(&mut self, mut entries: Vec<Entry>, merged: &[Rc<Node>]) -> Result<Vec<Entry>, Problem> {
+        let mut seen: HashMap<String, usize> = HashMap::new();
         for entry in &entries {
-            if let Some(first) = have.insert(entry.key.clone(), entry.line) {
+            if let Some(first) = seen.insert(entry.key.clone(), entry.line) {
                 let what = format!("{} is already set in line {first}; remove one of the two", entry.key);
-                return Err(fault(entry.line, what));
+                return Err(problem(entry.line, what));
             }
         }
         let sections = merged.iter().flat_map(|node| match &node.content {
@@ -212,15 +212,15 @@ impl Builder {
         });
         for section in sections {
             let Content::Section(others) = &section.content else {
-                return Err(fault(section.line, "`<<` can only merge a section"));
+                return Err(problem(section.line, "`<<` can only merge a section"));
             };
             self.merged += others.len() + 1;
             if self.merged > MAX_MERGED {
-                return Err(fault(section.line, "`<<` merges too many entries; write the settings out"));
+                return Err(problem(section.line, "`<<` merges too many entries; write the settings out"));
             }
             for entry in others {
-                if !have.contains_key(&entry.key) {
-                    have.insert(entry.key.clone(), entry.line);
+                if !seen.contains_key(&entry.key) {
+                    seen.insert(entry.key.clone(), entry.line);
                     entries.push(entry.clone());
                 }
             }
@@ -231,12 +231,12 @@ impl Builder {
 
 /// Returns whether the tag is `!!str`. Rejects the tags of other programs (`!include`, `!env`), which would
 /// otherwise be silently ignored.
-fn checked(tag: Option<&Tag>, line: usize) -> Result<bool, Fault> {
+fn has_string_tag(tag: Option<&Tag>, line: usize) -> Result<bool, Problem> {
     match tag {
         None => Ok(false),
         Some(tag) if tag.is_yaml_core_schema() => Ok(tag.core_suffix() == Some("str")),
         Some(tag) => {
-            Err(fault(line, format!("the tag {} is not supported; write the value itself", tag.original())))
+            Err(problem(line, format!("the tag {} is not supported; write the value itself", tag.original())))
         }
     }
 }

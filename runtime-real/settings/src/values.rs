@@ -20,7 +20,7 @@ pub(super) enum Kind {
 
 /// Why text is not a valid number for a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Refused {
+pub(super) enum NumberError {
     /// The number is negative.
     Negative,
     /// The number does not fit in 64 bits.
@@ -53,7 +53,7 @@ impl Kind {
     }
 
     /// Describes the accepted values, with an example.
-    fn wanted(self) -> &'static str {
+    fn usage(self) -> &'static str {
         match self {
             Kind::Count => "give a whole number, such as 64",
             Kind::Time => "give a time such as 500ms, 30s, 5m or 1d; a number alone is milliseconds",
@@ -94,9 +94,9 @@ impl Kind {
 
 /// Parses a time in configuration syntax, for command-line flags. The error says what to write.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
-    number(Kind::Time, text).map_err(|refused| match refused {
-        Refused::Unclear(what) => what,
-        Refused::Negative | Refused::Huge => Kind::Time.wanted().into(),
+    number(Kind::Time, text).map_err(|error| match error {
+        NumberError::Unclear(what) => what,
+        NumberError::Negative | NumberError::Huge => Kind::Time.usage().into(),
     })
 }
 
@@ -128,8 +128,8 @@ fn size_unit(unit: &str) -> Result<u128, Option<String>> {
     if matches!(lower.as_str(), "b" | "byte" | "bytes") {
         return Ok(1);
     }
-    let mut peer_messages = lower.chars();
-    let power = match peer_messages.next() {
+    let mut letters = lower.chars();
+    let power = match letters.next() {
         Some('k') => 1,
         Some('m') => 2,
         Some('g') => 3,
@@ -137,7 +137,7 @@ fn size_unit(unit: &str) -> Result<u128, Option<String>> {
         Some('p') => 5,
         _ => return Err(None),
     };
-    match peer_messages.as_str() {
+    match letters.as_str() {
         "ib" | "i" => Ok(1024_u128.pow(power)),
         "b" => Ok(1000_u128.pow(power)),
         "" => {
@@ -151,27 +151,27 @@ fn size_unit(unit: &str) -> Result<u128, Option<String>> {
 }
 
 /// Parses a number into the base unit of `kind`.
-pub(super) fn number(kind: Kind, text: &str) -> Result<u64, Refused> {
+pub(super) fn number(kind: Kind, text: &str) -> Result<u64, NumberError> {
     let text = text.trim();
-    let wanted = || Refused::Unclear(kind.wanted().into());
+    let usage = || NumberError::Unclear(kind.usage().into());
     if text.len() > MAX_NUMBER_LEN {
         // Text of this length cannot be a 64-bit number.
         let digits = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
-        return Err(if digits { Refused::Huge } else { wanted() });
+        return Err(if digits { NumberError::Huge } else { usage() });
     }
     if let Some(rest) = text.strip_prefix(['-', '−']) {
         return match number(kind, rest) {
             Ok(0) => Ok(0),
-            Ok(_) | Err(Refused::Huge) => Err(Refused::Negative),
+            Ok(_) | Err(NumberError::Huge) => Err(NumberError::Negative),
             Err(unclear) => Err(unclear),
         };
     }
     let text = text.strip_prefix('+').unwrap_or(text);
     let sum = match with_base(text) {
-        Some(number) => number.ok_or_else(wanted)?,
+        Some(number) => number.ok_or_else(usage)?,
         None => parts(kind, text)?,
     };
-    u64::try_from(sum).map_err(|_| Refused::Huge)
+    u64::try_from(sum).map_err(|_| NumberError::Huge)
 }
 
 /// Parses YAML's `0x…`, `0o…` and `0b…` forms. Returns `None` if `text` has no such prefix.
@@ -187,84 +187,86 @@ fn with_base(text: &str) -> Option<Option<u128>> {
 }
 
 /// Parses a number without a unit, or several terms that each have one (`1h 30m`).
-fn parts(kind: Kind, text: &str) -> Result<u128, Refused> {
-    let wanted = || Refused::Unclear(kind.wanted().into());
-    let (mut rest, mut sum, mut last) = (text, 0_u128, u128::MAX);
+fn parts(kind: Kind, text: &str) -> Result<u128, NumberError> {
+    let usage = || NumberError::Unclear(kind.usage().into());
+    let mut rest = text;
+    let mut sum = 0_u128;
+    let mut last = u128::MAX;
     while !rest.is_empty() {
         let digits =
             rest.find(|c: char| !(c.is_ascii_digit() || matches!(c, '_' | '.'))).unwrap_or(rest.len());
         let (amount, after) = rest.split_at(digits);
         let after = after.trim_start();
-        let peer_messages = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(peer_messages);
+        let unit_length = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(unit_length);
         let unit = unit.trim_end();
         if amount.is_empty() {
-            return Err(wanted());
+            return Err(usage());
         }
         if unit.is_empty() {
             // A number without a unit must be the only term.
             return if sum == 0 && last == u128::MAX && after.is_empty() {
                 whole(kind, amount)
             } else {
-                Err(wanted())
+                Err(usage())
             };
         }
-        let size = kind
-            .unit(unit)
-            .map_err(|cure| cure.map_or_else(wanted, |cure| Refused::Unclear(cure.replace('#', amount))))?;
+        let size = kind.unit(unit).map_err(|remedy| {
+            remedy.map_or_else(usage, |remedy| NumberError::Unclear(remedy.replace('#', amount)))
+        })?;
         // Only times can have several terms, and the largest unit comes first.
         if size >= last || (last != u128::MAX && kind != Kind::Time) {
-            return Err(wanted());
+            return Err(usage());
         }
         last = size;
         sum = sum.saturating_add(scaled(kind, amount, size)?);
         rest = after;
     }
-    if last == u128::MAX { Err(wanted()) } else { Ok(sum) }
+    if last == u128::MAX { Err(usage()) } else { Ok(sum) }
 }
 
 /// Parses an integer, optionally with grouped digits (`1_000_000`).
-fn whole(kind: Kind, digits: &str) -> Result<u128, Refused> {
+fn whole(kind: Kind, digits: &str) -> Result<u128, NumberError> {
     if digits.contains('.') {
-        return Err(Refused::Unclear(match kind {
+        return Err(NumberError::Unclear(match kind {
             Kind::Count => {
                 "it must be a whole number, without a point; digits are grouped as in 1_000".into()
             }
-            _ => format!("it must be whole without a unit; {}", kind.wanted()),
+            _ => format!("it must be whole without a unit; {}", kind.usage()),
         }));
     }
     let grouped = digits.split('_').all(|group| !group.is_empty());
     if !grouped {
-        return Err(Refused::Unclear(kind.wanted().into()));
+        return Err(NumberError::Unclear(kind.usage().into()));
     }
     let plain = digits.replace('_', "");
     if plain.len() > 1 && plain.starts_with('0') {
         // A leading zero means octal in some parsers and decimal in others.
         let decimal = plain.trim_start_matches('0');
         let decimal = if decimal.is_empty() { "0" } else { decimal };
-        return Err(Refused::Unclear(format!("write it without leading zeros: {decimal}")));
+        return Err(NumberError::Unclear(format!("write it without leading zeros: {decimal}")));
     }
     Ok(plain.parse().unwrap_or(u128::MAX))
 }
 
 /// Multiplies `amount` by the unit `size`. The amount may be a fraction if the result is an integer.
-fn scaled(kind: Kind, amount: &str, size: u128) -> Result<u128, Refused> {
+fn scaled(kind: Kind, amount: &str, size: u128) -> Result<u128, NumberError> {
     let Some((units, fraction)) = amount.split_once('.') else {
         return Ok(whole(kind, amount)?.saturating_mul(size));
     };
     if units.is_empty() || fraction.is_empty() || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Refused::Unclear(kind.wanted().into()));
+        return Err(NumberError::Unclear(kind.usage().into()));
     }
     if fraction.len() == 3 {
-        let (short, long) =
-            (format!("{units}.{}", fraction.trim_end_matches('0')), format!("{units}{fraction}"));
+        let short = format!("{units}.{}", fraction.trim_end_matches('0'));
+        let long = format!("{units}{fraction}");
         let short = short.trim_end_matches('.');
-        return Err(Refused::Unclear(format!(
+        return Err(NumberError::Unclear(format!(
             "the point could be a decimal or a thousands separator: write {short} or {long}, with the unit"
         )));
     }
     let unclear = || {
-        Refused::Unclear(format!(
+        NumberError::Unclear(format!(
             "that is not a whole number of {}",
             if kind == Kind::Time { "milliseconds" } else { "bytes" }
         ))
@@ -279,7 +281,7 @@ fn scaled(kind: Kind, amount: &str, size: u128) -> Result<u128, Refused> {
 }
 
 /// Parses the common spellings of true and false, case-insensitively.
-pub(super) fn truth(text: &str) -> Option<bool> {
+pub(super) fn boolean(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "y" | "1" => Some(true),
         "false" | "no" | "off" | "n" | "0" => Some(false),
@@ -295,10 +297,10 @@ mod tests {
     use super::*;
 
     fn read(key: &str, text: &str) -> Result<u64, String> {
-        number(Kind::of(key), text).map_err(|refused| match refused {
-            Refused::Negative => "negative".into(),
-            Refused::Huge => "huge".into(),
-            Refused::Unclear(cure) => cure,
+        number(Kind::of(key), text).map_err(|error| match error {
+            NumberError::Negative => "negative".into(),
+            NumberError::Huge => "huge".into(),
+            NumberError::Unclear(remedy) => remedy,
         })
     }
 
@@ -348,7 +350,7 @@ mod tests {
 
     #[test]
     fn ambiguous_values_are_rejected_with_alternatives() {
-        for (key, text, cure) in [
+        for (key, text, remedy) in [
             ("chunk_bytes", "64M", "write 64MiB for powers of 1024, or 64MB for powers of 1000"),
             ("chunk_bytes", "64k", "write 64KiB for powers of 1024, or 64kB for powers of 1000"),
             ("chunk_bytes", "1.024GB", "write 1.024 or 1024"),
@@ -360,8 +362,8 @@ mod tests {
             ("undelete_ms", "1.5ms", "not a whole number of milliseconds"),
             ("replication", "3.0", "whole number, without a point"),
         ] {
-            let said = read(key, text).unwrap_err();
-            assert!(said.contains(cure), "{text}: {said}");
+            let message = read(key, text).unwrap_err();
+            assert!(message.contains(remedy), "{text}: {message}");
         }
     }
 
@@ -386,8 +388,8 @@ mod tests {
             ".5GiB",
             "5.GiB",
         ] {
-            let said = read("chunk_bytes", text).unwrap_err();
-            assert!(said.contains("64MiB"), "{text}: {said}");
+            let message = read("chunk_bytes", text).unwrap_err();
+            assert!(message.contains("64MiB"), "{text}: {message}");
         }
         assert_eq!(read("chunk_bytes", "-5"), Err("negative".into()));
         assert_eq!(read("chunk_bytes", "-5GiB"), Err("negative".into()));

@@ -10,8 +10,8 @@ use cairn_core::disk::DiskError;
 use cairn_core::id::Address;
 use cairn_core::message::Medium;
 
-use super::listen::{bind, bind_optional, check_listen};
-use super::{Boxed, Handle, Health, Hosted, StartError, credentials, ended, serving, with_disks};
+use super::listen::{bind, bind_optional, check_listen, check_optional};
+use super::{Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, with_disks};
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
@@ -27,11 +27,11 @@ use cairn_node::mailbox::Mailbox;
 #[derive(Debug)]
 pub struct ChunkserverDaemon;
 
-impl Hosted for Mailbox<Chunkserver> {
+impl MachineHandle for Mailbox<Chunkserver> {
     fn health(&self) -> Boxed<Option<Health>> {
-        let answer = self.call(ChunkserverCall::Metrics);
+        let response = self.call(ChunkserverCall::Metrics);
         Box::pin(async move {
-            answer.await.ok().map(|ChunkserverCallReply::Metrics { metrics, ready }| (metrics, ready))
+            response.await.ok().map(|ChunkserverCallReply::Metrics { metrics, ready }| (metrics, ready))
         })
     }
 
@@ -62,10 +62,10 @@ impl ChunkserverDaemon {
             let volumes: Vec<&Path> =
                 options.data.iter().map(PathBuf::as_path).filter(|volume| volume.is_dir()).collect();
             if volumes.is_empty() {
-                let named: Vec<_> = options.data.iter().map(|volume| volume.display().to_string()).collect();
+                let names: Vec<_> = options.data.iter().map(|volume| volume.display().to_string()).collect();
                 let what = format!(
                     "{}: no such directory; create it first, because the chunkserver's key is stored there",
-                    named.join(", ")
+                    names.join(", ")
                 );
                 return Err(ConfigError::Value { key: "data", what }.into());
             }
@@ -81,9 +81,10 @@ impl ChunkserverDaemon {
         let options = options.clone();
         Box::pin(async move {
             options.validate()?;
-            let any = options.insecure_any_interface;
-            let listen = (options.listen.as_str(), any || credentials::has_identity(&options));
-            check_listen(listen, (&options.http_listen, options.may_expose_http())).await?;
+            let any_interface = options.insecure_any_interface;
+            check_listen("listen", &options.listen, any_interface || credentials::has_identity(&options))
+                .await?;
+            check_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
             let listen: Option<SocketAddr> = options.listen.trim().parse().ok();
             listen.map_or(Ok(()), |listen| advertised(&options, listen).map(drop))
         }) as Boxed<_>
@@ -96,13 +97,14 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         StartError::Config(ConfigError::Value { key: "data", what: "too many directories".into() })
     })?;
     let directories = open_volumes(&options)?;
-    let there: Vec<&Path> = directories.iter().flatten().map(|volume| volume.path()).collect();
-    let members = credentials::of_chunkserver(&there, &options, true).await?;
-    if !members.masters.is_empty() && options.masters == ChunkserverOptions::default().masters {
-        options.masters.clone_from(&members.masters);
+    let volume_paths: Vec<&Path> = directories.iter().flatten().map(|volume| volume.path()).collect();
+    let security = credentials::of_chunkserver(&volume_paths, &options, true).await?;
+    if !security.masters.is_empty() && options.masters == ChunkserverOptions::default().masters {
+        options.masters.clone_from(&security.masters);
     }
-    let any = options.insecure_any_interface;
-    let (listener, address) = bind("listen", &options.listen, any || members.server.is_some()).await?;
+    let any_interface = options.insecure_any_interface;
+    let (listener, address) =
+        bind("listen", &options.listen, any_interface || security.server.is_some()).await?;
     let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
     let cache = PageCache::of(directories.iter().flatten());
     let medium = |(i, path): (usize, &PathBuf)| options.medium(i).or_else(|| directory::medium(path));
@@ -121,36 +123,36 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         volumes,
         paths: options.data.iter().map(|path| path.display().to_string()).collect(),
         media,
-        certified: members.server,
-        closed: members.server.is_some() && !any && !address.ip().is_loopback(),
+        certified: security.server,
+        closed: security.server.is_some() && !any_interface && !address.ip().is_loopback(),
     };
     let locked = directories.iter().flatten().cloned().collect();
     let budget = Budget::new(options.payload_bytes, options.payload_bytes_per_connection);
     let node = format!("chunkserver {}", setup.address);
     let masters = options.masters.iter().map(String::as_str);
     let readiness =
-        Readiness::new(Subject::Chunkserver, &setup.address.0, masters, members.membership.clone());
-    let environment = Node::new(node.clone(), budget.clone(), members.membership);
+        Readiness::new(Subject::Chunkserver, &setup.address.0, masters, security.membership.clone());
+    let environment = Node::new(node.clone(), budget.clone(), security.membership);
     let environment =
         with_disks(environment, directories, options.disk_threads, |server: &Chunkserver, op, _| {
             server.disk_hint(op)
         })?;
     let mailbox = environment.mailbox.clone();
-    let machine = environment::run(
-        Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::quickest()),
-        environment,
-    );
-    let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
+    let machine =
+        environment::run(Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest()), environment);
+    let machine_handle: Arc<dyn MachineHandle> = Arc::new(mailbox.clone());
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));
-    let accept = data_plane::accept(listener, members.door, mailbox, budget, connections);
+    let accept = data_plane::accept(listener, security.auth, mailbox, budget, connections);
     let accept = async move {
         let _share = share;
         accept.await;
     };
     let mut tasks = vec![tokio::spawn(accept).abort_handle()];
     let http_address = http.map(|(listener, address)| {
-        tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), readiness, None)).abort_handle());
+        tasks.push(
+            tokio::spawn(http::serve(listener, machine_handle.clone(), readiness, None)).abort_handle(),
+        );
         address
     });
     let http = serving(http_address);
@@ -158,7 +160,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     tracing::info!(node, "data is served on {address}, {http}; volumes: {volumes}");
     let is_writing = Arc::<AtomicBool>::default();
     let machine = cache.hold_until(ended(machine), is_writing.clone());
-    Ok(Handle::new(address, http_address, hosted, machine, tasks, locked, is_writing))
+    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, locked, is_writing))
 }
 
 /// Locks the data directories. A missing disk does not prevent serving the others, provided that one of them

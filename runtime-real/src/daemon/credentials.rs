@@ -27,9 +27,9 @@ const VOLUME: &str = cairn_core::chunkserver::VOLUME_IDENTITY;
 
 /// A master's security configuration. It is empty if there is no certificate authority.
 #[derive(Default)]
-pub(super) struct Founder {
+pub(super) struct MasterAuth {
     pub(super) authority: Option<Arc<Authority>>,
-    pub(super) door: Option<PortAuth>,
+    pub(super) auth: Option<PortAuth>,
     pub(super) access: Option<Access>,
     pub(super) membership: Membership,
 }
@@ -39,7 +39,7 @@ fn unusable(path: &Path, what: &dyn std::fmt::Display) -> StartError {
 }
 
 /// Loads the security configuration from a master's directory.
-pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> {
+pub(super) fn of_master(options: &MasterOptions) -> Result<MasterAuth, StartError> {
     let failed = |what: &dyn std::fmt::Display| unusable(&options.data, what);
     let found = Authority::load(&options.data.join(CA_FILE)).map_err(|error| failed(&error))?;
     let Some(authority) = found else {
@@ -52,7 +52,7 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> 
             );
             return Err(ConfigError::Value { key: "secure", what }.into());
         }
-        return Ok(Founder::default());
+        return Ok(MasterAuth::default());
     };
     let access = Access {
         closed: options.closed,
@@ -60,14 +60,14 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> 
         secret: Secret(random_secret()),
     };
     let credentials = authority.master(&access.master()).map_err(|error| failed(&error))?;
-    let doorman = Authenticator::new(&credentials, true).map_err(|error| failed(&error))?;
+    let authenticator = Authenticator::new(&credentials, true).map_err(|error| failed(&error))?;
     let membership = match options.closed {
         true => Membership::Member(credentials),
         false => Membership::Founder(credentials),
     };
-    Ok(Founder {
+    Ok(MasterAuth {
         authority: Some(Arc::new(authority)),
-        door: Some(PortAuth { doorman, closed: options.closed }),
+        auth: Some(PortAuth { authenticator, closed: options.closed }),
         access: Some(access),
         membership,
     })
@@ -80,7 +80,7 @@ pub(super) struct ServerAuth {
     pub(super) server: Option<ServerId>,
     /// The masters recorded when the chunkserver joined.
     pub(super) masters: Vec<String>,
-    pub(super) door: Option<PortAuth>,
+    pub(super) auth: Option<PortAuth>,
     pub(super) membership: Membership,
 }
 
@@ -97,11 +97,11 @@ pub(super) async fn of_chunkserver(
     waits_for_master: bool,
 ) -> Result<ServerAuth, StartError> {
     let invitation = options.invitation.as_deref().map(str::parse::<Invitation>).transpose();
-    let refused = |what: &dyn std::fmt::Display| {
+    let invalid_invitation = |what: &dyn std::fmt::Display| {
         StartError::Config(ConfigError::Value { key: "--join", what: what.to_string() })
     };
-    let invitation = invitation.map_err(|error| refused(&error))?;
-    let identity = match (newest(volumes)?, invitation) {
+    let invitation = invitation.map_err(|error| invalid_invitation(&error))?;
+    let identity = match (newest_identity(volumes)?, invitation) {
         (None, None) => return Ok(ServerAuth::default()),
         (Some(identity), None) => identity,
         (Some(identity), Some(invitation)) if identity.is_made_with(&invitation) => identity,
@@ -118,23 +118,23 @@ pub(super) async fn of_chunkserver(
                     tracing::info!("this chunkserver keeps its existing identity: {error}");
                     known
                 }
-                (Err(error), _) => return Err(refused(&error)),
+                (Err(error), _) => return Err(invalid_invitation(&error)),
             }
         }
     };
-    keep(volumes, &identity)?;
+    save_identity(volumes, &identity)?;
     let certified = identity.proof().filter(|proof| proof.role == Role::Server);
     let server = certified.and_then(|proof| proof.name.strip_prefix("server-")?.parse().ok().map(ServerId));
     let failed = |what: &dyn std::fmt::Display| unusable(volumes.first().unwrap_or(&Path::new("")), what);
     let server = server.ok_or_else(|| failed(&format!("{IDENTITY} is not a chunkserver's identity")))?;
     let masters = identity.masters.clone();
     let credentials = Credentials::new(identity).map_err(|error| failed(&error))?;
-    let doorman = Authenticator::new(&credentials, false).map_err(|error| failed(&error))?;
+    let authenticator = Authenticator::new(&credentials, false).map_err(|error| failed(&error))?;
     Ok(ServerAuth {
         server: Some(server),
         masters,
         // The state machine decides on plaintext peers, because it knows what the master allows.
-        door: Some(PortAuth { doorman, closed: false }),
+        auth: Some(PortAuth { authenticator, closed: false }),
         membership: Membership::Member(credentials),
     })
 }
@@ -160,7 +160,7 @@ async fn join_as(
 
 /// Returns the most recent identity on the volumes, since a disk that was absent may return with an older
 /// one. An unreadable disk is ignored if another has an identity.
-fn newest(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
+fn newest_identity(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
     let (mut found, mut failed) = (Vec::new(), None);
     for volume in volumes {
         match Identity::load(&volume.join(IDENTITY)) {
@@ -171,32 +171,35 @@ fn newest(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
             }
         }
     }
-    let newest = found.into_iter().max_by_key(|identity| identity.proof().map(|proof| proof.joined));
-    match (newest, failed) {
+    let newest_identity = found.into_iter().max_by_key(|identity| identity.proof().map(|proof| proof.joined));
+    match (newest_identity, failed) {
         // The server may have an identity. Starting it in insecure mode would serve any client.
         (None, Some(failed)) => Err(failed),
-        (newest, _) => Ok(newest),
+        (newest_identity, _) => Ok(newest_identity),
     }
 }
 
 /// Writes the identity to every volume that lacks it. Fails only if no volume ends up with a copy.
-fn keep(volumes: &[&Path], identity: &Identity) -> Result<(), StartError> {
-    let (mut kept, mut failed) = (false, None);
+fn save_identity(volumes: &[&Path], identity: &Identity) -> Result<(), StartError> {
+    let (mut is_saved, mut failed) = (false, None);
     for volume in volumes {
         let file = volume.join(IDENTITY);
         if Identity::load(&file).ok().flatten().as_ref() == Some(identity) {
-            kept = true;
+            is_saved = true;
             continue;
         }
         match identity.save(&file) {
-            Ok(()) => kept = true,
+            Ok(()) => is_saved = true,
             Err(error) => {
                 tracing::warn!("{error}");
                 failed = failed.or(Some(unusable(volume, &error)));
             }
         }
     }
-    failed.filter(|_| !kept).map_or(Ok(()), Err)
+    match failed {
+        Some(error) if !is_saved => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the id of the server that used these volumes before, if any.

@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::credentials::ROOT_INVITATION;
-use super::listen::{bind, bind_optional, check_listen};
-use super::{Boxed, Handle, Health, Hosted, StartError, credentials, ended, serving, with_disks};
+use super::listen::{bind, bind_optional, check_listen, check_optional};
+use super::{Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, with_disks};
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
 use crate::grpc::{Port, Registrar};
@@ -38,11 +38,11 @@ const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct MasterDaemon;
 
-impl Hosted for Mailbox<Master> {
+impl MachineHandle for Mailbox<Master> {
     fn health(&self) -> Boxed<Option<Health>> {
-        let answer = self.call(MasterCall::Metrics);
+        let response = self.call(MasterCall::Metrics);
         Box::pin(async move {
-            answer.await.ok().map(|MasterCallReply::Metrics { metrics, ready }| (metrics, ready))
+            response.await.ok().map(|MasterCallReply::Metrics { metrics, ready }| (metrics, ready))
         })
     }
 
@@ -70,7 +70,7 @@ impl MasterDaemon {
 
     /// Returns the credentials of a master with these settings, for a client in the same process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
-        credentials::of_master(options).map(|members| members.membership)
+        credentials::of_master(options).map(|security| security.membership)
     }
 
     /// Checks the settings, as far as is possible without opening directories or binding ports.
@@ -78,12 +78,9 @@ impl MasterDaemon {
         let options = options.clone();
         Box::pin(async move {
             options.validate()?;
-            let any = options.insecure_any_interface;
-            check_listen(
-                (&options.listen, any || options.closed),
-                (&options.http_listen, options.may_expose_http()),
-            )
-            .await
+            let any_interface = options.insecure_any_interface;
+            check_listen("listen", &options.listen, any_interface || options.closed).await?;
+            check_optional("http_listen", &options.http_listen, options.may_expose_http()).await
         }) as Boxed<_>
     }
 }
@@ -94,13 +91,13 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     if options.require_formatted {
         directory.require_formatted()?;
     }
-    let any = options.insecure_any_interface;
+    let any_interface = options.insecure_any_interface;
     check_ca_present(&options, &directory)?;
-    let members = credentials::of_master(&options)?;
-    let (listener, address) = bind("listen", &options.listen, any || options.closed).await?;
+    let security = credentials::of_master(&options)?;
+    let (listener, address) = bind("listen", &options.listen, any_interface || options.closed).await?;
     let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
-    let membership = members.membership.clone();
-    let node = Node::new("master".into(), Budget::unlimited(), members.membership);
+    let membership = security.membership.clone();
+    let node = Node::new("master".into(), Budget::unlimited(), security.membership);
     let (mailbox, wall) = (node.mailbox.clone(), node.clock.wall());
     let advertised = advertised(&options, address);
     let joins = joins(&options, &advertised, directory.is_formatted());
@@ -114,28 +111,29 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         address: Address::new(&advertised),
         joins,
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
-        access: members.access,
+        access: security.access,
     };
     let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads, |_, _, request| {
         disk_hint(request)
     })?;
-    let auditor = audit::keep(directory.path())
+    let auditor = audit::open_log(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit log", error })?;
     let machine =
         environment::run(Master::new(setup), node.with_wall_clock(wall, MasterCall::Clock).audited(auditor));
-    let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
+    let machine_handle: Arc<dyn MachineHandle> = Arc::new(mailbox.clone());
     let observer = Arc::new(Observer::new(membership.clone()));
     let inbox = Arc::new(mailbox.clone());
     let mut tasks =
         vec![tokio::spawn(observe(grpc::Calls::new(inbox.clone()), observer.clone())).abort_handle()];
-    let registrar = members.authority.map(|authority| {
-        let (invitation, machine) = (directory.path().join(ROOT_INVITATION), mailbox.clone());
+    let registrar = security.authority.map(|authority| {
+        let invitation = directory.path().join(ROOT_INVITATION);
+        let machine = mailbox.clone();
         Registrar::new(authority, invitation, move |hash, until| {
             drop(machine.call(MasterCall::InviteRoot { hash, until }));
         })
     });
-    let port = Port { listener, door: members.door, registrar };
-    let (tell, ready) = watch::channel(false);
+    let port = Port { listener, auth: security.auth, registrar };
+    let (sender, ready) = watch::channel(false);
     let pages = status::document(observer.clone());
     let served = async move {
         // Aborting this task ends the connections' tasks too.
@@ -146,19 +144,20 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         }
     };
     tasks.push(tokio::spawn(served).abort_handle());
-    tasks.push(tokio::spawn(watch_readiness(hosted.clone(), tell)).abort_handle());
+    tasks.push(tokio::spawn(watch_readiness(machine_handle.clone(), sender)).abort_handle());
     let http_address = http.map(|(listener, address)| {
         let masters = [advertised.as_str()].into_iter().chain(options.other_masters(&advertised));
         let readiness = Readiness::new(Subject::Master, &advertised, masters, membership);
         tasks.push(
-            tokio::spawn(http::serve(listener, hosted.clone(), readiness, Some(observer))).abort_handle(),
+            tokio::spawn(http::serve(listener, machine_handle.clone(), readiness, Some(observer)))
+                .abort_handle(),
         );
         address
     });
     super::warn_of_build("master");
     tracing::info!(node = "master", "gRPC is served on {address}, {}", serving(http_address));
-    let machine = watch_directory(machine, directory.clone(), hosted.clone());
-    Ok(Handle::new(address, http_address, hosted, machine, tasks, vec![directory], Arc::default()))
+    let machine = watch_directory(machine, directory.clone(), machine_handle.clone());
+    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, vec![directory], Arc::default()))
 }
 
 /// Refuses to start a master of a secure cluster on a replaced disk. It lacks the certificate authority,
@@ -182,13 +181,13 @@ fn check_ca_present(options: &MasterOptions, directory: &DataDir) -> Result<(), 
 
 /// Returns the address at which other masters should connect to this one. A single master does not use it.
 fn advertised(options: &MasterOptions, bound: SocketAddr) -> String {
-    let given = options.own_address();
-    match given.rsplit_once(':') {
+    let configured = options.own_address();
+    match configured.rsplit_once(':') {
         // Port 0 means the port that was bound.
         Some((host, "0")) if !options.advertise.is_empty() => format!("{host}:{}", bound.port()),
         // Prefer a host name, which stays valid when its IP address changes.
-        Some((host, port)) if port != "0" && host.parse::<IpAddr>().is_err() => given.to_owned(),
-        _ if !options.advertise.is_empty() => given.to_owned(),
+        Some((host, port)) if port != "0" && host.parse::<IpAddr>().is_err() => configured.to_owned(),
+        _ if !options.advertise.is_empty() => configured.to_owned(),
         _ => bound.to_string(),
     }
 }
@@ -216,7 +215,11 @@ fn joins(options: &MasterOptions, advertised: &str, is_formatted: bool) -> bool 
 }
 
 /// Waits for the state machine to end, and stops it if its data directory disappears.
-async fn watch_directory(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: Arc<dyn Hosted>) -> End {
+async fn watch_directory(
+    machine: JoinHandle<End>,
+    directory: Arc<DataDir>,
+    machine_handle: Arc<dyn MachineHandle>,
+) -> End {
     let mut machine = std::pin::pin!(ended(machine));
     let gone = async {
         loop {
@@ -231,7 +234,7 @@ async fn watch_directory(machine: JoinHandle<End>, directory: Arc<DataDir>, host
         end = &mut machine => return end,
         gone = gone => gone,
     };
-    hosted.stop();
+    machine_handle.stop();
     machine.await;
     End::Halted {
         reason: format!("the master's log is inaccessible: {gone}; then start the master again"),
@@ -240,9 +243,11 @@ async fn watch_directory(machine: JoinHandle<End>, directory: Arc<DataDir>, host
 }
 
 /// Publishes the state machine's readiness, as `/health` reports it, until the state machine ends.
-async fn watch_readiness(hosted: Arc<dyn Hosted>, ready: watch::Sender<bool>) {
-    while let Some((_, serves)) = hosted.health().await {
-        ready.send_if_modified(|was| std::mem::replace(was, serves.is_ok()) != serves.is_ok());
+async fn watch_readiness(machine_handle: Arc<dyn MachineHandle>, ready: watch::Sender<bool>) {
+    while let Some((_, readiness)) = machine_handle.health().await {
+        ready.send_if_modified(|was_ready| {
+            std::mem::replace(was_ready, readiness.is_ok()) != readiness.is_ok()
+        });
         tokio::time::sleep(READINESS_INTERVAL).await;
     }
     ready.send_replace(false);

@@ -96,7 +96,7 @@ pub type Health = (Metrics, Result<(), String>);
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The interface through which [`Handle`] controls a running master or chunkserver.
-pub(crate) trait Hosted: Send + Sync {
+pub(crate) trait MachineHandle: Send + Sync {
     /// Requests the metrics and readiness. Returns `None` once the state machine has ended.
     fn health(&self) -> Boxed<Option<Health>>;
     /// Requests a graceful shutdown.
@@ -142,7 +142,7 @@ async fn ended(machine: JoinHandle<End>) -> End {
 pub struct Handle {
     address: SocketAddr,
     http: Option<SocketAddr>,
-    hosted: Arc<dyn Hosted>,
+    machine_handle: Arc<dyn MachineHandle>,
     ended: watch::Receiver<Option<End>>,
     tasks: Vec<AbortHandle>,
     /// Set once the state machine has halted and the page cache is being flushed.
@@ -161,22 +161,22 @@ impl Handle {
     pub(crate) fn new(
         address: SocketAddr,
         http: Option<SocketAddr>,
-        hosted: Arc<dyn Hosted>,
+        machine_handle: Arc<dyn MachineHandle>,
         machine: impl Future<Output = End> + Send + 'static,
         tasks: Vec<AbortHandle>,
         directories: Vec<Arc<DataDir>>,
         is_writing: Arc<AtomicBool>,
     ) -> Handle {
-        let (tell, ended) = watch::channel(None);
+        let (sender, ended) = watch::channel(None);
         tokio::spawn(async move {
             let end = machine.await;
             if let End::Halted { reason, failed: true } = &end {
                 tracing::error!(alarm = true, "{reason}");
             }
             // There may be no receiver left.
-            let _ = tell.send(Some(end));
+            let _ = sender.send(Some(end));
         });
-        Handle { address, http, hosted, ended, tasks, is_writing, _directories: directories }
+        Handle { address, http, machine_handle, ended, tasks, is_writing, _directories: directories }
     }
 
     /// Returns the bound address: a master's gRPC port, or a chunkserver's data plane.
@@ -191,7 +191,7 @@ impl Handle {
 
     /// Returns the metrics and readiness, or `None` once the daemon has ended.
     pub async fn health(&self) -> Option<Health> {
-        self.hosted.health().await
+        self.machine_handle.health().await
     }
 
     /// Waits until the daemon is serving. Returns false if it ended instead.
@@ -227,7 +227,7 @@ impl Handle {
     /// unlocks the directories. Returns whether it halted within ten seconds, plus up to five minutes for
     /// flushing the page cache.
     pub async fn shutdown(self) -> bool {
-        self.hosted.shutdown();
+        self.machine_handle.shutdown();
         let mut halted = self.wait_end(SHUTDOWN_TIMEOUT).await;
         if !halted && self.is_writing.load(Ordering::Relaxed) {
             halted = self.wait_end(FLUSH_TIMEOUT).await;
@@ -243,7 +243,7 @@ impl Handle {
     }
 
     async fn stop(&self) {
-        self.hosted.stop();
+        self.machine_handle.stop();
         self.wait_end(SHUTDOWN_TIMEOUT).await;
         for task in &self.tasks {
             task.abort();
@@ -264,7 +264,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.hosted.stop();
+        self.machine_handle.stop();
         for task in &self.tasks {
             task.abort();
         }

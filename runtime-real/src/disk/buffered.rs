@@ -16,7 +16,7 @@ pub(super) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<us
     while filled < buffer.len() {
         match file.read_at(&mut buffer[filled..], offset + filled as u64) {
             Ok(0) => break,
-            Ok(got) => filled += got,
+            Ok(count) => filled += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -31,14 +31,16 @@ pub(super) fn write(file: &File, offset: u64, data: &[Bytes]) -> io::Result<()> 
     }
     let mut slices: Vec<_> =
         data.iter().filter(|bytes| !bytes.is_empty()).map(|bytes| IoSlice::new(bytes)).collect();
-    let (mut at, mut left) = (offset, &mut slices[..]);
-    while !left.is_empty() {
-        let written = retry_on_intr(|| rustix::io::pwritev(file, &left[..left.len().min(VECTORS)], at))?;
+    let mut at = offset;
+    let mut remaining = &mut slices[..];
+    while !remaining.is_empty() {
+        let written =
+            retry_on_intr(|| rustix::io::pwritev(file, &remaining[..remaining.len().min(VECTORS)], at))?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
         at += written as u64;
-        IoSlice::advance_slices(&mut left, written);
+        IoSlice::advance_slices(&mut remaining, written);
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ use cairn_node::buffer::Pool;
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::io::{Errno, retry_on_intr};
 
-use super::files::within;
+use super::files::checked_path;
 use super::{buffered, residency};
 use crate::directory::{self, DataDir};
 
@@ -40,9 +40,6 @@ const MIN_READ_BYTES: usize = 512 * 1024;
 const ALIGNMENT: usize = 4096;
 /// The number of direct reads that a volume remembers: up to 16 GiB of data.
 const REMEMBERED_READS: usize = 16 * 1024;
-
-/// A file's name, and its buffered descriptor.
-type Named<'a> = (&'a str, &'a File);
 
 /// Direct I/O on the files of one data directory.
 pub(super) struct Direct {
@@ -64,13 +61,14 @@ impl Direct {
     /// Writes all of `data`, and as much of it directly as the rules allow.
     pub(super) fn write(
         &self,
-        named: Named<'_>,
+        name: &str,
+        file: &File,
         offset: u64,
         data: &[Bytes],
         pool: &Arc<Pool>,
     ) -> io::Result<()> {
-        let (file, length) = (named.1, data.iter().map(Bytes::len).sum::<usize>());
-        let opened = (length >= MIN_WRITE_BYTES).then(|| self.open(named, OFlags::WRONLY)).flatten();
+        let length = data.iter().map(Bytes::len).sum::<usize>();
+        let opened = if length >= MIN_WRITE_BYTES { self.open(name, file, OFlags::WRONLY) } else { None };
         let Some(direct) = opened.filter(|direct| direct.length <= offset && direct.block <= length) else {
             return buffered::write(file, offset, data);
         };
@@ -93,12 +91,13 @@ impl Direct {
     /// be 0. The caller reads the rest through the cache.
     pub(super) fn read(
         &self,
-        named: Named<'_>,
+        name: &str,
+        file: &File,
         offset: u64,
         buffer: &mut [u8],
         hint: DiskHint,
     ) -> io::Result<usize> {
-        let (file, page) = (named.1, residency::page_bytes());
+        let page = residency::page_bytes();
         if !matches!(hint, DiskHint::Uncached | DiskHint::CacheIfRepeated)
             || buffer.len() < MIN_READ_BYTES
             || !buffer.as_ptr().addr().is_multiple_of(ALIGNMENT)
@@ -110,11 +109,11 @@ impl Direct {
         let Ok(cached) = residency::cached_pages(file, offset, buffer.len()) else { return Ok(0) };
         // A few cached pages are the ends of unaligned writes, and do not mean that the range is in demand.
         if cached.iter().filter(|is_cached| **is_cached).count() > cached.len() / 8
-            || hint == DiskHint::CacheIfRepeated && self.is_repeated(named.0, offset)
+            || hint == DiskHint::CacheIfRepeated && self.is_repeated(name, offset)
         {
             return Ok(0);
         }
-        let Some(direct) = self.open(named, OFlags::RDONLY) else { return Ok(0) };
+        let Some(direct) = self.open(name, file, OFlags::RDONLY) else { return Ok(0) };
         let length = direct.length.saturating_sub(offset).min(buffer.len() as u64) as usize / page * page;
         let filled = match direct.file.read_at(&mut buffer[..length], offset) {
             Ok(filled) => filled,
@@ -136,20 +135,21 @@ impl Direct {
 
     /// Opens a file a second time, because the flag applies to all users of a descriptor. Returns `None` on any
     /// failure: the buffered descriptor still works, or reports the error.
-    fn open(&self, (name, file): Named<'_>, access: OFlags) -> Option<DirectFile> {
+    fn open(&self, name: &str, file: &File, access: OFlags) -> Option<DirectFile> {
         if !self.is_supported.load(Ordering::Relaxed) {
             return None;
         }
         let flags = access | OFlags::DIRECT | OFlags::CLOEXEC;
-        let direct = match openat(self.directory.fd(), within(name).ok()?, flags, Mode::empty()) {
+        let direct = match openat(self.directory.fd(), checked_path(name).ok()?, flags, Mode::empty()) {
             Ok(direct) => File::from(direct),
             Err(error) => return self.fall_back(error.into()).ok().and(None),
         };
-        let (about, other) = (file.metadata().ok()?, direct.metadata().ok()?);
-        let block = (about.blksize() as usize).next_multiple_of(residency::page_bytes()).max(ALIGNMENT);
+        let stat = file.metadata().ok()?;
+        let other = direct.metadata().ok()?;
+        let block = (stat.blksize() as usize).next_multiple_of(residency::page_bytes()).max(ALIGNMENT);
         // The name may refer to another file by now, and the sync goes to the first one.
-        let is_same = (about.dev(), about.ino()) == (other.dev(), other.ino());
-        is_same.then_some(DirectFile { file: direct, length: about.len(), block })
+        let is_same = (stat.dev(), stat.ino()) == (other.dev(), other.ino());
+        is_same.then_some(DirectFile { file: direct, length: stat.len(), block })
     }
 
     /// Returns 0, the number of bytes transferred, if buffered I/O can take over after `error`.
@@ -180,8 +180,9 @@ struct DirectFile {
 fn slice(data: &[Bytes], range: Range<usize>) -> Vec<Bytes> {
     let mut start = 0;
     let overlap = |bytes: &Bytes| {
-        let within = |at: usize| at.saturating_sub(start).min(bytes.len());
-        let (from, to) = (within(range.start), within(range.end));
+        let clamp = |at: usize| at.saturating_sub(start).min(bytes.len());
+        let from = clamp(range.start);
+        let to = clamp(range.end);
         start += bytes.len();
         (from < to).then(|| bytes.slice(from..to))
     };
@@ -193,9 +194,11 @@ fn aligned(data: Vec<Bytes>, pool: &Arc<Pool>) -> Vec<Bytes> {
     if data.iter().all(|bytes| (bytes.as_ptr().addr() | bytes.len()).is_multiple_of(ALIGNMENT)) {
         return data;
     }
-    let (length, step) = (data.iter().map(Bytes::len).sum::<usize>(), MAX_PAYLOAD as usize);
+    let length = data.iter().map(Bytes::len).sum::<usize>();
+    let step = MAX_PAYLOAD as usize;
     let copy = |start: usize| {
-        let (mut buffer, mut filled) = (pool.take(step), 0);
+        let mut buffer = pool.take(step);
+        let mut filled = 0;
         for bytes in slice(&data, start..start + step) {
             buffer.space()[filled..filled + bytes.len()].copy_from_slice(&bytes);
             filled += bytes.len();

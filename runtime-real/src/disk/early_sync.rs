@@ -59,7 +59,7 @@ impl EarlySyncs {
     }
 
     /// Returns the result of `request` if it is a sync that has run already.
-    pub(super) fn answer(&mut self, request: &DiskRequest) -> Option<DiskResult> {
+    pub(super) fn take_result(&mut self, request: &DiskRequest) -> Option<DiskResult> {
         let DiskRequest::Sync(path) = request else { return None };
         let at = self.0.iter().position(|sync| sync.path == *path && sync.result.is_some())?;
         self.0.swap_remove(at).result
@@ -84,13 +84,13 @@ mod tests {
     fn a_result_answers_one_sync_of_the_same_file() {
         let mut syncs = EarlySyncs::default();
         assert!(syncs.begin(&at("log")));
-        assert_eq!(syncs.answer(&DiskRequest::Sync(at("log"))), None);
+        assert_eq!(syncs.take_result(&DiskRequest::Sync(at("log"))), None);
         syncs.finish(&at("log"), Ok(DiskOk::Done));
         syncs.ended(&write("other"), true);
-        assert_eq!(syncs.answer(&DiskRequest::Sync(at("other"))), None);
-        assert_eq!(syncs.answer(&DiskRequest::SyncDir(at("log"))), None);
-        assert_eq!(syncs.answer(&DiskRequest::Sync(at("log"))), Some(Ok(DiskOk::Done)));
-        assert_eq!(syncs.answer(&DiskRequest::Sync(at("log"))), None);
+        assert_eq!(syncs.take_result(&DiskRequest::Sync(at("other"))), None);
+        assert_eq!(syncs.take_result(&DiskRequest::SyncDir(at("log"))), None);
+        assert_eq!(syncs.take_result(&DiskRequest::Sync(at("log"))), Some(Ok(DiskOk::Done)));
+        assert_eq!(syncs.take_result(&DiskRequest::Sync(at("log"))), None);
     }
 
     #[test]
@@ -112,7 +112,7 @@ mod tests {
             if !is_during {
                 syncs.ended(change, true);
             }
-            assert_eq!(syncs.answer(&DiskRequest::Sync(at("log"))), None, "{change:?}");
+            assert_eq!(syncs.take_result(&DiskRequest::Sync(at("log"))), None, "{change:?}");
             assert!(syncs.0.is_empty());
         }
     }
@@ -124,6 +124,6 @@ mod tests {
         syncs.finish(&at("log"), Err(DiskError::NoSpace));
         syncs.ended(&write("log"), true);
         assert!(!syncs.begin(&at("log")));
-        assert_eq!(syncs.answer(&DiskRequest::Sync(at("log"))), Some(Err(DiskError::NoSpace)));
+        assert_eq!(syncs.take_result(&DiskRequest::Sync(at("log"))), Some(Err(DiskError::NoSpace)));
     }
 }

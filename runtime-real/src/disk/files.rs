@@ -56,7 +56,7 @@ impl Files {
     /// Opens the subdirectory `name`.
     pub(crate) fn open_directory(&self, name: &str) -> io::Result<File> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        Ok(openat(self.directory.fd(), within(name)?, flags, Mode::empty())?.into())
+        Ok(openat(self.directory.fd(), checked_path(name)?, flags, Mode::empty())?.into())
     }
 
     /// Opens `name` for reading and writing. Creates a missing file if `create` is set.
@@ -65,13 +65,13 @@ impl Files {
             let mut cache = self.lock();
             cache.clock += 1;
             let clock = cache.clock;
-            if let Some(kept) = cache.open.get_mut(name) {
-                kept.used = clock;
-                return Ok(kept.file.clone());
+            if let Some(cached) = cache.open.get_mut(name) {
+                cached.used = clock;
+                return Ok(cached.file.clone());
             }
             cache.changes
         };
-        let path = within(name)?;
+        let path = checked_path(name)?;
         let open =
             |flags| openat(self.directory.fd(), path, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
         let file = match open(if create { OFlags::RDWR | OFlags::CREATE } else { OFlags::RDWR }) {
@@ -83,7 +83,7 @@ impl Files {
         let mut cache = self.lock();
         if cache.changes == before {
             if cache.open.len() >= self.share.size().min(MAX_CACHED) {
-                cache.make_room();
+                cache.evict_oldest();
             }
             let used = cache.clock;
             cache.open.insert(name.clone(), OpenFile { file: file.clone(), used });
@@ -93,8 +93,8 @@ impl Files {
 
     /// Closes all cached descriptors.
     pub(crate) fn close_cached(&self) {
-        let kept = std::mem::take(&mut self.lock().open);
-        drop(kept); // outside the lock
+        let cached = std::mem::take(&mut self.lock().open);
+        drop(cached); // outside the lock
     }
 
     /// Runs `change`, a rename or removal, and invalidates the cached descriptors of `names`.
@@ -118,7 +118,7 @@ impl Files {
 }
 
 /// Returns `name` as a path relative to the data directory. Fails if it would lead outside.
-pub(crate) fn within(name: &str) -> io::Result<&Path> {
+pub(crate) fn checked_path(name: &str) -> io::Result<&Path> {
     let relative = Path::new(name);
     if name.contains('\0') || !relative.components().all(|part| matches!(part, Component::Normal(_))) {
         let text = format!("{name:?} is not a path within a data directory");
@@ -129,15 +129,15 @@ pub(crate) fn within(name: &str) -> io::Result<&Path> {
 
 impl Cache {
     /// Evicts the least recently used quarter of the cache.
-    fn make_room(&mut self) {
-        let mut used: Vec<u64> = self.open.values().map(|kept| kept.used).collect();
+    fn evict_oldest(&mut self) {
+        let mut used: Vec<u64> = self.open.values().map(|cached| cached.used).collect();
         if used.is_empty() {
             return;
         }
         let quarter = used.len() / 4;
         let (_, oldest, _) = used.select_nth_unstable(quarter);
         let oldest = *oldest;
-        self.open.retain(|_, kept| kept.used > oldest);
+        self.open.retain(|_, cached| cached.used > oldest);
     }
 }
 
@@ -147,10 +147,10 @@ mod tests {
 
     #[test]
     fn paths_stay_within_the_directory() {
-        assert_eq!(within("chunks/00/chunk-1").unwrap(), Path::new("chunks/00/chunk-1"));
-        assert_eq!(within("").unwrap(), Path::new("."));
+        assert_eq!(checked_path("chunks/00/chunk-1").unwrap(), Path::new("chunks/00/chunk-1"));
+        assert_eq!(checked_path("").unwrap(), Path::new("."));
         for outside in ["..", "a/../b", "/etc/passwd", "./a", "a\0b", "a/.."] {
-            assert!(within(outside).is_err(), "{outside}");
+            assert!(checked_path(outside).is_err(), "{outside}");
         }
     }
 

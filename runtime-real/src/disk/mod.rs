@@ -120,7 +120,7 @@ impl Volume {
 
     fn put(&self, op: OpId, request: DiskRequest, hint: DiskHint, done: &Done) {
         let mut state = self.lock();
-        if let Some(result) = state.early.answer(&request) {
+        if let Some(result) = state.early.take_result(&request) {
             drop(state);
             return done(op, result);
         }

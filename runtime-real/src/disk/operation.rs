@@ -14,26 +14,26 @@ use rustix::fs::{
 use rustix::io::{Errno, retry_on_intr};
 
 use super::buffered;
-use super::files::{Files, within};
+use super::files::{Files, checked_path};
 use cairn_node::buffer::Pool;
 
 /// The range of the backoff between retries when descriptors or memory run out.
 const PAUSES: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_secs(1);
 
 /// Executes an operation, and retries for as long as descriptors or memory are short. A shortage is not a
-/// disk fault and says nothing about the data, so the state machine sees only a slow disk. `is_over` ends the
+/// disk fault and says nothing about the data, so the state machine sees only a slow disk. `is_closed` ends the
 /// retries at shutdown.
 pub(crate) fn execute(
     files: &Files,
     pool: &Arc<Pool>,
     request: &DiskRequest,
     hint: DiskHint,
-    is_over: impl Fn() -> bool,
+    is_closed: impl Fn() -> bool,
 ) -> DiskResult {
     let mut pause = *PAUSES.start();
     loop {
         match attempt(files, pool, request, hint) {
-            Err(error) if is_shortage(&error) && !is_over() => {
+            Err(error) if is_shortage(&error) && !is_closed() => {
                 files.close_cached();
                 if pause == *PAUSES.end() {
                     tracing::warn!("{}: {error}; trying again", files.directory().path().display());
@@ -72,11 +72,11 @@ fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest, hint: DiskHin
         DiskRequest::MakeDir(path) => make_dir(files, &path.name).map(done),
         DiskRequest::List(path) => list(files, path),
         DiskRequest::Stamp(path) => stamp(files, path),
-        DiskRequest::Read { path, offset, length } => read(files, pool, (path, *offset, *length), hint),
+        DiskRequest::Read { path, offset, length } => read(files, pool, path, *offset, *length, hint),
         DiskRequest::Write { path, offset, data, create } => {
             let file = files.open(&path.name, *create)?;
             if hint == DiskHint::Uncached {
-                files.direct().write((&path.name, &file), *offset, data, pool).map(done)
+                files.direct().write(&path.name, &file, *offset, data, pool).map(done)
             } else {
                 buffered::write(&file, *offset, data).map(done)
             }
@@ -93,11 +93,11 @@ fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest, hint: DiskHin
         }
         DiskRequest::Rename { from, to } => files.changing(&[&from.name, &to.name], || {
             let root = files.directory().fd();
-            renameat(root, within(&from.name)?, root, within(&to.name)?)?;
+            renameat(root, checked_path(&from.name)?, root, checked_path(&to.name)?)?;
             Ok(DiskOk::Done)
         }),
         DiskRequest::Remove(path) => files.changing(&[&path.name], || {
-            unlinkat(files.directory().fd(), within(&path.name)?, AtFlags::empty())?;
+            unlinkat(files.directory().fd(), checked_path(&path.name)?, AtFlags::empty())?;
             Ok(DiskOk::Done)
         }),
         DiskRequest::SyncDir(path) => {
@@ -117,7 +117,7 @@ fn done(_: ()) -> DiskOk {
 /// Creates a directory and its missing parents, but never the data directory itself.
 fn make_dir(files: &Files, name: &str) -> io::Result<()> {
     let root = files.directory().fd();
-    let path = within(name)?;
+    let path = checked_path(name)?;
     let parents: Vec<_> = path.ancestors().skip(1).filter(|path| !path.as_os_str().is_empty()).collect();
     for path in parents.into_iter().rev().chain([path]) {
         match mkdirat(root, path, Mode::from_raw_mode(0o777)) {
@@ -139,13 +139,13 @@ fn list(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
         if matches!(name.to_bytes(), b"." | b"..") {
             continue;
         }
-        let about = match statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(about) => about,
+        let stat = match statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(stat) => stat,
             Err(Errno::NOENT) => continue, // removed meanwhile
             Err(error) => return Err(error.into()),
         };
-        let directory = FileType::from_raw_mode(about.st_mode).is_dir();
-        let length = if directory { 0 } else { about.st_size.unsigned_abs() };
+        let directory = FileType::from_raw_mode(stat.st_mode).is_dir();
+        let length = if directory { 0 } else { stat.st_size.unsigned_abs() };
         entries.push(Entry { name: name.to_string_lossy().into_owned(), length, directory });
     }
     Ok(DiskOk::Entries(entries))
@@ -154,8 +154,8 @@ fn list(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
 /// Returns a directory's ctime, which, unlike its mtime, no tool can set back. Returns none if it is recent:
 /// timestamps have the granularity of a kernel tick, so another change could get the same one.
 fn stamp(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
-    let about = files.open_directory(&path.name)?.metadata()?;
-    let changed = Duration::new(about.ctime().unsigned_abs(), about.ctime_nsec().unsigned_abs() as u32);
+    let stat = files.open_directory(&path.name)?.metadata()?;
+    let changed = Duration::new(stat.ctime().unsigned_abs(), stat.ctime_nsec().unsigned_abs() as u32);
     let is_settled = UNIX_EPOCH
         .elapsed()
         .is_ok_and(|now| now.checked_sub(changed).is_some_and(|age| age > Duration::from_secs(2)));
@@ -165,12 +165,14 @@ fn stamp(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
 fn read(
     files: &Files,
     pool: &Arc<Pool>,
-    (path, offset, length): (&DiskPath, u64, u32),
+    path: &DiskPath,
+    offset: u64,
+    length: u32,
     hint: DiskHint,
 ) -> io::Result<DiskOk> {
     let file = files.open(&path.name, false)?;
     let mut buffer = pool.take(length as usize);
-    let direct = files.direct().read((&path.name, &file), offset, buffer.space(), hint)?;
+    let direct = files.direct().read(&path.name, &file, offset, buffer.space(), hint)?;
     let rest = buffered::read(&file, offset + direct as u64, &mut buffer.space()[direct..])?;
     buffer.truncate(direct + rest);
     Ok(DiskOk::Data(Payload::new(offset, buffer.freeze(()))))
@@ -178,15 +180,15 @@ fn read(
 
 fn space(files: &Files) -> io::Result<DiskOk> {
     files.directory().check()?;
-    let about = retry_on_intr(|| fstatvfs(files.directory().fd()))?;
-    if about.f_flag.contains(StatVfsMountFlags::RDONLY) {
+    let stat = retry_on_intr(|| fstatvfs(files.directory().fd()))?;
+    if stat.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Err(Errno::ROFS.into());
     }
     // File systems that allocate inodes on demand report a total of 0.
-    let files = if about.f_files == 0 { u64::MAX } else { about.f_favail };
+    let files = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
     // Like `df`'s percentage, the capacity excludes reserved blocks, which would otherwise count as used.
-    let blocks = about.f_blocks.saturating_sub(about.f_bfree).saturating_add(about.f_bavail);
-    Ok(DiskOk::Space { total: blocks * about.f_frsize, free: about.f_bavail * about.f_frsize, files })
+    let blocks = stat.f_blocks.saturating_sub(stat.f_bfree).saturating_add(stat.f_bavail);
+    Ok(DiskOk::Space { total: blocks * stat.f_frsize, free: stat.f_bavail * stat.f_frsize, files })
 }
 
 fn classify(error: &io::Error) -> DiskError {

@@ -92,7 +92,10 @@ impl Queue {
         else {
             return None;
         };
-        let taken = (*offset == end).then(|| (*op, std::mem::take(data)))?;
+        if *offset != end {
+            return None;
+        }
+        let taken = (*op, std::mem::take(data));
         self.waiting.remove(at);
         Some(taken)
     }

@@ -20,7 +20,7 @@ pub(super) fn cached_pages(file: &File, offset: u64, length: usize) -> io::Resul
     // SAFETY: the mapping is new, is never accessed, and is removed again. `mincore` writes one byte for each of
     // its pages.
     unsafe {
-        let at = libc::mmap(
+        let mapping = libc::mmap(
             std::ptr::null_mut(),
             length,
             libc::PROT_NONE,
@@ -28,11 +28,12 @@ pub(super) fn cached_pages(file: &File, offset: u64, length: usize) -> io::Resul
             file.as_raw_fd(),
             offset,
         );
-        if at == libc::MAP_FAILED {
+        if mapping == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        let failure = (libc::mincore(at, length, pages.as_mut_ptr()) != 0).then(io::Error::last_os_error);
-        libc::munmap(at, length);
+        let failure =
+            (libc::mincore(mapping, length, pages.as_mut_ptr()) != 0).then(io::Error::last_os_error);
+        libc::munmap(mapping, length);
         failure.map_or(Ok(()), Err)?;
     }
     Ok(pages.into_iter().map(|page| page & 1 == 1).collect())

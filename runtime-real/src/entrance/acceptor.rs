@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_node::log_limit::FailureThrottle;
-use cairn_node::socket::{self, lack};
+use cairn_node::socket::{self, remedy_for};
 use tokio::net::{TcpListener, TcpStream};
 
 /// The delay after a failed accept. Without it the loop would spin, because the kernel keeps reporting the
@@ -17,24 +17,23 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Acceptor {
     listener: TcpListener,
-    /// The purpose of the port, for log messages.
-    serves: &'static str,
-    trouble: FailureThrottle,
+    port_name: &'static str,
+    failure_log: FailureThrottle,
 }
 
 impl Acceptor {
-    pub(crate) fn new(listener: TcpListener, serves: &'static str) -> Acceptor {
-        Acceptor { listener, serves, trouble: FailureThrottle::default() }
+    pub(crate) fn new(listener: TcpListener, port_name: &'static str) -> Acceptor {
+        Acceptor { listener, port_name, failure_log: FailureThrottle::default() }
     }
 
     /// Returns the next connection, configured with [`socket::tune`].
     pub(crate) async fn accept(&self) -> (TcpStream, SocketAddr) {
-        let serves = self.serves;
+        let port_name = self.port_name;
         loop {
             match self.listener.accept().await {
                 Ok((stream, from)) => {
-                    if let Some(failures) = self.trouble.over() {
-                        tracing::info!("{serves} accepts connections again, after {failures} attempts");
+                    if let Some(failures) = self.failure_log.on_success() {
+                        tracing::info!("{port_name} accepts connections again, after {failures} attempts");
                     }
                     // This fails if the connection has already closed, which the first read will show.
                     let _ = socket::tune(&stream);
@@ -43,10 +42,10 @@ impl Acceptor {
                 // Linux reports errors of a single pending connection here. They do not affect the next one.
                 Err(error) if matches!(error.kind(), ConnectionAborted | Interrupted) => {}
                 Err(error) => {
-                    let cure = lack(&error).unwrap_or("trying again");
-                    if self.trouble.should_log() {
+                    let remedy = remedy_for(&error).unwrap_or("trying again");
+                    if self.failure_log.should_log() {
                         tracing::warn!(
-                            "{serves} can't accept connections: {error}: {cure}; new connections must wait"
+                            "{port_name} can't accept connections: {error}: {remedy}; new connections must wait"
                         );
                     }
                     tokio::time::sleep(PAUSE).await;

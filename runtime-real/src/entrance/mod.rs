@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_node::conn_limit::{ConnectionLimiter, Limits, Place};
+use cairn_node::conn_limit::{ConnectionLimiter, Limits, Slot};
 use cairn_node::log_limit::FailureThrottle;
 use cairn_node::mailbox::Caller;
 use cairn_trust::{Authenticator, Stream, Visitor};
@@ -27,19 +27,19 @@ pub(crate) use self::acceptor::Acceptor;
 
 /// Limits for unauthenticated connections on one port. The per-address limit stops a single host from locking
 /// others out.
-const UNAUTHENTICATED_LIMITS: Limits = Limits { all: 512, of_one: 64, answers: 0 };
+const UNAUTHENTICATED_LIMITS: Limits = Limits { total: 512, per_address: 64, responses: 0 };
 /// The time in which a peer must send its first bytes and, if it uses TLS, complete the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of an unauthenticated connection in a secure cluster: long enough to join, or to receive a
 /// rejection.
 const UNAUTHENTICATED_TTL: Duration = Duration::from_secs(30);
 /// The maximum number of admitted connections that wait to be served.
-const WAITING: usize = 64;
+const MAX_QUEUED: usize = 64;
 
 /// The TLS configuration of a port.
 #[derive(Clone, Debug)]
 pub(crate) struct PortAuth {
-    pub(crate) doorman: Authenticator,
+    pub(crate) authenticator: Authenticator,
     /// If set, plaintext peers count as unauthenticated. Otherwise they are served normally.
     pub(crate) closed: bool,
 }
@@ -48,9 +48,9 @@ pub(crate) struct Admitted {
     stream: Stream,
     caller: Caller,
     /// The limiter slot, held until a service takes the connection.
-    place: Option<Place>,
+    slot: Option<Slot>,
     /// For an unauthenticated peer: completes when its connection must close.
-    stay: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    expiry: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl Admitted {
@@ -60,85 +60,90 @@ impl Admitted {
 
     /// Marks the connection as served, which releases its limiter slot unless the peer is unauthenticated.
     pub(crate) fn into_served(mut self) -> Admitted {
-        self.place = self.place.filter(|_| self.stay.is_some());
+        if self.expiry.is_none() {
+            self.slot = None;
+        }
         self
     }
 
     /// Returns the stream and, if the peer has no certificate, its limiter slot.
-    pub(crate) fn into_parts(self) -> (Stream, Option<Place>) {
-        let is_known = self.caller.proof.is_some();
-        (self.stream, self.place.filter(|_| !is_known))
+    pub(crate) fn into_parts(self) -> (Stream, Option<Slot>) {
+        let slot = if self.caller.proof.is_some() { None } else { self.slot };
+        (self.stream, slot)
     }
 }
 
 /// A port's admitted connections, in two queues: regular and unauthenticated.
 pub(crate) struct Arrivals {
     pub(crate) served: mpsc::Receiver<Admitted>,
-    pub(crate) strangers: mpsc::Receiver<Admitted>,
+    pub(crate) unauthenticated: mpsc::Receiver<Admitted>,
 }
 
-/// Returns a port's queues and the future that fills them. `serves` names the port in log messages.
+/// Returns a port's queues and the future that fills them. `port_name` names the port in log messages.
 ///
 /// The future owns the listener. The caller polls it in its own task, so the port is free once that task has
 /// ended.
 pub(crate) fn open(
     listener: TcpListener,
-    door: Option<PortAuth>,
-    serves: &'static str,
+    auth: Option<PortAuth>,
+    port_name: &'static str,
 ) -> (Arrivals, impl Future<Output = Infallible>) {
-    let (let_in, served) = mpsc::channel(WAITING);
-    let (turned_away, strangers) = mpsc::channel(WAITING);
+    let (served_sender, served) = mpsc::channel(MAX_QUEUED);
+    let (unauthenticated_sender, unauthenticated) = mpsc::channel(MAX_QUEUED);
     let accepting = async move {
-        let acceptor = Acceptor::new(listener, serves);
-        let (crowd, crowded) = (ConnectionLimiter::new(UNAUTHENTICATED_LIMITS), FailureThrottle::default());
-        let unproven = Arc::new(FailureThrottle::default());
+        let acceptor = Acceptor::new(listener, port_name);
+        let limiter = ConnectionLimiter::new(UNAUTHENTICATED_LIMITS);
+        let limit_log = FailureThrottle::default();
+        let failure_log = Arc::new(FailureThrottle::default());
         let mut handshakes = tokio::task::JoinSet::new();
         loop {
             let (stream, from) = acceptor.accept().await;
-            let Some(door) = &door else {
+            let Some(auth) = &auth else {
                 let caller = Caller { proof: None, from: Some(from) };
-                let entrant = Admitted { stream: Stream::Plain(stream), caller, place: None, stay: None };
+                let connection = Admitted { stream: Stream::Plain(stream), caller, slot: None, expiry: None };
                 // The port may be closing.
-                let _ = let_in.send(entrant).await;
+                let _ = served_sender.send(connection).await;
                 continue;
             };
             while handshakes.try_join_next().is_some() {}
-            let Some(place) = crowd.try_enter(from.ip()) else {
-                if crowded.should_log() {
-                    tracing::warn!("{serves}: too many unauthenticated connections; rejected {from}");
+            let Some(slot) = limiter.try_admit(from.ip()) else {
+                if limit_log.should_log() {
+                    tracing::warn!("{port_name}: too many unauthenticated connections; rejected {from}");
                 }
                 continue;
             };
-            let (door, let_in, turned_away) = (door.clone(), let_in.clone(), turned_away.clone());
-            let unproven = unproven.clone();
+            let (auth, served_sender, unauthenticated_sender) =
+                (auth.clone(), served_sender.clone(), unauthenticated_sender.clone());
+            let failure_log = failure_log.clone();
             handshakes.spawn(async move {
-                if let Some(entrant) = authenticate(&door, stream, from, place, &unproven).await {
-                    let to = if entrant.stay.is_some() { turned_away } else { let_in };
-                    let _ = to.send(entrant).await;
+                if let Some(connection) = authenticate(&auth, stream, from, slot, &failure_log).await {
+                    let sender =
+                        if connection.expiry.is_some() { unauthenticated_sender } else { served_sender };
+                    let _ = sender.send(connection).await;
                 }
             });
         }
     };
-    (Arrivals { served, strangers }, accepting)
+    (Arrivals { served, unauthenticated }, accepting)
 }
 
 /// Performs the handshake and classifies the peer. Returns `None` on failure, timeout or eviction.
 async fn authenticate(
-    door: &PortAuth,
+    auth: &PortAuth,
     stream: TcpStream,
     from: SocketAddr,
-    place: Place,
-    unproven: &FailureThrottle,
+    slot: Slot,
+    failure_log: &FailureThrottle,
 ) -> Option<Admitted> {
-    let mut lost = Box::pin(place.lost.clone().cancelled_owned());
+    let mut evicted = Box::pin(slot.evicted.clone().cancelled_owned());
     let admitted = tokio::select! {
-        () = &mut lost => return None,
-        admitted = timeout(HANDSHAKE_TIMEOUT, door.doorman.admit(stream)) => admitted.ok()?,
+        () = &mut evicted => return None,
+        admitted = timeout(HANDSHAKE_TIMEOUT, auth.authenticator.admit(stream)) => admitted.ok()?,
     };
     let (stream, visitor) = match admitted {
         Ok(admitted) => admitted,
         Err(error) => {
-            if unproven.should_log() {
+            if failure_log.should_log() {
                 tracing::warn!(
                     "{from} failed to authenticate: {error}; similar warnings are suppressed for a minute"
                 );
@@ -149,17 +154,17 @@ async fn authenticate(
     let is_unauthenticated = match visitor {
         Visitor::Member(_) => false,
         Visitor::Anonymous => true,
-        Visitor::Plain => door.closed,
+        Visitor::Plain => auth.closed,
     };
     let proof = if let Visitor::Member(proof) = visitor { Some(proof) } else { None };
-    let stay = async move {
+    let expiry = async move {
         tokio::select! {
-            () = lost => {}
+            () = evicted => {}
             () = sleep(UNAUTHENTICATED_TTL) => {}
         }
     };
-    let stay = is_unauthenticated.then(|| Box::pin(stay) as _);
-    Some(Admitted { stream, caller: Caller { proof, from: Some(from) }, place: Some(place), stay })
+    let expiry = is_unauthenticated.then(|| Box::pin(expiry) as _);
+    Some(Admitted { stream, caller: Caller { proof, from: Some(from) }, slot: Some(slot), expiry })
 }
 
 impl Connected for Admitted {
@@ -176,7 +181,7 @@ impl AsyncRead for Admitted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(end) = &mut self.stay
+        if let Some(end) = &mut self.expiry
             && end.as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

@@ -22,11 +22,11 @@ impl ClientStreamingService<Bytes> for Services {
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
         let (inbox, stop) = (self.calls.inbox.clone(), self.stop.clone());
-        let by = request.extensions().get::<Caller>().cloned().unwrap_or_default();
+        let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         let mut incoming = request.into_inner();
         Box::pin(async move {
             // The stream is one-way. To reply, a master opens its own stream to the sender.
-            let conn = Conn { id: inbox.new_conn(&by, Box::new(|_| {})), inbox };
+            let conn = Conn { id: inbox.new_conn(&caller, Box::new(|_| {})), inbox };
             loop {
                 let message = tokio::select! {
                     biased;

@@ -57,9 +57,9 @@ impl Registrar {
     pub(super) fn certify(
         &self,
         public_key: &[u8],
-        answer: Result<MasterReply, MasterError>,
+        response: Result<MasterReply, MasterError>,
     ) -> Result<MasterReply, MasterError> {
-        let MasterReply::Joined { proof, groups, .. } = answer? else {
+        let MasterReply::Joined { proof, groups, .. } = response? else {
             return Err(MasterError::Protocol("unexpected reply to Join".into()));
         };
         let certificate = self

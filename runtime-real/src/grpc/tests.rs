@@ -87,7 +87,7 @@ async fn next_reply(
 }
 
 /// Returns a client for connecting to masters, and the events that it receives.
-fn dialler() -> (Outgoing<Recorder>, mpsc::UnboundedReceiver<Event>) {
+fn client() -> (Outgoing<Recorder>, mpsc::UnboundedReceiver<Event>) {
     let (inbox, events) = Recorder::new();
     (Outgoing::new(inbox), events)
 }
@@ -106,12 +106,12 @@ async fn master() -> Master {
     let address = Address::new(&listener.local_addr().unwrap().to_string());
     let (recorder, events) = Recorder::new();
     let stop = CancellationToken::new();
-    let (ready, told) = watch::channel(true);
+    let (ready, readiness) = watch::channel(true);
     let served = tokio::spawn(serve(
         listener.into(),
         Arc::new(recorder.clone()),
         axum::Router::new(),
-        told,
+        readiness,
         stop.clone(),
     ));
     Master { recorder, events, address, ready, stop, served }
@@ -157,16 +157,16 @@ fn registered() -> Message {
 #[tokio::test]
 async fn a_request_is_answered_on_its_own_connection() {
     let mut master = master().await;
-    let (mut outgoing, mut answers) = dialler();
-    let asked = request(1, MasterRequest::Stat { path: "/a".into() });
-    outgoing.send(master.address.clone(), asked.clone());
+    let (mut outgoing, mut responses) = client();
+    let sent = request(1, MasterRequest::Stat { path: "/a".into() });
+    outgoing.send(master.address.clone(), sent.clone());
     let Event::Message(peer, message) = next(&mut master.events).await else { panic!("a message first") };
-    assert_eq!(message, asked);
+    assert_eq!(message, sent);
     let result = Err(MasterError::NotFound("/a".into()));
     master.recorder.send(&peer, Message::MasterReply { request: RequestId(1), result: result.clone() });
     let from = Peer::Dial(master.address.clone());
     let reply = Message::MasterReply { request: RequestId(1), result };
-    assert_eq!(next(&mut answers).await, Event::Message(from, reply));
+    assert_eq!(next(&mut responses).await, Event::Message(from, reply));
     assert_eq!(next(&mut master.events).await, Event::Lost(peer));
     assert!(master.recorder.sinks.lock().unwrap().is_empty());
 }
@@ -174,38 +174,43 @@ async fn a_request_is_answered_on_its_own_connection() {
 #[tokio::test]
 async fn concurrent_requests_get_their_own_replies() {
     let mut master = master().await;
-    let (mut outgoing, mut answers) = dialler();
+    let (mut outgoing, mut responses) = client();
     for number in 1..=200 {
         outgoing.send(
             master.address.clone(),
             request(number, MasterRequest::Delete { path: "/a".into(), recursive: false }),
         );
     }
-    let mut left = 200;
-    while left > 0 {
+    let mut remaining = 200;
+    while remaining > 0 {
         // The requests are interleaved with `Lost` events for completed calls.
         if let Event::Message(peer, Message::MasterRequest { request, .. }) = next(&mut master.events).await {
-            answer(&master.recorder, &peer, request, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
-            left -= 1;
+            send_reply(&master.recorder, &peer, request, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
+            remaining -= 1;
         }
     }
     for _ in 0..200 {
-        let (request, result) = next_reply(&mut answers).await;
+        let (request, result) = next_reply(&mut responses).await;
         assert_eq!(result, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
     }
 }
 
-fn answer(recorder: &Recorder, peer: &Peer, request: RequestId, result: Result<MasterReply, MasterError>) {
+fn send_reply(
+    recorder: &Recorder,
+    peer: &Peer,
+    request: RequestId,
+    result: Result<MasterReply, MasterError>,
+) {
     recorder.send(peer, Message::MasterReply { request, result });
 }
 
 #[tokio::test]
 async fn unreachable_master_is_reported_as_unavailable() {
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let (mut outgoing, mut answers) = dialler();
+    let (mut outgoing, mut responses) = client();
     for address in [unused.to_string().as_str(), "not an address"] {
         outgoing.send(Address::new(address), request(1, MasterRequest::ClusterStatus));
-        let (_, result) = next_reply(&mut answers).await;
+        let (_, result) = next_reply(&mut responses).await;
         assert!(matches!(result, Err(MasterError::Unavailable(_) | MasterError::Protocol(_))), "{result:?}");
     }
 }
@@ -213,25 +218,25 @@ async fn unreachable_master_is_reported_as_unavailable() {
 #[tokio::test]
 async fn a_closed_call_and_a_wrong_reply_are_errors() {
     let mut master = master().await;
-    let (mut outgoing, mut answers) = dialler();
+    let (mut outgoing, mut responses) = client();
     outgoing.send(master.address.clone(), request(1, MasterRequest::ClusterStatus));
     let Event::Message(peer, _) = next(&mut master.events).await else { panic!("a message first") };
     master.recorder.close(&peer);
-    let (_, result) = next_reply(&mut answers).await;
+    let (_, result) = next_reply(&mut responses).await;
     assert!(matches!(result, Err(MasterError::Unavailable(_))), "{result:?}");
     assert_eq!(next(&mut master.events).await, Event::Lost(peer));
 
     outgoing.send(master.address.clone(), request(2, MasterRequest::ClusterStatus));
     let Event::Message(peer, _) = next(&mut master.events).await else { panic!("a message first") };
-    answer(&master.recorder, &peer, RequestId(2), Ok(MasterReply::Done));
-    let (_, result) = next_reply(&mut answers).await;
+    send_reply(&master.recorder, &peer, RequestId(2), Ok(MasterReply::Done));
+    let (_, result) = next_reply(&mut responses).await;
     assert!(matches!(result, Err(MasterError::Protocol(_))), "{result:?}");
 }
 
 #[tokio::test]
 async fn a_session_carries_both_directions_until_the_master_closes_it() {
     let mut master = master().await;
-    let (mut outgoing, mut told) = dialler();
+    let (mut outgoing, mut inbox) = client();
     let dialled = Peer::Dial(master.address.clone());
     let heartbeat = |sequence| {
         Message::FromServer(FromServer::Heartbeat {
@@ -254,7 +259,7 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
     let Event::Message(peer, first) = next(&mut master.events).await else { panic!("a message first") };
     assert_eq!(first, register());
     master.recorder.send(&peer, registered());
-    assert_eq!(next(&mut told).await, Event::Message(dialled.clone(), registered()));
+    assert_eq!(next(&mut inbox).await, Event::Message(dialled.clone(), registered()));
     for sequence in 1..=3 {
         assert_eq!(next(&mut master.events).await, Event::Message(peer.clone(), heartbeat(sequence)));
     }
@@ -263,8 +268,8 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
     let refused = Message::ToServer(ToServer::Refused { reason: "no".into() });
     master.recorder.send(&peer, refused.clone());
     master.recorder.close(&peer);
-    assert_eq!(next(&mut told).await, Event::Message(dialled.clone(), refused));
-    assert_eq!(next(&mut told).await, Event::Lost(dialled.clone()));
+    assert_eq!(next(&mut inbox).await, Event::Message(dialled.clone(), refused));
+    assert_eq!(next(&mut inbox).await, Event::Lost(dialled.clone()));
     assert_eq!(next(&mut master.events).await, Event::Lost(peer.clone()));
 
     // The next registration is a new session.
@@ -272,25 +277,25 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
     let Event::Message(again, first) = next(&mut master.events).await else { panic!("a message first") };
     assert_eq!(first, register());
     outgoing.close(&master.address);
-    assert_eq!(next(&mut told).await, Event::Lost(dialled));
+    assert_eq!(next(&mut inbox).await, Event::Lost(dialled));
     assert_eq!(next(&mut master.events).await, Event::Lost(again));
 }
 
 #[tokio::test]
 async fn stopping_ends_sessions_and_the_service() {
     let mut master = master().await;
-    let (mut outgoing, mut told) = dialler();
+    let (mut outgoing, mut inbox) = client();
     outgoing.send(master.address.clone(), register());
     let Event::Message(peer, _) = next(&mut master.events).await else { panic!("a message first") };
     master.stop.cancel();
-    assert_eq!(next(&mut told).await, Event::Lost(Peer::Dial(master.address.clone())));
+    assert_eq!(next(&mut inbox).await, Event::Lost(Peer::Dial(master.address.clone())));
     assert_eq!(next(&mut master.events).await, Event::Lost(peer));
     let served = tokio::time::timeout(Duration::from_secs(20), master.served).await.expect("in time");
     served.unwrap().unwrap();
 
     // A failed connection attempt produces one `Lost` event.
     outgoing.send(master.address.clone(), register());
-    assert_eq!(next(&mut told).await, Event::Lost(Peer::Dial(master.address)));
+    assert_eq!(next(&mut inbox).await, Event::Lost(Peer::Dial(master.address)));
 }
 
 #[tokio::test]
@@ -308,43 +313,43 @@ async fn health_follows_readiness_and_reflection_answers() {
     let channel = channel.connect().await.unwrap();
     let mut watched = Vec::new();
     for service in ["cairn.v1.Master", "cairn.v1.MasterSession", ""] {
-        let asked = HealthCheckRequest { service: service.into() };
-        let mut answers = HealthClient::new(channel.clone()).watch(asked).await.unwrap().into_inner();
-        let answer = answers.message().await.unwrap().unwrap();
-        assert_eq!(answer.status, ServingStatus::Serving as i32, "{service}");
-        watched.push(answers);
+        let request = HealthCheckRequest { service: service.into() };
+        let mut responses = HealthClient::new(channel.clone()).watch(request).await.unwrap().into_inner();
+        let response = responses.message().await.unwrap().unwrap();
+        assert_eq!(response.status, ServingStatus::Serving as i32, "{service}");
+        watched.push(responses);
     }
     master.ready.send_replace(false);
-    for mut answers in watched {
-        let answer = answers.message().await.unwrap().unwrap();
-        assert_eq!(answer.status, ServingStatus::NotServing as i32);
+    for mut responses in watched {
+        let response = responses.message().await.unwrap().unwrap();
+        assert_eq!(response.status, ServingStatus::NotServing as i32);
     }
-    let asked = ServerReflectionRequest {
+    let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::FileContainingSymbol("cairn.v1.Master.Mkdir".into())),
     };
-    let mut answers = ServerReflectionClient::new(channel.clone())
-        .server_reflection_info(tokio_stream::once(asked))
+    let mut responses = ServerReflectionClient::new(channel.clone())
+        .server_reflection_info(tokio_stream::once(request))
         .await
         .unwrap()
         .into_inner();
-    let answer = answers.message().await.unwrap().unwrap().message_response;
-    assert!(matches!(answer, Some(MessageResponse::FileDescriptorResponse(_))), "{answer:?}");
+    let response = responses.message().await.unwrap().unwrap().message_response;
+    assert!(matches!(response, Some(MessageResponse::FileDescriptorResponse(_))), "{response:?}");
 
     use tonic_reflection::pb::v1alpha;
-    let asked = v1alpha::ServerReflectionRequest {
+    let request = v1alpha::ServerReflectionRequest {
         host: String::new(),
         message_request: Some(v1alpha::server_reflection_request::MessageRequest::ListServices("*".into())),
     };
-    let mut answers = v1alpha::server_reflection_client::ServerReflectionClient::new(channel)
-        .server_reflection_info(tokio_stream::once(asked))
+    let mut responses = v1alpha::server_reflection_client::ServerReflectionClient::new(channel)
+        .server_reflection_info(tokio_stream::once(request))
         .await
         .unwrap()
         .into_inner();
-    let answer = answers.message().await.unwrap().unwrap().message_response;
-    let Some(v1alpha::server_reflection_response::MessageResponse::ListServicesResponse(listed)) = answer
+    let response = responses.message().await.unwrap().unwrap().message_response;
+    let Some(v1alpha::server_reflection_response::MessageResponse::ListServicesResponse(listed)) = response
     else {
-        panic!("{answer:?}");
+        panic!("{response:?}");
     };
     assert!(listed.service.iter().any(|service| service.name == "cairn.v1.Master"), "{listed:?}");
 }
@@ -353,7 +358,7 @@ async fn health_follows_readiness_and_reflection_answers() {
 #[tokio::test]
 async fn host_name_connects_to_the_address_that_listens() {
     let mut master = master().await;
-    let (mut outgoing, _answers) = dialler();
+    let (mut outgoing, _responses) = client();
     // The master listens on 127.0.0.1 only; `localhost` is ::1, too, where there is IPv6.
     let port = master.address.0.rsplit_once(':').unwrap().1.to_owned();
     outgoing.send(Address::new(&format!("localhost:{port}")), request(1, MasterRequest::ClusterStatus));
@@ -363,9 +368,9 @@ async fn host_name_connects_to_the_address_that_listens() {
 #[tokio::test]
 async fn connection_failure_reports_the_os_error() {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let (mut outgoing, mut answers) = dialler();
+    let (mut outgoing, mut responses) = client();
     outgoing.send(Address::new(&free.to_string()), request(1, MasterRequest::Stat { path: "/a".into() }));
-    let error = next_reply(&mut answers).await.1.unwrap_err();
+    let error = next_reply(&mut responses).await.1.unwrap_err();
     assert_eq!(error.to_string(), "master unavailable: Connection refused (os error 111)");
 }
 
@@ -378,9 +383,9 @@ async fn unimplemented_rpc_is_reported_as_an_earlier_release() {
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
     let earlier = tonic::transport::Server::builder().add_service(health).serve_with_incoming(incoming);
     let earlier = tokio::spawn(earlier);
-    let (mut outgoing, mut answers) = dialler();
+    let (mut outgoing, mut responses) = client();
     outgoing.send(address, request(1, MasterRequest::DeleteFiles { files: Vec::new() }));
-    let (_, result) = next_reply(&mut answers).await;
+    let (_, result) = next_reply(&mut responses).await;
     assert!(
         matches!(&result, Err(MasterError::Protocol(text)) if text.contains("earlier release")),
         "{result:?}"

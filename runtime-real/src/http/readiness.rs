@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// The time limit for the leader's response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a chunkserver waits for repairs. Some cannot finish, for example without enough chunkservers.
-const REPAIR_PATIENCE: Duration = Duration::from_secs(10 * 60);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The kind of daemon that is probed.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +110,7 @@ fn is_repaired(missing: u64, under_replicated: u64, waited: Duration) -> Result<
     if missing > 0 {
         return Err(format!("missing chunks: {missing}; see `cairn fsck`"));
     }
-    if under_replicated > 0 && waited < REPAIR_PATIENCE {
+    if under_replicated > 0 && waited < REPAIR_TIMEOUT {
         return Err(format!("waiting for repairs; under-replicated chunks: {under_replicated}"));
     }
     Ok(())
@@ -124,12 +124,12 @@ mod tests {
 
     #[test]
     fn only_missing_chunks_delay_a_chunkserver_for_ever() {
-        let early = REPAIR_PATIENCE / 2;
+        let early = REPAIR_TIMEOUT / 2;
         assert!(is_repaired(0, 0, Duration::ZERO).is_ok());
         assert!(is_repaired(0, 1, early).is_err());
-        assert!(is_repaired(0, 1, REPAIR_PATIENCE).is_ok());
+        assert!(is_repaired(0, 1, REPAIR_TIMEOUT).is_ok());
         assert!(is_repaired(1, 0, early).is_err());
-        assert!(is_repaired(1, 0, REPAIR_PATIENCE * 100).is_err());
+        assert!(is_repaired(1, 0, REPAIR_TIMEOUT * 100).is_err());
     }
 
     #[test]

@@ -77,7 +77,7 @@ pub fn health(status: &ClusterStatus) -> Health {
         Health::LogFull
     } else if writable_servers(status) < usize::from(status.quorum) {
         Health::NoWrites
-    } else if let Some(goal) = lacking(status) {
+    } else if let Some(goal) = unreachable_target(status) {
         Health::Degraded { goal }
     } else if status.under_replicated > 0 || risk(status).is_some() {
         let is_blocked = risk(status).is_some_and(|risk| risk.obstacle.is_some());
@@ -135,7 +135,7 @@ fn is_in_memory(status: &ClusterStatus) -> bool {
 
 /// Returns the number of chunkservers that the most endangered chunks need, if fewer than that can accept
 /// replicas.
-fn lacking(status: &ClusterStatus) -> Option<u8> {
+fn unreachable_target(status: &ClusterStatus) -> Option<u8> {
     status.wanted.filter(|wanted| usize::from(*wanted) > writable_servers(status))
 }
 
@@ -146,14 +146,14 @@ pub fn usable(status: &ClusterStatus) -> usize {
 
 /// Counts the chunkservers that can accept new chunks and replicas.
 fn writable_servers(status: &ClusterStatus) -> usize {
-    let memory_must_do = is_in_memory(status);
-    let takes = |server: &&ServerStatus| {
-        let takes =
-            |volume: &VolumeStatus| volume.writable && (memory_must_do || volume.medium != Some(Medium::Ram));
-        let has_room = server.volumes.iter().any(takes);
+    let allows_memory = is_in_memory(status);
+    let accepts_writes = |server: &&ServerStatus| {
+        let accepts_writes =
+            |volume: &VolumeStatus| volume.writable && (allows_memory || volume.medium != Some(Medium::Ram));
+        let has_room = server.volumes.iter().any(accepts_writes);
         server.live && server.connected && !server.draining && has_room
     };
-    status.servers.iter().filter(takes).count()
+    status.servers.iter().filter(accepts_writes).count()
 }
 
 /// Describes each unusable disk of a live chunkserver: the server's address, the path and the condition.
@@ -162,7 +162,8 @@ pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> 
     let live = status.servers.iter().filter(|server| server.live && server.connected);
     live.flat_map(|server| {
         let out = server.volumes.iter().enumerate().filter_map(|(i, volume)| {
-            let condition = volume.condition.filter(|is| matches!(is, Failed | Missing | ReadOnly))?;
+            let condition =
+                volume.condition.filter(|condition| matches!(condition, Failed | Missing | ReadOnly))?;
             let path = server.paths.get(i).map(|path| format!(" {path}")).unwrap_or_default();
             Some(format!("{}{path} ({})", server.address, condition_label(condition)))
         });
@@ -215,7 +216,7 @@ pub fn away(status: &ClusterStatus) -> Vec<String> {
 pub fn headline(status: &ClusterStatus, health: Health) -> String {
     let below = status.under_replicated;
     let outlook = |first: Option<String>| with_outlook(status, first, is_repairing(status));
-    let lacking = (below > 0).then(|| format!("{below} chunks below their replication factor"));
+    let under_replicated = (below > 0).then(|| format!("{below} chunks below their replication factor"));
     // These states have their own advice, which must not hide stripes at risk.
     let with_risk = |text: String| if risk(status).is_some() { outlook(Some(text)) } else { text };
     match health {
@@ -230,13 +231,14 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             .to_owned(),
         ),
         Health::NoWrites => {
-            let (writable_servers, live) = (writable_servers(status), usable(status));
+            let writable_servers = writable_servers(status);
+            let live = usable(status);
             let are = |count: usize| if count == 1 { "is" } else { "are" };
-            let why = match writable_servers < live {
+            let reason = match writable_servers < live {
                 true => format!("{live} {} live, {writable_servers} of them can accept writes", are(live)),
                 false => format!("{live} {} live", are(live)),
             };
-            with_risk(format!("NO WRITES: new files need {} chunkservers, {why}", status.quorum))
+            with_risk(format!("NO WRITES: new files need {} chunkservers, {reason}", status.quorum))
         }
         Health::Degraded { goal } => with_risk(format!(
             "DEGRADED: {below} chunks below their replication factor; it takes {goal} chunkservers, {} live{}: \
@@ -254,12 +256,12 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             },
             in_memory(status),
         )),
-        Health::Repairing => format!("REPAIRING: {}", outlook(lacking)),
+        Health::Repairing => format!("REPAIRING: {}", outlook(under_replicated)),
         Health::Waiting if status.next_repair_ms.is_none() => {
-            format!("WAITING: {}; no repair is running", outlook(lacking))
+            format!("WAITING: {}; no repair is running", outlook(under_replicated))
         }
-        Health::Waiting => format!("WAITING: {}", outlook(lacking)),
-        Health::AtRisk => format!("AT RISK: {}", outlook(lacking)),
+        Health::Waiting => format!("WAITING: {}", outlook(under_replicated)),
+        Health::AtRisk => format!("AT RISK: {}", outlook(under_replicated)),
         Health::Assessing => "CHECKING: the master is computing the fault tolerance of cold data".to_owned(),
         Health::Silent => {
             let left = |server: &ServerStatus| status.dead_after_ms.saturating_sub(server.last_heartbeat_ms);
@@ -289,9 +291,10 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let names = |masters: Vec<&MasterStatus>| {
                 masters.iter().map(|master| master.address.to_string()).collect::<Vec<_>>().join(", ")
             };
-            let (away, full) = (names(masters_away(status).collect()), names(masters_full(status).collect()));
+            let away = names(masters_away(status).collect());
+            let full = names(masters_full(status).collect());
             let voters = status.masters.iter().filter(|master| master.votes).count();
-            let there =
+            let healthy_voters =
                 status.masters.iter().filter(|master| master.votes && master.live && !master.full).count();
             let what = match (away.is_empty(), full.is_empty()) {
                 (false, true) => format!("MASTER AWAY: no contact with {away}"),
@@ -302,7 +305,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             };
             format!(
                 "{what}; all files are fully replicated, and {} can be lost without an outage",
-                match there.saturating_sub(voters / 2 + 1) {
+                match healthy_voters.saturating_sub(voters / 2 + 1) {
                     0 => "no other master".to_owned(),
                     1 => "one more master".to_owned(),
                     more => format!("{more} more masters"),
@@ -415,7 +418,7 @@ pub(super) mod tests {
     }
 
     /// Returns the headline and the machine-readable state.
-    fn words(status: &ClusterStatus) -> (String, &'static str) {
+    fn describe(status: &ClusterStatus) -> (String, &'static str) {
         (headline(status, health(status)), health(status).word())
     }
 
@@ -429,20 +432,20 @@ pub(super) mod tests {
         let states =
             servers.map(|(live, connected, writable)| server_state(&server(live, connected, writable)));
         assert_eq!(states, ["DEAD", "LOST", "FULL", "live"]);
-        let leaver = |needed_for| ServerStatus { draining: true, needed_for, ..server(true, true, true) };
-        let states = [None, Some(2), Some(1), Some(0)].map(|needed_for| server_state(&leaver(needed_for)));
+        let draining = |needed_for| ServerStatus { draining: true, needed_for, ..server(true, true, true) };
+        let states = [None, Some(2), Some(1), Some(0)].map(|needed_for| server_state(&draining(needed_for)));
         assert_eq!(states, ["draining", "draining, 2 chunks left", "draining, 1 chunk left", "can go"]);
     }
 
     #[test]
     fn headline_explains_blocked_writes_and_names_failed_disks() {
         let lonely = ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, true)]) };
-        let said = "NO WRITES: new files need 2 chunkservers, 1 is live";
-        assert_eq!(words(&lonely).0, said);
+        let message = "NO WRITES: new files need 2 chunkservers, 1 is live";
+        assert_eq!(describe(&lonely).0, message);
         let full =
             ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, false), server(true, true, true)]) };
-        let said = "NO WRITES: new files need 2 chunkservers, 2 are live, 1 of them can accept writes";
-        assert_eq!(words(&full).0, said);
+        let message = "NO WRITES: new files need 2 chunkservers, 2 are live, 1 of them can accept writes";
+        assert_eq!(describe(&full).0, message);
 
         let mut broken = server(true, true, true);
         let dead =
@@ -450,8 +453,8 @@ pub(super) mod tests {
         broken.volumes.push(dead);
         broken.paths.push("/srv/disk2".into());
         let status = ClusterStatus { quorum: 1, ..cluster(vec![broken]) };
-        let said = "DISK OUT: a:1 /srv/disk2 (failed); all files are fully replicated on the others";
-        assert_eq!(words(&status), (said.into(), "replicated"));
+        let message = "DISK OUT: a:1 /srv/disk2 (failed); all files are fully replicated on the others";
+        assert_eq!(describe(&status), (message.into(), "replicated"));
     }
 
     #[test]
@@ -460,26 +463,27 @@ pub(super) mod tests {
         let slow_server = ServerStatus { slow: true, pace: Some(pace), ..server(true, true, true) };
         assert_eq!(server_state(&slow_server), "live, slow");
         let status = cluster(vec![slow_server, server(true, true, true)]);
-        let said =
+        let message =
             "SLOW: a:1, its responses take 190 ms; new chunks go elsewhere, all files are fully replicated";
-        assert_eq!(words(&status), (said.into(), "replicated"));
+        assert_eq!(describe(&status), (message.into(), "replicated"));
     }
 
     #[test]
     fn a_silent_server_is_not_healthy() {
         let quiet = cluster(vec![server(true, true, true), server(true, false, true)]);
         assert!(!is_healthy(&quiet));
-        let said = "SILENT: 1 chunkserver is not connected (a:1); its chunks are copied after another 13 s";
-        assert_eq!(words(&quiet).0, said);
+        let message =
+            "SILENT: 1 chunkserver is not connected (a:1); its chunks are copied after another 13 s";
+        assert_eq!(describe(&quiet).0, message);
         // The chunks of a dead server are already counted as under-replicated.
         assert!(is_healthy(&cluster(vec![server(true, true, true), server(false, false, true)])));
         let degraded =
             ClusterStatus { under_replicated: 2, wanted: Some(3), ..cluster(vec![server(true, true, true)]) };
-        let said = "DEGRADED: 2 chunks below their replication factor; it takes 3 chunkservers, 1 is live: start more";
-        assert_eq!(words(&degraded).0, said);
+        let message = "DEGRADED: 2 chunks below their replication factor; it takes 3 chunkservers, 1 is live: start more";
+        assert_eq!(describe(&degraded).0, message);
         let enough = ClusterStatus { wanted: Some(1), repairs: 1, ..degraded.clone() };
         assert_eq!(health(&enough), Health::Repairing);
         let full = ClusterStatus { log_full: true, ..degraded };
-        assert!(!is_healthy(&full) && words(&full).0.starts_with("LOG FULL: "));
+        assert!(!is_healthy(&full) && describe(&full).0.starts_with("LOG FULL: "));
     }
 }

@@ -44,7 +44,7 @@ impl<T: Copy> Steps<T> {
     }
 
     /// Advances the window to the step that contains `at_ms`, and fills new steps with `blank`.
-    fn reach(&mut self, at_ms: u64, blank: T) {
+    fn extend_to(&mut self, at_ms: u64, blank: T) {
         let last = at_ms / self.step_ms;
         // In addition to the visible steps, keep the current one and one that has not settled.
         let earliest = last.saturating_sub(self.max as u64 + 1);
@@ -68,10 +68,10 @@ impl<T: Copy> Steps<T> {
     }
 
     /// Returns the steps that had ended by `until_ms`.
-    fn over(&self, until_ms: u64) -> impl Iterator<Item = &T> + Clone {
-        let over = (until_ms / self.step_ms).saturating_sub(self.first) as usize;
-        let over = over.min(self.values.len());
-        self.values.range(over.saturating_sub(self.max)..over)
+    fn completed(&self, until_ms: u64) -> impl Iterator<Item = &T> + Clone {
+        let completed = (until_ms / self.step_ms).saturating_sub(self.first) as usize;
+        let completed = completed.min(self.values.len());
+        self.values.range(completed.saturating_sub(self.max)..completed)
     }
 }
 
@@ -81,7 +81,8 @@ impl Steps<Amounts> {
         let from_ms = from_ms.min(to_ms.saturating_sub(1));
         let whole = (to_ms - from_ms) as f32;
         for step in (from_ms / self.step_ms).max(self.first)..=to_ms / self.step_ms {
-            let (begin, end) = (step * self.step_ms, (step + 1) * self.step_ms);
+            let begin = step * self.step_ms;
+            let end = (step + 1) * self.step_ms;
             let share = (to_ms.min(end) - from_ms.max(begin)) as f32 / whole;
             let Some(sums) = self.at(step) else { continue };
             sums.iter_mut().zip(amounts).for_each(|(sum, amount)| *sum += amount * share);
@@ -91,10 +92,10 @@ impl Steps<Amounts> {
     /// Returns the rates of the steps that had ended by `until_ms`, as JSON fields.
     fn rates(&self, until_ms: u64) -> Map<String, Value> {
         let seconds = self.step_ms as f32 / 1000.0;
-        let of = |index: usize| -> Value {
-            self.over(until_ms).map(|amounts| (amounts[index] / seconds).round() as u64).collect()
+        let series = |index: usize| -> Value {
+            self.completed(until_ms).map(|amounts| (amounts[index] / seconds).round() as u64).collect()
         };
-        let named = RATES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), of(index)));
+        let named = RATES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), series(index)));
         named.chain([("step_ms".to_owned(), self.step_ms.into())]).collect()
     }
 }
@@ -120,7 +121,7 @@ pub(super) struct History {
 }
 
 /// Returns the increase of a counter. A lower value means that the process restarted and counts from 0.
-fn added(before: u64, now: u64) -> f32 {
+fn increase(before: u64, now: u64) -> f32 {
     now.checked_sub(before).unwrap_or(now) as f32
 }
 
@@ -134,17 +135,16 @@ impl History {
         }
     }
 
-    /// Records the cluster's latest status.
-    pub(super) fn take(&mut self, status: &ClusterStatus) {
+    pub(super) fn record(&mut self, status: &ClusterStatus) {
         let now = status.uptime_ms;
         self.now_ms = now;
         let (total, free) = status.space();
         let used = (total.saturating_sub(free), total);
         for span in &mut self.space {
-            span.reach(now, used);
+            span.extend_to(now, used);
             span.at(now / span.step_ms).into_iter().for_each(|last| *last = used);
         }
-        self.traffic.iter_mut().for_each(|span| span.reach(now, Amounts::default()));
+        self.traffic.iter_mut().for_each(|span| span.extend_to(now, Amounts::default()));
         for server in &status.servers {
             let received_at_ms = now.saturating_sub(server.last_heartbeat_ms);
             if let Some(totals) = server.traffic {
@@ -157,19 +157,22 @@ impl History {
                 });
             }
             let Some(known) = self.servers.get_mut(&server.server) else { continue };
-            known.spans.iter_mut().for_each(|span| span.reach(now, Amounts::default()));
+            known.spans.iter_mut().for_each(|span| span.extend_to(now, Amounts::default()));
             // Both times are rounded to milliseconds, so a difference of 1 ms is still the same heartbeat.
-            if let Some(totals) = server.traffic.filter(|_| received_at_ms > known.received_at_ms + 1) {
+            if let Some(totals) = server.traffic
+                && received_at_ms > known.received_at_ms + 1
+            {
                 let amounts = [
-                    added(known.totals.read_bytes, totals.read_bytes),
-                    added(known.totals.written_bytes, totals.written_bytes),
-                    added(known.totals.copied_bytes, totals.copied_bytes),
+                    increase(known.totals.read_bytes, totals.read_bytes),
+                    increase(known.totals.written_bytes, totals.written_bytes),
+                    increase(known.totals.copied_bytes, totals.copied_bytes),
                 ];
                 for span in known.spans.iter_mut().chain(&mut self.traffic) {
                     span.add(known.received_at_ms, received_at_ms, amounts);
                 }
                 let seconds = (received_at_ms - known.received_at_ms) as f32 / 1000.0;
-                (known.received_at_ms, known.totals) = (received_at_ms, totals);
+                known.received_at_ms = received_at_ms;
+                known.totals = totals;
                 known.rates = amounts.map(|amount| amount / seconds);
             }
             if !server.live || !server.connected {
@@ -183,7 +186,7 @@ impl History {
     /// the servers in the same order as `status`.
     pub(super) fn add_to(&self, state: &mut Value, status: &ClusterStatus, span: usize) {
         let until_ms = self.now_ms.saturating_sub(SETTLED_MS);
-        let mut sum = Some(Amounts::default()).filter(|_| !self.servers.is_empty());
+        let mut sum = if self.servers.is_empty() { None } else { Some(Amounts::default()) };
         for (index, server) in status.servers.iter().enumerate() {
             let known = self.servers.get(&server.server);
             let rates = known.map(|known| known.rates);
@@ -195,11 +198,12 @@ impl History {
                 known.map_or(Value::Null, |known| known.spans[span].rates(until_ms).into());
         }
         put_rates(state, sum);
-        let (traffic, space) = (&self.traffic[span], &self.space[span]);
+        let traffic = &self.traffic[span];
+        let space = &self.space[span];
         let mut history = traffic.rates(until_ms);
-        let taken = space.over(until_ms);
-        history.insert("used_bytes".into(), taken.clone().map(|(used, _)| *used).collect());
-        history.insert("total_bytes".into(), taken.map(|(_, total)| *total).collect());
+        let samples = space.completed(until_ms);
+        history.insert("used_bytes".into(), samples.clone().map(|(used, _)| *used).collect());
+        history.insert("total_bytes".into(), samples.map(|(_, total)| *total).collect());
         history.insert("minutes".into(), MINUTES[span].into());
         // How long ago the last step ended.
         let ended = until_ms / traffic.step_ms * traffic.step_ms;
@@ -226,7 +230,7 @@ mod tests {
 
     /// Returns a status with one chunkserver, whose last heartbeat was `ago` ms ago and had these read and
     /// write totals.
-    fn status(uptime_ms: u64, ago: u64, (read_bytes, written_bytes): (u64, u64)) -> ClusterStatus {
+    fn status(uptime_ms: u64, ago: u64, read_bytes: u64, written_bytes: u64) -> ClusterStatus {
         let traffic = Some(Traffic { read_bytes, written_bytes, copied_bytes: 0 });
         let server = ServerStatus { last_heartbeat_ms: ago, traffic, ..server(true, true, true) };
         ClusterStatus { uptime_ms, ..cluster(vec![server]) }
@@ -246,11 +250,11 @@ mod tests {
     fn traffic_is_spread_evenly_between_heartbeats() {
         let mut history = History::new();
         // Traffic from before the master started does not count toward the first step.
-        history.take(&status(1_000, 0, (900 * MIB, 0)));
-        history.take(&status(9_000, 1_000, (970 * MIB, 0)));
+        history.record(&status(1_000, 0, 900 * MIB, 0));
+        history.record(&status(9_000, 1_000, 970 * MIB, 0));
         // The same heartbeat again, a millisecond off.
-        let last = status(20_000, 11_999, (970 * MIB, 0));
-        history.take(&last);
+        let last = status(20_000, 11_999, 970 * MIB, 0);
+        history.record(&last);
         let state = shown(&history, &last, 0);
         let read = &state["history"]["read_bytes_per_second"];
         let mib = |value: &Value| (value.as_u64().unwrap() + MIB / 2) / MIB;
@@ -266,15 +270,15 @@ mod tests {
     #[test]
     fn restarted_server_counts_from_zero_and_disconnected_server_has_zero_rate() {
         let mut history = History::new();
-        history.take(&status(0, 0, (0, 500)));
-        history.take(&status(10_000, 0, (0, 20_000)));
-        let mut last = status(20_000, 0, (0, 5_000));
-        history.take(&last);
+        history.record(&status(0, 0, 0, 500));
+        history.record(&status(10_000, 0, 0, 20_000));
+        let mut last = status(20_000, 0, 0, 5_000);
+        history.record(&last);
         assert_eq!(shown(&history, &last, 0)["written_bytes_per_second"], 500);
         last.uptime_ms = 40_000;
         last.servers[0].last_heartbeat_ms = 20_000;
         last.servers[0].connected = false;
-        history.take(&last);
+        history.record(&last);
         let state = shown(&history, &last, 0);
         assert_eq!(state["written_bytes_per_second"], 0);
         assert_eq!(sum(&state["history"]["written_bytes_per_second"]) * 5, 24_500);
@@ -284,28 +288,31 @@ mod tests {
     fn memory_is_bounded_and_holes_are_empty() {
         let mut history = History::new();
         let day = 24 * 3_600_000;
-        let mut last = status(0, 0, (0, 0));
+        let mut last = status(0, 0, 0, 0);
         for minute in 0..3 * 1440 {
-            last = status(minute * 60_000, 0, (0, minute * 60_000));
-            history.take(&last);
+            last = status(minute * 60_000, 0, 0, minute * 60_000);
+            history.record(&last);
         }
         for (span, minutes) in MINUTES.iter().enumerate() {
             let state = shown(&history, &last, span);
-            let (of_all, of_one) = (&state["history"], &state["servers"][0]["history"]);
-            assert_eq!(of_all["minutes"], *minutes);
-            for (values, max) in [(&of_all["written_bytes_per_second"], 180), (&of_all["used_bytes"], 180)] {
+            let cluster_history = &state["history"];
+            let server_history = &state["servers"][0]["history"];
+            assert_eq!(cluster_history["minutes"], *minutes);
+            for (values, max) in
+                [(&cluster_history["written_bytes_per_second"], 180), (&cluster_history["used_bytes"], 180)]
+            {
                 assert_eq!(values.as_array().unwrap().len(), max);
             }
-            let steps = of_one["written_bytes_per_second"].as_array().unwrap();
+            let steps = server_history["written_bytes_per_second"].as_array().unwrap();
             assert!(steps.len() == 60 && steps.iter().all(|rate| *rate == 1000), "{steps:?}");
         }
         // The host was suspended for a week, and the next heartbeat covers the whole gap.
         let later = last.uptime_ms + 7 * day;
-        let late = status(later, 0, (0, 0));
-        history.take(&late);
+        let late = status(later, 0, 0, 0);
+        history.record(&late);
         let state = shown(&history, &late, 0);
         assert_eq!(state["history"]["written_bytes_per_second"].as_array().unwrap().len(), 180);
-        history.take(&ClusterStatus { servers: Vec::new(), ..late });
+        history.record(&ClusterStatus { servers: Vec::new(), ..late });
         assert!(history.servers.is_empty(), "the history of a removed server is dropped");
     }
 
@@ -313,7 +320,7 @@ mod tests {
     fn chunkservers_without_traffic_reports_have_no_rates() {
         let mut history = History::new();
         let silent = cluster(vec![server(true, true, true)]);
-        history.take(&silent);
+        history.record(&silent);
         let state = shown(&history, &silent, 1);
         assert_eq!(state["read_bytes_per_second"], Value::Null);
         assert_eq!(state["servers"][0]["history"], Value::Null);

@@ -46,8 +46,8 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
     let masters: Vec<Value> = status.masters.iter().map(|master| master_json(status, master)).collect();
     let health = health(status);
     let access = status.access.as_ref().map(|access| {
-        let outsider = |outsider: &UnauthenticatedPeer| json!({ "role": outsider.role.to_string(), "name": outsider.name, "at_ms": outsider.at.0 });
-        json!({ "closed": access.closed, "strangers": access.strangers.iter().map(outsider).collect::<Vec<_>>() })
+        let peer_json = |peer: &UnauthenticatedPeer| json!({"role": peer.role.to_string(), "name": peer.name, "at_ms": peer.at.0});
+        json!({ "closed": access.closed, "strangers": access.strangers.iter().map(peer_json).collect::<Vec<_>>() })
     });
     let reclamation = status.reclamation.as_ref().map(|space| {
         json!({

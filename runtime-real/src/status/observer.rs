@@ -25,22 +25,22 @@ const STALE_AFTER: Duration = Duration::from_secs(10);
 /// The latest cluster status and its history.
 #[derive(Debug)]
 pub(crate) struct Observer {
-    seen: Mutex<Seen>,
+    observed: Mutex<State>,
     /// The credentials with which a follower connects to the leader.
     membership: Membership,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct State {
     history: History,
-    latest: Result<Look, String>,
+    latest: Result<Sample, String>,
     at: Instant,
     /// The leader, while this master follows one.
     leader: Option<(Address, Remote)>,
 }
 
 #[derive(Debug)]
-struct Look {
+struct Sample {
     status: ClusterStatus,
     /// The time of the poll, in milliseconds since the Unix epoch.
     at_ms: u64,
@@ -49,48 +49,51 @@ struct Look {
 impl Observer {
     pub(crate) fn new(membership: Membership) -> Observer {
         let latest = Err("starting".to_owned());
-        let seen = Seen { history: History::new(), latest, at: Instant::now(), leader: None };
-        Observer { seen: Mutex::new(seen), membership }
+        let observed = State { history: History::new(), latest, at: Instant::now(), leader: None };
+        Observer { observed: Mutex::new(observed), membership }
     }
 
     /// Returns a client for the leader, if this master is a follower.
     pub(super) fn leader(&self) -> Option<Remote> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.leader.as_ref().filter(|_| seen.at.elapsed() <= STALE_AFTER).map(|(_, remote)| remote.clone())
+        let observed = self.observed.lock().unwrap_or_else(PoisonError::into_inner);
+        if observed.at.elapsed() > STALE_AFTER {
+            return None;
+        }
+        observed.leader.as_ref().map(|(_, remote)| remote.clone())
     }
 
-    fn take(&self, looked: Result<ClusterStatus, MasterError>) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.at = Instant::now();
-        let leader = looked.as_ref().err().and_then(MasterError::leader);
-        if leader.as_ref() != seen.leader.as_ref().map(|(address, _)| address) {
+    fn record(&self, result: Result<ClusterStatus, MasterError>) {
+        let mut observed = self.observed.lock().unwrap_or_else(PoisonError::into_inner);
+        observed.at = Instant::now();
+        let leader = result.as_ref().err().and_then(MasterError::leader);
+        if leader.as_ref() != observed.leader.as_ref().map(|(address, _)| address) {
             let remote =
                 leader.as_ref().and_then(|at| Remote::known_as(&[at.to_string()], &self.membership).ok());
-            seen.leader = leader.zip(remote);
+            observed.leader = leader.zip(remote);
         }
-        seen.latest = looked.map_err(|error| error.to_string()).map(|status| {
-            seen.history.take(&status);
+        observed.latest = result.map_err(|error| error.to_string()).map(|status| {
+            observed.history.record(&status);
             let at_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-            Look { status, at_ms }
+            Sample { status, at_ms }
         });
     }
 
     /// Returns the status document, with the history for the index `span` into [`MINUTES`](super::MINUTES),
     /// or the reason why there is none.
     pub(super) fn document(&self, span: usize) -> Result<Value, String> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let age = seen.at.elapsed();
+        let observed = self.observed.lock().unwrap_or_else(PoisonError::into_inner);
+        let age = observed.at.elapsed();
         if age > STALE_AFTER {
             return Err(format!("the master's state machine has not responded for {} s", age.as_secs()));
         }
-        let Look { status, at_ms } = seen.latest.as_ref().map_err(Clone::clone)?;
+        let Sample { status, at_ms } = observed.latest.as_ref().map_err(Clone::clone)?;
         let mut state = cluster_json(status);
         if status.access.is_some() {
             remove_paths(&mut state["usage"]);
         }
-        seen.history.add_to(&mut state, status, span);
+        observed.history.add_to(&mut state, status, span);
         let (total, free) = status.space();
-        let taken = [
+        let totals = [
             ("at_ms", *at_ms),
             ("total_bytes", total),
             ("free_bytes", free),
@@ -98,7 +101,7 @@ impl Observer {
             ("trash_bytes", status.trash_bytes),
             ("upload_bytes", status.upload_bytes),
         ];
-        taken.into_iter().for_each(|(name, value)| state[name] = value.into());
+        totals.into_iter().for_each(|(name, value)| state[name] = value.into());
         Ok(state)
     }
 }
@@ -115,17 +118,17 @@ fn remove_paths(usage: &mut Value) {
 /// Polls until aborted.
 pub(crate) async fn observe(calls: Calls, observer: Arc<Observer>) {
     loop {
-        let looked = look(&calls).await;
-        let pause = if looked.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL };
-        observer.take(looked);
+        let result = fetch_status(&calls).await;
+        let pause = if result.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL };
+        observer.record(result);
         tokio::time::sleep(pause).await;
     }
 }
 
-async fn look(calls: &Calls) -> Result<ClusterStatus, MasterError> {
+async fn fetch_status(calls: &Calls) -> Result<ClusterStatus, MasterError> {
     let identity = Identity { user: "root".into(), groups: Vec::new() };
     let body = MasterRequest::ClusterStatus;
-    let question = Message::MasterRequest {
+    let request = Message::MasterRequest {
         client: ClientId(0),
         stale_ms: 0,
         age_ms: 0,
@@ -135,8 +138,8 @@ async fn look(calls: &Calls) -> Result<ClusterStatus, MasterError> {
         time: None,
     };
     let proof = Proof { role: Role::Master, name: "master".into(), joined: 0 };
-    let this = Caller { proof: Some(Arc::new(proof)), from: None };
-    match calls.ask(&this, question).await? {
+    let caller = Caller { proof: Some(Arc::new(proof)), from: None };
+    match calls.send_request(&caller, request).await? {
         MasterReply::Cluster(status) => Ok(status),
         other => Err(MasterError::Protocol(format!("unexpected reply to ClusterStatus: {other:?}"))),
     }
@@ -157,13 +160,17 @@ pub(super) mod tests {
     /// A fake master that replies with a fixed cluster status and records the requests.
     pub(in crate::status) struct Scripted {
         state: Mutex<Result<ClusterStatus, MasterError>>,
-        asked: Mutex<Vec<MasterRequest>>,
+        requests: Mutex<Vec<MasterRequest>>,
         sinks: Mutex<HashMap<ConnId, Sink>>,
     }
 
     impl Scripted {
         pub(in crate::status) fn new(state: Result<ClusterStatus, MasterError>) -> Arc<Scripted> {
-            Arc::new(Scripted { state: Mutex::new(state), asked: Mutex::default(), sinks: Mutex::default() })
+            Arc::new(Scripted {
+                state: Mutex::new(state),
+                requests: Mutex::default(),
+                sinks: Mutex::default(),
+            })
         }
     }
 
@@ -172,7 +179,7 @@ pub(super) mod tests {
             let (Peer::Conn(conn), Message::MasterRequest { request, body, .. }) = (from, message) else {
                 panic!("not a request");
             };
-            self.asked.lock().unwrap().push(body.clone());
+            self.requests.lock().unwrap().push(body.clone());
             let result = match body {
                 MasterRequest::ClusterStatus => self.state.lock().unwrap().clone().map(MasterReply::Cluster),
                 other => panic!("{other:?}"),
@@ -187,7 +194,7 @@ pub(super) mod tests {
 
         fn new_conn(&self, caller: &Caller, sink: Sink) -> ConnId {
             assert_eq!(caller.proof.as_ref().unwrap().role, Role::Master);
-            let conn = ConnId(self.asked.lock().unwrap().len() as u64);
+            let conn = ConnId(self.requests.lock().unwrap().len() as u64);
             self.sinks.lock().unwrap().insert(conn, sink);
             conn
         }
@@ -200,12 +207,13 @@ pub(super) mod tests {
     #[tokio::test]
     async fn unavailable_master_reports_its_reason() {
         let machine = Scripted::new(Ok(cluster(Vec::new())));
-        let (calls, observer) = (Calls::new(machine.clone()), Observer::new(Membership::None));
+        let calls = Calls::new(machine.clone());
+        let observer = Observer::new(Membership::None);
         assert_eq!(observer.document(0).unwrap_err(), "starting");
-        observer.take(look(&calls).await);
+        observer.record(fetch_status(&calls).await);
         assert_eq!(observer.document(0).unwrap()["health"], "replicated");
         *machine.state.lock().unwrap() = Err(MasterError::Unavailable("reading its log".into()));
-        observer.take(look(&calls).await);
+        observer.record(fetch_status(&calls).await);
         assert!(observer.document(0).unwrap_err().contains("reading its log"));
     }
 }

@@ -82,12 +82,12 @@ impl Remote {
     pub async fn document(&self, minutes: u32, timeout: Duration) -> Result<Value, RemoteError> {
         let mut failed = None;
         for (master, channel) in &self.masters {
-            let asked = tokio::time::timeout(timeout, ask(master, channel.clone(), minutes)).await;
-            let late = || RemoteError::Unavailable {
+            let result = tokio::time::timeout(timeout, send_request(master, channel.clone(), minutes)).await;
+            let timed_out = || RemoteError::Unavailable {
                 master: master.clone(),
                 reason: format!("no response within {} s", timeout.as_secs()),
             };
-            match asked.unwrap_or_else(|_| Err(late())) {
+            match result.unwrap_or_else(|_| Err(timed_out())) {
                 Ok(document) => return Ok(document),
                 Err(error) => failed = failed.or(Some(error)),
             }
@@ -99,15 +99,15 @@ impl Remote {
     }
 }
 
-async fn ask(master: &str, mut channel: Channel, minutes: u32) -> Result<Value, RemoteError> {
+async fn send_request(master: &str, mut channel: Channel, minutes: u32) -> Result<Value, RemoteError> {
     let unavailable = |reason: String| RemoteError::Unavailable { master: master.to_owned(), reason };
     std::future::poll_fn(|context| channel.poll_ready(context))
         .await
         .map_err(|error| unavailable(root_cause(&error)))?;
     let request = Request::get(format!("/status.json?minutes={minutes}")).body(tonic::body::Body::empty());
     let request = request.map_err(|error| unavailable(error.to_string()))?;
-    let answer = channel.call(request).await.map_err(|error| unavailable(root_cause(&error)))?;
-    let (head, body) = answer.into_parts();
+    let response = channel.call(request).await.map_err(|error| unavailable(root_cause(&error)))?;
+    let (head, body) = response.into_parts();
     let kind =
         head.headers.get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_vec()).unwrap_or_default();
     // For an unknown path, tonic returns a gRPC error with HTTP status 200.
@@ -142,33 +142,34 @@ mod tests {
     }
 
     /// Fetches the status from a master whose gRPC port also serves `pages`.
-    async fn said(pages: axum::Router) -> Result<Value, RemoteError> {
+    async fn fetch_document(pages: axum::Router) -> Result<Value, RemoteError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let machine = Scripted::new(Ok(cluster(Vec::new())));
-        let (stop, (_ready, told)) = (CancellationToken::new(), watch::channel(true));
-        let served = tokio::spawn(grpc::serve(listener.into(), machine, pages, told, stop.clone()));
-        let said = remote(&address).unwrap().document(180, TIMEOUT).await;
+        let stop = CancellationToken::new();
+        let (_ready, ready) = watch::channel(true);
+        let served = tokio::spawn(grpc::serve(listener.into(), machine, pages, ready, stop.clone()));
+        let result = remote(&address).unwrap().document(180, TIMEOUT).await;
         stop.cancel();
         served.await.unwrap().unwrap();
-        said
+        result
     }
 
     #[tokio::test]
     async fn remote_returns_the_status_or_the_reason_for_failure() {
-        let older = said(axum::Router::new()).await.unwrap_err();
+        let older = fetch_document(axum::Router::new()).await.unwrap_err();
         assert!(matches!(older, RemoteError::Older { .. }), "{older}");
         let observer = Arc::new(Observer::new(Membership::None));
-        let starting = said(document(observer.clone())).await.unwrap_err();
+        let starting = fetch_document(document(observer.clone())).await.unwrap_err();
         assert!(starting.to_string().ends_with("cannot report the cluster status: starting"), "{starting}");
 
         let machine = Scripted::new(Ok(cluster(vec![server(true, true, true)])));
-        let looks = tokio::spawn(observe(Calls::new(machine), observer.clone()));
+        let observing = tokio::spawn(observe(Calls::new(machine), observer.clone()));
         while observer.document(0).is_err() {
             tokio::task::yield_now().await;
         }
-        looks.abort();
-        let state = said(document(observer)).await.unwrap();
+        observing.abort();
+        let state = fetch_document(document(observer)).await.unwrap();
         assert_eq!(
             (&state["history"]["minutes"], &state["servers"][0]["state"]),
             (&180.into(), &"live".into())

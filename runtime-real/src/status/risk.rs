@@ -22,7 +22,8 @@ fn size(bytes: u64) -> String {
 
 /// Describes which further failures would lose data, and how much.
 fn exposure(status: &ClusterStatus) -> Option<String> {
-    let (risk, tolerance) = (risk(status)?, status.cold.as_ref()?.tolerance);
+    let risk = risk(status)?;
+    let tolerance = status.cold.as_ref()?.tolerance;
     let example = |names: String| if names.is_empty() { names } else { format!(" (for example {names})") };
     let mut failures = Vec::new();
     if risk.by_servers > 0 {
@@ -46,7 +47,7 @@ fn exposure(status: &ClusterStatus) -> Option<String> {
 
 /// Joins `first` with what is at risk and, unless a repair is running, when one starts or why none can.
 pub(super) fn with_outlook(status: &ClusterStatus, first: Option<String>, is_running: bool) -> String {
-    let delay = status.next_repair_ms.filter(|_| !is_running).map(|ms| ms.div_ceil(1_000));
+    let delay = if is_running { None } else { status.next_repair_ms.map(|ms| ms.div_ceil(1_000)) };
     let unless = match away(status) {
         away if away.is_empty() => String::new(),
         away => {
@@ -64,7 +65,9 @@ pub(super) fn with_outlook(status: &ClusterStatus, first: Option<String>, is_run
 
 /// Why chunks cannot be read, and what may bring them back.
 pub(super) fn missing(status: &ClusterStatus) -> String {
-    let (missing, corrupt, away) = (status.missing, status.corrupt, away(status).join(", "));
+    let missing = status.missing;
+    let corrupt = status.corrupt;
+    let away = away(status).join(", ");
     let disks = disks_out(status).collect::<Vec<_>>().join(", ");
     let what = match corrupt {
         0 => format!("{missing} chunks have no live replica"),
@@ -109,7 +112,7 @@ mod tests {
     use super::super::health::{headline, health};
     use super::*;
 
-    fn words(status: &ClusterStatus) -> (&'static str, String) {
+    fn describe(status: &ClusterStatus) -> (&'static str, String) {
         (health(status).word(), headline(status, health(status)))
     }
 
@@ -127,22 +130,24 @@ mod tests {
     fn the_headline_says_repairing_only_while_a_repair_runs() {
         let fatal_servers = vec![Address::new("b:1"), Address::new("c:1")];
         let mut status = with_risk(1, StripeRisk { by_servers: 3, fatal_servers, ..StripeRisk::default() });
-        (status.under_replicated, status.next_repair_ms) = (3, Some(890_000));
+        status.under_replicated = 3;
+        status.next_repair_ms = Some(890_000);
         let below = "3 chunks below their replication factor";
         let exposure = "losing 2 more chunkservers (for example b:1, c:1) can destroy cold data: 3 stripes (12.0 MiB) at risk";
         let waiting =
             format!("WAITING: {below}; the repair starts in 15 min, unless a:1 returns first; {exposure}");
-        assert_eq!(words(&status), ("waiting", waiting));
+        assert_eq!(describe(&status), ("waiting", waiting));
         status.repairs = 1;
-        assert_eq!(words(&status), ("repairing", format!("REPAIRING: {below}; {exposure}")));
+        assert_eq!(describe(&status), ("repairing", format!("REPAIRING: {below}; {exposure}")));
     }
 
     #[test]
     fn a_blocked_rack_risk_is_the_headline_although_no_chunk_is_under_replicated() {
-        let (fatal_rack, obstacle) = (Some("a".to_owned()), Some("no room".to_owned()));
+        let fatal_rack = Some("a".to_owned());
+        let obstacle = Some("no room".to_owned());
         let status = with_risk(2, StripeRisk { by_rack: 3, fatal_rack, obstacle, ..StripeRisk::default() });
-        let said = "AT RISK: losing one rack (for example a) can destroy cold data: 3 stripes (12.0 MiB) at risk; no room";
-        assert_eq!(words(&status), ("at-risk", said.to_owned()));
+        let message = "AT RISK: losing one rack (for example a) can destroy cold data: 3 stripes (12.0 MiB) at risk; no room";
+        assert_eq!(describe(&status), ("at-risk", message.to_owned()));
     }
 
     #[test]
@@ -155,8 +160,8 @@ mod tests {
         ] {
             let status =
                 ClusterStatus { missing: 2, corrupt, ..cluster(vec![server(!is_away, !is_away, true)]) };
-            let (_, said) = words(&status);
-            assert!(said.ends_with(advice) && said.contains("corrupt") == (corrupt > 0), "{said}");
+            let (_, message) = describe(&status);
+            assert!(message.ends_with(advice) && message.contains("corrupt") == (corrupt > 0), "{message}");
         }
     }
 }

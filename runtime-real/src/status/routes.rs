@@ -28,17 +28,17 @@ pub(crate) fn document(observer: Arc<Observer>) -> Router {
 /// may not be able to reach.
 pub(crate) fn front(observer: Arc<Observer>) -> Router {
     let data = get(move |query| status(observer.leader(), observer, query));
-    Router::new().route("/", get(whole)).route("/status.json", data)
+    Router::new().route("/", get(index)).route("/status.json", data)
 }
 
-async fn whole() -> Response {
+async fn index() -> Response {
     let policy = format!("{}; frame-ancestors 'none'", policy(true));
-    let about = [
+    let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CONTENT_SECURITY_POLICY, &policy),
     ];
-    (COMMON_HEADERS, about, page(&[])).into_response()
+    (COMMON_HEADERS, headers, page(&[])).into_response()
 }
 
 async fn status(leader: Option<Remote>, observer: Arc<Observer>, RawQuery(query): RawQuery) -> Response {
@@ -65,8 +65,8 @@ async fn status(leader: Option<Remote>, observer: Arc<Observer>, RawQuery(query)
 
 /// Returns the index into [`MINUTES`] that a query selects, 0 by default.
 fn span(query: &str) -> Option<usize> {
-    let asked = query.split('&').filter_map(|pair| pair.strip_prefix("minutes=")).next_back();
-    asked.map_or(Some(0), |asked| MINUTES.iter().position(|minutes| minutes.to_string() == asked))
+    let requested = query.split('&').filter_map(|pair| pair.strip_prefix("minutes=")).next_back();
+    requested.map_or(Some(0), |requested| MINUTES.iter().position(|minutes| minutes.to_string() == requested))
 }
 
 #[cfg(test)]

@@ -121,7 +121,9 @@ async fn varied_tree(cluster: &Cluster) {
     for (path, kind, target) in
         [("/tree/pipe", FileKind::Fifo, ""), ("/tree/null", FileKind::CharDevice, "1:3")]
     {
-        let (path, target, options) = (path.into(), target.into(), StorageOptions::default());
+        let path = path.into();
+        let target = target.into();
+        let options = StorageOptions::default();
         cluster.master(MasterRequest::MakeNode { path, mode: 0o640, kind, target, options }).await.unwrap();
     }
     cluster.edit("/tree/sparse").create(true).await.unwrap().set_len(MIB).await.unwrap();
@@ -140,14 +142,16 @@ async fn varied_tree(cluster: &Cluster) {
 }
 
 /// Describes each entry by its relative path. A hard link is described by the first name of its file.
-async fn described(cluster: &Cluster, top: &str) -> BTreeMap<String, String> {
-    let (mut all, mut first_names, mut due) = (BTreeMap::new(), BTreeMap::new(), vec![String::new()]);
-    while let Some(relative) = due.pop() {
+async fn describe_tree(cluster: &Cluster, top: &str) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::new();
+    let mut first_names = BTreeMap::new();
+    let mut pending = vec![String::new()];
+    while let Some(relative) = pending.pop() {
         let path = format!("{top}{relative}");
         let status = cluster.stat(&path).await.unwrap();
         if status.directory {
             let entries = cluster.list(&path).all().await.unwrap();
-            due.extend(entries.iter().map(|entry| format!("{relative}/{}", entry.path)));
+            pending.extend(entries.iter().map(|entry| format!("{relative}/{}", entry.path)));
         }
         let first_name = first_names.entry(status.node).or_insert(relative.clone());
         let contents = (status.kind, status.length, status.holes, status.crc, &status.notes, first_name);
@@ -164,25 +168,25 @@ async fn described(cluster: &Cluster, top: &str) -> BTreeMap<String, String> {
 async fn tree_copy_keeps_everything() {
     let (cluster, _daemons, _directory) = root().await;
     varied_tree(&cluster).await;
-    let original = described(&cluster, "/tree").await;
+    let original = describe_tree(&cluster, "/tree").await;
     // Nothing may be inherited from the destination.
     cluster.create_dir_all("/team").await.unwrap();
     cluster.chmod("/team", 0o2775).await.unwrap();
     set_acls(&cluster, "/team", Acl::new(0o775, None), Some(shared_with("zoe", 0o770))).await;
     cluster.copy_tree("/tree", "/team/copy").finish().await.unwrap();
-    assert_eq!(described(&cluster, "/team/copy").await, original);
+    assert_eq!(describe_tree(&cluster, "/team/copy").await, original);
     assert_eq!(cluster.stat("/team/copy/closed/program").await.unwrap().names, 3);
 
     let exists = cluster.copy_tree("/tree", "/team/copy").finish().await.unwrap_err().error;
     assert!(matches!(exists, ClientError::Master(MasterError::AlreadyExists(_))), "{exists}");
     cluster.copy_tree("/tree", "/team/copy").replace(true).finish().await.unwrap();
-    assert_eq!(described(&cluster, "/team/copy").await, original);
+    assert_eq!(describe_tree(&cluster, "/team/copy").await, original);
     assert!(cluster.copy_tree("/tree", "/tree/closed/copy").finish().await.is_err());
 
     cluster.create_snapshot("/tree", "before").await.unwrap();
     cluster.delete("/tree/closed", true).await.unwrap();
     cluster.copy_tree("/tree/.snapshot/before", "/tree/restored").finish().await.unwrap();
-    assert_eq!(described(&cluster, "/tree/restored").await, original);
+    assert_eq!(describe_tree(&cluster, "/tree/restored").await, original);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,7 +196,8 @@ async fn tree_copy_by_another_user_drops_set_id_bits_and_continues_after_errors(
     cluster.mkdir("/tree/private", false, 0o700).await.unwrap();
     cluster.write("/tree/program", "code").await.unwrap();
     cluster.chmod("/tree/program", 0o6755).await.unwrap();
-    let (mut copy, mut failed) = (as_user(&cluster, "bob").copy_tree("/tree", "/copy"), Vec::new());
+    let mut copy = as_user(&cluster, "bob").copy_tree("/tree", "/copy");
+    let mut failed = Vec::new();
     while let Some(entry) = copy.next_entry().await {
         match entry {
             Ok(entry) => assert!(!entry.is_ownership_kept),

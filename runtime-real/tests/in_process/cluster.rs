@@ -96,9 +96,9 @@ async fn file_reads_back_unchanged_before_and_after_a_master_restart() {
     let status = file.close().await.unwrap();
     assert_eq!((status.length, status.crc), (20_000_000, crc32fast::hash(&bytes)));
 
-    let mut back = Vec::new();
-    cluster.open("/a/b/f").await.unwrap().read_to_end(&mut back).await.unwrap();
-    assert!(back == bytes);
+    let mut contents = Vec::new();
+    cluster.open("/a/b/f").await.unwrap().read_to_end(&mut contents).await.unwrap();
+    assert!(contents == bytes);
 
     fixture.restart_master().await;
     for client in [cluster, fixture.client()] {
@@ -208,8 +208,8 @@ async fn health_and_metrics_are_served() {
 async fn await_probe(daemon: &Handle, status: &str, text: &str) {
     let address = daemon.http_address().expect("configured");
     eventually(text, async || {
-        let said = fetch(address, "/ready").await;
-        (said.starts_with(&format!("HTTP/1.1 {status}")) && said.contains(text)).then_some(())
+        let response = fetch(address, "/ready").await;
+        (response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(text)).then_some(())
     })
     .await;
     assert!(fetch(address, "/live").await.starts_with("HTTP/1.1 200"));
@@ -254,23 +254,23 @@ async fn http_any_interface_allows_only_the_http_port() {
     assert!(MasterDaemon::check(&closed).await.unwrap_err().to_string().contains("http_any_interface"));
     let open = MasterOptions { http_any_interface: true, ..closed };
     MasterDaemon::check(&open).await.unwrap();
-    let refused = MasterDaemon::check(&MasterOptions { listen: "0.0.0.0:0".into(), ..open }).await;
-    assert!(refused.unwrap_err().to_string().starts_with("listen: "));
+    let error = MasterDaemon::check(&MasterOptions { listen: "0.0.0.0:0".into(), ..open }).await;
+    assert!(error.unwrap_err().to_string().starts_with("listen: "));
 }
 
-/// Simulates an unmount: moves the contents of `place` away and leaves an empty directory. Returns their new
+/// Simulates an unmount: moves the contents of `path` away and leaves an empty directory. Returns their new
 /// location.
-fn unmount(place: &Path) -> PathBuf {
-    let away = place.with_extension("away");
-    std::fs::rename(place, &away).unwrap();
-    std::fs::create_dir(place).unwrap();
+fn unmount(path: &Path) -> PathBuf {
+    let away = path.with_extension("away");
+    std::fs::rename(path, &away).unwrap();
+    std::fs::create_dir(path).unwrap();
     away
 }
 
 /// Reverses `unmount`. Panics if anything was created in the empty directory.
-fn mount(place: &Path, away: &Path) {
-    std::fs::remove_dir(place).unwrap();
-    std::fs::rename(away, place).unwrap();
+fn mount(path: &Path, away: &Path) {
+    std::fs::remove_dir(path).unwrap();
+    std::fs::rename(away, path).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -280,8 +280,8 @@ async fn unmounted_volume_is_out_of_service_until_remounted_and_restarted() {
     let bytes = pattern(300_000);
     store(cluster.create("/f").replication(1), &bytes).await;
 
-    let place = fixture.volume(0);
-    let away = unmount(&place);
+    let path = fixture.volume(0);
+    let away = unmount(&path);
     let server = fixture.servers.remove(0);
     eventually("the volume is out of service", async || {
         let is_ready = server.health().await.expect("running").1.is_ok();
@@ -296,7 +296,7 @@ async fn unmounted_volume_is_out_of_service_until_remounted_and_restarted() {
     assert!(metrics.contains("\ncairn_volume_ready{volume=\"0\"} 0\n"), "{metrics}");
     assert!(server.shutdown().await);
 
-    mount(&place, &away);
+    mount(&path, &away);
     let server = fixture.server(0).await;
     await_ready(&server).await;
     assert!(cluster.open("/f").await.unwrap().read_at(0, 300_000).await.unwrap() == bytes);
@@ -308,13 +308,13 @@ async fn a_master_whose_directory_was_unmounted_stops() {
     let cluster = fixture.client();
     cluster.mkdir("/before", false, 0o755).await.unwrap();
     let master = fixture.master.take().expect("running");
-    let place = fixture.master_options.data.clone();
-    let away = unmount(&place);
+    let path = fixture.master_options.data.clone();
+    let away = unmount(&path);
     let reason = tokio::time::timeout(LIMIT, master.failed()).await.expect("noticed");
     assert!(reason.contains("unmounted or replaced"), "{reason}");
     drop(master);
 
-    mount(&place, &away);
+    mount(&path, &away);
     // The port is free only after the old master's tasks have ended.
     let started = eventually("the port is free", async || {
         match MasterDaemon::start(fixture.master_options.clone()).await {
@@ -335,8 +335,8 @@ async fn blank_directories_are_refused_where_formatted_ones_are_required() {
     ChunkserverDaemon::start(formatted).await.unwrap().kill().await;
 
     let blank = ChunkserverOptions { require_formatted: true, ..fixture.server_options(1) };
-    let refused = ChunkserverDaemon::start(blank).await.map(|_| ()).unwrap_err().to_string();
-    assert!(refused.contains("server1") && refused.contains("require_formatted"), "{refused}");
+    let error = ChunkserverDaemon::start(blank).await.map(|_| ()).unwrap_err().to_string();
+    assert!(error.contains("server1") && error.contains("require_formatted"), "{error}");
     assert_eq!(std::fs::read_dir(fixture.volume(1)).unwrap().count(), 0);
 
     assert!(fixture.master.take().expect("running").shutdown().await);
@@ -345,33 +345,36 @@ async fn blank_directories_are_refused_where_formatted_ones_are_required() {
     await_ready(&master).await;
     let blank = fixture.volume(2);
     std::fs::create_dir(&blank).unwrap();
-    let refused =
+    let error =
         MasterDaemon::start(MasterOptions { data: blank, listen: "127.0.0.1:0".into(), ..options }).await;
-    let refused = refused.map(|_| ()).unwrap_err().to_string();
-    assert!(refused.contains("cairn-master"), "{refused}");
+    let error = error.map(|_| ()).unwrap_err().to_string();
+    assert!(error.contains("cairn-master"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_errors_name_their_cause() {
     let fixture = Fixture::start(0).await;
-    let fault =
+    let start_error =
         |options: MasterOptions| async { MasterDaemon::start(options).await.map(|_| ()).unwrap_err() };
 
-    let same = fault(fixture.master_options.clone()).await;
+    let same = start_error(fixture.master_options.clone()).await;
     assert!(matches!(same, StartError::Locked { .. }), "{same}");
 
     let other = fixture.directory.path().join("other");
     std::fs::create_dir(&other).unwrap();
-    let busy = fault(MasterOptions { data: other.clone(), ..fixture.master_options.clone() }).await;
+    let busy = start_error(MasterOptions { data: other.clone(), ..fixture.master_options.clone() }).await;
     assert!(matches!(busy, StartError::Listen { .. }), "{busy}");
     assert!(busy.to_string().contains(&fixture.master_options.listen), "{busy}");
 
-    let open =
-        fault(MasterOptions { data: other, listen: "0.0.0.0:0".into(), ..fixture.master_options.clone() });
+    let open = start_error(MasterOptions {
+        data: other,
+        listen: "0.0.0.0:0".into(),
+        ..fixture.master_options.clone()
+    });
     assert!(open.await.to_string().contains("insecure_any_interface"));
 
     let missing = fixture.directory.path().join("missing");
-    let missing = fault(MasterOptions { data: missing, ..fixture.master_options.clone() }).await;
+    let missing = start_error(MasterOptions { data: missing, ..fixture.master_options.clone() }).await;
     assert!(missing.to_string().contains("mount the disk"), "{missing}");
 }
 
@@ -393,7 +396,8 @@ async fn conditional_delete_removes_only_files_with_the_expected_id() {
     let cluster = fixture.client();
     let put =
         async |path: &str| store(cluster.create(path).replication(1).replace(true), path.as_bytes()).await.id;
-    let (old, other) = (put("/a").await, put("/b").await);
+    let old = put("/a").await;
+    let other = put("/b").await;
     let new = put("/a").await;
     let changed = MasterError::Changed("/a".into());
     assert_eq!(cluster.delete_if("/a", old).await, Err(ClientError::Master(changed.clone())));
@@ -406,17 +410,17 @@ async fn conditional_delete_removes_only_files_with_the_expected_id() {
     files[1_700] = ("/a".into(), Some(new));
     files[2_400] = ("/b".into(), None);
     files[2_401] = ("/".into(), None);
-    let answers = cluster.delete_files(files.clone()).await.unwrap();
-    assert_eq!(answers.len(), files.len());
-    assert_eq!(answers[7], Err(changed));
-    assert!(matches!(&answers[2_401], Err(MasterError::InvalidArgument(_))), "{:?}", answers[2_401]);
-    for (n, (answer, (path, _))) in answers.iter().zip(&files).enumerate() {
+    let results = cluster.delete_files(files.clone()).await.unwrap();
+    assert_eq!(results.len(), files.len());
+    assert_eq!(results[7], Err(changed));
+    assert!(matches!(&results[2_401], Err(MasterError::InvalidArgument(_))), "{:?}", results[2_401]);
+    for (n, (result, (path, _))) in results.iter().zip(&files).enumerate() {
         match n {
             7 | 2_401 => {}
-            1_700 | 2_400 => assert!(answer.is_ok(), "{answer:?}"),
-            _ => assert_eq!(*answer, Err(missing(path))),
+            1_700 | 2_400 => assert!(result.is_ok(), "{result:?}"),
+            _ => assert_eq!(*result, Err(missing(path))),
         }
     }
-    assert_eq!(cluster.restore("/a", answers[1_700].clone().ok(), None).await.unwrap(), "/a");
+    assert_eq!(cluster.restore("/a", results[1_700].clone().ok(), None).await.unwrap(), "/a");
     assert_eq!(cluster.stat("/a").await.unwrap().id, new);
 }

@@ -39,14 +39,14 @@ impl RecordingProxy {
         let all = seen.clone();
         tokio::spawn(async move {
             loop {
-                let (near, _) = listener.accept().await.unwrap();
+                let (client, _) = listener.accept().await.unwrap();
                 let (to, seen) = (to.lock().unwrap().clone(), all.clone());
                 tokio::spawn(async move {
-                    let mut far = TcpStream::connect(to).await.unwrap();
-                    let mut near =
-                        InspectReader::new(near, |read| seen.lock().unwrap().extend_from_slice(read));
+                    let mut server = TcpStream::connect(to).await.unwrap();
+                    let mut client =
+                        InspectReader::new(client, |read| seen.lock().unwrap().extend_from_slice(read));
                     // Either side may reset the connection.
-                    let _ = copy_bidirectional(&mut near, &mut far).await;
+                    let _ = copy_bidirectional(&mut client, &mut server).await;
                 });
             }
         });
@@ -58,7 +58,7 @@ impl RecordingProxy {
 struct SecureCluster {
     master: Handle,
     _server: Handle,
-    wire: RecordingProxy,
+    proxy: RecordingProxy,
     root: Credentials,
     /// SHA-256 of the authority's certificate.
     authority: [u8; 32],
@@ -69,7 +69,8 @@ impl SecureCluster {
     async fn start(data_plane: DataPlane) -> SecureCluster {
         let directory = TempDir::new().unwrap();
         let mut options = MasterOptions { closed: true, data_plane, ..rig::master_options(directory.path()) };
-        let (authority, secret) = (Authority::create().unwrap(), random_secret());
+        let authority = Authority::create().unwrap();
+        let secret = random_secret();
         authority.save(&options.data.join(CA_FILE)).unwrap();
         RootInvitation::new(&secret, u64::MAX).save(&options.data.join(ROOT_INVITATION)).unwrap();
         options.tuning.heartbeat_ms = 200;
@@ -85,17 +86,17 @@ impl SecureCluster {
         let as_root = client(&masters, Membership::Member(root.clone()));
         let invited =
             membership::invite(&as_root, known, Role::Server, Default::default(), LIMIT).await.unwrap();
-        let place = Arc::new(Mutex::new(String::new()));
-        let wire = RecordingProxy::spawn_for(place.clone()).await;
+        let target = Arc::new(Mutex::new(String::new()));
+        let proxy = RecordingProxy::spawn_for(target.clone()).await;
         let options = ChunkserverOptions {
-            advertise: wire.address.clone(),
+            advertise: proxy.address.clone(),
             invitation: Some(invited.to_string()),
             ..rig::server_options(&directory.path().join("server"), master.address())
         };
         let server = ChunkserverDaemon::start(options).await.unwrap();
-        *place.lock().unwrap() = server.address().to_string();
+        *target.lock().unwrap() = server.address().to_string();
         await_ready(&server).await;
-        SecureCluster { master, _server: server, wire, root, authority: authority.digest(), directory }
+        SecureCluster { master, _server: server, proxy, root, authority: authority.digest(), directory }
     }
 
     fn client(&self) -> Cluster {
@@ -128,14 +129,14 @@ fn request(extent: &ExtentPlan, token: Option<Token>) -> Message {
 
 /// Sends a read request on this connection and returns the chunkserver's response.
 async fn read(stream: Stream, extent: &ExtentPlan, token: Option<Token>) -> Result<Payload, ChunkError> {
-    let (queue, waiting) = mpsc::unbounded_channel();
+    let (queue, receiver) = mpsc::unbounded_channel();
     queue.send(request(extent, token)).unwrap();
-    let (answer, mut answers) = mpsc::unbounded_channel();
-    let deliver = Box::new(move |message| answer.send(message).unwrap());
-    let served = tokio::spawn(serve(stream, waiting, Budget::unlimited(), deliver));
-    let answered = tokio::time::timeout(LIMIT, answers.recv()).await.expect("a response in time");
+    let (sender, mut responses) = mpsc::unbounded_channel();
+    let deliver = Box::new(move |message| sender.send(message).unwrap());
+    let served = tokio::spawn(serve(stream, receiver, Budget::unlimited(), deliver));
+    let response = tokio::time::timeout(LIMIT, responses.recv()).await.expect("a response in time");
     served.abort();
-    match answered {
+    match response {
         Some(Message::Read(ReadMessage::Reply { result, .. })) => result,
         other => panic!("{other:?}"),
     }
@@ -145,23 +146,23 @@ async fn read(stream: Stream, extent: &ExtentPlan, token: Option<Token>) -> Resu
 async fn captured_token_is_useless_to_an_unauthenticated_peer() {
     let cluster = SecureCluster::start(DataPlane::Tls).await;
     let extent = cluster.store("/file").await;
-    let place = &extent.replicas[0];
-    let dial = || async { TcpStream::connect(&*place.address.0).await.unwrap() };
-    let private = || async { cluster.root.to_server(place.server, dial().await).await.unwrap() };
+    let replica = &extent.replicas[0];
+    let dial = || async { TcpStream::connect(&*replica.address.0).await.unwrap() };
+    let private = || async { cluster.root.to_server(replica.server, dial().await).await.unwrap() };
 
-    assert_eq!(&read(private().await, &extent, place.token).await.unwrap().bytes[..], SECRET);
-    let said = read(Stream::Plain(dial().await), &extent, place.token).await.unwrap_err().to_string();
-    assert!(said.contains("must not travel in the clear"), "{said}");
-    let said = read(private().await, &extent, None).await.unwrap_err().to_string();
-    assert!(said.contains("no token"), "{said}");
+    assert_eq!(&read(private().await, &extent, replica.token).await.unwrap().bytes[..], SECRET);
+    let message = read(Stream::Plain(dial().await), &extent, replica.token).await.unwrap_err().to_string();
+    assert!(message.contains("must not travel in the clear"), "{message}");
+    let message = read(private().await, &extent, None).await.unwrap_err().to_string();
+    assert!(message.contains("no token"), "{message}");
     // Use the token of another chunk.
     let other = cluster.store("/other").await;
-    let said = read(private().await, &extent, other.replicas[0].token).await.unwrap_err().to_string();
-    assert!(said.contains("a token for something else"), "{said}");
+    let message = read(private().await, &extent, other.replicas[0].token).await.unwrap_err().to_string();
+    assert!(message.contains("a token for something else"), "{message}");
 
     let trail = cluster.directory.path().join("master").join(AUDIT);
-    let told = async || std::fs::read_to_string(&trail).unwrap().contains("in the clear").then_some(());
-    eventually("the refusal is in the audit trail", told).await;
+    let is_audited = async || std::fs::read_to_string(&trail).unwrap().contains("in the clear").then_some(());
+    eventually("the refusal is in the audit trail", is_audited).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,7 +170,7 @@ async fn data_is_encrypted_unless_the_data_plane_is_plain() {
     for (data_plane, is_seen) in [(DataPlane::Tls, false), (DataPlane::Plain, true)] {
         let cluster = SecureCluster::start(data_plane).await;
         cluster.store("/file").await;
-        let seen = cluster.wire.seen.lock().unwrap().clone();
+        let seen = cluster.proxy.seen.lock().unwrap().clone();
         assert!(seen.len() > SECRET.len() * 1_000, "the data bypassed the proxy");
         assert_eq!(seen.windows(SECRET.len()).any(|part| part == SECRET), is_seen, "{data_plane:?}");
     }
@@ -182,12 +183,12 @@ async fn chunkserver_rejects_an_unauthenticated_peer_and_disconnects() {
     let (head, _) = frame::encode(&request(&extent, None)).unwrap();
     let mut stream = TcpStream::connect(&*extent.replicas[0].address.0).await.unwrap();
     stream.write_all(&head).await.unwrap();
-    let mut heard = Vec::new();
-    tokio::time::timeout(LIMIT, stream.read_to_end(&mut heard))
+    let mut received = Vec::new();
+    tokio::time::timeout(LIMIT, stream.read_to_end(&mut received))
         .await
         .expect("the chunkserver closes the connection")
         .unwrap();
-    assert!(heard.windows(8).any(|part| part == b"no token"), "{}", String::from_utf8_lossy(&heard));
+    assert!(received.windows(8).any(|part| part == b"no token"), "{}", String::from_utf8_lossy(&received));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,8 +200,8 @@ async fn silent_connections_are_limited_per_address() {
         silent.push(dial().await);
     }
     // The next connection from this address is rejected immediately.
-    let turned_away = tokio::time::timeout(LIMIT, async { dial().await.read(&mut [0]).await });
-    assert!(matches!(turned_away.await.expect("an immediate rejection"), Ok(0) | Err(_)));
+    let rejected = tokio::time::timeout(LIMIT, async { dial().await.read(&mut [0]).await });
+    assert!(matches!(rejected.await.expect("an immediate rejection"), Ok(0) | Err(_)));
     drop(silent);
     tokio::time::timeout(LIMIT, cluster.client().stat("/")).await.unwrap().unwrap();
 }

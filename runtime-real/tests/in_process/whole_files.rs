@@ -44,8 +44,8 @@ async fn whole_files_take_one_call() {
         "a failed upload leaves the file unchanged"
     );
 
-    let refused = cluster.remove_file("/a/b").await.unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::IsADirectory);
+    let error = cluster.remove_file("/a/b").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::IsADirectory);
     cluster.remove_file("/a/b/c").await.unwrap();
     let missing: std::io::Error = cluster.read("/a/b/c").await.unwrap_err().into();
     assert_eq!(missing.kind(), ErrorKind::NotFound);
@@ -58,7 +58,7 @@ async fn whole_files_take_one_call() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_write_stores_all_of_its_bytes_or_none() {
     let (cluster, _daemons, _directory) = cluster().await;
-    let mut whole = 0;
+    let mut stored_count = 0;
     for polls in 0..40 {
         let mut file = cluster.create("/pieces").replace(true).await.unwrap();
         let pieces = [b'a', b'b', b'c'].map(|byte| Bytes::from(vec![byte; 8 << 20]));
@@ -76,14 +76,14 @@ async fn cancelled_write_stores_all_of_its_bytes_or_none() {
         }
         file.write_all(&pieces[2][..10]).await.unwrap();
         let length = file.close().await.unwrap().length;
-        let with_it = 2 * (8 << 20) + 10;
-        assert!(length == with_it || length == (8 << 20) + 10, "{length} after {polls} polls");
-        whole += u32::from(length == with_it);
-        if whole > 2 {
+        let full_length = 2 * (8 << 20) + 10;
+        assert!(length == full_length || length == (8 << 20) + 10, "{length} after {polls} polls");
+        stored_count += u32::from(length == full_length);
+        if stored_count > 2 {
             break;
         }
     }
-    assert!(whole > 0, "no cancelled write was ever stored");
+    assert!(stored_count > 0, "no cancelled write was ever stored");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,19 +136,20 @@ async fn upper_bound_of_an_unknown_length_is_not_the_end_of_the_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_or_unreachable_master_fails_quickly() {
     rig::watchdog::start();
-    let wrong = Cluster::connect(["http://127.0.0.1:7400"]);
-    let refused = wrong.stat("/").await.unwrap_err();
-    assert!(matches!(refused, ClientError::Master(MasterError::InvalidArgument(_))), "{refused}");
-    assert!(refused.to_string().contains("host:port"), "{refused}");
+    let invalid = Cluster::connect(["http://127.0.0.1:7400"]);
+    let error = invalid.stat("/").await.unwrap_err();
+    assert!(matches!(error, ClientError::Master(MasterError::InvalidArgument(_))), "{error}");
+    assert!(error.to_string().contains("host:port"), "{error}");
 
     // A socket that does not listen refuses connections, and keeps other tests from getting its port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = closed.local_addr().unwrap().to_string();
-    let away = Cluster::builder().masters([address.clone()]).timeout(Duration::from_millis(300)).connect();
-    assert_eq!(away.stat("/").await.unwrap_err().kind(), ErrorKind::TimedOut);
-    let away = Cluster::connect([address.clone()]);
-    let error = away.ping().await.unwrap_err().to_string();
+    let unreachable =
+        Cluster::builder().masters([address.clone()]).timeout(Duration::from_millis(300)).connect();
+    assert_eq!(unreachable.stat("/").await.unwrap_err().kind(), ErrorKind::TimedOut);
+    let unreachable = Cluster::connect([address.clone()]);
+    let error = unreachable.ping().await.unwrap_err().to_string();
     assert!(error.contains(&address), "{error}");
 }
 

@@ -18,7 +18,9 @@ const ANY_PORT: &str = "127.0.0.1:0";
 /// Creates the directory `master` in `home` and returns options for a master that uses it.
 pub(crate) fn master_options(home: &Path) -> MasterOptions {
     watchdog::start();
-    let (data, listen, http_listen) = (home.join("master"), ANY_PORT.into(), ANY_PORT.into());
+    let data = home.join("master");
+    let listen = ANY_PORT.into();
+    let http_listen = ANY_PORT.into();
     std::fs::create_dir(&data).unwrap();
     let mut options = MasterOptions { data, listen, http_listen, ..MasterOptions::default() };
     options.tuning.min_free_bytes = 0;
@@ -28,8 +30,10 @@ pub(crate) fn master_options(home: &Path) -> MasterOptions {
 /// Creates `volume` and returns options for a chunkserver of the master at this address.
 pub(crate) fn server_options(volume: &Path, master: impl ToString) -> ChunkserverOptions {
     std::fs::create_dir_all(volume).unwrap();
-    let (data, masters) = (vec![volume.to_owned()], vec![master.to_string()]);
-    let (listen, http_listen) = (ANY_PORT.into(), ANY_PORT.into());
+    let data = vec![volume.to_owned()];
+    let masters = vec![master.to_string()];
+    let listen = ANY_PORT.into();
+    let http_listen = ANY_PORT.into();
     let mut options = ChunkserverOptions { data, masters, listen, http_listen, ..Default::default() };
     options.tuning.reserve_bytes = 0;
     options
@@ -53,17 +57,17 @@ pub(crate) async fn store(file: CreateFile, bytes: &[u8]) -> FileStatus {
     file.close().await.unwrap()
 }
 
-/// Polls `ask` until it returns a value.
-pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let answer = async {
+/// Polls `probe` until it returns a value.
+pub(crate) async fn eventually<T>(description: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let polling = async {
         loop {
-            match ask().await {
-                Some(answer) => break answer,
+            match probe().await {
+                Some(value) => break value,
                 None => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    tokio::time::timeout(LIMIT, answer).await.expect(what)
+    tokio::time::timeout(LIMIT, polling).await.expect(description)
 }
 
 /// Sends one plain HTTP request and returns the response, including its head.

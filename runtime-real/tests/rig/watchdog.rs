@@ -99,7 +99,8 @@ fn processes() -> Vec<(Pid, Pid)> {
 
 /// Returns the descendants of this process, parents first.
 fn descendants(processes: &[(Pid, Pid)]) -> Vec<Pid> {
-    let (mut found, mut next) = (vec![getpid()], 0);
+    let mut found = vec![getpid()];
+    let mut next = 0;
     while let Some(ancestor) = found.get(next).copied() {
         found.extend(processes.iter().filter(|(_, parent)| *parent == ancestor).map(|(pid, _)| *pid));
         next += 1;

@@ -52,13 +52,13 @@ impl std::fmt::Debug for Authority {
 /// Returns the CA parameters. They are the same for every authority; only the key differs.
 fn parameters() -> CertificateParams {
     let mut parameters = CertificateParams::default();
-    parameters.distinguished_name = called("Cairn authority");
+    parameters.distinguished_name = common_name("Cairn authority");
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     parameters
 }
 
-fn called(text: &str) -> DistinguishedName {
+fn common_name(text: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, text);
     name
@@ -121,7 +121,7 @@ impl Authority {
             return Err(AuthorityError::Key);
         }
         let mut parameters = CertificateParams::new(name::dialled(proof).into_iter().collect::<Vec<_>>())?;
-        parameters.distinguished_name = called("Cairn member");
+        parameters.distinguished_name = common_name("Cairn member");
         parameters.subject_alt_names.push(SanType::URI(name::uri(proof).try_into()?));
         let key = KeyPair::try_from(self.key.as_slice())?;
         let issuer = Issuer::new(self::parameters(), key);

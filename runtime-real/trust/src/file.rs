@@ -96,11 +96,13 @@ pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), FileErr
 }
 
 fn give_to_owner_of(directory: &Path, file: &File) -> io::Result<()> {
-    let (wanted, has) = (directory.metadata()?, file.metadata()?);
-    if has.uid() != 0 || wanted.uid() == 0 {
+    let wanted = directory.metadata()?;
+    let actual = file.metadata()?;
+    if actual.uid() != 0 || wanted.uid() == 0 {
         return Ok(());
     }
-    let (owner, group) = (Uid::from_raw(wanted.uid()), Gid::from_raw(wanted.gid()));
+    let owner = Uid::from_raw(wanted.uid());
+    let group = Gid::from_raw(wanted.gid());
     Ok(rustix::fs::fchown(file, Some(owner), Some(group))?)
 }
 

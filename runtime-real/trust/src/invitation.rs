@@ -54,15 +54,15 @@ impl FromStr for Invitation {
         }
         let text: String = text.chars().filter(|character| !character.is_whitespace()).collect();
         let digits = text.strip_prefix(PREFIX).ok_or(NotAnInvitation("it does not begin with cairn1-"))?;
-        let cut = NotAnInvitation("a part is missing or was changed");
-        let bytes = BASE64_URL_SAFE_NO_PAD.decode(digits).map_err(|_| cut.clone())?;
-        let (content, crc) = bytes.split_last_chunk::<4>().ok_or(cut.clone())?;
+        let damaged = NotAnInvitation("a part is missing or was changed");
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(digits).map_err(|_| damaged.clone())?;
+        let (content, crc) = bytes.split_last_chunk::<4>().ok_or(damaged.clone())?;
         if crc32fast::hash(content).to_le_bytes() != *crc {
-            return Err(cut);
+            return Err(damaged);
         }
-        let (authority, rest) = content.split_first_chunk::<32>().ok_or(cut.clone())?;
-        let (secret, masters) = rest.split_first_chunk::<32>().ok_or(cut.clone())?;
-        let masters = std::str::from_utf8(masters).map_err(|_| cut.clone())?;
+        let (authority, rest) = content.split_first_chunk::<32>().ok_or(damaged.clone())?;
+        let (secret, masters) = rest.split_first_chunk::<32>().ok_or(damaged.clone())?;
+        let masters = std::str::from_utf8(masters).map_err(|_| damaged.clone())?;
         let masters: Vec<String> = masters.split(',').map(str::to_owned).collect();
         if masters.iter().any(String::is_empty) {
             return Err(NotAnInvitation("it names no master"));

@@ -21,7 +21,7 @@ pub(crate) fn dialled(proof: &Proof) -> Option<String> {
     }
 }
 
-const fn word(role: Role) -> &'static str {
+const fn role_name(role: Role) -> &'static str {
     match role {
         Role::User => "user",
         Role::Server => "server",
@@ -33,14 +33,17 @@ const fn word(role: Role) -> &'static str {
 /// character.
 pub(crate) fn uri(proof: &Proof) -> String {
     let name: String = proof.name.bytes().map(|byte| format!("{byte:02x}")).collect();
-    format!("cairn:{}/{}/{name}", word(proof.role), proof.joined)
+    format!("cairn:{}/{}/{name}", role_name(proof.role), proof.joined)
 }
 
 /// Parses the output of [`uri`].
 pub(crate) fn parse(uri: &str) -> Option<Proof> {
     let mut parts = uri.strip_prefix("cairn:")?.splitn(3, '/');
-    let (role, joined, name) = (parts.next()?, parts.next()?, parts.next()?);
-    let role = [Role::User, Role::Server, Role::Master].into_iter().find(|known| word(*known) == role)?;
+    let role = parts.next()?;
+    let joined = parts.next()?;
+    let name = parts.next()?;
+    let role =
+        [Role::User, Role::Server, Role::Master].into_iter().find(|known| role_name(*known) == role)?;
     let digits = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     let (pairs, []) = name.as_bytes().as_chunks::<2>() else { return None };
     let name = pairs.iter().map(|pair| digits(pair)).collect::<Option<Vec<u8>>>()?;

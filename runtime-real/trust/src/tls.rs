@@ -83,16 +83,16 @@ pub(crate) async fn connect(
     name: String,
     stream: TcpStream,
 ) -> io::Result<Stream> {
-    let ahead = if name == name::MASTER { CONTROL_BUFFER_BYTES } else { DATA_BUFFER_BYTES };
+    let buffer_bytes = if name == name::MASTER { CONTROL_BUFFER_BYTES } else { DATA_BUFFER_BYTES };
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
-    let stream = BufReader::with_capacity(ahead, stream);
+    let stream = BufReader::with_capacity(buffer_bytes, stream);
     let connected =
-        TlsConnector::from(config).connect(name, stream).await.map_err(|error| explained(&error))?;
+        TlsConnector::from(config).connect(name, stream).await.map_err(|error| with_remedy(&error))?;
     Ok(Stream::Private(Box::new(TlsStream::Client(connected))))
 }
 
 /// Adds a likely cause and a remedy to a handshake error.
-fn explained(error: &io::Error) -> io::Error {
+fn with_remedy(error: &io::Error) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let remedy = match tls {
         // All authorities have the same name, so a foreign one shows up as a bad signature.
@@ -130,8 +130,10 @@ impl ServerCertVerifier for Pinned {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let outsider = rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
-        let authority = intermediates.iter().find(|shown| digest(shown) == self.0).ok_or(outsider)?;
+        let unknown_authority =
+            rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
+        let authority =
+            intermediates.iter().find(|shown| digest(shown) == self.0).ok_or(unknown_authority)?;
         let verifier = WebPkiServerVerifier::builder_with_provider(roots(authority)?, provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
@@ -188,25 +190,25 @@ pub enum Visitor {
 #[derive(Clone)]
 pub struct Authenticator {
     acceptor: TlsAcceptor,
-    ahead: usize,
+    buffer_bytes: usize,
 }
 
 impl std::fmt::Debug for Authenticator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Doorman")
+        f.write_str("Authenticator")
     }
 }
 
 impl Authenticator {
-    /// Creates an acceptor that presents `credentials`. With `nameless`, it also accepts TLS peers without a
+    /// Creates an acceptor that presents `credentials`. With `allows_anonymous`, it also accepts TLS peers without a
     /// certificate.
-    pub fn new(credentials: &Credentials, nameless: bool) -> Result<Authenticator, String> {
-        Authenticator::configured(credentials.identity(), nameless).map_err(|error| error.to_string())
+    pub fn new(credentials: &Credentials, allows_anonymous: bool) -> Result<Authenticator, String> {
+        Authenticator::configured(credentials.identity(), allows_anonymous).map_err(|error| error.to_string())
     }
 
-    fn configured(identity: &Identity, nameless: bool) -> Result<Authenticator, rustls::Error> {
+    fn configured(identity: &Identity, allows_anonymous: bool) -> Result<Authenticator, rustls::Error> {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots(&identity.authority)?, provider());
-        let verifier = if nameless { verifier.allow_unauthenticated() } else { verifier };
+        let verifier = if allows_anonymous { verifier.allow_unauthenticated() } else { verifier };
         let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
         let (chain, key) = chain(identity);
         let config = ServerConfig::builder_with_details(provider(), Arc::new(FixedTime))
@@ -214,8 +216,8 @@ impl Authenticator {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key.into())?;
         // Only the control port accepts peers without a certificate.
-        let ahead = if nameless { CONTROL_BUFFER_BYTES } else { DATA_BUFFER_BYTES };
-        Ok(Authenticator { acceptor: Arc::new(config).into(), ahead })
+        let buffer_bytes = if allows_anonymous { CONTROL_BUFFER_BYTES } else { DATA_BUFFER_BYTES };
+        Ok(Authenticator { acceptor: Arc::new(config).into(), buffer_bytes })
     }
 
     /// Waits for the first byte, and performs the TLS handshake if that byte begins one. The caller must
@@ -228,7 +230,7 @@ impl Authenticator {
         if first[0] != HANDSHAKE {
             return Ok((Stream::Plain(stream), Visitor::Plain));
         }
-        let accepted = self.acceptor.accept(BufReader::with_capacity(self.ahead, stream)).await?;
+        let accepted = self.acceptor.accept(BufReader::with_capacity(self.buffer_bytes, stream)).await?;
         let visitor = match accepted.get_ref().1.peer_certificates().and_then(<[_]>::first) {
             None => Visitor::Anonymous,
             Some(certificate) => {
@@ -258,55 +260,62 @@ mod tests {
         Credentials::new(identity).unwrap()
     }
 
-    /// Connects to `door` using `dial`. Returns the peer that the server identified and the byte that the
+    /// Connects to `authenticator` using `dial`. Returns the peer that the server identified and the byte that the
     /// client received.
-    async fn meet<F: Future<Output = io::Result<Stream>>>(
-        door: Authenticator,
+    async fn handshake<F: Future<Output = io::Result<Stream>>>(
+        authenticator: Authenticator,
         dial: impl FnOnce(TcpStream) -> F,
     ) -> (io::Result<Visitor>, io::Result<u8>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let inside = async {
-            let (mut stream, visitor) = door.admit(listener.accept().await.unwrap().0).await?;
+        let server = async {
+            let (mut stream, visitor) = authenticator.admit(listener.accept().await.unwrap().0).await?;
             stream.write_all(b"!").await?;
             stream.flush().await?;
             Ok(visitor)
         };
-        let outside = async { dial(TcpStream::connect(address).await.unwrap()).await?.read_u8().await };
-        tokio::join!(inside, outside)
+        let client = async { dial(TcpStream::connect(address).await.unwrap()).await?.read_u8().await };
+        tokio::join!(server, client)
     }
 
     #[tokio::test]
     async fn principals_authenticate_mutually_and_foreign_peers_are_rejected() {
-        let (authority, other) = (Authority::create().unwrap(), Authority::create().unwrap());
-        let (master, server) =
-            (member(&authority, Role::Master, "master"), member(&authority, Role::Server, "server-5"));
+        let authority = Authority::create().unwrap();
+        let other = Authority::create().unwrap();
+        let master = member(&authority, Role::Master, "master");
+        let server = member(&authority, Role::Server, "server-5");
         let (ann, outsider) = (member(&authority, Role::User, "änn\n/"), member(&other, Role::User, "ann"));
-        let (control, data) =
-            (Authenticator::new(&master, true).unwrap(), Authenticator::new(&server, false).unwrap());
+        let control = Authenticator::new(&master, true).unwrap();
+        let data = Authenticator::new(&server, false).unwrap();
 
-        let met = meet(control.clone(), |tcp| ann.to_master(tcp)).await;
-        assert_eq!((met.0.unwrap(), met.1.unwrap()), (Visitor::Member(Arc::new(ann.proof().clone())), b'!'));
-        assert_eq!(meet(data.clone(), |tcp| ann.to_server(ServerId(5), tcp)).await.1.unwrap(), b'!');
-        let met = meet(control.clone(), |tcp| dial_to_join(authority.digest(), tcp)).await;
-        assert_eq!((met.0.unwrap(), met.1.unwrap()), (Visitor::Anonymous, b'!'));
+        let results = handshake(control.clone(), |tcp| ann.to_master(tcp)).await;
+        assert_eq!(
+            (results.0.unwrap(), results.1.unwrap()),
+            (Visitor::Member(Arc::new(ann.proof().clone())), b'!')
+        );
+        assert_eq!(handshake(data.clone(), |tcp| ann.to_server(ServerId(5), tcp)).await.1.unwrap(), b'!');
+        let results = handshake(control.clone(), |tcp| dial_to_join(authority.digest(), tcp)).await;
+        assert_eq!((results.0.unwrap(), results.1.unwrap()), (Visitor::Anonymous, b'!'));
 
         // The wrong peer at an address is detected before any data is sent.
-        let said = |met: (io::Result<Visitor>, io::Result<u8>)| met.1.unwrap_err().to_string();
-        let another = meet(data.clone(), |tcp| ann.to_server(ServerId(6), tcp)).await;
-        assert!(said(another).contains("a different node answers"));
-        let no_master = meet(data.clone(), |tcp| ann.to_master(tcp)).await;
-        assert!(said(no_master).contains("a different node answers"));
-        let false_master = meet(control.clone(), |tcp| dial_to_join(other.digest(), tcp)).await;
-        assert!(said(false_master).contains("not the master that invited you"));
-        assert!(said(meet(control.clone(), |tcp| outsider.to_master(tcp)).await).contains("another cluster"));
+        let error_text = |results: (io::Result<Visitor>, io::Result<u8>)| results.1.unwrap_err().to_string();
+        let another = handshake(data.clone(), |tcp| ann.to_server(ServerId(6), tcp)).await;
+        assert!(error_text(another).contains("a different node answers"));
+        let no_master = handshake(data.clone(), |tcp| ann.to_master(tcp)).await;
+        assert!(error_text(no_master).contains("a different node answers"));
+        let false_master = handshake(control.clone(), |tcp| dial_to_join(other.digest(), tcp)).await;
+        assert!(error_text(false_master).contains("not the master that invited you"));
+        assert!(
+            error_text(handshake(control.clone(), |tcp| outsider.to_master(tcp)).await)
+                .contains("another cluster")
+        );
 
         // The server rejects a certificate from another authority, and a missing one where it is required.
         let forced = member(&other, Role::User, "ann").identity().clone();
         let forced = Identity { authority: authority.certificate().to_vec(), ..forced };
         let forced = Credentials::new(forced).unwrap();
-        assert!(meet(control, |tcp| forced.to_master(tcp)).await.0.is_err());
-        assert!(meet(data, |tcp| dial_to_join(authority.digest(), tcp)).await.0.is_err());
+        assert!(handshake(control, |tcp| forced.to_master(tcp)).await.0.is_err());
+        assert!(handshake(data, |tcp| dial_to_join(authority.digest(), tcp)).await.0.is_err());
     }
 
     #[test]

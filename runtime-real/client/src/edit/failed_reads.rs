@@ -37,7 +37,8 @@ impl FailedReads {
         timeout: Duration,
         read: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let (began, retry_timeout) = (Instant::now(), (timeout / 16).max(MIN_RETRY_TIMEOUT).min(timeout));
+        let began = Instant::now();
+        let retry_timeout = (timeout / 16).max(MIN_RETRY_TIMEOUT).min(timeout);
         let failures = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let overlaps =
             |failure: &&Failure| failure.range.start < range.end && range.start < failure.range.end;

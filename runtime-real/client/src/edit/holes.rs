@@ -23,7 +23,7 @@ const FIRST_BYTES: u64 = 4_096;
 #[derive(Debug, Default)]
 pub(super) struct Zeros(Vec<(ChunkId, u64, u64)>);
 
-fn part(extent: &ExtentPlan) -> (ChunkId, u64, u64) {
+fn chunk_range(extent: &ExtentPlan) -> (ChunkId, u64, u64) {
     (extent.chunk.chunk, extent.chunk_offset, extent.chunk_offset + extent.length)
 }
 
@@ -42,8 +42,8 @@ impl File {
     async fn make_hole(&self, offset: u64, length: u64, may_extend: bool) -> Result<()> {
         self.cluster.require_safety_level("hole punching").await?;
         // Flush first, so that earlier writes do not fill the hole again.
-        let _turn = self.sent().await?;
-        let (_, stored) = self.look().await?;
+        let _guard = self.flush_and_lock().await?;
+        let (_, stored) = self.fetch_version().await?;
         let end = match offset.checked_add(length) {
             _ if length == 0 => return Ok(()),
             end if !may_extend => end.unwrap_or(u64::MAX).min(stored),
@@ -66,7 +66,8 @@ impl FileReader {
     /// Returns the ranges that are holes, in order. They read as zeros, so a copy can skip them. Holes that were
     /// made below feature level 7 are not included.
     pub async fn holes(&self) -> Result<Vec<Range<u64>>> {
-        let (mut holes, mut at) = (Vec::<Range<u64>>::new(), 0);
+        let mut holes = Vec::<Range<u64>>::new();
+        let mut at = 0;
         while at < self.len() {
             let before = at;
             for extent in self.extents_from(at).await? {
@@ -119,12 +120,12 @@ impl File {
         while at < reader.len() {
             let extents = reader.extents_from(at).await?;
             let mut uses: HashMap<(ChunkId, u64), u32> = HashMap::new();
-            for (chunk, from, _) in extents.iter().map(part) {
+            for (chunk, from, _) in extents.iter().map(chunk_range) {
                 *uses.entry((chunk, from)).or_default() += 1;
             }
             let before = at;
             for extent in &extents {
-                let (chunk, from, to) = part(extent);
+                let (chunk, from, to) = chunk_range(extent);
                 // Appended data that is not sealed yet may be missing between the extents.
                 if !(extent.file_offset..extent.file_offset + extent.length).contains(&at) {
                     continue;
@@ -164,7 +165,8 @@ async fn has_only_zeros(reader: &FileReader, mut from: u64, to: u64) -> Result<b
         if reader.read_at(from, length).await? != vec![0; length] {
             return Ok(false);
         }
-        (from, step) = (from + step, PIECE_BYTES as u64);
+        from += step;
+        step = PIECE_BYTES as u64;
     }
     Ok(true)
 }

@@ -11,7 +11,8 @@ use crate::{Cluster, Result};
 impl Cluster {
     /// Caches data that a mount has just stored.
     pub fn cache_written(&self, stored: &Stored) {
-        self.recent().stored(&stored.writer.user, stored.contents, stored.offset, &stored.edits);
+        let (before, content) = stored.contents;
+        self.recent().stored(&stored.writer.user, before, content, stored.offset, &stored.edits);
     }
 }
 
@@ -39,8 +40,9 @@ impl File {
 
     /// Returns the stored bytes from the cache, if this mount wrote them recently.
     pub fn recall(&self, offset: u64, length: usize) -> Option<Bytes> {
-        let (content, end) = Some(self.state()).filter(|state| state.looked.elapsed() < STATUS_TTL)?.stored;
-        let range = (offset, end.min(offset.saturating_add(length as u64)));
+        let (content, end) =
+            Some(self.state()).filter(|state| state.refreshed_at.elapsed() < STATUS_TTL)?.stored;
+        let range = offset..end.min(offset.saturating_add(length as u64));
         self.cluster.recent().read(&self.cluster.identity().user, content, range)
     }
 }

@@ -27,7 +27,7 @@ static BLOCKS: Semaphore = Semaphore::const_new(64);
 struct Block {
     /// `None` if it could not be read.
     bytes: OnceCell<Option<Bytes>>,
-    _room: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl Block {
@@ -54,7 +54,7 @@ impl Source {
 
 /// The read-ahead state for sequential reads of one content.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
+pub(super) struct ReadAhead {
     reader: Weak<FileReader>,
     run: Range<u64>,
     blocks: BTreeMap<u64, Arc<Block>>,
@@ -84,7 +84,7 @@ impl File {
         }
         let source = self.source(reader, read.start);
         if let Some(blocks) = self.blocks_of(&source, read.clone())
-            && let Some(bytes) = cut(&source, blocks, read.clone()).await
+            && let Some(bytes) = assemble(&source, blocks, read.clone()).await
         {
             return Ok(bytes);
         }
@@ -97,8 +97,12 @@ impl File {
         if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
             // Failures are kept: a file that is being written has a new content every moment, with the same unreadable chunks.
             let failed = ahead.failed.clone();
-            *ahead =
-                Ahead { reader: Arc::downgrade(reader), run: offset..offset, failed, ..Ahead::default() };
+            *ahead = ReadAhead {
+                reader: Arc::downgrade(reader),
+                run: offset..offset,
+                failed,
+                ..ReadAhead::default()
+            };
         }
         Source { reader: reader.clone(), failed: ahead.failed.clone(), timeout: self.timeout() }
     }
@@ -113,10 +117,10 @@ impl File {
         ahead.blocks.retain(|number, _| (wanted.start.saturating_sub(1)..wanted.end).contains(number));
         for number in wanted.take_while(|number| number * BLOCK < reader.len()) {
             if !ahead.blocks.contains_key(&number)
-                && let Ok(room) = BLOCKS.try_acquire()
+                && let Ok(permit) = BLOCKS.try_acquire()
             {
                 let (block, source) =
-                    (Arc::new(Block { bytes: OnceCell::new(), _room: room }), source.clone());
+                    (Arc::new(Block { bytes: OnceCell::new(), _permit: permit }), source.clone());
                 ahead.blocks.insert(number, block.clone());
                 tokio::spawn(async move { block.bytes(&source, number).await.is_some() });
             }
@@ -131,7 +135,7 @@ impl File {
     }
 }
 
-async fn cut(source: &Source, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) -> Option<Bytes> {
+async fn assemble(source: &Source, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) -> Option<Bytes> {
     let mut whole = BytesMut::new();
     for (number, block) in &blocks {
         let (bytes, first) = (block.bytes(source, *number).await?, number * BLOCK);
@@ -149,18 +153,18 @@ mod tests {
     use super::*;
 
     /// Returns the largest read-ahead window, in blocks, for reads of this length at these positions.
-    fn wanted(length: u64, places: impl Iterator<Item = u64>) -> Option<usize> {
+    fn blocks_ahead(length: u64, indexes: impl Iterator<Item = u64>) -> Option<usize> {
         let mut run = 0..0;
-        places.map(|place| follow(&mut run, place * length..(place + 1) * length).count()).max()
+        indexes.map(|index| follow(&mut run, index * length..(index + 1) * length).count()).max()
     }
 
     #[test]
     fn only_long_runs_of_short_sequential_reads_trigger_read_ahead() {
-        assert_eq!(wanted(128 << 10, 0..7), Some(0));
-        assert_eq!(wanted(128 << 10, 0..100), Some(5));
-        assert_eq!(wanted(128 << 10, (0..100).map(|place| place ^ 1)), Some(5));
-        assert_eq!(wanted(1 << 20, 0..100), Some(0));
-        assert_eq!(wanted(4_096, (0..9_000).map(|place| place % 50)), Some(0));
-        assert_eq!(wanted(4_096, (0..9_000).map(|place| place * 1_000)), Some(0));
+        assert_eq!(blocks_ahead(128 << 10, 0..7), Some(0));
+        assert_eq!(blocks_ahead(128 << 10, 0..100), Some(5));
+        assert_eq!(blocks_ahead(128 << 10, (0..100).map(|index| index ^ 1)), Some(5));
+        assert_eq!(blocks_ahead(1 << 20, 0..100), Some(0));
+        assert_eq!(blocks_ahead(4_096, (0..9_000).map(|index| index % 50)), Some(0));
+        assert_eq!(blocks_ahead(4_096, (0..9_000).map(|index| index * 1_000)), Some(0));
     }
 }

@@ -60,7 +60,8 @@ impl Recent {
     pub(super) fn stored(
         &mut self,
         user: &str,
-        (before, content): (FileId, FileId),
+        before: FileId,
+        content: FileId,
         mut end: u64,
         edits: &[FileEdit],
     ) {
@@ -99,7 +100,9 @@ impl Recent {
     }
 
     /// Returns a range of a content, if all of it is cached.
-    pub(super) fn read(&self, user: &str, content: FileId, (mut from, to): (u64, u64)) -> Option<Bytes> {
+    pub(super) fn read(&self, user: &str, content: FileId, range: std::ops::Range<u64>) -> Option<Bytes> {
+        let mut from = range.start;
+        let to = range.end;
         let known = self.contents.get(&content).filter(|known| known.user == user)?;
         let mut bytes = BytesMut::new();
         while from < to {
@@ -128,17 +131,20 @@ mod tests {
     fn reads_return_the_latest_writes_and_miss_on_gaps() {
         let mut rng = Rng::new(1);
         for _ in 0..300 {
-            let (mut model, mut edits, mut recent) = ([None; 40], Vec::new(), Recent::default());
+            let mut model = [None; 40];
+            let mut edits = Vec::new();
+            let mut recent = Recent::default();
             for mark in 0..rng.below(9) as u8 {
-                let (at, length) = (rng.below(25), rng.below(15));
-                let data: Vec<u8> = (0..length as u8).map(|place| mark * 16 + place).collect();
-                data.iter().zip(&mut model[at as usize..]).for_each(|(byte, place)| *place = Some(*byte));
+                let at = rng.below(25);
+                let length = rng.below(15);
+                let data: Vec<u8> = (0..length as u8).map(|index| mark * 16 + index).collect();
+                data.iter().zip(&mut model[at as usize..]).for_each(|(byte, cell)| *cell = Some(*byte));
                 edits.push(write(at, &data));
             }
-            recent.stored("ann", (FIRST, FIRST), 0, &edits);
+            recent.stored("ann", FIRST, FIRST, 0, &edits);
             for (from, to) in (0..40).flat_map(|from| (from..40).map(move |to| (from, to))) {
                 let wanted: Option<Vec<u8>> = model[from..to].iter().copied().collect();
-                assert_eq!(recent.read("ann", FIRST, (from as u64, to as u64)).map(Vec::from), wanted);
+                assert_eq!(recent.read("ann", FIRST, from as u64..to as u64).map(Vec::from), wanted);
             }
         }
     }
@@ -147,23 +153,24 @@ mod tests {
     fn cache_is_scoped_to_the_content_id_and_the_writer() {
         let mut recent = Recent::default();
         let append = |data| FileEdit::Append { data: Bytes::from_static(data) };
-        recent.stored("ann", (FIRST, FIRST), 0, &[write(0, b"one")]);
-        recent.stored("ann", (FIRST, FIRST), 3, &[append(b"two"), append(b"three")]);
-        assert_eq!(recent.read("ann", FIRST, (0, 11)).unwrap(), "onetwothree");
-        assert_eq!(recent.read("bob", FIRST, (0, 11)), None);
-        recent.stored("ann", (FIRST, SECOND), 0, &[write(0, b"ONE")]);
-        assert_eq!(recent.read("ann", SECOND, (0, 3)).unwrap(), "ONE");
-        assert_eq!(recent.read("ann", SECOND, (0, 4)), None);
+        recent.stored("ann", FIRST, FIRST, 0, &[write(0, b"one")]);
+        recent.stored("ann", FIRST, FIRST, 3, &[append(b"two"), append(b"three")]);
+        assert_eq!(recent.read("ann", FIRST, 0..11).unwrap(), "onetwothree");
+        assert_eq!(recent.read("bob", FIRST, 0..11), None);
+        recent.stored("ann", FIRST, SECOND, 0, &[write(0, b"ONE")]);
+        assert_eq!(recent.read("ann", SECOND, 0..3).unwrap(), "ONE");
+        assert_eq!(recent.read("ann", SECOND, 0..4), None);
     }
 
     #[test]
     fn oldest_content_is_evicted_and_streams_are_not_cached() {
-        let (mut recent, edits) = (Recent::default(), [write(0, &[7; 1 << 20])]);
+        let mut recent = Recent::default();
+        let edits = [write(0, &[7; 1 << 20])];
         for number in 1..=100 {
-            recent.stored("ann", (FileId(number), FileId(number)), 0, &edits);
+            recent.stored("ann", FileId(number), FileId(number), 0, &edits);
         }
-        recent.stored("ann", (FileId(101), FileId(101)), 0, &[write(0, &vec![7; STREAM_BYTES + 1])]);
-        let kept = (1..=101).filter(|number| recent.read("ann", FileId(*number), (0, 1)).is_some());
-        assert_eq!(kept.collect::<Vec<u64>>(), (38..=100).collect::<Vec<u64>>());
+        recent.stored("ann", FileId(101), FileId(101), 0, &[write(0, &vec![7; STREAM_BYTES + 1])]);
+        let cached = (1..=101).filter(|number| recent.read("ann", FileId(*number), 0..1).is_some());
+        assert_eq!(cached.collect::<Vec<u64>>(), (38..=100).collect::<Vec<u64>>());
     }
 }

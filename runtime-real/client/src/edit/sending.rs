@@ -28,21 +28,21 @@ impl Drop for AppendGuard<'_> {
 
 impl File {
     /// Sends all writes buffered so far. Returns the lock that allows the next change.
-    pub(super) fn sent(&self) -> Boxed<'_, MutexGuard<'_, ()>> {
+    pub(super) fn flush_and_lock(&self) -> Boxed<'_, MutexGuard<'_, ()>> {
         Box::pin(self.send_due())
     }
 
     async fn send_due(&self) -> Result<MutexGuard<'_, ()>> {
-        let turn = self.turn.lock().await;
+        let guard = self.send_lock.lock().await;
         self.state().check()?;
-        let (mut due, mut is_again) = (self.state().held.due(), false);
+        let (mut due, mut is_retry) = (self.state().held.due(), false);
         while due > 0 {
             let edits = {
                 let mut state = self.state();
                 let length = state.stored.1;
                 state.held.batch(length)
             };
-            let is_placed = !has_appends(&edits);
+            let has_fixed_offsets = !has_appends(&edits);
             let stored = |state: &mut State| {
                 due = due.saturating_sub(state.held.stored());
                 state.update_unsent(false);
@@ -50,21 +50,21 @@ impl File {
             let mut sent = self.change(edits, stored).await.map(drop);
             // Another client has truncated the file. A rejected batch can be resent, unless it has appends,
             // which could be duplicated.
-            let is_cut = matches!(&sent, Err(ClientError::Master(error @ MasterError::InvalidArgument(_))) if error.quota_violation().is_none());
-            if is_cut && is_placed && !std::mem::replace(&mut is_again, true) {
-                sent = self.look().await.map(drop);
+            let may_be_truncated = matches!(&sent, Err(ClientError::Master(error @ MasterError::InvalidArgument(_))) if error.quota_violation().is_none());
+            if may_be_truncated && has_fixed_offsets && !std::mem::replace(&mut is_retry, true) {
+                sent = self.fetch_version().await.map(drop);
             }
             sent.inspect_err(|error| self.state().fail(error))?;
         }
-        Ok(turn)
+        Ok(guard)
     }
 
-    /// Applies edits. The caller must hold `turn`. `done` runs atomically with the update of the length.
+    /// Applies edits. The caller must hold `send_lock`. `on_stored` runs atomically with the update of the length.
     /// Returns the offset of the first bytes written.
     pub(super) async fn change(
         &self,
         mut edits: Vec<FileEdit>,
-        done: impl FnOnce(&mut State),
+        on_stored: impl FnOnce(&mut State),
     ) -> Result<u64> {
         let (before, pack_key) = {
             let state = self.state();
@@ -74,16 +74,16 @@ impl File {
             (state.stored, state.pack_key)
         };
         let mut append_guard = AppendGuard(has_appends(&edits).then_some(self));
-        let answer = self
+        let response = self
             .cluster
             .call(ClientRequest::Edit { file: self.node, storage: self.storage, pack_key, edits })
             .await;
         append_guard.0 = None;
-        match answer.map_err(|error| self.with_path(error))? {
+        match response.map_err(|error| self.with_path(error))? {
             ClientResponse::Edited { offset, length, content } => {
                 let mut state = self.state();
-                state.hear(before, (content, length));
-                done(&mut state);
+                state.update_version(before, (content, length));
+                on_stored(&mut state);
                 Ok(offset)
             }
             other => unreachable!("unexpected response to Edit: {other:?}"),

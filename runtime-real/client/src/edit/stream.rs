@@ -16,16 +16,16 @@ use crate::Result;
 type Task<T> = JoinHandle<Result<T>>;
 
 /// Converts the result of a spawned task.
-fn done<T>(doing: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
-    doing.map_err(io::Error::other)?.map_err(io::Error::from)
+fn flatten<T>(joined: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
+    joined.map_err(io::Error::other)?.map_err(io::Error::from)
 }
 
 /// Waits for a task, if there is one, and clears it.
-fn poll_done<T>(doing: &mut Option<Task<T>>, cx: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
-    let Some(task) = doing else { return Poll::Ready(Ok(None)) };
+fn poll_done<T>(slot: &mut Option<Task<T>>, cx: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
+    let Some(task) = slot else { return Poll::Ready(Ok(None)) };
     let ended = ready!(Pin::new(task).poll(cx));
-    *doing = None;
-    Poll::Ready(done(ended).map(Some))
+    *slot = None;
+    Poll::Ready(flatten(ended).map(Some))
 }
 
 /// Wraps a [`File`] with a position, and implements tokio's read, write and seek traits. `flush` and
@@ -62,10 +62,12 @@ impl AsyncRead for FileStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_written(cx))?;
-        let (file, at, length) = (self.file.clone(), self.position, into.remaining());
+        let file = self.file.clone();
+        let at = self.position;
+        let length = buffer.remaining();
         // Discard a read that was cancelled before a seek.
         self.reading.take_if(|(from, _)| *from != at);
         let (_, reading) = self
@@ -74,10 +76,10 @@ impl AsyncRead for FileStream {
         let read = ready!(Pin::new(reading).poll(cx));
         self.reading = None;
         // A caller that cancelled a read may retry with a smaller buffer.
-        let bytes = done(read)?;
-        let taken = bytes.len().min(into.remaining());
-        into.put_slice(&bytes[..taken]);
-        self.position += taken as u64;
+        let bytes = flatten(read)?;
+        let count = bytes.len().min(buffer.remaining());
+        buffer.put_slice(&bytes[..count]);
+        self.position += count as u64;
         Poll::Ready(Ok(()))
     }
 }
@@ -85,7 +87,8 @@ impl AsyncRead for FileStream {
 impl AsyncWrite for FileStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_written(cx))?;
-        let (file, at) = (self.file.clone(), self.position);
+        let file = self.file.clone();
+        let at = self.position;
         let bytes = Bytes::copy_from_slice(&bytes[..bytes.len().min(PIECE_BYTES)]);
         let length = bytes.len();
         self.reading = None;
@@ -108,18 +111,20 @@ impl AsyncWrite for FileStream {
 
 impl AsyncSeek for FileStream {
     fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
-        let (file, position, writing) = (self.file.clone(), self.position, self.writing.take());
+        let file = self.file.clone();
+        let position = self.position;
+        let writing = self.writing.take();
         self.seeking = Some(tokio::spawn(async move {
             if let Some(writing) = writing {
                 writing.await.map_err(|_| ClientError::Closed)??;
             }
-            let place = match to {
-                SeekFrom::Start(place) => Some(place),
-                SeekFrom::Current(by) => position.checked_add_signed(by),
-                SeekFrom::End(by) => file.len().await?.checked_add_signed(by),
+            let target = match to {
+                SeekFrom::Start(target) => Some(target),
+                SeekFrom::Current(delta) => position.checked_add_signed(delta),
+                SeekFrom::End(delta) => file.len().await?.checked_add_signed(delta),
             };
             let text = "cannot seek before the start of the file";
-            place.ok_or_else(|| ClientError::Master(MasterError::InvalidArgument(text.into())))
+            target.ok_or_else(|| ClientError::Master(MasterError::InvalidArgument(text.into())))
         }));
         Ok(())
     }

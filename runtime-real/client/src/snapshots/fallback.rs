@@ -54,7 +54,8 @@ pub(super) async fn diff(
     to: Option<&str>,
 ) -> Result<Vec<Difference>> {
     let snapshot = |name| join(&join(path, ".snapshot"), name);
-    let (from, to) = (snapshot(from), to.map_or_else(|| path.to_owned(), snapshot));
+    let from = snapshot(from);
+    let to = to.map_or_else(|| path.to_owned(), snapshot);
     let mut differences = compare(&list_tree(cluster, &from).await?, &list_tree(cluster, &to).await?);
     if is_modified(&cluster.stat(from).await?, &cluster.stat(to).await?) {
         differences.insert(0, Difference::new(DifferenceKind::Changed, ".".into(), None));
@@ -66,7 +67,8 @@ async fn list_tree(cluster: &Cluster, top: &str) -> Result<Tree> {
     if !cluster.stat(top).await?.directory {
         return Err(MasterError::NotADirectory(top.to_owned()).into());
     }
-    let (mut tree, mut pending) = (Tree::new(), vec![(top.to_owned(), String::new())]);
+    let mut tree = Tree::new();
+    let mut pending = vec![(top.to_owned(), String::new())];
     while let Some((absolute, relative)) = pending.pop() {
         for entry in cluster.list(&absolute).all().await? {
             let path = join(&relative, &entry.path);
@@ -95,7 +97,8 @@ fn compare(old: &Tree, new: &Tree) -> Vec<Difference> {
     fn paths_by_node(tree: &Tree) -> HashMap<FileId, &str> {
         tree.iter().map(|(path, status)| (node(status), path.as_str())).collect()
     }
-    let (old_paths, new_paths) = (paths_by_node(old), paths_by_node(new));
+    let old_paths = paths_by_node(old);
+    let new_paths = paths_by_node(new);
     let new_path = |path: &str| new_paths.get(&node(old.get(path)?)).copied();
     let is_created = |path: &str| new.get(path).is_some_and(|status| !old_paths.contains_key(&node(status)));
     // A file that was uploaded again is another node under the same name.

@@ -115,9 +115,12 @@ impl Entry {
     }
 
     async fn create_file(&self, cluster: &Cluster, replace: bool) -> Result<FileStatus> {
-        let (source, to) = (&self.source, self.to.clone());
+        let source = &self.source;
+        let to = self.to.clone();
         if source.kind != FileKind::Regular {
-            let (kind, target, options) = (source.kind, source.notes.clone(), StorageOptions::default());
+            let kind = source.kind;
+            let target = source.notes.clone();
+            let options = StorageOptions::default();
             let mode = if kind == FileKind::Link { source.mode } else { PRIVATE_FILE };
             let request = MasterRequest::MakeNode { path: to, mode, kind, target, options };
             return self.create_name(cluster, request, replace).await;

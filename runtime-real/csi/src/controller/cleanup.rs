@@ -7,33 +7,33 @@ use cairn_client::{ClientError, MasterError, Reason};
 
 use super::Controller;
 use super::layout::VolumeId;
-use super::volumes::Found;
-use crate::grpc::{Answer, from_cluster, if_exists};
+use super::volumes::VolumeState;
+use crate::grpc::{RpcResult, if_exists, to_status};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Controller {
     /// Permanently deletes a directory that holds no user's data. Does nothing if it has snapshots, or without
     /// `recursive` if it has entries: the master checks both in the same step.
-    pub(super) async fn purge(&self, path: &str, recursive: bool) -> Answer<()> {
+    pub(super) async fn purge(&self, path: &str, recursive: bool) -> RpcResult<()> {
         match self.cluster.delete(path, recursive).await {
-            Ok(entry) => self.cluster.purge_trash(&[entry]).await.map_err(from_cluster),
+            Ok(entry) => self.cluster.purge_trash(&[entry]).await.map_err(to_status),
             Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotEmpty(_))) => Ok(()),
             Err(ClientError::Master(error)) if error.reason() == Some(Reason::HasSnapshots) => Ok(()),
-            Err(error) => Err(from_cluster(error)),
+            Err(error) => Err(to_status(error)),
         }
     }
 
     /// Removes the directory of a deleted volume, once it has no snapshots.
-    pub(super) async fn remove_if_unused(&self, id: &VolumeId) -> Answer<()> {
+    pub(super) async fn remove_if_unused(&self, id: &VolumeId) -> RpcResult<()> {
         match self.find(id).await? {
-            Found::Deleted => self.purge(&self.layout.directory(id), false).await,
+            VolumeState::Deleted => self.purge(&self.layout.directory(id), false).await,
             _ => Ok(()),
         }
     }
 
     /// Removes the abandoned attempts to build one volume, which the caller has locked, or all volumes.
-    pub(super) async fn remove_unfinished(&self, only: Option<&VolumeId>) -> Answer<()> {
+    pub(super) async fn remove_unfinished(&self, only: Option<&VolumeId>) -> RpcResult<()> {
         let unfinished = &self.layout.unfinished;
         for entry in if_exists(self.cluster.list(unfinished).all().await)?.unwrap_or_default() {
             let Some(id) = entry.path.split_once('@').and_then(|(id, _)| VolumeId::parse(id)) else {
@@ -57,7 +57,7 @@ impl Controller {
         }
     }
 
-    async fn sweep(&self) -> Answer<()> {
+    async fn sweep(&self) -> RpcResult<()> {
         self.remove_unfinished(None).await?;
         let entries = if_exists(self.cluster.list(&self.layout.root).all().await)?.unwrap_or_default();
         let empty = entries.iter().filter(|entry| entry.directory && entry.length == 0);

@@ -8,10 +8,10 @@ use tonic::{Code, Status};
 
 use super::Controller;
 use super::layout::{CLONE_PREFIX, SnapshotId, VolumeId};
-use super::snapshots::{no_snapshot, snapshot_refused};
-use super::volumes::{Found, RECORD, Range, Record, Source, no_volume};
+use super::snapshots::{no_snapshot, snapshot_status};
+use super::volumes::{RECORD, Range, Record, Source, VolumeState, no_volume};
 use crate::VOLUMES_GROUP;
-use crate::grpc::{Answer, from_cluster, if_exists};
+use crate::grpc::{RpcResult, if_exists, to_status};
 use crate::parameters::{Access, Attributes, Parameters, missing, quoted, required};
 use crate::schema::{CreateVolumeRequest, CreateVolumeResponse, Volume, VolumeContentSource, signed};
 
@@ -21,7 +21,7 @@ const DEFAULT_BYTES: u64 = 1 << 30;
 const ROOT_MODE: u16 = 0o710;
 const VOLUME_MODE: u16 = 0o711;
 /// How long a clone waits without progress for its data to move from memory to disks.
-const MIGRATION_PATIENCE: Duration = Duration::from_secs(60);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 const MIGRATION_POLL: Duration = Duration::from_millis(200);
 
 /// A volume that is being built.
@@ -33,7 +33,7 @@ struct Build<'a> {
     directory: String,
 }
 
-fn parse_source(source: &VolumeContentSource) -> Answer<Source> {
+fn parse_source(source: &VolumeContentSource) -> RpcResult<Source> {
     match (&source.snapshot, &source.volume) {
         (Some(snapshot), None) => Ok(Source::Snapshot(required("snapshot_id", &snapshot.id)?.to_owned())),
         (None, Some(volume)) => Ok(Source::Volume(required("volume_id", &volume.id)?.to_owned())),
@@ -42,7 +42,10 @@ fn parse_source(source: &VolumeContentSource) -> Answer<Source> {
 }
 
 impl Controller {
-    pub(super) async fn create_volume(&self, request: CreateVolumeRequest) -> Answer<CreateVolumeResponse> {
+    pub(super) async fn create_volume(
+        &self,
+        request: CreateVolumeRequest,
+    ) -> RpcResult<CreateVolumeResponse> {
         let id = VolumeId::for_name(required("name", &request.name)?);
         let parameters = Parameters::parse(&request.parameters)?;
         if let Some(key) = request.mutable_parameters.keys().next() {
@@ -55,23 +58,26 @@ impl Controller {
         let delegations = parameters.delegations;
         for capability in &request.volume_capabilities {
             Access::parse(Some(capability), delegations)
-                .map_err(|why| why.into_status(Code::InvalidArgument))?;
+                .map_err(|reason| reason.into_status(Code::InvalidArgument))?;
         }
         let range = Range::parse(request.capacity_range.as_ref())?;
         let source = request.volume_content_source.as_ref().map(parse_source).transpose()?;
         let record = Record { parameters, source };
 
         let _pending = self.pending.exclusive(id.key())?;
-        let conflict = |what: &str| Err(Status::already_exists(format!("volume {id} exists with {what}")));
+        let conflict =
+            |difference: &str| Err(Status::already_exists(format!("volume {id} exists with {difference}")));
         let capacity = match self.find(&id).await? {
-            Found::Nothing | Found::Deleted => self.build(&id, &record, range).await?,
-            Found::Foreign => {
+            VolumeState::Absent | VolumeState::Deleted => self.build(&id, &record, range).await?,
+            VolumeState::Foreign => {
                 let text = format!("{} exists and is not a volume", self.layout.directory(&id));
                 return Err(Status::already_exists(text));
             }
-            Found::Volume(old) if old.parameters != record.parameters => return conflict("other parameters"),
-            Found::Volume(old) if old.source != record.source => return conflict("another source"),
-            Found::Volume(_) => match self.capacity(&id).await? {
+            VolumeState::Volume(old) if old.parameters != record.parameters => {
+                return conflict("other parameters");
+            }
+            VolumeState::Volume(old) if old.source != record.source => return conflict("another source"),
+            VolumeState::Volume(_) => match self.capacity(&id).await? {
                 Some(bytes) if !(range.required..=range.limit).contains(&bytes) => {
                     return conflict(&format!("a capacity of {bytes} bytes"));
                 }
@@ -89,7 +95,7 @@ impl Controller {
     }
 
     /// Creates a volume that does not exist, and returns its capacity.
-    async fn build(&self, id: &VolumeId, record: &Record, range: Range) -> Answer<u64> {
+    async fn build(&self, id: &VolumeId, record: &Record, range: Range) -> RpcResult<u64> {
         self.prepare_root().await?;
         self.remove_unfinished(Some(id)).await?;
         let directory = format!("{}/{id}@{:016x}", self.layout.unfinished, random_u64());
@@ -108,63 +114,60 @@ impl Controller {
     }
 
     /// Creates the root, or takes over an empty directory. It never changes the access to existing data.
-    async fn prepare_root(&self) -> Answer<()> {
+    async fn prepare_root(&self) -> RpcResult<()> {
         let (cluster, path) = (&self.cluster, &self.layout.root);
         let root = match if_exists(cluster.stat(path).await)? {
             Some(root) => root,
             None => {
-                cluster.create_parents(path).await.map_err(from_cluster)?;
-                cluster.mkdir(path, true, ROOT_MODE).await.map_err(from_cluster)?;
-                cluster.stat(path).await.map_err(from_cluster)?
+                cluster.create_parents(path).await.map_err(to_status)?;
+                cluster.mkdir(path, true, ROOT_MODE).await.map_err(to_status)?;
+                cluster.stat(path).await.map_err(to_status)?
             }
         };
-        let is_closed = (&*root.owner, &*root.group, root.mode) == ("root", VOLUMES_GROUP, ROOT_MODE);
-        if !root.directory || !is_closed && root.length > 0 {
+        let is_restricted = (&*root.owner, &*root.group, root.mode) == ("root", VOLUMES_GROUP, ROOT_MODE);
+        if !root.directory || !is_restricted && root.length > 0 {
             return Err(Status::failed_precondition(format!(
                 "{path} must be an empty directory, or have owner root, group {VOLUMES_GROUP} and mode \
                 {ROOT_MODE:04o}; correct that, or choose another --root"
             )));
         }
-        if !is_closed {
+        if !is_restricted {
             let acls = NodeAcls { access: Acl::new(ROOT_MODE, None), default: None };
             if root.acls() != acls {
-                cluster.set_acls(&root, &acls).await.map_err(from_cluster)?;
+                cluster.set_acls(&root, &acls).await.map_err(to_status)?;
             }
-            cluster.chmod(path, ROOT_MODE).await.map_err(from_cluster)?;
-            cluster
-                .chown(path, Some("root".into()), Some(VOLUMES_GROUP.into()))
-                .await
-                .map_err(from_cluster)?;
+            cluster.chmod(path, ROOT_MODE).await.map_err(to_status)?;
+            cluster.chown(path, Some("root".into()), Some(VOLUMES_GROUP.into())).await.map_err(to_status)?;
         }
-        cluster.mkdir(&self.layout.unfinished, true, 0o700).await.map_err(from_cluster)
+        cluster.mkdir(&self.layout.unfinished, true, 0o700).await.map_err(to_status)
     }
 
-    async fn build_empty(&self, build: &Build<'_>) -> Answer<u64> {
+    async fn build_empty(&self, build: &Build<'_>) -> RpcResult<u64> {
         let capacity = self.begin(build, 0).await?;
         let data = format!("{}/data", build.directory);
-        self.cluster.mkdir(&data, false, 0o700).await.map_err(from_cluster)?;
-        self.cluster.chmod(&data, build.record.parameters.mode).await.map_err(from_cluster)?;
+        self.cluster.mkdir(&data, false, 0o700).await.map_err(to_status)?;
+        self.cluster.chmod(&data, build.record.parameters.mode).await.map_err(to_status)?;
         self.commit(build, capacity).await
     }
 
-    async fn restore(&self, build: &Build<'_>, snapshot: &str) -> Answer<u64> {
+    async fn restore(&self, build: &Build<'_>, snapshot: &str) -> RpcResult<u64> {
         let snapshot = SnapshotId::parse(snapshot).ok_or_else(|| no_snapshot(snapshot))?;
         let _reading = self.pending.shared(snapshot.key())?;
         self.build_copy(build, &snapshot).await
     }
 
-    async fn clone_volume(&self, build: &Build<'_>, source: &str) -> Answer<u64> {
+    async fn clone_volume(&self, build: &Build<'_>, source: &str) -> RpcResult<u64> {
         let volume = VolumeId::parse(source).ok_or_else(|| no_volume(source))?;
         self.existing(&volume).await?;
         let snapshot = SnapshotId { volume, name: format!("{CLONE_PREFIX}{:016x}", random_u64()) };
         // If this process dies, the master deletes the snapshot and the unfinished copy.
         let directory = self.layout.directory(&snapshot.volume);
         let temporary = self.cluster.borrow_snapshot(directory, &snapshot.name, &build.directory).await;
-        let temporary = temporary.map_err(|error| snapshot_refused(error, &snapshot.volume))?;
+        let temporary = temporary.map_err(|error| snapshot_status(error, &snapshot.volume))?;
         let built = self.build_copy(build, &snapshot).await;
         // The source may have been deleted meanwhile.
         let cleaned = async {
-            temporary.end().await.map_err(from_cluster)?;
+            temporary.end().await.map_err(to_status)?;
             self.remove_if_unused(&snapshot.volume).await
         };
         if let Err(status) = cleaned.await {
@@ -174,8 +177,9 @@ impl Controller {
     }
 
     /// The source is a snapshot, so no pod can replace a directory with a link during the copy.
-    async fn build_copy(&self, build: &Build<'_>, source: &SnapshotId) -> Answer<u64> {
-        let (from, to) = (self.layout.snapshot_data(source), format!("{}/data", build.directory));
+    async fn build_copy(&self, build: &Build<'_>, source: &SnapshotId) -> RpcResult<u64> {
+        let from = self.layout.snapshot_data(source);
+        let to = format!("{}/data", build.directory);
         let usage = if_exists(self.cluster.usage(&from).await)?;
         let usage = usage.ok_or_else(|| no_snapshot(&source.to_string()))?;
         let inodes = usage.inodes() + 1;
@@ -186,11 +190,10 @@ impl Controller {
         }
         let capacity = self.begin(build, usage.bytes).await?;
         self.cluster.copy_tree(from, &to).finish().await.map_err(|failed| {
-            let cause = from_cluster(failed.error);
+            let cause = to_status(failed.error);
             Status::new(cause.code(), format!("cannot copy {}: {}", quoted(&failed.from), cause.message()))
         })?;
-        let class =
-            self.cluster.class_of(self.layout.directory(&source.volume)).await.map_err(from_cluster)?;
+        let class = self.cluster.class_of(self.layout.directory(&source.volume)).await.map_err(to_status)?;
         if class.keeping.class == StorageClass::Scratch {
             self.await_disks(&to).await?;
         }
@@ -198,10 +201,11 @@ impl Controller {
     }
 
     /// Waits until the chunks that a copy shares with a volume in memory are as durable as its own class promises.
-    async fn await_disks(&self, path: &str) -> Answer<()> {
-        let (mut after, mut last) = (None, (0, Instant::now()));
+    async fn await_disks(&self, path: &str) -> RpcResult<()> {
+        let mut after = None;
+        let mut last = (0, Instant::now());
         loop {
-            let page = self.cluster.class_progress(path, after).await.map_err(from_cluster)?;
+            let page = self.cluster.class_progress(path, after).await.map_err(to_status)?;
             let waiting = page.in_memory + page.missing;
             if waiting != last.0 {
                 last = (waiting, Instant::now());
@@ -209,7 +213,7 @@ impl Controller {
             match (waiting, page.next) {
                 (0, None) => return Ok(()),
                 (0, next) => after = next,
-                _ if last.1.elapsed() < MIGRATION_PATIENCE => tokio::time::sleep(MIGRATION_POLL).await,
+                _ if last.1.elapsed() < MIGRATION_TIMEOUT => tokio::time::sleep(MIGRATION_POLL).await,
                 _ => {
                     let text =
                         format!("{waiting} chunks of the source are not reaching a disk; see `cairn status`");
@@ -220,7 +224,7 @@ impl Controller {
     }
 
     /// Creates the hidden directory for contents of `bytes`, and returns its capacity.
-    async fn begin(&self, build: &Build<'_>, bytes: u64) -> Answer<u64> {
+    async fn begin(&self, build: &Build<'_>, bytes: u64) -> RpcResult<u64> {
         let capacity = match build.range {
             Range { required: 0, limit } => DEFAULT_BYTES.max(bytes).min(limit),
             Range { required, .. } => required,
@@ -230,13 +234,13 @@ impl Controller {
                 format!("capacity_range: the source has {bytes} bytes, more than {capacity}; request more");
             return Err(Status::out_of_range(text));
         }
-        self.cluster.mkdir(&build.directory, false, VOLUME_MODE).await.map_err(from_cluster)?;
+        self.cluster.mkdir(&build.directory, false, VOLUME_MODE).await.map_err(to_status)?;
         self.configure(&build.directory, build.record, capacity).await?;
         Ok(capacity)
     }
 
     /// Gives a volume's directory its quota, class and record, in place of any earlier ones.
-    async fn configure(&self, directory: &str, record: &Record, capacity: u64) -> Answer<()> {
+    async fn configure(&self, directory: &str, record: &Record, capacity: u64) -> RpcResult<()> {
         let Parameters { class, replicas, inodes, .. } = record.parameters;
         let limits = QuotaLimits { bytes: Some(capacity), inodes, ..QuotaLimits::default() };
         self.cluster.set_quota(directory, limits, false).await.map_err(|error| match error {
@@ -244,35 +248,35 @@ impl Controller {
             ClientError::Master(MasterError::InvalidArgument(_)) => {
                 Status::resource_exhausted(error.to_string())
             }
-            error => from_cluster(error),
+            error => to_status(error),
         })?;
         let class = class.or(replicas.map(|_| StorageClass::Standard));
-        self.cluster.set_class(directory, class, replicas.unwrap_or(0)).await.map_err(from_cluster)?;
+        self.cluster.set_class(directory, class, replicas.unwrap_or(0)).await.map_err(to_status)?;
         let record = serde_json::to_vec(record).map_err(|error| Status::internal(error.to_string()))?;
-        let node = self.cluster.stat(directory).await.map_err(from_cluster)?.node;
-        self.cluster.set_xattr(node, RECORD, Some(record)).await.map_err(from_cluster)
+        let node = self.cluster.stat(directory).await.map_err(to_status)?.node;
+        self.cluster.set_xattr(node, RECORD, Some(record)).await.map_err(to_status)
     }
 
     /// Gives the finished volume its name.
-    async fn commit(&self, build: &Build<'_>, capacity: u64) -> Answer<u64> {
+    async fn commit(&self, build: &Build<'_>, capacity: u64) -> RpcResult<u64> {
         let Build { id, record, directory: hidden, .. } = build;
         let raced = || Status::aborted(format!("another controller has changed volume {id}; retry"));
         let rename = async |from: &str, to: &str| match self.cluster.rename(from, to, false).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_) | MasterError::NotFound(_))) => {
                 Err(raced())
             }
-            renamed => renamed.map_err(from_cluster),
+            renamed => renamed.map_err(to_status),
         };
         let directory = self.layout.directory(id);
         match self.find(id).await? {
-            Found::Nothing => rename(hidden, &directory).await?,
+            VolumeState::Absent => rename(hidden, &directory).await?,
             // The snapshots of an earlier volume with this name stay where their ids say.
-            Found::Deleted => {
+            VolumeState::Deleted => {
                 self.configure(&directory, record, capacity).await?;
                 rename(&format!("{hidden}/data"), &self.layout.data(id)).await?;
                 self.purge(hidden, false).await?;
             }
-            Found::Foreign | Found::Volume(_) => return Err(raced()),
+            VolumeState::Foreign | VolumeState::Volume(_) => return Err(raced()),
         }
         Ok(capacity)
     }

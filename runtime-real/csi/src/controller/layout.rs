@@ -76,7 +76,10 @@ impl SnapshotId {
         let (volume, name) = id.split_once('@')?;
         let is_name =
             (1..=255).contains(&name.len()) && !name.contains('/') && is_plain_path(&format!("/{name}"));
-        let volume = VolumeId::parse(volume).filter(|_| is_name && !name.starts_with(CLONE_PREFIX))?;
+        if !is_name || name.starts_with(CLONE_PREFIX) {
+            return None;
+        }
+        let volume = VolumeId::parse(volume)?;
         Some(SnapshotId { volume, name: name.to_owned() })
     }
 

@@ -15,7 +15,7 @@ use cairn_client::Cluster;
 
 use self::layout::Layout;
 use crate::connect::ClusterArgs;
-use crate::grpc::{self, Answer, Services, decode, encode};
+use crate::grpc::{self, RpcResult, Services, decode, encode};
 use crate::pending::Pending;
 use crate::schema::Capabilities;
 use crate::{DRIVER_NAME, identity};
@@ -72,7 +72,7 @@ struct Controller {
 }
 
 impl Services for Controller {
-    async fn answer(&self, method: &str, request: Bytes) -> Answer<Bytes> {
+    async fn dispatch(&self, method: &str, request: Bytes) -> RpcResult<Bytes> {
         match method.strip_prefix("/csi.v1.Controller/").unwrap_or_default() {
             "ControllerGetCapabilities" => encode(Capabilities::of(&[
                 CREATE_DELETE_VOLUME,
@@ -89,7 +89,7 @@ impl Services for Controller {
             "CreateSnapshot" => encode(self.create_snapshot(decode(request)?).await?),
             "DeleteSnapshot" => encode(self.delete_snapshot(decode(request)?).await?),
             "ListSnapshots" => encode(self.list_snapshots(decode(request)?).await?),
-            _ => identity::answer(&self.driver, method),
+            _ => identity::dispatch(&self.driver, method),
         }
     }
 }

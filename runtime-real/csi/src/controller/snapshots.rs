@@ -5,8 +5,8 @@ use tonic::Status;
 
 use super::Controller;
 use super::layout::{SnapshotId, VolumeId, stored_name};
-use super::volumes::{Found, no_volume};
-use crate::grpc::{Answer, from_cluster, if_exists};
+use super::volumes::{VolumeState, no_volume};
+use crate::grpc::{RpcResult, if_exists, to_status};
 use crate::parameters::{own_entries, quoted, required};
 use crate::schema::{
     CreateSnapshotRequest, Empty, Id, ListSnapshotsRequest, ListSnapshotsResponse, Snapshot, SnapshotEntry,
@@ -17,20 +17,19 @@ pub(super) fn no_snapshot(id: &str) -> Status {
     Status::not_found(format!("snapshot {} does not exist", quoted(id)))
 }
 
-/// Converts the error of a request that creates a snapshot.
-pub(super) fn snapshot_refused(error: ClientError, volume: &VolumeId) -> Status {
+pub(super) fn snapshot_status(error: ClientError, volume: &VolumeId) -> Status {
     match error {
         // The path and the name are valid, so a limit on the number of snapshots is reached.
         ClientError::Master(MasterError::InvalidArgument(_)) => Status::resource_exhausted(error.to_string()),
         ClientError::Master(MasterError::NotFound(_)) => no_volume(&volume.to_string()),
-        error => from_cluster(error),
+        error => to_status(error),
     }
 }
 
 impl Controller {
     /// Returns the snapshots of all volumes, with the times of their creation.
-    async fn all_snapshots(&self) -> Answer<Vec<(SnapshotId, UnixMs)>> {
-        let (all, _) = self.cluster.snapshots(None).await.map_err(from_cluster)?;
+    async fn all_snapshots(&self) -> RpcResult<Vec<(SnapshotId, UnixMs)>> {
+        let (all, _) = self.cluster.snapshots(None).await.map_err(to_status)?;
         let of_volumes = all.into_iter().filter_map(|snapshot| {
             let volume = self.layout.volume_at(&snapshot.path)?;
             Some((SnapshotId::parse(&format!("{volume}@{}", snapshot.name))?, snapshot.at))
@@ -39,7 +38,7 @@ impl Controller {
     }
 
     /// Returns `None` if the snapshot is gone, or was taken while there was no volume.
-    async fn describe(&self, id: &SnapshotId, at: UnixMs) -> Answer<Option<SnapshotEntry>> {
+    async fn describe(&self, id: &SnapshotId, at: UnixMs) -> RpcResult<Option<SnapshotEntry>> {
         let usage = if_exists(self.cluster.usage(self.layout.snapshot_data(id)).await)?;
         let snapshot = usage.map(|usage| Snapshot {
             size_bytes: signed(usage.bytes),
@@ -54,7 +53,7 @@ impl Controller {
         Ok(snapshot.is_some().then_some(SnapshotEntry { snapshot }))
     }
 
-    pub(super) async fn create_snapshot(&self, request: CreateSnapshotRequest) -> Answer<SnapshotEntry> {
+    pub(super) async fn create_snapshot(&self, request: CreateSnapshotRequest) -> RpcResult<SnapshotEntry> {
         let name = stored_name(required("name", &request.name)?);
         let source = required("source_volume_id", &request.source_volume_id)?;
         if let Some((key, _)) = own_entries(&request.parameters).next() {
@@ -76,7 +75,7 @@ impl Controller {
                 Ok(()) => tracing::info!("created snapshot {id}"),
                 // A request of the previous controller was still in flight.
                 Err(ClientError::Master(MasterError::AlreadyExists(_))) => {}
-                Err(error) => return Err(snapshot_refused(error, &id.volume)),
+                Err(error) => return Err(snapshot_status(error, &id.volume)),
             }
             all = self.all_snapshots().await?;
         }
@@ -85,12 +84,12 @@ impl Controller {
         self.describe(&id, at).await?.ok_or_else(|| no_volume(source))
     }
 
-    pub(super) async fn delete_snapshot(&self, request: Id) -> Answer<Empty> {
+    pub(super) async fn delete_snapshot(&self, request: Id) -> RpcResult<Empty> {
         let Some(id) = SnapshotId::parse(required("snapshot_id", &request.id)?) else { return Ok(Empty {}) };
         let _pending = self.pending.exclusive(format!("the snapshot name {}", id.name))?;
         let in_use = |_| Status::failed_precondition(format!("snapshot {id} is being restored; retry later"));
         let _unused = self.pending.exclusive(id.key()).map_err(in_use)?;
-        if matches!(self.find(&id.volume).await?, Found::Foreign) {
+        if matches!(self.find(&id.volume).await?, VolumeState::Foreign) {
             return Ok(Empty {});
         }
         let deleted = self.cluster.delete_snapshot(self.layout.directory(&id.volume), &id.name).await;
@@ -105,7 +104,7 @@ impl Controller {
     pub(super) async fn list_snapshots(
         &self,
         request: ListSnapshotsRequest,
-    ) -> Answer<ListSnapshotsResponse> {
+    ) -> RpcResult<ListSnapshotsResponse> {
         let ListSnapshotsRequest { max_entries, starting_token, source_volume_id, snapshot_id } = request;
         let max = match usize::try_from(max_entries) {
             Ok(0) => usize::MAX,

@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use super::Controller;
 use super::layout::VolumeId;
-use crate::grpc::{Answer, from_cluster, if_exists};
+use crate::grpc::{RpcResult, if_exists, to_status};
 use crate::parameters::{Access, Attributes, Parameters, Rejected, missing, quoted, required};
 use crate::schema::{
     CapacityRange, Confirmed, ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, Empty, Id,
@@ -34,8 +34,8 @@ pub(super) enum Source {
 
 /// What is at the path of a volume.
 #[derive(Debug)]
-pub(super) enum Found {
-    Nothing,
+pub(super) enum VolumeState {
+    Absent,
     /// Something that the driver has not created.
     Foreign,
     /// The directory of a deleted volume, which stays for its snapshots.
@@ -52,7 +52,7 @@ pub(super) struct Range {
 }
 
 impl Range {
-    pub(super) fn parse(range: Option<&CapacityRange>) -> Answer<Range> {
+    pub(super) fn parse(range: Option<&CapacityRange>) -> RpcResult<Range> {
         let CapacityRange { required_bytes, limit_bytes } = range.cloned().unwrap_or_default();
         let (Ok(required), Ok(limit)) = (u64::try_from(required_bytes), u64::try_from(limit_bytes)) else {
             return Err(Status::invalid_argument("capacity_range must not be negative"));
@@ -71,45 +71,47 @@ pub(super) fn no_volume(id: &str) -> Status {
 }
 
 impl Controller {
-    pub(super) async fn find(&self, id: &VolumeId) -> Answer<Found> {
+    pub(super) async fn find(&self, id: &VolumeId) -> RpcResult<VolumeState> {
         let path = self.layout.directory(id);
-        let Some(directory) = if_exists(self.cluster.stat(&path).await)? else { return Ok(Found::Nothing) };
+        let Some(directory) = if_exists(self.cluster.stat(&path).await)? else {
+            return Ok(VolumeState::Absent);
+        };
         let Some(xattrs) = if_exists(self.cluster.xattrs(directory.node).await)? else {
-            return Ok(Found::Nothing);
+            return Ok(VolumeState::Absent);
         };
         let Some(record) = xattrs.iter().find(|xattr| xattr.name == RECORD && directory.directory) else {
-            return Ok(Found::Foreign);
+            return Ok(VolumeState::Foreign);
         };
         if if_exists(self.cluster.stat(self.layout.data(id)).await)?.is_none() {
-            return Ok(Found::Deleted);
+            return Ok(VolumeState::Deleted);
         }
         let unreadable =
             |error| Status::internal(format!("{path}: cannot read the attribute {RECORD}: {error}"));
-        serde_json::from_slice(&record.value).map(Found::Volume).map_err(unreadable)
+        serde_json::from_slice(&record.value).map(VolumeState::Volume).map_err(unreadable)
     }
 
     /// Returns the record of a volume that must exist.
-    pub(super) async fn existing(&self, id: &VolumeId) -> Answer<Record> {
+    pub(super) async fn existing(&self, id: &VolumeId) -> RpcResult<Record> {
         match self.find(id).await? {
-            Found::Volume(record) => Ok(record),
+            VolumeState::Volume(record) => Ok(record),
             _ => Err(no_volume(&id.to_string())),
         }
     }
 
     /// Returns a volume's byte quota, unless an administrator has removed it.
-    pub(super) async fn capacity(&self, id: &VolumeId) -> Answer<Option<u64>> {
+    pub(super) async fn capacity(&self, id: &VolumeId) -> RpcResult<Option<u64>> {
         let directory = self.layout.directory(id);
-        let quotas = self.cluster.quotas_at(&directory).await.map_err(from_cluster)?;
+        let quotas = self.cluster.quotas_at(&directory).await.map_err(to_status)?;
         Ok(quotas.into_iter().find(|quota| quota.path == directory).and_then(|quota| quota.limits.bytes))
     }
 
-    pub(super) async fn delete_volume(&self, request: Id) -> Answer<Empty> {
+    pub(super) async fn delete_volume(&self, request: Id) -> RpcResult<Empty> {
         let Some(id) = VolumeId::parse(required("volume_id", &request.id)?) else { return Ok(Empty {}) };
         let _pending = self.pending.exclusive(id.key())?;
         match self.find(&id).await? {
-            Found::Nothing | Found::Foreign => return Ok(Empty {}),
-            Found::Deleted => {}
-            Found::Volume(_) => {
+            VolumeState::Absent | VolumeState::Foreign => return Ok(Empty {}),
+            VolumeState::Deleted => {}
+            VolumeState::Volume(_) => {
                 if_exists(self.cluster.delete(self.layout.data(&id), true).await)?;
                 tracing::info!("moved volume {id} to the trash");
             }
@@ -121,12 +123,13 @@ impl Controller {
     pub(super) async fn expand_volume(
         &self,
         request: ControllerExpandVolumeRequest,
-    ) -> Answer<ControllerExpandVolumeResponse> {
+    ) -> RpcResult<ControllerExpandVolumeResponse> {
         let id = required("volume_id", &request.volume_id)?;
         let range = request.capacity_range.as_ref().filter(|range| **range != CapacityRange::default());
         let range = Range::parse(Some(range.ok_or_else(|| missing("capacity_range"))?))?;
         if let Some(capability) = &request.volume_capability {
-            Access::parse(Some(capability), false).map_err(|why| why.into_status(Code::InvalidArgument))?;
+            Access::parse(Some(capability), false)
+                .map_err(|reason| reason.into_status(Code::InvalidArgument))?;
         }
         let id = VolumeId::parse(id).ok_or_else(|| no_volume(id))?;
         let _pending = self.pending.exclusive(id.key())?;
@@ -134,10 +137,7 @@ impl Controller {
         let capacity = match self.capacity(&id).await? {
             Some(current) if current < range.required => {
                 let limits = QuotaLimits { bytes: Some(range.required), ..QuotaLimits::default() };
-                self.cluster
-                    .set_quota(self.layout.directory(&id), limits, true)
-                    .await
-                    .map_err(from_cluster)?;
+                self.cluster.set_quota(self.layout.directory(&id), limits, true).await.map_err(to_status)?;
                 tracing::info!("expanded volume {id} from {current} to {} bytes", range.required);
                 range.required
             }
@@ -152,7 +152,7 @@ impl Controller {
     pub(super) async fn validate(
         &self,
         request: ValidateVolumeCapabilitiesRequest,
-    ) -> Answer<ValidateVolumeCapabilitiesResponse> {
+    ) -> RpcResult<ValidateVolumeCapabilitiesResponse> {
         let ValidateVolumeCapabilitiesRequest { volume_id, volume_context, volume_capabilities, parameters } =
             request;
         required("volume_id", &volume_id)?;
@@ -162,10 +162,10 @@ impl Controller {
         let unconfirmed = |message| Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message });
         let found = match VolumeId::parse(&volume_id) {
             Some(id) => self.find(&id).await?,
-            None => Found::Nothing,
+            None => VolumeState::Absent,
         };
         let delegations = match found {
-            Found::Volume(record) => {
+            VolumeState::Volume(record) => {
                 if !parameters.is_empty() && Parameters::parse(&parameters)? != record.parameters {
                     return unconfirmed("the volume was created with other parameters".into());
                 }
@@ -184,7 +184,7 @@ impl Controller {
             match Access::parse(Some(capability), delegations) {
                 Ok(_) => {}
                 Err(Rejected::Missing(field)) => return Err(missing(field)),
-                Err(Rejected::Unsupported(why)) => return unconfirmed(why),
+                Err(Rejected::Unsupported(reason)) => return unconfirmed(reason),
             }
         }
         let confirmed = Some(Confirmed { volume_context, volume_capabilities, parameters });

@@ -68,9 +68,10 @@ impl Channel {
     /// Returns the next message, or `None` once the other end is closed. Cancelling it loses nothing.
     pub(crate) async fn receive(&self) -> io::Result<Option<(Vec<u8>, Vec<OwnedFd>)>> {
         let receive = |socket: &OwnedFd| {
-            let (mut message, mut space) =
-                (vec![0; MAX_MESSAGE_BYTES], [MaybeUninit::uninit(); CONTROL_BYTES]);
-            let (mut control, mut descriptors) = (RecvAncillaryBuffer::new(&mut space), Vec::new());
+            let mut message = vec![0; MAX_MESSAGE_BYTES];
+            let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
+            let mut control = RecvAncillaryBuffer::new(&mut space);
+            let mut descriptors = Vec::new();
             let buffers = &mut [IoSliceMut::new(&mut message)];
             let received = rustix::net::recvmsg(socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?;
             for attached in control.drain() {

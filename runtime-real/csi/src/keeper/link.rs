@@ -17,7 +17,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the keeper should hold.
 #[derive(Debug, Default)]
-struct Wanted {
+struct DesiredState {
     /// Each connection, and the version at which it was set.
     connections: BTreeMap<String, (u64, Arc<Connection>)>,
     version: u64,
@@ -28,7 +28,7 @@ type Held = BTreeMap<String, Option<u64>>;
 
 #[derive(Debug)]
 pub(crate) struct Link {
-    wanted: watch::Sender<Wanted>,
+    desired: watch::Sender<DesiredState>,
     /// The version that the keeper has confirmed, or `None` while there is no keeper.
     confirmed: watch::Receiver<Option<u64>>,
 }
@@ -44,7 +44,7 @@ impl Link {
         if let Err(error) = &first {
             tracing::warn!("no keeper is running ({error}); until one is, mounts end with this process");
         }
-        let (wanted, mut changes) = watch::channel(Wanted::default());
+        let (desired, mut changes) = watch::channel(DesiredState::default());
         let (confirm, confirmed) = watch::channel(first.is_ok().then_some(0));
         let maintain = async move {
             let mut keeper = first;
@@ -60,16 +60,18 @@ impl Link {
                 keeper = connect(&directory, |_, _| ()).await;
             }
         };
-        (Link { wanted, confirmed }, inherited, maintain)
+        (Link { desired, confirmed }, inherited, maintain)
     }
 
     /// Sets, replaces or removes a connection.
     pub(crate) fn hold(&self, name: &str, connection: Option<Arc<Connection>>) {
-        self.wanted.send_modify(|wanted| {
-            wanted.version += 1;
+        self.desired.send_modify(|desired| {
+            desired.version += 1;
             match connection {
-                Some(connection) => wanted.connections.insert(name.to_owned(), (wanted.version, connection)),
-                None => wanted.connections.remove(name),
+                Some(connection) => {
+                    desired.connections.insert(name.to_owned(), (desired.version, connection))
+                }
+                None => desired.connections.remove(name),
             };
         });
     }
@@ -77,7 +79,7 @@ impl Link {
     /// Waits until a keeper has all changes so far, and returns whether one has. Unless `awaits_keeper` is set,
     /// gives up at once if none is running.
     pub(crate) async fn sync(&self, timeout: Duration, awaits_keeper: bool) -> bool {
-        let (version, mut confirmed) = (Some(self.wanted.borrow().version), self.confirmed.clone());
+        let (version, mut confirmed) = (Some(self.desired.borrow().version), self.confirmed.clone());
         let settled =
             confirmed.wait_for(|confirmed| *confirmed >= version || confirmed.is_none() && !awaits_keeper);
         matches!(tokio::time::timeout(timeout, settled).await, Ok(Ok(confirmed)) if confirmed.is_some())
@@ -89,7 +91,8 @@ async fn connect(
     directory: &StateDir,
     mut take: impl FnMut(String, Connection),
 ) -> io::Result<(Channel, Held)> {
-    let (keeper, mut held) = (Channel::connect(&directory.socket(SOCKET))?, Held::new());
+    let keeper = Channel::connect(&directory.socket(SOCKET))?;
+    let mut held = Held::new();
     while let Message::Hold(name, descriptor) = next(&keeper).await? {
         held.insert(name.clone(), None);
         take(name, descriptor.into());
@@ -106,14 +109,14 @@ async fn next(keeper: &Channel) -> io::Result<Message> {
 async fn follow(
     keeper: &Channel,
     mut held: Held,
-    changes: &mut watch::Receiver<Wanted>,
+    changes: &mut watch::Receiver<DesiredState>,
     confirm: &watch::Sender<Option<u64>>,
 ) -> io::Result<()> {
     let mut is_first = true;
     loop {
         let (version, connections) = {
-            let wanted = changes.borrow_and_update();
-            (wanted.version, wanted.connections.clone())
+            let desired = changes.borrow_and_update();
+            (desired.version, desired.connections.clone())
         };
         for name in held.keys().filter(|name| !connections.contains_key(*name)) {
             keeper.send(format!("{DROP}{name}").as_bytes(), &[]).await?;
@@ -132,7 +135,7 @@ async fn follow(
         }
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return Ok(()) },
-            unasked = next(keeper) => drop(unasked?),
+            unexpected = next(keeper) => drop(unexpected?),
         }
     }
 }

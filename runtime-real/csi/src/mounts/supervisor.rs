@@ -59,7 +59,7 @@ async fn requested(stop: &mut watch::Receiver<Option<Stop>>) -> Stop {
 
 impl Supervisor {
     pub(super) async fn run(mut self) {
-        let why = self.supervise().await;
+        let reason = self.supervise().await;
         let Supervisor { node, name, record, connection, status, stop } = self;
         let is_handed_over = *stop.borrow() == Some(Stop::HandOver) && record.negotiated.is_some();
         drop(connection);
@@ -71,7 +71,7 @@ impl Supervisor {
             let _ = detach(&record.volume.staging_path);
             node.forget_unless_recorded(&name);
         }
-        status.send_replace(Status::Ended(why));
+        status.send_replace(Status::Ended(reason));
     }
 
     /// Returns why the volume is no longer served.
@@ -88,7 +88,8 @@ impl Supervisor {
             Ok(lock) => lock,
             Err(error) => return Error::Failed(format!("cannot lock the state of volume {id:?}: {error}")),
         };
-        let (mut unserved_since, mut next_start) = (Instant::now(), Instant::now());
+        let mut unserved_since = Instant::now();
+        let mut next_start = Instant::now();
         loop {
             let prepared = self.fail_calls_in_flight().await;
             tokio::select! {
@@ -150,7 +151,8 @@ impl Supervisor {
     }
 
     async fn run_process(&mut self, lock: &File) -> io::Result<Exit> {
-        let (node, (channel, other_end)) = (self.node.clone(), Channel::pair()?);
+        let node = self.node.clone();
+        let (channel, other_end) = Channel::pair()?;
         let assignment = Assignment {
             volume: self.record.volume.clone(),
             masters: node.cluster.master.clone(),
@@ -177,7 +179,7 @@ impl Supervisor {
                     let Ok(Some((message, _))) = message else { break };
                     match serde_json::from_slice(&message) {
                         Ok(Report::Serving(negotiated)) => {
-                            let how = match (self.record.negotiated, has_state) {
+                            let circumstance = match (self.record.negotiated, has_state) {
                                 (None, _) => "",
                                 (_, true) => " after a handover",
                                 (_, false) => " after a crash; files that were open fail with ESTALE",
@@ -186,8 +188,9 @@ impl Supervisor {
                                 exit = Exit::Failed(Error::Failed(format!("cannot record the volume: {error}")));
                                 break;
                             }
-                            let (process, id) = (process.id().unwrap_or_default(), &self.record.volume.id);
-                            tracing::info!("process {process} serves volume {id:?}{how}");
+                            let process = process.id().unwrap_or_default();
+                            let id = &self.record.volume.id;
+                            tracing::info!("process {process} serves volume {id:?}{circumstance}");
                             self.status.send_replace(Status::Serving);
                             exit = Exit::Served;
                         }

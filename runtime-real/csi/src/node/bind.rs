@@ -13,7 +13,7 @@ use cairn_mount::table::{self, Entry};
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
 use tonic::Status;
 
-use crate::grpc::Answer;
+use crate::grpc::RpcResult;
 use crate::mounts::Staged;
 use crate::parameters::Access;
 
@@ -32,12 +32,12 @@ fn unreadable_table(error: io::Error) -> Status {
 }
 
 /// Returns the topmost Cairn mount at `path`.
-pub(super) fn mount_at(path: &Path) -> Answer<Option<Entry>> {
+pub(super) fn mount_at(path: &Path) -> RpcResult<Option<Entry>> {
     table::at(path).map_err(unreadable_table)
 }
 
 /// Detaches all Cairn mounts at `path`. A staged mount keeps the volume's buffers, so nothing is lost.
-fn detach(path: &Path) -> Answer<()> {
+fn detach(path: &Path) -> RpcResult<()> {
     while mount_at(path)?.is_some() {
         unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
             .map_err(|error| failed("unmount", path, error))?;
@@ -45,7 +45,7 @@ fn detach(path: &Path) -> Answer<()> {
     Ok(())
 }
 
-pub(super) fn unpublish(target: &Path) -> Answer<()> {
+pub(super) fn unpublish(target: &Path) -> RpcResult<()> {
     detach(target)?;
     match std::fs::remove_dir(target) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", target, error)),
@@ -69,14 +69,15 @@ impl Binder {
         Ok(Binder { scratch: Mutex::new(scratch) })
     }
 
-    pub(super) fn publish(&self, staged: &Staged, target: &Path, access: &Access) -> Answer<()> {
+    pub(super) fn publish(&self, staged: &Staged, target: &Path, access: &Access) -> RpcResult<()> {
         let scratch = self.scratch.lock().unwrap_or_else(PoisonError::into_inner);
         let all = table::all().map_err(unreadable_table)?;
         let top = |path: &Path| all.iter().rfind(|entry| entry.at == path);
         let unmounted =
             || Status::failed_precondition(format!("the volume is not mounted at {:?}", staged.path));
         let source = top(&staged.path).filter(|entry| entry.device == staged.device).ok_or_else(unmounted)?;
-        let conflict = |what| Err(Status::already_exists(format!("{target:?} is already published {what}")));
+        let conflict =
+            |difference| Err(Status::already_exists(format!("{target:?} is already published {difference}")));
         match top(target) {
             Some(old) if old.device == source.device && old.read_only == access.read_only => return Ok(()),
             Some(old) if old.device == source.device => return conflict("with another value of readonly"),
@@ -86,7 +87,9 @@ impl Binder {
             None => {}
         }
         let other = all.iter().find(|entry| entry.device == source.device && entry.at != source.at);
-        if let Some(other) = other.filter(|_| access.is_exclusive) {
+        if access.is_exclusive
+            && let Some(other) = other
+        {
             let text =
                 format!("the access mode allows one pod, and the volume is published at {:?}", other.at);
             return Err(Status::failed_precondition(text));
@@ -120,13 +123,13 @@ fn is_other_volume(old: &Entry, source: &Entry) -> bool {
     directory(old) != directory(source)
 }
 
-fn bind(from: &Path, to: &Path) -> Answer<()> {
+fn bind(from: &Path, to: &Path) -> RpcResult<()> {
     mount_bind(from, to).map_err(|error| failed("mount the volume at", to, error))
 }
 
 /// A bind mount inherits its flags, and changing them later does not propagate to the host. The target therefore
 /// gets a mount that is already read-only.
-fn bind_read_only(from: &Path, scratch: &Path, to: &Path, no_exec: bool) -> Answer<()> {
+fn bind_read_only(from: &Path, scratch: &Path, to: &Path, no_exec: bool) -> RpcResult<()> {
     bind(from, scratch)?;
     let mut flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
     flags.set(MountFlags::NOEXEC, no_exec);

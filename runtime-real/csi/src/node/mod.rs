@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use self::bind::{Binder, resolved};
 use self::registration::Registration;
 use crate::connect::ClusterArgs;
-use crate::grpc::{self, Answer, Services, decode, encode, from_cluster, if_exists};
+use crate::grpc::{self, RpcResult, Services, decode, encode, if_exists, to_status};
 use crate::mounts::{self, Mode, Mounts};
 use crate::parameters::{Access, Attributes, quoted, required};
 use crate::pending::Pending;
@@ -94,7 +94,7 @@ struct Node {
 }
 
 impl Services for Node {
-    async fn answer(&self, method: &str, request: Bytes) -> Answer<Bytes> {
+    async fn dispatch(&self, method: &str, request: Bytes) -> RpcResult<Bytes> {
         match method.strip_prefix("/csi.v1.Node/").unwrap_or_default() {
             "NodeGetCapabilities" => encode(Capabilities::of(&[
                 STAGE_UNSTAGE_VOLUME,
@@ -109,7 +109,7 @@ impl Services for Node {
             "NodePublishVolume" => encode(self.publish(decode(request)?).await?),
             "NodeUnpublishVolume" => encode(self.unpublish(decode(request)?).await?),
             "NodeGetVolumeStats" => encode(self.statistics(decode(request)?).await?),
-            _ => identity::answer(&self.driver, method),
+            _ => identity::dispatch(&self.driver, method),
         }
     }
 }
@@ -127,7 +127,7 @@ fn from_mounts(error: mounts::Error) -> Status {
 }
 
 /// Returns a path of a request as the mount table would show it.
-fn local_path(field: &str, path: &str) -> Answer<PathBuf> {
+fn local_path(field: &str, path: &str) -> RpcResult<PathBuf> {
     let path = Path::new(required(field, path)?);
     if !path.is_absolute() || path.file_name().is_none() {
         return Err(Status::invalid_argument(format!("{field} must be the absolute path of a directory")));
@@ -137,7 +137,7 @@ fn local_path(field: &str, path: &str) -> Answer<PathBuf> {
 
 impl Node {
     /// Connects on first use, so that a fault in the settings cannot keep the plugin from unmounting.
-    async fn cluster(&self) -> Answer<&Cluster> {
+    async fn cluster(&self) -> RpcResult<&Cluster> {
         let connect = async || {
             let options = self.cluster_args.options();
             let options = options.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
@@ -147,17 +147,17 @@ impl Node {
     }
 
     /// Looks up the directory of a volume. A symbolic link does not count.
-    async fn directory(&self, path: &str) -> Answer<FileStatus> {
+    async fn directory(&self, path: &str) -> RpcResult<FileStatus> {
         let status = if_exists(self.cluster().await?.stat(path).await)?.filter(|status| status.directory);
         status.ok_or_else(|| Status::not_found(format!("there is no directory {} in Cairn", quoted(path))))
     }
 
-    async fn stage(&self, request: NodeStageVolumeRequest) -> Answer<Empty> {
+    async fn stage(&self, request: NodeStageVolumeRequest) -> RpcResult<Empty> {
         let id = required("volume_id", &request.volume_id)?;
         let staging_path = local_path("staging_target_path", &request.staging_target_path)?;
         let Attributes { path, delegations } = Attributes::parse(&request.volume_context)?;
         let access = Access::parse(request.volume_capability.as_ref(), delegations);
-        let access = access.map_err(|why| why.into_status(Code::FailedPrecondition))?;
+        let access = access.map_err(|reason| reason.into_status(Code::FailedPrecondition))?;
         let _pending = self.pending.exclusive(format!("volume {}", quoted(id)))?;
         if self.mounts.health(id).is_err() {
             self.directory(&path).await?;
@@ -181,7 +181,7 @@ impl Node {
         Ok(Empty {})
     }
 
-    async fn unstage(&self, request: VolumeAtPath) -> Answer<Empty> {
+    async fn unstage(&self, request: VolumeAtPath) -> RpcResult<Empty> {
         let id = required("volume_id", &request.volume_id)?;
         let staging_path = local_path("staging_target_path", &request.path)?;
         let _pending = self.pending.exclusive(format!("volume {}", quoted(id)))?;
@@ -189,11 +189,11 @@ impl Node {
         Ok(Empty {})
     }
 
-    async fn publish(&self, request: NodePublishVolumeRequest) -> Answer<Empty> {
+    async fn publish(&self, request: NodePublishVolumeRequest) -> RpcResult<Empty> {
         let id = required("volume_id", &request.volume_id)?;
         let target = local_path("target_path", &request.target_path)?;
         let access = Access::parse(request.volume_capability.as_ref(), false);
-        let mut access = access.map_err(|why| why.into_status(Code::FailedPrecondition))?;
+        let mut access = access.map_err(|reason| reason.into_status(Code::FailedPrecondition))?;
         if request.staging_target_path.is_empty() {
             return Err(Status::failed_precondition(
                 "staging_target_path is required; stage the volume first",
@@ -223,7 +223,8 @@ impl Node {
         }
         access.read_only |= request.readonly;
         let staged = self.mounts.staged(id).await.map_err(from_mounts)?;
-        let (binder, group) = (self.binder.clone(), access.group.filter(|_| !access.read_only));
+        let binder = self.binder.clone();
+        let group = if access.read_only { None } else { access.group };
         // The group comes last, so that a rejected request changes nothing. A retry repeats both steps.
         blocking(move || binder.publish(&staged, &target, &access)).await?;
         if let Some(group) = group {
@@ -235,19 +236,21 @@ impl Node {
     }
 
     /// Gives the top directory of a volume to a pod's `fsGroup`, from which new files inherit the group.
-    async fn share_with(&self, path: &str, group: u32) -> Answer<()> {
+    async fn share_with(&self, path: &str, group: u32) -> RpcResult<()> {
         let directory = self.directory(path).await?;
         // The mount names groups in the same way.
         let group = account::group_name(group).unwrap_or_else(|| group.to_string());
         if directory.group != group || directory.mode & GROUP_BITS != GROUP_BITS {
-            let (file, mode, group) = (directory.node, Some(directory.mode | GROUP_BITS), Some(group));
+            let file = directory.node;
+            let mode = Some(directory.mode | GROUP_BITS);
+            let group = Some(group);
             let request = MasterRequest::SetAttributes { file, mode, owner: None, group, modified: None };
-            self.cluster().await?.master(request).await.map_err(from_cluster)?;
+            self.cluster().await?.master(request).await.map_err(to_status)?;
         }
         Ok(())
     }
 
-    async fn unpublish(&self, request: VolumeAtPath) -> Answer<Empty> {
+    async fn unpublish(&self, request: VolumeAtPath) -> RpcResult<Empty> {
         let id = required("volume_id", &request.volume_id)?;
         let target = local_path("target_path", &request.path)?;
         if self.mounts.volume(id).is_some_and(|volume| volume.staging_path == target) {
@@ -258,7 +261,7 @@ impl Node {
     }
 }
 
-async fn blocking(work: impl FnOnce() -> Answer<()> + Send + 'static) -> Answer<Empty> {
+async fn blocking(work: impl FnOnce() -> RpcResult<()> + Send + 'static) -> RpcResult<Empty> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))??;
     Ok(Empty {})
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tonic::Status;
 
-use crate::grpc::{self, Answer, Services, decode, encode};
+use crate::grpc::{self, RpcResult, Services, decode, encode};
 use crate::schema::{Empty, PluginInfo, RegistrationStatus};
 
 pub(super) struct Registration {
@@ -37,7 +37,7 @@ impl Registration {
 }
 
 impl Services for Registration {
-    async fn answer(&self, method: &str, request: Bytes) -> Answer<Bytes> {
+    async fn dispatch(&self, method: &str, request: Bytes) -> RpcResult<Bytes> {
         match method {
             "/pluginregistration.Registration/GetInfo" => encode(PluginInfo {
                 kind: "CSIPlugin".into(),

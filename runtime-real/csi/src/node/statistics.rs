@@ -7,12 +7,12 @@ use tonic::Status;
 
 use super::Node;
 use super::bind::{mount_at, resolved};
-use crate::grpc::{Answer, from_cluster};
+use crate::grpc::{RpcResult, to_status};
 use crate::parameters::{quoted, required};
 use crate::schema::{NodeGetVolumeStatsResponse, VolumeAtPath, VolumeCondition, VolumeUsage, signed, unit};
 
 impl Node {
-    pub(super) async fn statistics(&self, request: VolumeAtPath) -> Answer<NodeGetVolumeStatsResponse> {
+    pub(super) async fn statistics(&self, request: VolumeAtPath) -> RpcResult<NodeGetVolumeStatsResponse> {
         let id = required("volume_id", &request.volume_id)?;
         let path = resolved(Path::new(required("volume_path", &request.path)?));
         let not_found = || Status::not_found(format!("volume {} is not mounted at {path:?}", quoted(id)));
@@ -37,10 +37,11 @@ impl Node {
         Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
     }
 
-    async fn usage(&self, path: &str) -> Answer<Vec<VolumeUsage>> {
-        let (directory, cluster) = (self.directory(path).await?, self.cluster().await?);
+    async fn usage(&self, path: &str) -> RpcResult<Vec<VolumeUsage>> {
+        let directory = self.directory(path).await?;
+        let cluster = self.cluster().await?;
         let (limits, usage) = tokio::try_join!(cluster.stat_file_system(directory.node), cluster.usage(path))
-            .map_err(from_cluster)?;
+            .map_err(to_status)?;
         let entry = |unit, total, used, available| VolumeUsage {
             unit,
             total: signed(total),

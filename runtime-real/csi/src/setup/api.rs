@@ -77,7 +77,8 @@ impl Object {
         // Without an owner and without Helm's labels, nothing deletes the object along with the release.
         let new =
             || json!({ "name": self.name, "labels": { "app.kubernetes.io/managed-by": "cairn-setup" } });
-        let (kind, metadata) = (format!("{:?}", self.kind), self.metadata.clone().unwrap_or_else(new));
+        let kind = format!("{:?}", self.kind);
+        let metadata = self.metadata.clone().unwrap_or_else(new);
         json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata, "data": data }).to_string().into()
     }
 }

@@ -38,7 +38,7 @@ pub(super) async fn reconcile(records: &Records, masters: &[String], now: Durati
             .with_context(|| format!("the {root} has no valid key {IDENTITY:?}; restore or delete it"))?,
         false => join_as_root(records, &mut authority, &state, masters).await?,
     };
-    let credentials = Credentials::new(identity.clone()).map_err(|why| anyhow!("the {root}: {why}"))?;
+    let credentials = Credentials::new(identity.clone()).map_err(|reason| anyhow!("the {root}: {reason}"))?;
     let cluster = Cluster::builder().masters(masters).known_as(Membership::Member(credentials));
     let cluster = cluster.timeout(OPERATION_TIMEOUT).connect();
     let status = cluster.status().await.context("waiting for a leader")?;
@@ -76,18 +76,19 @@ async fn join_as_root(
     }
     let authority = authority_in(secret)?.digest();
     let key = secret.data.get(ROOT_KEY).and_then(|bytes| Key::from_bytes(bytes));
-    let (invited, key) = match root_secret_in(secret).zip(key) {
+    let (root_secret, key) = match root_secret_in(secret).zip(key) {
         Some(pending) => pending,
         None => {
-            let (invited, key) = (random_secret(), Key::generate()?);
-            secret.set(ROOT_SECRET, invited);
+            let root_secret = random_secret();
+            let key = Key::generate()?;
+            secret.set(ROOT_SECRET, root_secret);
             secret.set(ROOT_KEY, key.to_bytes());
             records.api.put(secret).await?;
             tracing::info!("stored an invitation for root in the {secret}");
-            (invited, key)
+            (root_secret, key)
         }
     };
-    let invitation = Invitation { masters: masters.to_vec(), authority, secret: invited };
+    let invitation = Invitation { masters: masters.to_vec(), authority, secret: root_secret };
     let admission = membership::join_with(&invitation, None, key, OPERATION_TIMEOUT).await;
     let admission = admission.context(match recorded {
         Some(_) => "can't join as root again; restart the masters, which read the invitation when they start",

@@ -23,7 +23,7 @@ pub(super) fn restrict_keys(data: &Path) -> Result<()> {
     for file in [CA_FILE, ROOT_INVITATION, IDENTITY].map(|name| data.join(name)) {
         match std::fs::set_permissions(&file, Permissions::from_mode(0o600)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            done => done.with_context(|| format!("can't make {} private", file.display()))?,
+            result => result.with_context(|| format!("can't make {} private", file.display()))?,
         }
     }
     Ok(())
@@ -38,7 +38,7 @@ pub(super) async fn master(records: &Records, data: &Path, is_first: bool) -> Re
             tracing::warn!("{error:#}; starting with the certificate authority on this disk");
             Ok(false)
         }
-        founds => founds,
+        creates_cluster => creates_cluster,
     }
 }
 
@@ -51,15 +51,15 @@ async fn import(records: &Records, data: &Path, own: Option<&Authority>, is_firs
         "refusing the {secret}: this disk belongs to a cluster with another certificate authority"
     );
     let state = records.state().await?;
-    let invited = root_secret_in(&secret);
-    if let Some(invited) = &invited {
+    let root_secret = root_secret_in(&secret);
+    if let Some(root_secret) = &root_secret {
         let until = u64::try_from((now() + ROOT_INVITATION_TTL).as_millis())?;
-        RootInvitation::new(invited, until).save(&data.join(ROOT_INVITATION))?;
+        RootInvitation::new(root_secret, until).save(&data.join(ROOT_INVITATION))?;
     }
     let recorded = state.text(CLUSTER);
     if own.is_none() {
         authority.save(&data.join(CA_FILE))?;
-        if let Some(cluster) = recorded.filter(|_| is_first) {
+        if is_first && let Some(cluster) = recorded {
             tracing::warn!(
                 "this disk is blank, and waits for the other masters of {cluster}. If all their disks are gone, \
                  uninstall, and delete the Secrets and the {state} to create a new cluster"
@@ -67,7 +67,7 @@ async fn import(records: &Records, data: &Path, own: Option<&Authority>, is_firs
         }
     }
     // Either object alone shows that a cluster exists, in case the other one was deleted.
-    Ok(is_first && recorded.is_none() && invited.is_some())
+    Ok(is_first && recorded.is_none() && root_secret.is_some())
 }
 
 /// Joins a chunkserver's directory to the cluster, unless it has an identity.

@@ -91,7 +91,8 @@ struct Rig {
 
 impl Rig {
     async fn new() -> Rig {
-        let (home, store) = (TempDir::new().unwrap(), Shared::default());
+        let home = TempDir::new().unwrap();
+        let store = Shared::default();
         let (signed, pem) = self_signed();
         for (file, text) in [("ca.crt", pem.as_str()), ("token", "token\n"), ("namespace", "storage")] {
             std::fs::write(home.path().join(file), text).unwrap();
@@ -151,7 +152,8 @@ impl Rig {
             let data = self.disk(&format!("master-{number}"));
             let new_cluster = until(async || start::master(&self.records, &data, number == 0).await).await;
             assert_eq!(new_cluster, number == 0);
-            let (listen, http_listen) = (ANY_PORT.into(), String::new());
+            let listen = ANY_PORT.into();
+            let http_listen = String::new();
             let options = MasterOptions { data, listen, http_listen, closed: true, ..Default::default() };
             let master = MasterDaemon::start(MasterOptions { new_cluster, join: !new_cluster, ..options });
             self.masters.push(master.await.unwrap());
@@ -176,7 +178,9 @@ impl Rig {
     async fn chunkserver(&self) -> Handle {
         let data = self.disk("chunkserver");
         until(async || start::chunkserver(&self.records, &data).await).await;
-        let (listen, http_listen, masters) = (ANY_PORT.into(), String::new(), self.addresses.clone());
+        let listen = ANY_PORT.into();
+        let http_listen = String::new();
+        let masters = self.addresses.clone();
         let options =
             ChunkserverOptions { data: vec![data], listen, http_listen, masters, ..Default::default() };
         let server = ChunkserverDaemon::start(options).await.unwrap();
@@ -189,7 +193,7 @@ async fn until<T>(mut step: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
     let end = tokio::time::Instant::now() + LIMIT;
     loop {
         match step().await {
-            Ok(done) => return done,
+            Ok(value) => return value,
             Err(error) => assert!(tokio::time::Instant::now() < end, "{error:#}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -222,14 +226,15 @@ async fn cluster_forms_although_every_write_is_interrupted() {
 async fn lost_secrets_and_disks_never_start_a_second_cluster() {
     let mut rig = Rig::new().await;
     rig.form(1).await;
-    let founds = async |disk| until(async || start::master(&rig.records, &rig.disk(disk), true).await).await;
-    assert!(!founds("blank").await);
+    let creates_cluster =
+        async |disk| until(async || start::master(&rig.records, &rig.disk(disk), true).await).await;
+    assert!(!creates_cluster("blank").await);
     rig.delete("c-state");
-    assert!(!founds("blank without the state").await);
+    assert!(!creates_cluster("blank without the state").await);
 
     let authority = rig.object("c-authority");
     rig.delete("c-authority");
-    assert!(!founds("master-0").await, "a master with a disk starts without the Secret");
+    assert!(!creates_cluster("master-0").await, "a master with a disk starts without the Secret");
     start::master(&rig.records, &rig.disk("blank without the Secret"), true).await.unwrap_err();
     rig.settle(now()).await;
     assert_eq!(rig.object("c-authority"), authority);
@@ -239,13 +244,13 @@ async fn lost_secrets_and_disks_never_start_a_second_cluster() {
     rig.records.api.put(&mut foreign).await.unwrap();
     let own = || Authority::load(&rig.disk("master-0").join(CA_FILE)).unwrap();
     let before = own();
-    assert!(!founds("master-0").await);
+    assert!(!creates_cluster("master-0").await);
     assert_eq!(own(), before);
 
     rig.delete("c-authority");
     rig.delete("c-root");
-    let refused = reconcile(&rig.records, &rig.addresses, now()).await.unwrap_err();
-    assert!(refused.to_string().contains("restore one of them"), "{refused:#}");
+    let error = reconcile(&rig.records, &rig.addresses, now()).await.unwrap_err();
+    assert!(error.to_string().contains("restore one of them"), "{error:#}");
     assert_eq!(rig.object("c-authority"), None);
 }
 
@@ -267,7 +272,8 @@ async fn invitation_is_renewed_and_root_joins_again() {
     rig.root().await.mkdir("/d", true, 0o755).await.unwrap();
 
     // This is what the kubelet does for `fsGroup`.
-    let (disk, key) = (rig.disk("chunkserver"), runtime_real::daemon::IDENTITY);
+    let disk = rig.disk("chunkserver");
+    let key = runtime_real::daemon::IDENTITY;
     std::fs::set_permissions(disk.join(key), std::fs::Permissions::from_mode(0o660)).unwrap();
     rig.delete("c-invitation");
     start::restrict_keys(&disk).unwrap();
@@ -279,8 +285,8 @@ async fn api_server_with_another_certificate_is_rejected() {
     let rig = Rig::new().await;
     rig.records.state().await.unwrap();
     std::fs::write(rig.home.path().join("ca.crt"), self_signed().1).unwrap();
-    let refused = format!("{:#}", rig.records.state().await.unwrap_err());
-    assert!(refused.contains("invalid peer certificate"), "{refused}");
+    let error = format!("{:#}", rig.records.state().await.unwrap_err());
+    assert!(error.contains("invalid peer certificate"), "{error}");
 }
 
 proptest! {

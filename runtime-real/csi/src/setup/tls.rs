@@ -38,16 +38,16 @@ struct Verifier {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.trusted.iter().any(|trusted| trusted[..] == own[..]) {
-            return self.chains.verify_server_cert(own, intermediates, name, ocsp, now);
+        if !self.trusted.iter().any(|trusted| trusted[..] == end_entity[..]) {
+            return self.chains.verify_server_cert(end_entity, intermediates, name, ocsp, now);
         }
-        verify_server_name(&rustls::server::ParsedCertificate::try_from(own)?, name)?;
+        verify_server_name(&rustls::server::ParsedCertificate::try_from(end_entity)?, name)?;
         Ok(ServerCertVerified::assertion())
     }
 

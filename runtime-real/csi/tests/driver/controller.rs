@@ -10,8 +10,9 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn volume_has_its_parameters_and_grows_online() {
-    let world = World::start().await;
-    let (cluster, controller) = (&world.cluster, world.controller().await);
+    let fixture = Fixture::start().await;
+    let cluster = &fixture.cluster;
+    let controller = fixture.controller().await;
     let identity = Calls { service: "csi.v1.Identity", ..controller.calls.clone() };
     assert_eq!(identity.ok::<GetPluginInfoResponse>("GetPluginInfo", &Empty {}).await.name, "csi.cairn");
     identity.fails("Other", &Empty {}, Code::Unimplemented, "Other").await;
@@ -33,11 +34,11 @@ async fn volume_has_its_parameters_and_grows_online() {
     assert_eq!((keeping.class, keeping.replicas), (StorageClass::Hot, 1));
 
     let large = vec![7; 2 * MIB as usize];
-    let refused = cluster.write("/volumes/a/data/f", large.clone()).await.unwrap_err();
-    assert_eq!(refused.reason(), Some(Reason::QuotaExceeded), "{refused}");
-    for asked in [4 * MIB, 2 * MIB] {
+    let error = cluster.write("/volumes/a/data/f", large.clone()).await.unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::QuotaExceeded), "{error}");
+    for bytes in [4 * MIB, 2 * MIB] {
         let grown: ControllerExpandVolumeResponse =
-            controller.ok("ControllerExpandVolume", &expansion("a", asked)).await;
+            controller.ok("ControllerExpandVolume", &expansion("a", bytes)).await;
         assert_eq!((grown.capacity_bytes, grown.node_expansion_required), (4 * MIB, false));
     }
     cluster.write("/volumes/a/data/f", large).await.unwrap();
@@ -54,7 +55,7 @@ async fn volume_has_its_parameters_and_grows_online() {
     }
 
     controller.delete("a").await;
-    assert_eq!(world.names("/volumes").await, [".new"]);
+    assert_eq!(fixture.names("/volumes").await, [".new"]);
     assert!(cluster.quotas().await.unwrap().is_empty());
     controller.fails("ControllerExpandVolume", &expansion("a", MIB), Code::NotFound, "\"a\"").await;
     cluster.restore("/volumes/a/data", None, Some("/rescued".into())).await.unwrap();
@@ -63,8 +64,8 @@ async fn volume_has_its_parameters_and_grows_online() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_are_rejected_by_key_and_create_nothing() {
-    let world = World::start().await;
-    let controller = world.controller().await;
+    let fixture = Fixture::start().await;
+    let controller = fixture.controller().await;
     let invalid = async |request: CreateVolumeRequest, text: &str| {
         controller.fails("CreateVolume", &request, Code::InvalidArgument, text).await;
     };
@@ -108,15 +109,15 @@ async fn invalid_requests_are_rejected_by_key_and_create_nothing() {
     for method in ["DeleteVolume", "DeleteSnapshot", "ControllerExpandVolume", "ValidateVolumeCapabilities"] {
         controller.fails(method, &Empty {}, Code::InvalidArgument, "_id is required").await;
     }
-    assert!(world.cluster.stat("/volumes").await.is_err());
+    assert!(fixture.cluster.stat("/volumes").await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn validation_confirms_only_what_a_dynamic_or_static_volume_supports() {
-    let world = World::start().await;
-    let controller = world.controller().await;
+    let fixture = Fixture::start().await;
+    let controller = fixture.controller().await;
     controller.create(&claim("a")).await;
-    world.cluster.create_dir_all("/dataset").await.unwrap();
+    fixture.cluster.create_dir_all("/dataset").await.unwrap();
     let request = |volume: &str, context: &[_], capability| ValidateVolumeCapabilitiesRequest {
         volume_id: volume.into(),
         volume_context: map(context),
@@ -141,16 +142,17 @@ async fn validation_confirms_only_what_a_dynamic_or_static_volume_supports() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_reach_nothing_but_volumes_and_other_users_reach_no_volume() {
-    let world = World::start().await;
-    let (cluster, controller) = (&world.cluster, world.controller().await);
+    let fixture = Fixture::start().await;
+    let cluster = &fixture.cluster;
+    let controller = fixture.controller().await;
     controller.create(&claim("a")).await;
     let odd = controller.create(&claim("../odd name")).await.volume_id;
-    assert_eq!(world.names("/volumes").await, [".new", &odd, "a"]);
+    assert_eq!(fixture.names("/volumes").await, [".new", &odd, "a"]);
     for directory in ["/other/data", "/volumes/manual/data"] {
         cluster.create_dir_all(directory).await.unwrap();
     }
     cluster.symlink("/volumes/a", "/volumes/link").await.unwrap();
-    let before = described(cluster, "/").await;
+    let before = describe_tree(cluster, "/").await;
     for volume in ["../other", "a/", "a/data", ".", "..", ".new", "/other", "manual", "link"] {
         controller.delete(volume).await;
         controller.ok::<Empty>("DeleteSnapshot", &id(&format!("{volume}@s"))).await;
@@ -164,7 +166,7 @@ async fn ids_reach_nothing_but_volumes_and_other_users_reach_no_volume() {
         controller.fails("CreateVolume", &restore_of(snapshot, "b"), Code::NotFound, "snapshot").await;
     }
     controller.fails("CreateVolume", &claim("manual"), Code::AlreadyExists, "not a volume").await;
-    assert_eq!(described(cluster, "/").await, before);
+    assert_eq!(describe_tree(cluster, "/").await, before);
 
     let user =
         |group: &str| cluster.with_identity(Identity { user: "ann".into(), groups: vec![group.into()] });
@@ -172,7 +174,7 @@ async fn ids_reach_nothing_but_volumes_and_other_users_reach_no_volume() {
     assert!(matches!(denied, ClientError::Master(MasterError::PermissionDenied { .. })), "{denied}");
     user(cairn_csi::VOLUMES_GROUP).create_dir_all("/volumes/a/data/hers").await.unwrap();
 
-    let misdirected = world.controller_for("/other", world.master()).await;
+    let misdirected = fixture.controller_for("/other", fixture.master()).await;
     misdirected.fails("CreateVolume", &claim("a"), Code::FailedPrecondition, "--root").await;
     assert_eq!(cluster.stat("/other").await.unwrap().mode, 0o755);
 }
@@ -200,11 +202,12 @@ async fn fill(cluster: &Cluster, data: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clones_and_restored_snapshots_equal_their_source_and_outlive_it() {
-    let world = World::start().await;
-    let (cluster, controller) = (&world.cluster, world.controller().await);
+    let fixture = Fixture::start().await;
+    let cluster = &fixture.cluster;
+    let controller = fixture.controller().await;
     controller.create(&claim("a")).await;
     fill(cluster, "/volumes/a/data").await;
-    let original = described(cluster, "/volumes/a/data").await;
+    let original = describe_tree(cluster, "/volumes/a/data").await;
     let request = clone_of("a", "clone");
     assert_eq!(controller.create(&request).await.content_source, request.volume_content_source);
     assert_eq!(cluster.snapshots(None).await.unwrap().0, []);
@@ -225,27 +228,29 @@ async fn clones_and_restored_snapshots_equal_their_source_and_outlive_it() {
     controller.fails("CreateVolume", &small, Code::OutOfRange, "capacity_range").await;
     let few = CreateVolumeRequest { parameters: map(&[("inodes", "6")]), ..restore.clone() };
     controller.fails("CreateVolume", &few, Code::InvalidArgument, "inodes").await;
-    let (capacity_range, parameters) = (range(snapshot.size_bytes, 0), map(&[("inodes", "7")]));
+    let capacity_range = range(snapshot.size_bytes, 0);
+    let parameters = map(&[("inodes", "7")]);
     controller.create(&CreateVolumeRequest { capacity_range, parameters, ..restore }).await;
 
     // The name can be used again while the old volume's snapshot exists.
     controller.create(&CreateVolumeRequest { capacity_range: range(2 * MIB, 0), ..claim("a") }).await;
-    assert_eq!(world.names("/volumes/a/data").await, [""; 0]);
+    assert_eq!(fixture.names("/volumes/a/data").await, [""; 0]);
     controller.delete("a").await;
     assert_eq!(controller.snapshot_ids(Default::default()).await.0, ["a@s"]);
     controller.ok::<Empty>("DeleteSnapshot", &id("a@s")).await;
-    assert_eq!(world.names("/volumes").await, [".new", "clone", "restored"]);
-    assert_eq!(world.names("/volumes/.new").await, [""; 0]);
+    assert_eq!(fixture.names("/volumes").await, [".new", "clone", "restored"]);
+    assert_eq!(fixture.names("/volumes/.new").await, [""; 0]);
     for copy in ["clone", "restored"] {
-        assert_eq!(described(cluster, &format!("/volumes/{copy}/data")).await, original);
+        assert_eq!(describe_tree(cluster, &format!("/volumes/{copy}/data")).await, original);
         assert_eq!(cluster.read(format!("/volumes/{copy}/data/second name")).await.unwrap(), "contents");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_are_listed_in_pages_and_limited() {
-    let world = World::start().await;
-    let (cluster, controller) = (&world.cluster, world.controller().await);
+    let fixture = Fixture::start().await;
+    let cluster = &fixture.cluster;
+    let controller = fixture.controller().await;
     for (volume, name) in [("b", "z"), ("a", "y"), ("a", "x")] {
         controller.create(&claim(volume)).await;
         controller.snapshot(volume, name).await;
@@ -260,7 +265,8 @@ async fn snapshots_are_listed_in_pages_and_limited() {
     for (volume, snapshot, count) in
         [("a", "", 2), ("", "b@z", 1), ("a", "b@z", 0), ("c", "", 0), ("", "z", 0)]
     {
-        let (source_volume_id, snapshot_id) = (volume.into(), snapshot.into());
+        let source_volume_id = volume.into();
+        let snapshot_id = snapshot.into();
         let request = ListSnapshotsRequest { source_volume_id, snapshot_id, ..Default::default() };
         assert_eq!(controller.snapshot_ids(request).await.0.len(), count);
     }

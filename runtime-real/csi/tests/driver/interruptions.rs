@@ -37,7 +37,8 @@ impl Service<http::Request<Body>> for Gate {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (Gate { mut master, state }, mut number) = (self.clone(), 0);
+        let Gate { mut master, state } = self.clone();
+        let mut number = 0;
         state.send_modify(|counts| {
             counts.arrived += 1;
             number = counts.arrived;
@@ -60,18 +61,18 @@ struct Gated {
 }
 
 impl Gated {
-    async fn start(world: &World, allowed: usize) -> Gated {
+    async fn start(fixture: &Fixture, allowed: usize) -> Gated {
         let master =
-            Channel::from_shared(format!("http://{}", world.master())).unwrap().connect().await.unwrap();
+            Channel::from_shared(format!("http://{}", fixture.master())).unwrap().connect().await.unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (state, mut server) =
-            (watch::Sender::new(Counts { allowed, ..Counts::default() }), JoinSet::new());
+        let state = watch::Sender::new(Counts { allowed, ..Counts::default() });
+        let mut server = JoinSet::new();
         let incoming = tokio_stream::StreamExt::map(TcpListenerStream::new(listener), |stream| {
             stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
         });
         server.spawn(Server::builder().serve_with_incoming(Gate { master, state: state.clone() }, incoming));
-        Gated { controller: world.controller_for("/volumes", address).await, state, _server: server }
+        Gated { controller: fixture.controller_for("/volumes", address).await, state, _server: server }
     }
 
     /// Waits until all allowed requests are answered and another one is held back.
@@ -83,38 +84,39 @@ impl Gated {
 }
 
 /// Starts a call, and kills its controller after `steps` requests. Returns whether the call has finished before.
-async fn interrupt(world: &World, steps: usize, method: &str, request: &impl Message) -> bool {
-    let gated = Gated::start(world, steps).await;
+async fn interrupt(fixture: &Fixture, steps: usize, method: &str, request: &impl Message) -> bool {
+    let gated = Gated::start(fixture, steps).await;
     tokio::select! {
-        answer = gated.controller.once::<Empty>(method, request) => answer.map(|_| true).expect(method),
+        response = gated.controller.once::<Empty>(method, request) => response.map(|_| true).expect(method),
         () = gated.stalled() => false,
     }
 }
 
 /// Runs `round` with more and more steps, until its call finishes.
-async fn at_each_step(least: usize, round: impl AsyncFn(usize, &str) -> bool) {
+async fn at_each_step(min_steps: usize, round: impl AsyncFn(usize, &str) -> bool) {
     let mut steps = 0;
     while !round(steps, &format!("v{steps}")).await {
         steps += 1;
     }
-    assert!(steps >= least, "the call took only {steps} requests");
+    assert!(steps >= min_steps, "the call took only {steps} requests");
 }
 
-async fn source(world: &World, controller: &Controller) -> Vec<String> {
+async fn source(fixture: &Fixture, controller: &Controller) -> Vec<String> {
     controller.create(&claim("source")).await;
-    let file = world.cluster.write("/volumes/source/data/file", "contents").await.unwrap();
-    world.cluster.hard_link(file.node, "/volumes/source/data/link").await.unwrap();
-    world.cluster.set_xattr(file.node, "user.a", Some(b"b".into())).await.unwrap();
-    described(&world.cluster, "/volumes/source/data").await
+    let file = fixture.cluster.write("/volumes/source/data/file", "contents").await.unwrap();
+    fixture.cluster.hard_link(file.node, "/volumes/source/data/link").await.unwrap();
+    fixture.cluster.set_xattr(file.node, "user.a", Some(b"b".into())).await.unwrap();
+    describe_tree(&fixture.cluster, "/volumes/source/data").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_creation_is_completed_by_the_next_controller() {
-    let world = World::start().await;
-    let (cluster, next) = (&world.cluster, world.controller().await);
+    let fixture = Fixture::start().await;
+    let cluster = &fixture.cluster;
+    let next = fixture.controller().await;
     at_each_step(12, async |steps, name| {
         let request = claim_with(name, &[("mode", "0750"), ("inodes", "9"), ("storageClass", "hot")]);
-        let is_finished = interrupt(&world, steps, "CreateVolume", &request).await;
+        let is_finished = interrupt(&fixture, steps, "CreateVolume", &request).await;
         let path = &next.create(&request).await.volume_context["path"];
         assert_eq!(cluster.stat(path).await.unwrap().mode, 0o750);
         let limits = cluster.quotas_at(path).await.unwrap()[0].limits;
@@ -122,7 +124,7 @@ async fn interrupted_creation_is_completed_by_the_next_controller() {
         assert_eq!(cluster.class_of(path).await.unwrap().keeping.class.name(), "hot");
         let root = cluster.stat("/volumes").await.unwrap();
         assert_eq!((root.mode, &*root.group), (0o710, cairn_csi::VOLUMES_GROUP));
-        assert_eq!(world.names("/volumes/.new").await, [""; 0]);
+        assert_eq!(fixture.names("/volumes/.new").await, [""; 0]);
         // The next round creates the root again.
         cluster.delete("/volumes", true).await.unwrap();
         is_finished
@@ -131,17 +133,18 @@ async fn interrupted_creation_is_completed_by_the_next_controller() {
 }
 
 /// Checks that a partial copy never shows, and that the next controller makes a whole one.
-async fn interrupt_copy(world: &World, next: &Controller, request: CreateVolumeRequest) {
-    let (cluster, path) = (&world.cluster, format!("/volumes/{}/data", request.name));
-    let original = described(cluster, "/volumes/source/data").await;
+async fn interrupt_copy(fixture: &Fixture, next: &Controller, request: CreateVolumeRequest) {
+    let cluster = &fixture.cluster;
+    let path = format!("/volumes/{}/data", request.name);
+    let original = describe_tree(cluster, "/volumes/source/data").await;
     let snapshots = next.snapshot_ids(Default::default()).await;
     at_each_step(20, async |steps, _| {
-        let is_finished = interrupt(world, steps, "CreateVolume", &request).await;
+        let is_finished = interrupt(fixture, steps, "CreateVolume", &request).await;
         if cluster.stat(&path).await.is_ok() {
-            assert_eq!(described(cluster, &path).await, original);
+            assert_eq!(describe_tree(cluster, &path).await, original);
         }
         assert_eq!(next.create(&request).await.capacity_bytes, MIB);
-        assert_eq!(described(cluster, &path).await, original);
+        assert_eq!(describe_tree(cluster, &path).await, original);
         assert_eq!(next.snapshot_ids(Default::default()).await, snapshots);
         next.delete(&request.name).await;
         is_finished
@@ -151,57 +154,57 @@ async fn interrupt_copy(world: &World, next: &Controller, request: CreateVolumeR
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_clone_is_completed_by_the_next_controller() {
-    let world = World::start().await;
-    let next = world.controller().await;
-    source(&world, &next).await;
-    interrupt_copy(&world, &next, clone_of("source", "new")).await;
+    let fixture = Fixture::start().await;
+    let next = fixture.controller().await;
+    source(&fixture, &next).await;
+    interrupt_copy(&fixture, &next, clone_of("source", "new")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_restore_into_a_reused_name_is_completed_by_the_next_controller() {
-    let world = World::start().await;
-    let next = world.controller().await;
-    source(&world, &next).await;
+    let fixture = Fixture::start().await;
+    let next = fixture.controller().await;
+    source(&fixture, &next).await;
     next.snapshot("source", "s").await;
     // A name whose earlier volume has left a snapshot is committed in another way.
     next.create(&claim("reused")).await;
     next.snapshot("reused", "old").await;
     next.delete("reused").await;
-    interrupt_copy(&world, &next, restore_of("source@s", "reused")).await;
+    interrupt_copy(&fixture, &next, restore_of("source@s", "reused")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_interrupted_calls_are_completed_by_the_next_controller() {
-    let world = World::start().await;
-    let next = world.controller().await;
+    let fixture = Fixture::start().await;
+    let next = fixture.controller().await;
     at_each_step(6, async |steps, name| {
         next.create(&claim(name)).await;
         let expand = expansion(name, 2 * MIB);
-        let mut is_finished = interrupt(&world, steps, "ControllerExpandVolume", &expand).await;
+        let mut is_finished = interrupt(&fixture, steps, "ControllerExpandVolume", &expand).await;
         next.ok::<Empty>("ControllerExpandVolume", &expand).await;
         assert_eq!(next.create(&claim(name)).await.capacity_bytes, 2 * MIB);
-        is_finished &= interrupt(&world, steps, "CreateSnapshot", &snapshot_of(name, "s")).await;
+        is_finished &= interrupt(&fixture, steps, "CreateSnapshot", &snapshot_of(name, "s")).await;
         let snapshot = next.snapshot(name, "s").await.snapshot_id;
-        is_finished &= interrupt(&world, steps, "DeleteVolume", &id(name)).await;
+        is_finished &= interrupt(&fixture, steps, "DeleteVolume", &id(name)).await;
         next.delete(name).await;
-        assert_eq!(world.names(&format!("/volumes/{name}")).await, [""; 0]);
+        assert_eq!(fixture.names(&format!("/volumes/{name}")).await, [""; 0]);
         assert_eq!(next.snapshot_ids(Default::default()).await.0, [&*snapshot]);
-        is_finished &= interrupt(&world, steps, "DeleteSnapshot", &id(&snapshot)).await;
+        is_finished &= interrupt(&fixture, steps, "DeleteSnapshot", &id(&snapshot)).await;
         next.ok::<Empty>("DeleteSnapshot", &id(&snapshot)).await;
         next.create(&claim("plain")).await;
-        is_finished &= interrupt(&world, steps, "DeleteVolume", &id("plain")).await;
+        is_finished &= interrupt(&fixture, steps, "DeleteVolume", &id("plain")).await;
         next.delete("plain").await;
-        assert_eq!(world.names("/volumes").await, [".new"]);
+        assert_eq!(fixture.names("/volumes").await, [".new"]);
         is_finished
     })
     .await;
 }
 
 /// Lets requests through one at a time, until the controller has begun to copy.
-async fn advance_into_copy(world: &World, gated: &Gated) {
+async fn advance_into_copy(fixture: &Fixture, gated: &Gated) {
     loop {
         gated.stalled().await;
-        if world.cluster.walk("/volumes/.new", None).await.unwrap().len() > 1 {
+        if fixture.cluster.walk("/volumes/.new", None).await.unwrap().len() > 1 {
             return;
         }
         gated.state.send_modify(|counts| counts.allowed += 1);
@@ -210,41 +213,43 @@ async fn advance_into_copy(world: &World, gated: &Gated) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_goes_on_without_its_caller_and_keeps_other_calls_away() {
-    let world = World::start().await;
-    let first = world.controller().await;
-    let original = source(&world, &first).await;
+    let fixture = Fixture::start().await;
+    let first = fixture.controller().await;
+    let original = source(&fixture, &first).await;
     first.snapshot("source", "s").await;
-    let (gated, request) = (Gated::start(&world, 0).await, restore_of("source@s", "a"));
+    let gated = Gated::start(&fixture, 0).await;
+    let request = restore_of("source@s", "a");
     let controller = &gated.controller;
     tokio::select! {
-        answer = controller.once::<Empty>("CreateVolume", &request) => panic!("{answer:?}"),
-        () = advance_into_copy(&world, &gated) => {}
+        response = controller.once::<Empty>("CreateVolume", &request) => panic!("{response:?}"),
+        () = advance_into_copy(&fixture, &gated) => {}
     }
     controller.fails("CreateVolume", &request, Code::Aborted, "in progress").await;
     controller.fails("DeleteVolume", &id("a"), Code::Aborted, "in progress").await;
     controller.fails("DeleteSnapshot", &id("source@s"), Code::FailedPrecondition, "restored").await;
     gated.state.send_modify(|counts| counts.allowed = usize::MAX);
-    rig::eventually("the volume", async || world.cluster.stat("/volumes/a").await.ok()).await;
-    assert_eq!(described(&world.cluster, "/volumes/a/data").await, original);
+    rig::eventually("the volume", async || fixture.cluster.stat("/volumes/a").await.ok()).await;
+    assert_eq!(describe_tree(&fixture.cluster, "/volumes/a/data").await, original);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_controller_removes_what_no_repeated_call_would() {
-    let world = World::start().await;
-    let first = world.controller().await;
-    source(&world, &first).await;
+    let fixture = Fixture::start().await;
+    let first = fixture.controller().await;
+    source(&fixture, &first).await;
     first.snapshot("source", "s").await;
-    let (gated, request) = (Gated::start(&world, 0).await, restore_of("source@s", "abandoned"));
+    let gated = Gated::start(&fixture, 0).await;
+    let request = restore_of("source@s", "abandoned");
     tokio::select! {
-        answer = gated.controller.once::<Empty>("CreateVolume", &request) => panic!("{answer:?}"),
-        () = advance_into_copy(&world, &gated) => {}
+        response = gated.controller.once::<Empty>("CreateVolume", &request) => panic!("{response:?}"),
+        () = advance_into_copy(&fixture, &gated) => {}
     }
     drop(gated);
     first.delete("source").await;
-    world.cluster.delete_snapshot("/volumes/source", "s").await.unwrap();
-    world.cluster.create_dir_all("/volumes/foreign").await.unwrap();
-    let _next = world.controller().await;
-    let is_swept = async || world.names("/volumes").await == [".new", "foreign"];
+    fixture.cluster.delete_snapshot("/volumes/source", "s").await.unwrap();
+    fixture.cluster.create_dir_all("/volumes/foreign").await.unwrap();
+    let _next = fixture.controller().await;
+    let is_swept = async || fixture.names("/volumes").await == [".new", "foreign"];
     rig::eventually("the sweep", async || is_swept().await.then_some(())).await;
-    assert_eq!(world.names("/volumes/.new").await, [""; 0]);
+    assert_eq!(fixture.names("/volumes/.new").await, [""; 0]);
 }

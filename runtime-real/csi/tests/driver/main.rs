@@ -24,14 +24,14 @@ use tonic::{Code, Status};
 const MIB: i64 = 1 << 20;
 
 /// A cluster, with a client that acts as root.
-struct World {
+struct Fixture {
     cluster: Cluster,
     daemons: [Handle; 2],
     home: TempDir,
 }
 
-impl World {
-    async fn start() -> World {
+impl Fixture {
+    async fn start() -> Fixture {
         let home = TempDir::new().unwrap();
         let mut options = rig::master_options(home.path());
         options.tuning.startup_grace_ms = 500;
@@ -41,7 +41,7 @@ impl World {
         let cluster = cluster.with_identity(Identity { user: "root".into(), groups: vec!["root".into()] });
         rig::eventually("level 7", async || (cluster.feature_level().await.unwrap() >= 7).then_some(()))
             .await;
-        World { cluster, daemons, home }
+        Fixture { cluster, daemons, home }
     }
 
     fn master(&self) -> String {
@@ -177,7 +177,8 @@ fn block() -> VolumeCapability {
 
 /// A request for an empty volume of 1 MiB.
 fn claim(name: &str) -> CreateVolumeRequest {
-    let (name, volume_capabilities) = (name.into(), vec![shared()]);
+    let name = name.into();
+    let volume_capabilities = vec![shared()];
     CreateVolumeRequest { name, capacity_range: range(MIB, 0), volume_capabilities, ..Default::default() }
 }
 
@@ -208,7 +209,7 @@ fn expansion(volume: &str, bytes: i64) -> ControllerExpandVolumeRequest {
 }
 
 /// Describes each entry of a tree with all that a copy must keep. A hard link is described by its first name.
-async fn described(cluster: &Cluster, top: &str) -> Vec<String> {
+async fn describe_tree(cluster: &Cluster, top: &str) -> Vec<String> {
     let mut entries = cluster.walk(top, None).await.unwrap();
     entries.push(cluster.stat(top).await.unwrap());
     entries.sort_by(|a, b| a.path.cmp(&b.path));

@@ -20,32 +20,32 @@ struct Plugin {
     kubelet: PathBuf,
 }
 
-pub(super) async fn world() -> Option<World> {
+pub(super) async fn fixture_if_privileged() -> Option<Fixture> {
     let is_admin =
         rustix::thread::capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
     if !is_admin || fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
         let _ = writeln!(std::io::stderr(), "skipped: this user is not permitted to mount on this machine");
         return None;
     }
-    let world = World::start().await;
-    fs::set_permissions(world.home.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    Some(world)
+    let fixture = Fixture::start().await;
+    fs::set_permissions(fixture.home.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    Some(fixture)
 }
 
 impl Plugin {
-    async fn start(world: &World) -> Plugin {
-        let kubelet = world.home.path().canonicalize().unwrap().join("k");
+    async fn start(fixture: &Fixture) -> Plugin {
+        let kubelet = fixture.home.path().canonicalize().unwrap().join("k");
         fs::create_dir(&kubelet).unwrap();
         // Other users pass through it to their volumes.
         fs::set_permissions(&kubelet, fs::Permissions::from_mode(0o755)).unwrap();
-        let (process, calls) = Plugin::spawn(world, &kubelet).await;
+        let (process, calls) = Plugin::spawn(fixture, &kubelet).await;
         Plugin { process, calls, kubelet }
     }
 
     /// Starts the program, and finds its socket as the kubelet does.
-    async fn spawn(world: &World, kubelet: &Path) -> (Child, Calls) {
+    async fn spawn(fixture: &Fixture, kubelet: &Path) -> (Child, Calls) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cairn-csi"));
-        command.args(["node", "--node-id", "n1", "--identity", "none", "--master", &world.master()]);
+        command.args(["node", "--node-id", "n1", "--identity", "none", "--master", &fixture.master()]);
         command.arg("--kubelet-dir").arg(kubelet).arg("--state-dir").arg(kubelet.join("state"));
         let process = command.env("CAIRN_LOG", "error").process_group(0).spawn().unwrap();
         let socket = kubelet.join("plugins_registry/csi.cairn@reg.sock");
@@ -62,10 +62,10 @@ impl Plugin {
     }
 
     /// Kills the plugin and its mount processes, and starts another.
-    async fn crash(&mut self, world: &World) {
+    async fn crash(&mut self, fixture: &Fixture) {
         self.signal(Signal::KILL);
         self.process.wait().unwrap();
-        (self.process, self.calls) = Plugin::spawn(world, &self.kubelet).await;
+        (self.process, self.calls) = Plugin::spawn(fixture, &self.kubelet).await;
     }
 
     fn path(&self, name: &str) -> String {
@@ -98,7 +98,7 @@ impl Plugin {
         VolumeAtPath { volume_id: volume.into(), path: self.path(name) }
     }
 
-    async fn done(&self, method: &str, request: &impl Message) {
+    async fn call_ok(&self, method: &str, request: &impl Message) {
         self.calls.ok::<Empty>(method, request).await;
     }
 
@@ -127,19 +127,20 @@ impl Drop for Plugin {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_share_a_volume_with_its_quota_and_group() {
-    let Some(world) = world().await else { return };
-    let (controller, node) = (world.controller().await, Plugin::start(&world).await);
+    let Some(fixture) = fixture_if_privileged().await else { return };
+    let controller = fixture.controller().await;
+    let node = Plugin::start(&fixture).await;
     assert_eq!(node.calls.ok::<NodeGetInfoResponse>("NodeGetInfo", &Empty {}).await.node_id, "n1");
     let volume = controller.create(&claim_with("a", &[("mode", "0700"), ("inodes", "20")])).await;
     let mount = MountVolume { volume_mount_group: "54321".into(), ..Default::default() };
     let staged = node.staging(&volume, capability(access::MULTI_NODE_MULTI_WRITER, mount));
-    node.done("NodeStageVolume", &staged).await;
+    node.call_ok("NodeStageVolume", &staged).await;
     let writer = node.publication(&staged, "writer");
     let reader = NodePublishVolumeRequest { readonly: true, ..node.publication(&staged, "reader") };
-    tokio::join!(node.done("NodePublishVolume", &writer), node.done("NodePublishVolume", &reader));
+    tokio::join!(node.call_ok("NodePublishVolume", &writer), node.call_ok("NodePublishVolume", &reader));
     assert_eq!(node.mounts().len(), 3);
 
-    let top = world.cluster.stat("/volumes/a/data").await.unwrap();
+    let top = fixture.cluster.stat("/volumes/a/data").await.unwrap();
     assert_eq!((&*top.group, top.mode), ("54321", 0o2770));
     let write_as = |group| {
         let mut shell = Command::new("sh");
@@ -166,21 +167,21 @@ async fn pods_share_a_volume_with_its_quota_and_group() {
     assert_eq!(node.statistics("a", "writer").await.0[0].total, 8 * MIB);
 
     for pod in ["writer", "reader"] {
-        node.done("NodeUnpublishVolume", &node.at("a", pod)).await;
+        node.call_ok("NodeUnpublishVolume", &node.at("a", pod)).await;
         assert!(!fs::exists(node.path(pod)).unwrap());
     }
-    node.done("NodeUnstageVolume", &node.at("a", "staged a")).await;
+    node.call_ok("NodeUnstageVolume", &node.at("a", "staged a")).await;
     assert_eq!(node.mounts().len(), 0);
-    assert_eq!(world.cluster.read("/volumes/a/data/f").await.unwrap(), "shared\n");
+    assert_eq!(fixture.cluster.read("/volumes/a/data/f").await.unwrap(), "shared\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_and_invalid_calls_get_the_codes_of_the_specification() {
-    let Some(world) = world().await else { return };
-    let node = Plugin::start(&world).await;
+    let Some(fixture) = fixture_if_privileged().await else { return };
+    let node = Plugin::start(&fixture).await;
     let calls = &node.calls;
-    world.cluster.create_dir_all("/static/one").await.unwrap();
-    world.cluster.symlink("/static", "/link").await.unwrap();
+    fixture.cluster.create_dir_all("/static/one").await.unwrap();
+    fixture.cluster.symlink("/static", "/link").await.unwrap();
     let volume = |id: &str, context: &[_]| Volume {
         volume_id: id.into(),
         volume_context: map(context),
@@ -203,10 +204,10 @@ async fn conflicting_and_invalid_calls_get_the_codes_of_the_specification() {
     let first = node.publication(&staged, "first");
     calls.fails("NodePublishVolume", &first, Code::FailedPrecondition, "not staged").await;
     assert!(node.mounts().is_empty() && !fs::exists(node.path("first")).unwrap());
-    node.done("NodeStageVolume", &staged).await;
+    node.call_ok("NodeStageVolume", &staged).await;
     let other = NodeStageVolumeRequest { volume_capability: Some(with_option("ro")), ..staged.clone() };
     calls.fails("NodeStageVolume", &other, Code::AlreadyExists, "staged").await;
-    node.done("NodePublishVolume", &first).await;
+    node.call_ok("NodePublishVolume", &first).await;
     let unstaged = NodePublishVolumeRequest { staging_target_path: String::new(), ..first.clone() };
     calls.fails("NodePublishVolume", &unstaged, Code::FailedPrecondition, "staging_target_path").await;
     let read_only = NodePublishVolumeRequest { readonly: true, ..first.clone() };
@@ -217,7 +218,7 @@ async fn conflicting_and_invalid_calls_get_the_codes_of_the_specification() {
 
     let readers = capability(access::MULTI_NODE_READER_ONLY, MountVolume::default());
     let second = node.staging(&volume("b", &[("path", "/static/one")]), readers);
-    node.done("NodeStageVolume", &second).await;
+    node.call_ok("NodeStageVolume", &second).await;
     calls
         .fails(
             "NodePublishVolume",
@@ -226,39 +227,40 @@ async fn conflicting_and_invalid_calls_get_the_codes_of_the_specification() {
             "another volume",
         )
         .await;
-    node.done("NodePublishVolume", &node.publication(&second, "second")).await;
+    node.call_ok("NodePublishVolume", &node.publication(&second, "second")).await;
     assert_eq!(fs::write(node.path("second/f"), "").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     for request in [node.at("c", "first"), node.at("a", "nowhere")] {
         calls.fails("NodeGetVolumeStats", &request, Code::NotFound, "not mounted").await;
     }
-    world.cluster.delete("/static/one", true).await.unwrap();
+    fixture.cluster.delete("/static/one", true).await.unwrap();
     let (_, condition) = node.statistics("b", "second").await;
     assert!(condition.abnormal && condition.message.contains("/static/one"), "{condition:?}");
 
     // Files that are not the plugin's stay, even in its way.
     fs::create_dir_all(node.path("full/kept")).unwrap();
     calls.fails("NodeUnpublishVolume", &node.at("a", "full"), Code::Internal, "remove").await;
-    node.done("NodeUnpublishVolume", &node.at("a", "gone/pod")).await;
+    node.call_ok("NodeUnpublishVolume", &node.at("a", "gone/pod")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_mounts_are_reported_replaced_and_removed() {
-    let Some(world) = world().await else { return };
-    let (controller, mut node) = (world.controller().await, Plugin::start(&world).await);
+    let Some(fixture) = fixture_if_privileged().await else { return };
+    let controller = fixture.controller().await;
+    let mut node = Plugin::start(&fixture).await;
     let staged = node.staging(&controller.create(&claim("a")).await, shared());
-    node.done("NodeStageVolume", &staged).await;
+    node.call_ok("NodeStageVolume", &staged).await;
     for pod in ["old", "again"] {
-        node.done("NodePublishVolume", &node.publication(&staged, pod)).await;
+        node.call_ok("NodePublishVolume", &node.publication(&staged, pod)).await;
     }
     fs::write(node.path("old/f"), "kept").unwrap();
     // These are the steps after which a publication can be cut off.
     fs::create_dir(node.path("new")).unwrap();
     mount_bind(&staged.staging_target_path, node.path("state/bind")).unwrap();
-    node.crash(&world).await;
+    node.crash(&fixture).await;
 
     assert!(node.statistics("a", "old").await.1.abnormal);
     for pod in ["new", "again"] {
-        node.done("NodePublishVolume", &node.publication(&staged, pod)).await;
+        node.call_ok("NodePublishVolume", &node.publication(&staged, pod)).await;
         assert_eq!(fs::read_to_string(node.path(&format!("{pod}/f"))).unwrap(), "kept");
         assert!(!node.statistics("a", pod).await.1.abnormal);
     }
@@ -268,34 +270,35 @@ async fn dead_mounts_are_reported_replaced_and_removed() {
 
     // A pod never gets the bare directory below a mount that has gone.
     for pod in ["new", "again"] {
-        node.done("NodeUnpublishVolume", &node.at("a", pod)).await;
+        node.call_ok("NodeUnpublishVolume", &node.at("a", pod)).await;
     }
     unmount(&staged.staging_target_path, UnmountFlags::DETACH).unwrap();
-    node.done("NodePublishVolume", &node.publication(&staged, "new")).await;
+    node.call_ok("NodePublishVolume", &node.publication(&staged, "new")).await;
     assert_eq!(fs::read_to_string(node.path("new/f")).unwrap(), "kept");
 
-    node.crash(&world).await;
+    node.crash(&fixture).await;
     for pod in ["old", "new"] {
-        node.done("NodeUnpublishVolume", &node.at("a", pod)).await;
+        node.call_ok("NodeUnpublishVolume", &node.at("a", pod)).await;
     }
-    node.done("NodeUnstageVolume", &node.at("a", "staged a")).await;
+    node.call_ok("NodeUnstageVolume", &node.at("a", "staged a")).await;
     assert_eq!(node.mounts().len(), 0);
-    assert_eq!(world.cluster.read("/volumes/a/data/f").await.unwrap(), "kept");
+    assert_eq!(fixture.cluster.read("/volumes/a/data/f").await.unwrap(), "kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_mount_blocks_neither_statistics_nor_unpublishing() {
-    let Some(world) = world().await else { return };
-    let (controller, node) = (world.controller().await, Plugin::start(&world).await);
+    let Some(fixture) = fixture_if_privileged().await else { return };
+    let controller = fixture.controller().await;
+    let node = Plugin::start(&fixture).await;
     let staged = node.staging(&controller.create(&claim("a")).await, with_option("actimeo=0"));
-    node.done("NodeStageVolume", &staged).await;
-    node.done("NodePublishVolume", &node.publication(&staged, "pod")).await;
+    node.call_ok("NodeStageVolume", &staged).await;
+    node.call_ok("NodePublishVolume", &node.publication(&staged, "pod")).await;
     // Only the mount process stays stopped.
     node.signal(Signal::STOP);
     rustix::process::kill_process(Pid::from_child(&node.process), Signal::CONT).unwrap();
     let calls = async {
         assert_eq!(node.statistics("a", "pod").await.0[0].total, MIB);
-        node.done("NodeUnpublishVolume", &node.at("a", "pod")).await;
+        node.call_ok("NodeUnpublishVolume", &node.at("a", "pod")).await;
     };
     tokio::time::timeout(rig::LIMIT, calls).await.unwrap();
     assert_eq!(node.mounts().len(), 1);

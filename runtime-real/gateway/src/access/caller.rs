@@ -12,7 +12,7 @@ use super::operations::{Feature, Operation};
 use super::user::{Grant, User};
 use crate::buckets::Bucket;
 use crate::conditions::Conditions;
-use crate::errors::{is_denied, refused};
+use crate::errors::{is_denied, s3_error_for};
 use crate::keys::NOBODY;
 use crate::names::MAX_KEY;
 use crate::permissions::{READ, WRITE};
@@ -30,7 +30,7 @@ pub(crate) struct Caller {
 
 impl From<Refusal> for S3Error {
     fn from(refusal: Refusal) -> S3Error {
-        let why = match refusal {
+        let reason = match refusal {
             Refusal::NoSuchBucket => return s3_error!(NoSuchBucket, "no such bucket"),
             Refusal::LacksRight(right) => {
                 return s3_error!(AccessDenied, "this access key does not have the right {}", right.name());
@@ -43,7 +43,7 @@ impl From<Refusal> for S3Error {
             Refusal::LacksPermission(Needs::Ownership) => "you do not own this bucket",
             Refusal::LacksPermission(Needs::Key | Needs::Entry) => "you do not have access to this bucket",
         };
-        s3_error!(AccessDenied, "{why}")
+        s3_error!(AccessDenied, "{reason}")
     }
 }
 
@@ -105,7 +105,8 @@ impl Caller {
     pub(crate) async fn authorize_source(&self, name: &str, key: &str, has_version: bool) -> S3Result<User> {
         let action = self.operation.action_for(Feature::Source);
         let action = action.ok_or_else(|| s3_error!(AccessDenied, "this operation has no source"))?;
-        let (action, target) = (if has_version { action.on_version() } else { action }, Target::Object(key));
+        let action = if has_version { action.on_version() } else { action };
+        let target = Target::Object(key);
         let bucket = self.bucket_for(action, name, target).await?;
         self.choose_user(action, name, &bucket, target).await
     }
@@ -125,7 +126,7 @@ impl Caller {
             Verdict::AsCaller if grant.is_as_owner => {
                 let sender = User::new(&self.store, self.identity(), None);
                 action.effect == Effect::ReadsObject
-                    && Box::pin(self.suffices(&sender, action, &grant.name, target)).await
+                    && Box::pin(self.has_own_access(&sender, action, &grant.name, target)).await
             }
             _ => true,
         };
@@ -147,7 +148,8 @@ impl Caller {
         target: Target<'_>,
     ) -> S3Result<Arc<Bucket>> {
         let verdict = |bucket: Option<&Bucket>| decide(&self.requester, &action, Some(name), bucket, target);
-        let (buckets, has_key) = (&self.store.buckets, self.requester.identity.is_some());
+        let buckets = &self.store.buckets;
+        let has_key = self.requester.identity.is_some();
         if has_key
             && action.accepts_cached_bucket()
             && target != Target::UnknownObjects
@@ -164,12 +166,14 @@ impl Caller {
         let bucket = match buckets.fetch(&client, name).await {
             // A policy can admit a user who may not search the directories above the bucket.
             Err(error) if is_denied(&error) => {
-                let found =
-                    buckets.fetch(&self.store.cluster, name).await.map_err(|error| refused(error, ""))?;
-                let hidden = found.ok_or_else(|| refused(error, ""))?;
+                let found = buckets
+                    .fetch(&self.store.cluster, name)
+                    .await
+                    .map_err(|error| s3_error_for(error, ""))?;
+                let hidden = found.ok_or_else(|| s3_error_for(error, ""))?;
                 Some(Arc::new(Bucket { is_reachable: false, ..Bucket::clone(&hidden) }))
             }
-            found => found.map_err(|error| refused(error, ""))?,
+            found => found.map_err(|error| s3_error_for(error, ""))?,
         };
         // This bounds the time spent on matching patterns.
         if let Target::Listing { prefix, delimiter } = target
@@ -202,7 +206,9 @@ impl Caller {
             Verdict::AsCaller => return Ok(user(self.identity(), false)),
             Verdict::AsCallerOrOwner => {
                 let caller = user(self.identity(), false);
-                if caller.name == bucket.status.owner || self.suffices(&caller, action, name, target).await {
+                if caller.name == bucket.status.owner
+                    || self.has_own_access(&caller, action, name, target).await
+                {
                     return Ok(caller);
                 }
             }
@@ -210,7 +216,7 @@ impl Caller {
         }
         let owner = match &bucket.settings.policy {
             Some((_, grantor)) => {
-                self.store.keys.current(grantor).await.map_err(|error| refused(error, ""))?
+                self.store.keys.current(grantor).await.map_err(|error| s3_error_for(error, ""))?
             }
             None => None,
         };
@@ -220,27 +226,28 @@ impl Caller {
     }
 
     /// Whether the caller's own permissions inside the bucket suffice. Other errors are left to the request.
-    async fn suffices(&self, user: &User, action: Action, bucket: &str, target: Target<'_>) -> bool {
-        let is_no_denial = |error: S3Error| *error.code() != S3ErrorCode::AccessDenied;
+    async fn has_own_access(&self, user: &User, action: Action, bucket: &str, target: Target<'_>) -> bool {
+        let is_other_error = |error: S3Error| *error.code() != S3ErrorCode::AccessDenied;
         let key = match target {
             Target::Bucket | Target::UnknownObjects => return true,
             Target::Object(key) => key,
             Target::Listing { prefix, .. } => prefix.rfind('/').map_or("", |at| &prefix[..=at]),
         };
-        let Ok(place) = user.root.place(bucket, key) else { return true };
+        let Ok(object) = user.root.object_path(bucket, key) else { return true };
         match action.effect {
             Effect::OnBucket => true,
-            Effect::Lists => match user.cluster.stat(&place.path).await {
+            Effect::Lists => match user.cluster.stat(&object.path).await {
                 Ok(directory) => user.may(&directory, READ),
                 Err(error) => !is_denied(&error),
             },
-            Effect::WritesName => {
-                user.check_place(&place, &Conditions::default()).await.map_or_else(is_no_denial, |_| true)
-            }
+            Effect::WritesName => user
+                .check_destination(&object, &Conditions::default())
+                .await
+                .map_or_else(is_other_error, |_| true),
             // An upload continues as the user as whom it began.
             Effect::OnUpload => self.upload.as_ref().is_none_or(|id| user.holds_upload(id)),
             Effect::ReadsObject | Effect::ChangesTags | Effect::ChangesMode => {
-                user.readable(&place).await.map_or_else(is_no_denial, |(status, _)| match action.effect {
+                user.readable(&object).await.map_or_else(is_other_error, |(status, _)| match action.effect {
                     Effect::ChangesTags => user.owns(&status) || user.may(&status, WRITE),
                     Effect::ChangesMode => user.owns(&status),
                     _ => true,

@@ -9,7 +9,7 @@ use super::scope::{Right, Scope};
 use crate::buckets::Bucket;
 use crate::keys::NOBODY;
 use crate::names::SNAPSHOTS;
-use crate::permissions::{READ, SEARCH, is_open};
+use crate::permissions::{READ, SEARCH, is_public_bucket};
 
 /// Who sent a request.
 #[derive(Clone, Debug)]
@@ -128,7 +128,7 @@ fn owns(requester: &Requester, bucket: &Bucket) -> bool {
 fn has_own_permission(requester: &Requester, action: &Action, bucket: &Bucket) -> bool {
     let (user, groups) = match &requester.identity {
         Some(identity) => (&*identity.user, &*identity.groups),
-        None if action.anonymous == Anonymous::ByPolicyOrPublicBucket && is_open(&bucket.status) => {
+        None if action.anonymous == Anonymous::ByPolicyOrPublicBucket && is_public_bucket(&bucket.status) => {
             (NOBODY, &[][..])
         }
         None => return false,
@@ -170,7 +170,8 @@ fn evaluate_policy(
 /// Removes each `.snapshot/NAME/` from a key. Returns `None` if it has none.
 fn outside_snapshots(key: &str) -> Option<String> {
     key.split_inclusive('/').find(|name| *name == SNAPSHOTS)?;
-    let (mut live, mut names) = (String::new(), key.split_inclusive('/'));
+    let mut live = String::new();
+    let mut names = key.split_inclusive('/');
     while let Some(name) = names.next() {
         match name {
             SNAPSHOTS => drop(names.next()),

@@ -52,7 +52,8 @@ impl Source {
     pub(crate) fn of(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> S3Result<Source> {
         let is_proxy = |address| proxies.iter().any(|proxy| proxy.contains(address));
         // Each proxy appends the address of its peer, so only the end of the list is trustworthy.
-        let (mut address, mut earlier) = (peer, members(headers, "x-forwarded-for"));
+        let mut address = peer;
+        let mut earlier = members(headers, "x-forwarded-for");
         while is_proxy(address)
             && let Some(member) = earlier.next()
         {
@@ -61,7 +62,7 @@ impl Source {
             address =
                 parsed.map_err(|_| s3_error!(InvalidRequest, "X-Forwarded-For must list IP addresses"))?;
         }
-        let scheme = members(headers, "x-forwarded-proto").next().filter(|_| is_proxy(peer));
+        let scheme = if is_proxy(peer) { members(headers, "x-forwarded-proto").next() } else { None };
         Ok(Source { address, uses_tls: scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https")) })
     }
 }

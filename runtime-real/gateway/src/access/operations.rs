@@ -46,8 +46,11 @@ impl Feature {
             }
             _ => Feature::Acl,
         });
-        let has_etag =
-            conditions.if_match.iter().chain(&conditions.if_none_match).any(|it| it.as_etag().is_some());
+        let has_etag = conditions
+            .if_match
+            .iter()
+            .chain(&conditions.if_none_match)
+            .any(|condition| condition.as_etag().is_some());
         [acl, has_tags.then_some(Feature::Tags), has_etag.then_some(Feature::Etag)]
             .into_iter()
             .flatten()
@@ -208,7 +211,7 @@ pub(crate) fn in_policies() -> impl Iterator<Item = Action> {
     let governed =
         OPERATIONS.iter().map(|operation| operation.action).filter(|action| action.needs != Needs::Key);
     governed.flat_map(|action| {
-        std::iter::once(action).chain(Some(action.on_version()).filter(|it| *it != action))
+        std::iter::once(action).chain(Some(action.on_version()).filter(|versioned| *versioned != action))
     })
 }
 
@@ -237,7 +240,9 @@ mod tests {
     #[test]
     fn manual_lists_every_action_of_every_operation() {
         let manual = include_str!("../../../../docs/reference/s3-compatibility.md");
-        for operation in OPERATIONS.iter().filter(|it| !matches!(it.handling, Handling::ReportAbsent(_))) {
+        for operation in
+            OPERATIONS.iter().filter(|operation| !matches!(operation.handling, Handling::ReportAbsent(_)))
+        {
             let name = format!("`{}`", operation.name);
             let version = Some((Feature::Version, operation.main_action(&[Feature::Version])));
             let version = version.filter(|(_, action)| *action != operation.action);
@@ -258,9 +263,11 @@ mod tests {
                 let right = action.right.map_or("Any".into(), |right| format!("`{}`", right.name()));
                 let action =
                     if action.needs == Needs::Key { "None".into() } else { format!("`s3:{}`", action.name) };
-                let (start, end) = (format!("| {label} |"), format!("| {action} | {right} |"));
-                let is_it = |row: &str| row.starts_with(&start) && row.contains(&name) && row.ends_with(&end);
-                assert!(manual.lines().any(is_it), "the manual lacks {start} {name} {end}");
+                let start = format!("| {label} |");
+                let end = format!("| {action} | {right} |");
+                let is_match =
+                    |row: &str| row.starts_with(&start) && row.contains(&name) && row.ends_with(&end);
+                assert!(manual.lines().any(is_match), "the manual lacks {start} {name} {end}");
             }
         }
     }

@@ -9,7 +9,7 @@ use s3s::S3Result;
 use s3s::dto::ObjectCannedACL;
 
 use super::User;
-use crate::errors::{if_there, refused};
+use crate::errors::{if_exists, s3_error_for};
 use crate::permissions::{READ, WRITE};
 use crate::store::parent;
 
@@ -44,7 +44,8 @@ impl User {
         let owner = self.admitted_bucket().ok().map(|bucket| &*bucket.status.owner);
         let lacks = |owner: &&str| *owner != status.owner && !status.permissions().allows(owner, &[], bits);
         let Some(owner) = owner.filter(lacks) else { return Ok(status) };
-        let (access, expected) = (Some(acl_with(&status, owner, bits)), Some(status.acls()));
+        let access = Some(acl_with(&status, owner, bits));
+        let expected = Some(status.acls());
         let request = MasterRequest::SetAcl {
             file: status.node,
             access,
@@ -64,8 +65,8 @@ impl User {
     /// Applies the [`owner_bits`] of a canned ACL to an object.
     pub(crate) async fn apply_owner_acl(&self, object: &FileStatus, bits: u16) -> S3Result<()> {
         if bits != 0 && !object.directory {
-            if_there(Box::pin(self.admit_owner(object.clone(), bits)).await)
-                .map_err(|error| refused(error, ""))?;
+            if_exists(Box::pin(self.admit_owner(object.clone(), bits)).await)
+                .map_err(|error| s3_error_for(error, ""))?;
         }
         Ok(())
     }

@@ -107,7 +107,7 @@ impl User {
     }
 
     /// Whether the request runs as the bucket's owner on the strength of the policy.
-    pub(crate) fn is_lent(&self) -> bool {
+    pub(crate) fn acts_as_owner(&self) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.is_as_owner)
     }
 
@@ -134,7 +134,7 @@ impl User {
     /// Whether the request may set a mode at `key` that affects other keys too, as that of a directory or of a
     /// file with several names does. A policy grants access by key, so it never allows that.
     pub(crate) fn may_set_shared_mode(&self, key: &str) -> bool {
-        !self.is_lent()
+        !self.acts_as_owner()
             && self.grant.as_ref().is_none_or(|grant| grant.extends_to(&PUT_OBJECT_ACL, Target::Object(key)))
     }
 
@@ -161,11 +161,11 @@ impl User {
     }
 
     /// Creates the directory for this user's unfinished uploads, unless it exists.
-    pub(crate) async fn make_home(&self) -> cairn_client::Result<()> {
+    pub(crate) async fn create_staging_directory(&self) -> cairn_client::Result<()> {
         let home = self.root.home(&self.name);
         match self.gateway.mkdir(&home, false, 0o700).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) => {}
-            made => made?,
+            result => result?,
         }
         self.gateway.chown(&home, Some(self.name.clone()), None).await
     }

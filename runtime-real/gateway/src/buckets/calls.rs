@@ -7,7 +7,7 @@ use s3s::{S3Result, s3_error};
 use super::storage::{Documents, Stamped, directory_of, from_xml, to_xml};
 use crate::access::User;
 use crate::access::policy::Policy;
-use crate::errors::refused;
+use crate::errors::s3_error_for;
 use crate::ids;
 use crate::lifecycle::rules::{Rules, mistake_in};
 use crate::store::Store;
@@ -23,7 +23,7 @@ impl Store {
     /// perhaps through another gateway, so this bypasses the cache.
     pub(crate) async fn documents(&self, request: &Extensions) -> S3Result<Documents> {
         let directory = User::of(request)?.admitted_bucket()?.status.node;
-        Ok(self.buckets.load(directory).await.map_err(|error| refused(error, ""))?.documents)
+        Ok(self.buckets.load(directory).await.map_err(|error| s3_error_for(error, ""))?.documents)
     }
 
     /// Changes the settings of a request's bucket.
@@ -52,8 +52,8 @@ impl Store {
                 ));
             }
         };
-        if let Some(why) = mistake_in(&configuration) {
-            return Err(s3_error!(MalformedXML, "{why}"));
+        if let Some(reason) = mistake_in(&configuration) {
+            return Err(s3_error!(MalformedXML, "{reason}"));
         }
         for rule in
             configuration.rules.iter_mut().filter(|rule| rule.id.as_ref().is_none_or(String::is_empty))
@@ -61,7 +61,7 @@ impl Store {
             rule.id = Some(ids::random_name()?);
         }
         if Rules::new(&configuration)?.transitions().next().is_some() {
-            let status = self.cluster.status().await.map_err(|error| refused(error, ""))?;
+            let status = self.cluster.status().await.map_err(|error| s3_error_for(error, ""))?;
             let live = status.servers.iter().filter(|server| server.live).count();
             if live < MIN_SERVERS_FOR_TRANSITION {
                 return Err(s3_error!(
@@ -80,30 +80,35 @@ impl Store {
 
     /// Validates a new policy, more strictly than a stored one.
     pub(crate) async fn check_policy(&self, document: &Stamped) -> S3Result<()> {
-        let why = match Policy::parse(&document.text, &document.bucket) {
-            Ok(policy) => self.mistake_in_policy(&policy).await.map_err(|error| refused(error, ""))?,
-            Err(why) => Some(why),
+        let reason = match Policy::parse(&document.text, &document.bucket) {
+            Ok(policy) => self.mistake_in_policy(&policy).await.map_err(|error| s3_error_for(error, ""))?,
+            Err(reason) => Some(reason),
         };
-        why.map_or(Ok(()), |why| Err(s3_error!(MalformedPolicy, "{why}")))
+        reason.map_or(Ok(()), |reason| Err(s3_error!(MalformedPolicy, "{reason}")))
     }
 
     /// Logs the stored settings that would be rejected now. They stay in force.
     pub(crate) async fn warn_of_mistakes(&self) -> cairn_client::Result<()> {
         for file in self.buckets.files().await? {
-            let Some(directory) = directory_of(&file.path).filter(|_| !file.path.contains('.')) else {
+            if file.path.contains('.') {
                 continue;
-            };
+            }
+            let Some(directory) = directory_of(&file.path) else { continue };
             let Ok(settings) = self.buckets.load(directory).await else { continue };
             if let (Some((policy, _)), Some(Stamped { bucket, .. })) =
                 (&settings.policy, &settings.documents.policy)
-                && let Some(why) = self.mistake_in_policy(policy).await?
+                && let Some(reason) = self.mistake_in_policy(policy).await?
             {
-                tracing::warn!("S3: a Deny in the policy of the bucket {bucket} may protect nothing: {why}");
+                tracing::warn!(
+                    "S3: a Deny in the policy of the bucket {bucket} may protect nothing: {reason}"
+                );
             }
             if let Some(Stamped { bucket, text, .. }) = &settings.documents.lifecycle
-                && let Some(why) = from_xml(text).ok().as_ref().and_then(mistake_in)
+                && let Some(reason) = from_xml(text).ok().as_ref().and_then(mistake_in)
             {
-                tracing::warn!("S3: a lifecycle rule of the bucket {bucket} applies to all objects: {why}");
+                tracing::warn!(
+                    "S3: a lifecycle rule of the bucket {bucket} applies to all objects: {reason}"
+                );
             }
         }
         Ok(())

@@ -16,7 +16,8 @@ pub(crate) struct CorsRules(Vec<CORSRule>);
 
 /// Matches a pattern that has at most one `*`. Neither host names nor header names depend on case.
 fn matches(pattern: &str, text: &[u8]) -> bool {
-    let (pattern, text) = (pattern.to_ascii_lowercase(), text.to_ascii_lowercase());
+    let pattern = pattern.to_ascii_lowercase();
+    let text = text.to_ascii_lowercase();
     match pattern.split_once('*') {
         Some((start, end)) => {
             text.strip_prefix(start.as_bytes()).is_some_and(|rest| rest.ends_with(end.as_bytes()))
@@ -26,8 +27,8 @@ fn matches(pattern: &str, text: &[u8]) -> bool {
 }
 
 fn check(rule: &CORSRule) -> S3Result<()> {
-    let invalid = |element: &str, value: &str, why: &str| {
-        Err(s3_error!(InvalidRequest, "the {element} {value:?} {why}"))
+    let invalid = |element: &str, value: &str, reason: &str| {
+        Err(s3_error!(InvalidRequest, "the {element} {value:?} {reason}"))
     };
     if let Some(method) = rule.allowed_methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
         return invalid("AllowedMethod", method, &format!("is not one of {}", METHODS.join(", ")));
@@ -71,15 +72,15 @@ impl CorsRules {
         Ok(CorsRules(rules))
     }
 
-    /// Returns the response headers if a rule allows the request. `asked` is the list of request headers for
+    /// Returns the response headers if a rule allows the request. `requested_headers` is the list of request headers for
     /// which a preflight request asks.
     pub(crate) fn allow(
         &self,
         origin: &HeaderValue,
         method: &[u8],
-        asked: Option<&HeaderValue>,
+        requested_headers: Option<&HeaderValue>,
     ) -> Option<HeaderMap> {
-        let names = asked.iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+        let names = requested_headers.iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
         let mut names: Vec<_> = names.map(<[u8]>::trim_ascii).filter(|name| !name.is_empty()).collect();
         names.sort_unstable();
         names.dedup();
@@ -100,7 +101,7 @@ impl CorsRules {
                 (!is_for_all).then(|| HeaderValue::from_static("true")),
             ),
             (header::ACCESS_CONTROL_ALLOW_METHODS, list(&rule.allowed_methods)),
-            (header::ACCESS_CONTROL_ALLOW_HEADERS, asked.cloned()),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, requested_headers.cloned()),
             (header::ACCESS_CONTROL_EXPOSE_HEADERS, rule.expose_headers.as_ref().and_then(list)),
             (header::ACCESS_CONTROL_MAX_AGE, rule.max_age_seconds.map(HeaderValue::from)),
         ];
@@ -125,9 +126,9 @@ mod tests {
     fn first_rule_that_allows_origin_method_and_headers_decides() {
         let rules =
             rules(&[UPLOADS, "<AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod>"]).unwrap();
-        let allowed = |origin, method: &str, asked| {
-            let [origin, asked] = [origin, asked].map(HeaderValue::from_static);
-            let headers = rules.allow(&origin, method.as_bytes(), Some(&asked))?;
+        let allowed = |origin, method: &str, requested_headers| {
+            let [origin, requested_headers] = [origin, requested_headers].map(HeaderValue::from_static);
+            let headers = rules.allow(&origin, method.as_bytes(), Some(&requested_headers))?;
             Some(headers[header::ACCESS_CONTROL_ALLOW_ORIGIN].to_str().unwrap().to_owned())
         };
         let origin = "https://www.a.example";

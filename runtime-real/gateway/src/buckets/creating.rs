@@ -8,10 +8,10 @@ use s3s::{S3Request, S3Result, s3_error};
 
 use crate::access::User;
 use crate::checks::bucket_tags;
-use crate::errors::{bucket_exists, refused};
+use crate::errors::{bucket_exists, s3_error_for};
 use crate::http::xml::Normalized;
-use crate::permissions::of_bucket;
-use crate::responses::{Answer, answer};
+use crate::permissions::bucket_mode_for;
+use crate::responses::{ApiResult, respond};
 use crate::store::Store;
 
 /// Returns the tags in the body of `CreateBucket`, which `s3s` does not know.
@@ -25,7 +25,10 @@ fn initial_tags(request: &Extensions) -> S3Result<Vec<(String, String)>> {
     bucket_tags(Tagging { tag_set })
 }
 
-pub(crate) async fn create(store: &Store, req: S3Request<CreateBucketInput>) -> Answer<CreateBucketOutput> {
+pub(crate) async fn create(
+    store: &Store,
+    req: S3Request<CreateBucketInput>,
+) -> ApiResult<CreateBucketOutput> {
     let user = User::of(&req.extensions)?;
     if req.input.object_lock_enabled_for_bucket == Some(true) {
         return Err(s3_error!(NotImplemented, "object locking is not supported"));
@@ -39,13 +42,13 @@ pub(crate) async fn create(store: &Store, req: S3Request<CreateBucketInput>) -> 
     let acl = req.input.acl.as_ref().map(BucketCannedACL::as_str);
     store.check_public(acl)?;
     let tags = initial_tags(&req.extensions)?;
-    let mode = of_bucket(acl).unwrap_or(store.bucket_mode);
+    let mode = bucket_mode_for(acl).unwrap_or(store.bucket_mode);
     match user.cluster.mkdir(&bucket, false, mode).await {
         Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
-            let status = user.cluster.stat(&bucket).await.map_err(|error| refused(error, &bucket))?;
+            let status = user.cluster.stat(&bucket).await.map_err(|error| s3_error_for(error, &bucket))?;
             return Err(bucket_exists(status.owner == user.name));
         }
-        made => made.map_err(|error| refused(error, &bucket))?,
+        result => result.map_err(|error| s3_error_for(error, &bucket))?,
     }
     store.buckets.invalidate();
     if !tags.is_empty() {
@@ -59,5 +62,5 @@ pub(crate) async fn create(store: &Store, req: S3Request<CreateBucketInput>) -> 
     if let Some(acl @ BucketCannedACL::PUBLIC_READ) = acl {
         user.set_bucket_acl(&req.input.bucket, acl).await?;
     }
-    answer(CreateBucketOutput { location: Some(format!("/{}", req.input.bucket)) })
+    respond(CreateBucketOutput { location: Some(format!("/{}", req.input.bucket)) })
 }

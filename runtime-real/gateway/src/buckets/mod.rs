@@ -122,7 +122,8 @@ impl Buckets {
     }
 
     pub(crate) async fn settings(&self, directory: FileId) -> cairn_client::Result<Arc<Settings>> {
-        let (name, changes) = (directory.0.to_string(), self.changes.load(Ordering::SeqCst));
+        let name = directory.0.to_string();
+        let changes = self.changes.load(Ordering::SeqCst);
         if let Some(settings) = self.valid(&self.settings, &name) {
             return Ok(settings);
         }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::cors::CorsRules;
 use super::{Buckets, Settings};
 use crate::access::policy::Policy;
-use crate::errors::{if_there, is_missing, refused};
+use crate::errors::{if_exists, is_missing, s3_error_for};
 use crate::ids;
 use crate::keys::check_root_only;
 use crate::lifecycle::rules::Rules;
@@ -81,7 +81,7 @@ impl Settings {
     fn new(documents: Documents) -> S3Result<Settings> {
         let policy = |stamped: &Stamped| match Policy::parse(&stamped.text, &stamped.bucket) {
             Ok(policy) => Ok((policy, stamped.identity())),
-            Err(why) => Err(s3_error!(MalformedPolicy, "{why}")),
+            Err(reason) => Err(s3_error!(MalformedPolicy, "{reason}")),
         };
         let lifecycle = |stamped: &Stamped| {
             Rules::new(&from_xml(&stamped.text)?).map(|rules| (rules, stamped.identity()))
@@ -95,8 +95,8 @@ impl Settings {
     }
 }
 
-fn unreadable(path: &str, why: impl std::fmt::Display) -> ClientError {
-    tracing::warn!("S3: cannot read the bucket settings in {path}: {why}");
+fn unreadable(path: &str, reason: impl std::fmt::Display) -> ClientError {
+    tracing::warn!("S3: cannot read the bucket settings in {path}: {reason}");
     MasterError::Unavailable("the bucket's settings cannot be read; the gateway's log says why".into()).into()
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn directory_of(name: &str) -> Option<FileId> {
 
 impl Buckets {
     pub(crate) fn path(&self, directory: FileId) -> String {
-        self.root.own(&format!("{DIRECTORY}/{}", directory.0))
+        self.root.internal(&format!("{DIRECTORY}/{}", directory.0))
     }
 
     /// Reads a bucket's settings, bypassing the cache.
@@ -132,7 +132,7 @@ impl Buckets {
             let text = if status.length == 0 {
                 status.notes.into_bytes().into()
             } else {
-                let reader = if_there(self.cluster.open(&path).await)?;
+                let reader = if_exists(self.cluster.open(&path).await)?;
                 let Some(reader) = reader.filter(|reader| reader.id() == status.id) else { continue };
                 reader.read_at(0, MAX_BYTES).await?
             };
@@ -151,7 +151,8 @@ impl Buckets {
         if directory == FileId::default() {
             return Err(s3_error!(NotImplemented, "bucket settings need newer masters: upgrade them first"));
         }
-        let (path, to_s3_error) = (self.path(directory), |error| refused(error, ""));
+        let path = self.path(directory);
+        let to_s3_error = |error| s3_error_for(error, "");
         for _ in 0..ATTEMPTS {
             let (old, replaces) = self.read(directory).await.map_err(to_s3_error)?;
             let mut documents = old.clone();
@@ -208,26 +209,26 @@ impl Buckets {
 
     /// Lists the files in the settings directory, except those of missing buckets.
     pub(crate) async fn files(&self) -> cairn_client::Result<Vec<FileStatus>> {
-        let mut files = entries(&self.cluster, &self.root.own(DIRECTORY)).await?;
+        let mut files = entries(&self.cluster, &self.root.internal(DIRECTORY)).await?;
         files.retain(|file| file.mode != ORPHAN_MODE);
         Ok(files)
     }
 
     /// Removes temporary files left by crashes, and the settings of directories that were deleted long ago.
     pub(crate) async fn sweep(&self) -> cairn_client::Result<()> {
-        for file in entries(&self.cluster, &self.root.own(DIRECTORY)).await? {
+        for file in entries(&self.cluster, &self.root.internal(DIRECTORY)).await? {
             let Some(directory) = directory_of(&file.path) else { continue };
-            let path = self.root.own(&format!("{DIRECTORY}/{}", file.path));
+            let path = self.root.internal(&format!("{DIRECTORY}/{}", file.path));
             let age = now_ms().saturating_sub(file.changed_at().to_ms().0);
             let is_temporary = file.path.rsplit('.').next().is_some_and(ids::is_name);
             let exists =
-                if_there(self.cluster.file_status(MasterRequest::StatFile { file: directory }).await)?
+                if_exists(self.cluster.file_status(MasterRequest::StatFile { file: directory }).await)?
                     .is_some();
             let mode = if exists { FILE_MODE } else { ORPHAN_MODE };
             if mode != file.mode {
-                if_there(self.cluster.chmod(path, mode).await)?;
+                if_exists(self.cluster.chmod(path, mode).await)?;
             } else if is_temporary && age > TEMPORARY_TTL_MS || !exists && age > ORPHAN_TTL_MS {
-                if_there(self.cluster.delete(path, false).await)?;
+                if_exists(self.cluster.delete(path, false).await)?;
             }
         }
         Ok(())

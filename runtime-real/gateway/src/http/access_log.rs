@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
-use cairn_client::node::conn_limit::Place;
+use cairn_client::node::conn_limit::Slot;
 use s3s::{Body, HttpResponse};
 
 use crate::ids::random_string;
@@ -18,11 +18,11 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 pub(crate) struct LoggedRequest {
     pub(crate) id: String,
     /// The connection's slot in the connection limiter, released once a request is authenticated.
-    place: Option<Arc<Place>>,
+    slot: Option<Arc<Slot>>,
     /// The user whose access key signed the request.
     user: Mutex<Option<String>>,
     /// When the last bytes of the body arrived.
-    moved: Mutex<Instant>,
+    last_progress: Mutex<Instant>,
 }
 
 /// The full URL of the stored object, for the response.
@@ -33,18 +33,18 @@ pub(crate) struct Location(pub(crate) String);
 #[derive(Clone, Debug)]
 pub(crate) struct BareEtag;
 
-fn set<T>(of: &Mutex<T>, value: T) {
-    *of.lock().unwrap_or_else(PoisonError::into_inner) = value;
+fn set<T>(mutex: &Mutex<T>, value: T) {
+    *mutex.lock().unwrap_or_else(PoisonError::into_inner) = value;
 }
 
 impl LoggedRequest {
-    pub(crate) fn new(place: Option<Arc<Place>>) -> LoggedRequest {
+    pub(crate) fn new(slot: Option<Arc<Slot>>) -> LoggedRequest {
         let id = random_string(16).unwrap_or_else(|_| "UNNUMBERED".into());
-        LoggedRequest { id, place, user: Mutex::default(), moved: Mutex::new(Instant::now()) }
+        LoggedRequest { id, slot, user: Mutex::default(), last_progress: Mutex::new(Instant::now()) }
     }
 
-    pub(crate) fn is_of(&self, user: &str) {
-        self.place.iter().for_each(|place| place.leave());
+    pub(crate) fn set_user(&self, user: &str) {
+        self.slot.iter().for_each(|slot| slot.mark_authenticated());
         set(&self.user, Some(user.to_owned()));
     }
 
@@ -57,61 +57,61 @@ impl LoggedRequest {
         self.user.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    pub(crate) fn moves(&self) {
-        set(&self.moved, Instant::now());
+    pub(crate) fn record_progress(&self) {
+        set(&self.last_progress, Instant::now());
     }
 
     pub(crate) fn idle_for(&self) -> Duration {
-        self.moved.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+        self.last_progress.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 
     /// Adds the request id to a response. Returns the error code and message if it is an error response.
-    pub(crate) fn finish(&self, answer: &mut HttpResponse) -> Option<String> {
+    pub(crate) fn finish(&self, response: &mut HttpResponse) -> Option<String> {
         if let Ok(id) = HeaderValue::from_str(&self.id) {
-            answer.headers_mut().insert(REQUEST_ID, id);
+            response.headers_mut().insert(REQUEST_ID, id);
         }
-        if answer.status() == StatusCode::NOT_MODIFIED {
+        if response.status() == StatusCode::NOT_MODIFIED {
             // A 304 response has no body, and therefore no content type.
-            *answer.body_mut() = Body::empty();
-            answer.headers_mut().remove(CONTENT_TYPE);
+            *response.body_mut() = Body::empty();
+            response.headers_mut().remove(CONTENT_TYPE);
             return None;
         }
-        if let Some(Location(address)) = answer.extensions_mut().remove::<Location>() {
-            relocate(answer, &address);
+        if let Some(Location(address)) = response.extensions_mut().remove::<Location>() {
+            set_location(response, &address);
         }
-        if let (Some(BareEtag), Some(text)) = (answer.extensions().get(), answer.body().bytes()) {
+        if let (Some(BareEtag), Some(text)) = (response.extensions().get(), response.body().bytes()) {
             let text =
                 String::from_utf8_lossy(&text).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
-            *answer.body_mut() = text.into();
+            *response.body_mut() = text.into();
         }
-        if answer.status().as_u16() < 400 {
+        if response.status().as_u16() < 400 {
             return None;
         }
-        let text = String::from_utf8(answer.body().bytes()?.into()).ok()?;
+        let text = String::from_utf8(response.body().bytes()?.into()).ok()?;
         let reason =
             format!("{}: {}", element(&text, "Code")?, element(&text, "Message").unwrap_or_default());
         let text = text.replacen("</Error>", &format!("<RequestId>{}</RequestId></Error>", self.id), 1);
-        answer.headers_mut().remove(CONTENT_LENGTH);
-        *answer.body_mut() = text.into();
+        response.headers_mut().remove(CONTENT_LENGTH);
+        *response.body_mut() = text.into();
         Some(reason)
     }
 }
 
 /// Sets the location in the response to a form upload. S3 returns a full URL, whereas `s3s` returns only a
 /// path.
-fn relocate(answer: &mut HttpResponse, address: &str) {
-    if answer.status().is_redirection() {
+fn set_location(response: &mut HttpResponse, address: &str) {
+    if response.status().is_redirection() {
         return;
     }
     if let Ok(address) = HeaderValue::from_str(address) {
-        answer.headers_mut().insert(LOCATION, address);
+        response.headers_mut().insert(LOCATION, address);
     }
-    let text = answer.body().bytes().and_then(|bytes| String::from_utf8(bytes.into()).ok());
+    let text = response.body().bytes().and_then(|bytes| String::from_utf8(bytes.into()).ok());
     if let Some((before, rest)) = text.as_deref().and_then(|text| text.split_once("<Location>"))
         && let Some((_, after)) = rest.split_once("</Location>")
     {
         // The URL contains no characters that need XML escaping.
-        *answer.body_mut() = format!("{before}<Location>{address}</Location>{after}").into();
+        *response.body_mut() = format!("{before}<Location>{address}</Location>{after}").into();
     }
 }
 
@@ -119,9 +119,9 @@ fn relocate(answer: &mut HttpResponse, address: &str) {
 fn element(xml: &str, name: &str) -> Option<String> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once(&format!("</{name}>"))?;
-    let signs =
+    let entities =
         [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&#39;", "'"), ("&amp;", "&")];
-    Some(signs.iter().fold(text.to_owned(), |text, (written, sign)| text.replace(written, sign)))
+    Some(entities.iter().fold(text.to_owned(), |text, (entity, character)| text.replace(entity, character)))
 }
 
 #[cfg(test)]
@@ -132,11 +132,11 @@ mod tests {
     fn error_response_has_reason_and_request_id() {
         let logged = LoggedRequest::new(None);
         let error = s3s::s3_error!(NoSuchKey, "there is no \"a\" & b");
-        let mut answer = error.to_http_response().unwrap();
-        assert_eq!(logged.finish(&mut answer).as_deref(), Some("NoSuchKey: there is no \"a\" & b"));
-        let text = String::from_utf8(answer.body().bytes().unwrap().into()).unwrap();
+        let mut response = error.to_http_response().unwrap();
+        assert_eq!(logged.finish(&mut response).as_deref(), Some("NoSuchKey: there is no \"a\" & b"));
+        let text = String::from_utf8(response.body().bytes().unwrap().into()).unwrap();
         assert!(text.contains(&format!("<RequestId>{}</RequestId></Error>", logged.id)), "{text}");
-        assert_eq!(answer.headers()[REQUEST_ID], logged.id);
+        assert_eq!(response.headers()[REQUEST_ID], logged.id);
         assert_eq!(logged.finish(&mut HttpResponse::new(Body::empty())), None);
     }
 
@@ -149,12 +149,13 @@ mod tests {
 
     #[test]
     fn form_upload_response_has_full_url() {
-        let mut answer = HttpResponse::new("<a><Location>/b/k</Location><Key>k</Key></a>".to_owned().into());
-        *answer.status_mut() = StatusCode::CREATED;
-        answer.extensions_mut().insert(Location("http://s3/b/k".into()));
-        LoggedRequest::new(None).finish(&mut answer);
-        let text = answer.body().bytes().unwrap();
+        let mut response =
+            HttpResponse::new("<a><Location>/b/k</Location><Key>k</Key></a>".to_owned().into());
+        *response.status_mut() = StatusCode::CREATED;
+        response.extensions_mut().insert(Location("http://s3/b/k".into()));
+        LoggedRequest::new(None).finish(&mut response);
+        let text = response.body().bytes().unwrap();
         assert_eq!(&*text, b"<a><Location>http://s3/b/k</Location><Key>k</Key></a>");
-        assert_eq!(answer.headers()[LOCATION], "http://s3/b/k");
+        assert_eq!(response.headers()[LOCATION], "http://s3/b/k");
     }
 }

@@ -20,19 +20,18 @@ use crate::conditions::Conditions;
 use crate::errors::{bucket_exists, custom};
 use crate::store::Store;
 
-/// The query parameters that a decision depends on.
-const DECISIVE: [&str; 4] = ["prefix", "delimiter", "uploadId", "versionId"];
+const AUTHORIZATION_PARAMS: [&str; 4] = ["prefix", "delimiter", "uploadId", "versionId"];
 
 pub(super) struct Admission {
     pub(super) store: Store,
     pub(super) hosts: Hosts,
 }
 
-/// Returns the values of [`DECISIVE`]. A repeated one could be decided by one value and served by the other.
-fn decisive(query: &str) -> S3Result<[Option<String>; 4]> {
+/// Returns the values of [`AUTHORIZATION_PARAMS`]. A repeated one could be decided by one value and served by the other.
+fn authorization_params(query: &str) -> S3Result<[Option<String>; 4]> {
     let mut values = [const { None }; 4];
     for (name, value) in pairs(query) {
-        if let Some(at) = DECISIVE.iter().position(|known| *known == name)
+        if let Some(at) = AUTHORIZATION_PARAMS.iter().position(|known| *known == name)
             && values[at].replace(value).is_some()
         {
             return Err(s3_error!(InvalidRequest, "the query parameter {name} appears more than once"));
@@ -44,7 +43,8 @@ fn decisive(query: &str) -> S3Result<[Option<String>; 4]> {
 #[async_trait::async_trait]
 impl S3Access for Admission {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let [prefix, delimiter, upload, version] = decisive(request.uri().query().unwrap_or_default())?;
+        let [prefix, delimiter, upload, version] =
+            authorization_params(request.uri().query().unwrap_or_default())?;
         let operation = Operation::named(request.s3_op().name());
         let caller = Caller::new(self.store.clone(), self.requester(request).await?, operation, upload);
         let conditions = Conditions::of(request.extensions_mut());
@@ -52,7 +52,8 @@ impl S3Access for Admission {
         let has_tags = request.headers().get_all("x-amz-tagging").iter().any(|tags| !tags.is_empty());
         let mut features = Feature::of(acl, has_tags, &conditions);
         features.extend(version.filter(|version| !version.is_empty()).map(|_| Feature::Version));
-        let (call, path) = (request.s3_op().name(), request.s3_path());
+        let call = request.s3_op().name();
+        let path = request.s3_path();
         let (action, handling) = (operation.action, operation.handling);
         let target = match path.get_object_key() {
             _ if handling == Handling::ServePerKey => Target::UnknownObjects,
@@ -101,8 +102,9 @@ impl Admission {
             Requester { identity: None, scope: None, source, may_be_anonymous: self.store.is_public };
         if let Some(id) = request.credentials().map(|credentials| credentials.access_key.clone()).or(signer) {
             let (key, scope) = self.store.keys.find(&id).await?;
-            logged.inspect(|logged| logged.is_of(&key.user));
-            (requester.identity, requester.scope) = (Some(key.identity()), scope);
+            logged.inspect(|logged| logged.set_user(&key.user));
+            requester.identity = Some(key.identity());
+            requester.scope = scope;
         }
         Ok(requester)
     }

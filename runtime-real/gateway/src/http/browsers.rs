@@ -23,24 +23,26 @@ const VARY: HeaderValue = HeaderValue::from_static("Origin");
 const VARY_PREFLIGHT: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Method, Access-Control-Request-Headers");
 /// The maximum size of `Access-Control-Request-Headers`, which bounds the time spent on matching rules.
-const MAX_ASKED_BYTES: usize = 4096;
+const MAX_REQUESTED_HEADERS_BYTES: usize = 4096;
 
 impl Origins {
     /// Returns the CORS headers for the response to a request. `rules` are those of its bucket.
     pub(crate) fn headers(&self, request: &Parts, rules: Option<&CorsRules>) -> HeaderMap {
         let is_preflight = request.method == Method::OPTIONS;
         let method = request.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD);
-        let asked = request.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).filter(|_| is_preflight);
-        let is_complete =
-            !is_preflight || method.is_some() && asked.is_none_or(|list| list.len() <= MAX_ASKED_BYTES);
-        let origin = request.headers.get(header::ORIGIN).filter(|_| is_complete);
+        let requested_headers =
+            if is_preflight { request.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) } else { None };
+        let is_complete = !is_preflight
+            || method.is_some()
+                && requested_headers.is_none_or(|list| list.len() <= MAX_REQUESTED_HEADERS_BYTES);
+        let origin = if is_complete { request.headers.get(header::ORIGIN) } else { None };
         let allowed = origin.and_then(|origin| match rules {
             Some(rules) => rules.allow(
                 origin,
                 method.map_or(request.method.as_str().as_bytes(), HeaderValue::as_bytes),
-                asked,
+                requested_headers,
             ),
-            None => self.allow(origin, is_preflight, asked),
+            None => self.allow(origin, is_preflight, requested_headers),
         });
         let mut headers = allowed.unwrap_or_default();
         // A cache must not give a page the response to a request without an origin, or with another.
@@ -54,7 +56,7 @@ impl Origins {
         &self,
         origin: &HeaderValue,
         is_preflight: bool,
-        asked: Option<&HeaderValue>,
+        requested_headers: Option<&HeaderValue>,
     ) -> Option<HeaderMap> {
         self.0.iter().find(|known| *known == "*" || known.as_bytes() == origin.as_bytes())?;
         let headers = [
@@ -62,7 +64,7 @@ impl Origins {
             (header::ACCESS_CONTROL_EXPOSE_HEADERS, Some(EXPOSED_HEADERS)),
             (header::ACCESS_CONTROL_ALLOW_METHODS, is_preflight.then_some(METHODS)),
             (header::ACCESS_CONTROL_MAX_AGE, is_preflight.then_some(PREFLIGHT_MAX_AGE)),
-            (header::ACCESS_CONTROL_ALLOW_HEADERS, asked.cloned()),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, requested_headers.cloned()),
         ];
         Some(headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
     }
@@ -93,8 +95,13 @@ mod tests {
     fn cors_allows_only_configured_origins() {
         let known = Origins(vec!["https://photos.example".into()]);
         let request = |method, origin| {
-            let asks = [("access-control-request-method", "PUT"), ("access-control-request-headers", "x-a")];
-            crate::tests::request(method, "/b", &[("origin", origin), asks[0], asks[1]])
+            let preflight_headers =
+                [("access-control-request-method", "PUT"), ("access-control-request-headers", "x-a")];
+            crate::tests::request(
+                method,
+                "/b",
+                &[("origin", origin), preflight_headers[0], preflight_headers[1]],
+            )
         };
         let [allowed, refused] =
             ["https://photos.example", "https://photos.example.org"].map(|origin| request("OPTIONS", origin));

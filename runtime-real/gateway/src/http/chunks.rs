@@ -21,19 +21,19 @@ const MAX_SIGNED_CHUNK: u64 = 16 * 1024 * 1024;
 const MAX_LINE_BYTES: usize = 1024;
 const LINE_END: &[u8] = b"\r\n";
 
-/// Whether the request body is `aws-chunked`.
-pub(super) fn are_in(head: &Parts) -> bool {
+pub(super) fn is_chunked(head: &Parts) -> bool {
     let mut sent = head.headers.get_all("x-amz-content-sha256").iter();
     sent.any(|sent| sent.as_bytes().starts_with(b"STREAMING-"))
 }
 
 /// Returns the body with its chunks split up. Errors go to `error_tx`, because `s3s` would replace them with
 /// an error of its own.
-pub(super) fn cut(body: Body, error_tx: oneshot::Sender<S3Error>) -> Body {
-    let (body, error_tx) = (StreamingBlob::from(body), Some(error_tx));
+pub(super) fn split(body: Body, error_tx: oneshot::Sender<S3Error>) -> Body {
+    let body = StreamingBlob::from(body);
+    let error_tx = Some(error_tx);
     StreamingBlob::wrap(SplitBody {
         body,
-        cutter: ChunkSplitter::default(),
+        splitter: ChunkSplitter::default(),
         ready: VecDeque::new(),
         error_tx,
     })
@@ -46,12 +46,12 @@ fn malformed() -> S3Error {
 
 /// What the parser expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-enum Next {
+enum Expected {
     /// The header line of a chunk.
     #[default]
     Line,
     Bytes {
-        left: u64,
+        remaining: u64,
         is_signed: bool,
     },
     /// The CRLF after a chunk's data. `has_begun` is set once the CR has arrived.
@@ -65,7 +65,7 @@ enum Next {
 
 #[derive(Debug, Default)]
 struct ChunkSplitter {
-    next: Next,
+    next: Expected,
     /// The part of the header line received so far.
     line: Vec<u8>,
 }
@@ -75,7 +75,7 @@ impl ChunkSplitter {
     fn take(&mut self, mut bytes: Bytes, ready: &mut VecDeque<Bytes>) -> S3Result<()> {
         while !bytes.is_empty() {
             match self.next {
-                Next::Line => {
+                Expected::Line => {
                     let end = bytes.iter().position(|byte| *byte == b'\n');
                     self.line.extend_from_slice(&bytes.split_to(end.map_or(bytes.len(), |at| at + 1)));
                     if self.line.len() > MAX_LINE_BYTES {
@@ -86,30 +86,31 @@ impl ChunkSplitter {
                         self.begin(&line, ready)?;
                     }
                 }
-                Next::Bytes { left, is_signed } => {
-                    let count = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
-                    let some = bytes.split_to(count);
+                Expected::Bytes { remaining, is_signed } => {
+                    let count = usize::try_from(remaining).unwrap_or(usize::MAX).min(bytes.len());
+                    let data = bytes.split_to(count);
                     match is_signed {
-                        true => ready.push_back(some),
+                        true => ready.push_back(data),
                         false => {
                             let length = Bytes::from(format!("{count:x}\r\n"));
-                            ready.extend([length, some, Bytes::from_static(LINE_END)]);
+                            ready.extend([length, data, Bytes::from_static(LINE_END)]);
                         }
                     }
-                    self.next = match left - count as u64 {
-                        0 => Next::End { has_begun: false, is_signed },
-                        left => Next::Bytes { left, is_signed },
+                    self.next = match remaining - count as u64 {
+                        0 => Expected::End { has_begun: false, is_signed },
+                        remaining => Expected::Bytes { remaining, is_signed },
                     };
                 }
-                Next::End { has_begun, is_signed } => {
+                Expected::End { has_begun, is_signed } => {
                     if bytes.split_to(1)[0] != LINE_END[usize::from(has_begun)] {
                         return Err(malformed());
                     }
                     // The pieces of an unsigned chunk already end with a CRLF.
                     ready.extend((has_begun && is_signed).then(|| Bytes::from_static(LINE_END)));
-                    self.next = if has_begun { Next::Line } else { Next::End { has_begun: true, is_signed } };
+                    self.next =
+                        if has_begun { Expected::Line } else { Expected::End { has_begun: true, is_signed } };
                 }
-                Next::Trailers => ready.push_back(mem::take(&mut bytes)),
+                Expected::Trailers => ready.push_back(mem::take(&mut bytes)),
             }
         }
         Ok(())
@@ -120,25 +121,26 @@ impl ChunkSplitter {
         let line = line.strip_suffix(b"\r\n").and_then(|line| std::str::from_utf8(line).ok());
         let line = line.ok_or_else(malformed)?;
         let (length, signature) = line.split_at(line.find(';').unwrap_or(line.len()));
-        let left = u64::from_str_radix(length.trim(), 16).map_err(|_| malformed())?;
+        let remaining = u64::from_str_radix(length.trim(), 16).map_err(|_| malformed())?;
         let is_signed = !signature.is_empty();
-        if is_signed && left > MAX_SIGNED_CHUNK {
+        if is_signed && remaining > MAX_SIGNED_CHUNK {
             return Err(s3_error!(
                 EntityTooLarge,
-                "a signed chunk of {left} bytes exceeds the limit of {MAX_SIGNED_CHUNK}: send smaller chunks"
+                "a signed chunk of {remaining} bytes exceeds the limit of {MAX_SIGNED_CHUNK}: send smaller chunks"
             ));
         }
-        if is_signed || left == 0 {
-            ready.push_back(format!("{left:x}{signature}\r\n").into());
+        if is_signed || remaining == 0 {
+            ready.push_back(format!("{remaining:x}{signature}\r\n").into());
         }
-        self.next = if left == 0 { Next::Trailers } else { Next::Bytes { left, is_signed } };
+        self.next =
+            if remaining == 0 { Expected::Trailers } else { Expected::Bytes { remaining, is_signed } };
         Ok(())
     }
 }
 
 struct SplitBody {
     body: StreamingBlob,
-    cutter: ChunkSplitter,
+    splitter: ChunkSplitter,
     ready: VecDeque<Bytes>,
     /// Receives the first error. After that, the stream stays pending forever.
     error_tx: Option<oneshot::Sender<S3Error>>,
@@ -148,27 +150,27 @@ impl Stream for SplitBody {
     type Item = Result<Bytes, S3Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let cut = &mut *self;
+        let this = &mut *self;
         loop {
-            if cut.error_tx.is_none() {
+            if this.error_tx.is_none() {
                 return Poll::Pending;
             }
-            if let Some(bytes) = cut.ready.pop_front() {
+            if let Some(bytes) = this.ready.pop_front() {
                 return Poll::Ready(Some(Ok(bytes)));
             }
-            let error = match ready!(cut.body.poll_next_unpin(cx)) {
-                Some(Ok(bytes)) => match cut.cutter.take(bytes, &mut cut.ready) {
+            let error = match ready!(this.body.poll_next_unpin(cx)) {
+                Some(Ok(bytes)) => match this.splitter.take(bytes, &mut this.ready) {
                     Ok(()) => continue,
                     Err(error) => error,
                 },
                 Some(Err(error)) => s3_error!(IncompleteBody, "the body ended early: {error}"),
                 // `s3s` could not detect the truncation of a chunk that was split into several.
-                None if !matches!(cut.cutter.next, Next::Line | Next::Trailers) => {
+                None if !matches!(this.splitter.next, Expected::Line | Expected::Trailers) => {
                     s3_error!(IncompleteBody, "the body ended in the middle of a chunk")
                 }
                 None => return Poll::Ready(None),
             };
-            if let Some(error_tx) = cut.error_tx.take() {
+            if let Some(error_tx) = this.error_tx.take() {
                 let _ = error_tx.send(error);
             }
         }
@@ -183,11 +185,12 @@ mod tests {
         ";chunk-signature=ad80c730a21e5b8d04586a2213dd63b9a0e99e0e2307b0ade35a65485a288648";
 
     /// Returns the output for a body that arrives `pieces` bytes at a time.
-    fn cut_in(pieces: usize, body: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut cutter, mut ready) = (ChunkSplitter::default(), VecDeque::new());
+    fn split_in_pieces(pieces: usize, body: &[u8]) -> Result<Vec<u8>, String> {
+        let mut splitter = ChunkSplitter::default();
+        let mut ready = VecDeque::new();
         for piece in body.chunks(pieces) {
-            let taken = cutter.take(Bytes::copy_from_slice(piece), &mut ready);
-            taken.map_err(|error| error.code().as_str().to_owned())?;
+            let result = splitter.take(Bytes::copy_from_slice(piece), &mut ready);
+            result.map_err(|error| error.code().as_str().to_owned())?;
         }
         Ok(ready.into_iter().flatten().collect())
     }
@@ -213,7 +216,8 @@ mod tests {
         let content: Vec<u8> = b"0\r\n\r\nab\r\n5\r\n".iter().copied().cycle().take(700).collect();
         let trailers = b"x-amz-checksum-crc32:AAAAAA==\r\n\r\n";
         let sent = |chunks: &[usize]| {
-            let (mut body, mut rest) = (Vec::new(), &content[..]);
+            let mut body = Vec::new();
+            let mut rest = &content[..];
             for length in chunks {
                 let (chunk, after) = rest.split_at(*length);
                 body.extend([format!("{length:X}\r\n").as_bytes(), chunk, b"\r\n"].concat());
@@ -224,23 +228,27 @@ mod tests {
         };
         for body in [sent(&[700]), sent(&[1, 16, 683]), sent(&[350, 350])] {
             for pieces in 1..=body.len() {
-                let (bytes, longest, after) = read(&cut_in(pieces, &body).unwrap());
+                let (bytes, longest, after) = read(&split_in_pieces(pieces, &body).unwrap());
                 assert!(bytes == content && longest <= pieces && after == trailers, "pieces of {pieces}");
             }
         }
         // A chunk of the maximum object size, which is more than `s3s` can parse.
-        assert_eq!(cut_in(99, b"140000000\r\nabc").as_deref(), Ok(&b"3\r\nabc\r\n"[..]));
+        assert_eq!(split_in_pieces(99, b"140000000\r\nabc").as_deref(), Ok(&b"3\r\nabc\r\n"[..]));
     }
 
     #[test]
     fn signed_chunks_pass_unchanged_up_to_the_size_limit() {
         let body = format!("5{SIGNATURE}\r\na\r\nbc\r\n0{SIGNATURE}\r\n\r\n");
         for pieces in 1..=body.len() {
-            assert_eq!(cut_in(pieces, body.as_bytes()).as_deref(), Ok(body.as_bytes()), "pieces of {pieces}");
+            assert_eq!(
+                split_in_pieces(pieces, body.as_bytes()).as_deref(),
+                Ok(body.as_bytes()),
+                "pieces of {pieces}"
+            );
         }
-        assert!(cut_in(7, format!("1000000{SIGNATURE}\r\nabc").as_bytes()).is_ok());
+        assert!(split_in_pieces(7, format!("1000000{SIGNATURE}\r\nabc").as_bytes()).is_ok());
         let long = format!("1000001{SIGNATURE}\r\n");
-        assert_eq!(cut_in(7, long.as_bytes()), Err("EntityTooLarge".into()));
+        assert_eq!(split_in_pieces(7, long.as_bytes()), Err("EntityTooLarge".into()));
     }
 
     #[test]
@@ -248,8 +256,8 @@ mod tests {
         let long = "0".repeat(2_000);
         for body in ["xyz\r\n", "\r\n", "-1\r\n", "3\nabc\r\n", "3\r\nabcd\r\n", "3\r\nabc\rx", &long] {
             for pieces in [1, 4, 10_000] {
-                let refused = cut_in(pieces, body.as_bytes()).err();
-                assert_eq!(refused.as_deref(), Some("InvalidRequest"), "{body:?} in pieces of {pieces}");
+                let error = split_in_pieces(pieces, body.as_bytes()).err();
+                assert_eq!(error.as_deref(), Some("InvalidRequest"), "{body:?} in pieces of {pieces}");
             }
         }
     }
@@ -261,15 +269,15 @@ mod tests {
             ("z\r\n", Some("InvalidRequest")),
             ("3\r\nabc\r\n0\r\n", None),
         ] {
-            let (error_tx, refused) = oneshot::channel();
-            let mut body = cut(Body::from(body.to_owned()), error_tx);
+            let (error_tx, error) = oneshot::channel();
+            let mut body = split(Body::from(body.to_owned()), error_tx);
             let all = async { while body.next().await.is_some() {} };
-            let refused = tokio::select! {
+            let error = tokio::select! {
                 biased;
                 () = all => None,
-                refused = refused => refused.ok(),
+                error = error => error.ok(),
             };
-            assert_eq!(refused.map(|error| error.code().as_str().to_owned()).as_deref(), code);
+            assert_eq!(error.map(|error| error.code().as_str().to_owned()).as_deref(), code);
         }
     }
 }

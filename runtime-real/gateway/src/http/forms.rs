@@ -68,7 +68,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     let (part, file_name) = loop {
         let limit = MAX_FIELDS_BYTES.min(feed.received + MAX_PART_HEADERS);
         let part = feed.drive(parser.next_field(), limit).await?.ok_or_else(malformed)?;
-        let (name, file_name) = named(&part)?;
+        let (name, file_name) = names_of(&part)?;
         if name == "file" {
             break (part, file_name);
         }
@@ -80,7 +80,8 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     };
     // Substitute first, so that the checks below see the same values as `s3s`.
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("${filename}", &file_name));
-    let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
+    let field =
+        |field_name: &str| fields.iter().find(|(name, _)| name == field_name).map(|(_, value)| &**value);
     if field("signature").is_some() {
         return Err(s3_error!(InvalidRequest, "forms must be signed with AWS4-HMAC-SHA256"));
     }
@@ -116,9 +117,11 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     head.extensions.insert(Form(Arc::new(Mutex::new(Some(posted)))));
 
     let zeros = std::iter::repeat_n(Bytes::from_static(&ZEROS), (min_bytes / ZEROS.len() as u64) as usize);
-    let some = Bytes::from_static(&ZEROS[..(min_bytes % ZEROS.len() as u64) as usize]);
-    let parts =
-        std::iter::once(form.start).chain(zeros).chain([some, form.end]).filter(|bytes| !bytes.is_empty());
+    let last_zeros = Bytes::from_static(&ZEROS[..(min_bytes % ZEROS.len() as u64) as usize]);
+    let parts = std::iter::once(form.start)
+        .chain(zeros)
+        .chain([last_zeros, form.end])
+        .filter(|bytes| !bytes.is_empty());
     Ok(StreamingBlob::wrap(stream::iter(parts.map(Ok::<_, Infallible>))).into())
 }
 
@@ -209,7 +212,7 @@ impl Feed {
 }
 
 /// Parses a part's headers. Returns its field name in lower case, and its file name without directories.
-fn named(part: &Field<'_>) -> S3Result<(String, String)> {
+fn names_of(part: &Field<'_>) -> S3Result<(String, String)> {
     // `multer` also searches inside quoted values, so it misses a `name` that follows `filename="my name"`.
     let disposition = part.headers().get("content-disposition").map_or(&[][..], |value| value.as_bytes());
     let disposition = std::str::from_utf8(disposition).map_err(|_| malformed())?;
@@ -276,14 +279,14 @@ mod tests {
     }
 
     /// Feeds a form in pieces. Returns what `s3s` receives and the file to be stored.
-    async fn taken(form: &[u8], piece: usize) -> S3Result<(String, Result<Vec<u8>, String>)> {
+    async fn parse_form(form: &[u8], piece: usize) -> S3Result<(String, Result<Vec<u8>, String>)> {
         let kind = ("content-type", "multipart/form-data; boundary=xyz");
         let mut head = crate::tests::request("POST", "/b", &[kind]);
         assert!(is_form(&head));
         let pieces: Vec<_> =
             form.chunks(piece).map(|piece| Ok::<_, S3Error>(Bytes::copy_from_slice(piece))).collect();
-        let mut left = take(&mut head, StreamingBlob::wrap(stream::iter(pieces)).into()).await?;
-        let left = left.store_all_limited(1 << 24).await.unwrap();
+        let mut rewritten = take(&mut head, StreamingBlob::wrap(stream::iter(pieces)).into()).await?;
+        let rewritten = rewritten.store_all_limited(1 << 24).await.unwrap();
         let mut posted = head.extensions.get::<Form>().unwrap().take().unwrap();
         let mut file = Ok(Vec::new());
         while let Some(bytes) = posted.file.next().await {
@@ -295,7 +298,7 @@ mod tests {
                 (Err(_), Ok(_)) => panic!("the stream continued after an error"),
             }
         }
-        Ok((String::from_utf8_lossy(&left).into_owned(), file))
+        Ok((String::from_utf8_lossy(&rewritten).into_owned(), file))
     }
 
     #[tokio::test]
@@ -306,42 +309,42 @@ mod tests {
         let fields = [("key", "in/${filename}"), ("X-Amz-Signature", "s"), ("Policy", &policy)];
         let file = "a\r\n--xy\r\r\n\r\n--x";
         for piece in [1, 2, 7, 100, 10_000] {
-            let (left, stored) =
-                taken(&form(&fields, &format!("{file}\r\n--xyz--\r\n")), piece).await.unwrap();
+            let (rewritten, stored) =
+                parse_form(&form(&fields, &format!("{file}\r\n--xyz--\r\n")), piece).await.unwrap();
             assert_eq!(stored.as_deref(), Ok(file.as_bytes()), "{piece}");
             assert!(
-                left.contains("\r\n\r\nin/a;b.jpg\r\n--") && left.contains("\r\n\r\n\0\0\0\r\n--"),
-                "{left}"
+                rewritten.contains("\r\n\r\nin/a;b.jpg\r\n--") && rewritten.contains("\r\n\r\n\0\0\0\r\n--"),
+                "{rewritten}"
             );
         }
         let reordered = String::from_utf8(form(&fields, "abc\r\n--xyz--")).unwrap();
         let reordered = reordered.replace("name=\"file\";", "filename=\"my name\"; name=\"file\";");
-        assert!(taken(reordered.as_bytes(), 100).await.unwrap().0.contains("in/my name\r\n"));
+        assert!(parse_form(reordered.as_bytes(), 100).await.unwrap().0.contains("in/my name\r\n"));
         for (file, code) in [
             ("ab\r\n--xyz--", "EntityTooSmall"),
             ("cut", "IncompleteBody"),
             (&"x".repeat(99), "EntityTooLarge"),
         ] {
-            assert_eq!(taken(&form(&fields, file), 10_000).await.unwrap().1, Err(code.to_owned()));
+            assert_eq!(parse_form(&form(&fields, file), 10_000).await.unwrap().1, Err(code.to_owned()));
         }
     }
 
     #[tokio::test]
     async fn invalid_form_is_rejected_before_the_file_is_read() {
-        let refusal = async |fields: &[(&str, &str)], file: &str| {
-            taken(&form(fields, file), 10_000).await.err().map(|error| error.code().as_str().to_owned())
+        let error_code = async |fields: &[(&str, &str)], file: &str| {
+            parse_form(&form(fields, file), 10_000).await.err().map(|error| error.code().as_str().to_owned())
         };
-        assert_eq!(refusal(&[("key", "a")], "").await.as_deref(), Some("AccessDenied"));
+        assert_eq!(error_code(&[("key", "a")], "").await.as_deref(), Some("AccessDenied"));
         assert_eq!(
-            refusal(&[("signature", "a"), ("policy", "b")], "").await.as_deref(),
+            error_code(&[("signature", "a"), ("policy", "b")], "").await.as_deref(),
             Some("InvalidRequest")
         );
         let signed = ("x-amz-signature", "a");
         assert_eq!(
-            refusal(&[signed, ("policy", "b"), ("acl", "public-read-write")], "").await.as_deref(),
+            error_code(&[signed, ("policy", "b"), ("acl", "public-read-write")], "").await.as_deref(),
             Some("NotImplemented")
         );
-        assert_eq!(refusal(&[("key", &"a".repeat(200_000))], "").await.as_deref(), Some("EntityTooLarge"));
+        assert_eq!(error_code(&[("key", &"a".repeat(200_000))], "").await.as_deref(), Some("EntityTooLarge"));
     }
 
     #[tokio::test]
@@ -367,39 +370,42 @@ mod tests {
     #[tokio::test]
     async fn endless_part_headers_are_rejected() {
         let form = format!("--xyz\r\nX: {}", "a".repeat(2 * MAX_PART_HEADERS));
-        assert_eq!(taken(form.as_bytes(), 100).await.unwrap_err().code().as_str(), "MalformedPOSTRequest");
+        assert_eq!(
+            parse_form(form.as_bytes(), 100).await.unwrap_err().code().as_str(),
+            "MalformedPOSTRequest"
+        );
     }
 
     #[tokio::test]
     async fn ambiguous_form_fields_cannot_bypass_the_policy() {
         let signed = [("x-amz-signature", "a"), ("policy", "b")];
-        let refusal = async |more: &[(&str, &str)], file: &str| {
+        let error_code = async |more: &[(&str, &str)], file: &str| {
             let mut form = form(&[&signed[..], more].concat(), "");
             if !file.is_empty() {
                 let text = String::from_utf8(form).unwrap().replace("a;b.jpg", file);
                 form = text.into_bytes();
             }
-            taken(&form, 7).await.err().map(|error| error.code().as_str().to_owned())
+            parse_form(&form, 7).await.err().map(|error| error.code().as_str().to_owned())
         };
         let invalid = Some("InvalidArgument".to_owned());
-        assert_eq!(refusal(&[("acl", "private"), ("x-amz-acl", "private")], "").await, None);
+        assert_eq!(error_code(&[("acl", "private"), ("x-amz-acl", "private")], "").await, None);
         // With duplicate fields, the policy could be checked against one while the other takes effect.
-        assert_eq!(refusal(&[("acl", "private"), ("ACL", "authenticated-read")], "").await, invalid);
-        assert_eq!(refusal(&[("acl", "private"), ("x-amz-acl", "authenticated-read")], "").await, invalid);
-        assert_eq!(refusal(&[("Policy", "c")], "").await, invalid);
-        assert_eq!(refusal(&[("key", "${filename}")], "a\nb").await, invalid);
+        assert_eq!(error_code(&[("acl", "private"), ("ACL", "authenticated-read")], "").await, invalid);
+        assert_eq!(error_code(&[("acl", "private"), ("x-amz-acl", "authenticated-read")], "").await, invalid);
+        assert_eq!(error_code(&[("Policy", "c")], "").await, invalid);
+        assert_eq!(error_code(&[("key", "${filename}")], "a\nb").await, invalid);
         assert_eq!(
-            refusal(&[("acl", "${filename}")], "public-read-write").await.as_deref(),
+            error_code(&[("acl", "${filename}")], "public-read-write").await.as_deref(),
             Some("NotImplemented")
         );
 
         // A substituted file name cannot complete a boundary and end a field.
         let text = form(&[&signed[..], &[("key", "a\r\n--${filename}")]].concat(), "\r\n--xyz--");
         let text = String::from_utf8(text).unwrap().replace("a;b.jpg", "xyz");
-        let (left, _) = taken(text.as_bytes(), 7).await.unwrap();
-        let boundary = left.split("\r\n").next().unwrap();
-        let fields: Vec<&str> = left.split(boundary).collect();
-        assert!(boundary.len() > 20 && fields[3].ends_with("\r\n\r\na\r\n--xyz\r\n"), "{left}");
-        assert_eq!(fields.len(), 6, "{left}");
+        let (rewritten, _) = parse_form(text.as_bytes(), 7).await.unwrap();
+        let boundary = rewritten.split("\r\n").next().unwrap();
+        let fields: Vec<&str> = rewritten.split(boundary).collect();
+        assert!(boundary.len() > 20 && fields[3].ends_with("\r\n\r\na\r\n--xyz\r\n"), "{rewritten}");
+        assert_eq!(fields.len(), 6, "{rewritten}");
     }
 }

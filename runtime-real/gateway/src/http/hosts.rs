@@ -11,7 +11,7 @@ use s3s::host::{S3Host, VirtualHost};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 /// Advice for a client that uses virtual-hosted-style addressing with a domain that is not configured.
-pub(super) const BY_PATH: &str =
+pub(super) const PATH_STYLE_HINT: &str =
     "configure the client for path-style addressing, or start the gateway with `--domain`";
 
 /// The domains under which each bucket has a subdomain.
@@ -49,7 +49,7 @@ impl Hosts {
         Some(Hosts(Arc::new(names)))
     }
 
-    pub(crate) fn are_none(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -92,7 +92,7 @@ impl Hosts {
         match name_of(host).filter(is_unknown) {
             Some(name) if *error.code() == S3ErrorCode::NoSuchBucket => s3_error!(
                 NoSuchBucket,
-                "no such bucket; if the host name {name} starts with the bucket name, {BY_PATH}"
+                "no such bucket; if the host name {name} starts with the bucket name, {PATH_STYLE_HINT}"
             ),
             _ => error,
         }
@@ -136,9 +136,9 @@ mod tests {
 
     #[test]
     fn invalid_domains_are_rejected() {
-        for wrong in ["", "s3.example:9000", "10.0.0.1", "a..b", "http://s3.example", "*.s3.example"] {
-            assert!(Hosts::new(&[wrong.into()]).is_none(), "{wrong:?}");
+        for invalid in ["", "s3.example:9000", "10.0.0.1", "a..b", "http://s3.example", "*.s3.example"] {
+            assert!(Hosts::new(&[invalid.into()]).is_none(), "{invalid:?}");
         }
-        assert!(Hosts::new(&[]).unwrap().are_none());
+        assert!(Hosts::new(&[]).unwrap().is_empty());
     }
 }

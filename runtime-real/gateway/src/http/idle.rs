@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::node::conn_limit::Taken;
+use cairn_client::node::conn_limit::ResponsePermit;
 use hyper::body::{Body, Frame, SizeHint};
 use s3s::StdError;
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ impl Requests {
     }
 
     /// Completes once the connection has been idle for `IDLE_TIMEOUT`.
-    pub(crate) async fn silence(&self) {
+    pub(crate) async fn until_idle(&self) {
         let mut count = self.0.subscribe();
         // The channel cannot close while `self` holds the sender.
         while count.wait_for(|count| *count == 0).await.is_ok() {
@@ -51,14 +51,13 @@ impl Drop for InFlight {
 }
 
 /// A response body that keeps its request in flight until it has been sent.
-pub(crate) struct Sent {
+pub(crate) struct ResponseBody {
     pub(crate) body: Pin<Box<s3s::Body>>,
     pub(crate) _request: InFlight,
-    /// The limiter slot of a response to an anonymous client.
-    pub(crate) _taken: Option<Taken>,
+    pub(crate) _permit: Option<ResponsePermit>,
 }
 
-impl Body for Sent {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = StdError;
 
@@ -86,14 +85,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_timeout_starts_after_the_last_request_ends() {
-        let (requests, begin) = (Requests::new(), Instant::now());
+        let requests = Requests::new();
+        let begin = Instant::now();
         let request = requests.begin();
         let long = 10 * IDLE_TIMEOUT;
         let ends = async {
             sleep(long).await;
             drop(request);
         };
-        tokio::join!(requests.silence(), ends);
+        tokio::join!(requests.until_idle(), ends);
         assert_eq!(begin.elapsed(), long + IDLE_TIMEOUT);
     }
 }

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use axum::http::header::{CONNECTION, EXPECT};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method};
-use cairn_client::node::conn_limit::{Place, Taken};
+use cairn_client::node::conn_limit::{ResponsePermit, Slot};
 use hyper::body::Incoming;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 
 use crate::access::network::{Network, Source};
 use crate::checks::decoded;
-use crate::errors::refused;
+use crate::errors::s3_error_for;
 use crate::keys::Verifier;
 use crate::names::is_bucket;
 use crate::store::Store;
@@ -92,7 +92,7 @@ impl Frontend {
         let build = |mut service: S3ServiceBuilder, mut config: S3Config| {
             // Without an authenticator, `s3s` would also skip the access check.
             service.set_auth(Verifier(store.keys.clone()));
-            if !hosts.are_none() {
+            if !hosts.is_empty() {
                 service.set_host(hosts.clone());
             }
             config.normalize_forward_slash_path = false;
@@ -100,11 +100,12 @@ impl Frontend {
             service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
             service.build()
         };
-        let (mut calls, mut of_forms) = (S3ServiceBuilder::new(store.clone()), S3Config::default());
+        let mut calls = S3ServiceBuilder::new(store.clone());
+        let mut form_config = S3Config::default();
         calls.set_access(Admission { store: store.clone(), hosts: hosts.clone() });
         // The signature of a form is valid until its policy expires.
-        of_forms.presigned_url_max_skew_time_secs = u32::MAX;
-        let calls = build(calls, of_forms);
+        form_config.presigned_url_max_skew_time_secs = u32::MAX;
+        let calls = build(calls, form_config);
         let mut signatures = S3ServiceBuilder::new(NoCalls);
         signatures.set_route(Plain(calls.clone()));
         let signatures = build(signatures, S3Config::default());
@@ -122,31 +123,35 @@ impl Frontend {
 
     /// Serves a request and writes the access log (level INFO, target `s3`). A successful response to an
     /// anonymous client takes one of a limited number of slots, which is returned with it.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
-        (peer, place): (SocketAddr, Arc<Place>),
+        peer: SocketAddr,
+        slot: Arc<Slot>,
         mut request: HttpRequest<Incoming>,
-    ) -> Result<(HttpResponse, Option<Taken>), HttpError> {
-        let (method, uri, begin) = (request.method().clone(), request.uri().clone(), Instant::now());
-        let logged = Arc::new(LoggedRequest::new(Some(place.clone())));
+    ) -> Result<(HttpResponse, Option<ResponsePermit>), HttpError> {
+        let method = request.method().clone();
+        let uri = request.uri().clone();
+        let start = Instant::now();
+        let logged = Arc::new(LoggedRequest::new(Some(slot.clone())));
         request.extensions_mut().insert(logged.clone());
-        let expects = request.headers().contains_key(EXPECT);
-        let request = request.map(|body| Received::new(body, expects, logged.clone()));
+        let expects_continue = request.headers().contains_key(EXPECT);
+        let request = request.map(|body| Received::new(body, expects_continue, logged.clone()));
         let body = request.body().clone();
-        let (mut cors, mut taken) = (HeaderMap::new(), None);
-        let mut answer = self.serve(request, peer, &logged, &mut cors).await?;
-        if !logged.has_key() && answer.status().as_u16() < 400 && method != Method::OPTIONS {
-            taken = place.take();
-            if taken.is_none() {
-                answer = refusal(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
+        let (mut cors, mut permit) = (HeaderMap::new(), None);
+        let mut response = self.serve(request, peer, &logged, &mut cors).await?;
+        if !logged.has_key() && response.status().as_u16() < 400 && method != Method::OPTIONS {
+            permit = slot.begin_response();
+            if permit.is_none() {
+                response =
+                    error_response(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
             }
         }
-        answer.headers_mut().extend(cors);
+        response.headers_mut().extend(cors);
         if !body.drain_body().await {
-            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let reason = logged.finish(&mut answer).unwrap_or_default();
-        let status = answer.status().as_u16();
+        let reason = logged.finish(&mut response).unwrap_or_default();
+        let status = response.status().as_u16();
         self.counts.requests.fetch_add(1, Ordering::Relaxed);
         match status {
             500.. => _ = self.counts.failed.fetch_add(1, Ordering::Relaxed),
@@ -158,9 +163,9 @@ impl Frontend {
         tracing::info!(
             target: "s3", %peer, id = %logged.id, user = ?logged.user(), %method, path = ?uri.path(),
             query = ?unsupported::without_signature(uri.query().unwrap_or_default()), status, ?reason,
-            ms = begin.elapsed().as_millis() as u64,
+            ms = start.elapsed().as_millis() as u64,
         );
-        Ok((answer, taken))
+        Ok((response, permit))
     }
 
     /// Serves a request if it uses only supported features and its signature covers it. Fills `cors` with
@@ -175,25 +180,28 @@ impl Frontend {
         let (mut head, body) = request.into_parts();
         let body = Body::http_body(body);
         let (error_tx, error_rx) = oneshot::channel();
-        let door = self.lagging.as_deref().filter(|_| self.allows_stale(&head)).unwrap_or(self);
-        let answer = async {
-            if let Err(error) = door.add_cors_headers(&head, cors).await {
-                return refusal(error);
+        let frontend = match &self.lagging {
+            Some(lagging) if self.allows_stale(&head) => lagging,
+            _ => self,
+        };
+        let response = async {
+            if let Err(error) = frontend.add_cors_headers(&head, cors).await {
+                return error_response(error);
             }
             if head.method == Method::OPTIONS {
-                return browsers::preflight(&head, cors).or_else(refusal);
+                return browsers::preflight(&head, cors).or_else(error_response);
             }
-            let service = if forms::is_form(&head) { &door.calls } else { &door.signatures };
-            match self.examine(&mut head, peer, body, error_tx).await {
+            let service = if forms::is_form(&head) { &frontend.calls } else { &frontend.signatures };
+            match self.validate(&mut head, peer, body, error_tx).await {
                 Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
-                Err(error) => refusal(error),
+                Err(error) => error_response(error),
             }
         };
         tokio::select! {
             biased;
-            answer = answer => answer,
-            Ok(error) = error_rx => refusal(error),
-            error = door.no_master(logged) => refusal(error),
+            response = response => response,
+            Ok(error) = error_rx => error_response(error),
+            error = frontend.wait_for_outage(logged) => error_response(error),
         }
     }
 
@@ -201,7 +209,7 @@ impl Frontend {
         let path = decoded(&self.hosts.path(head));
         let settings = match path.split('/').nth(1).filter(|name| is_bucket(name)) {
             Some(bucket) => {
-                self.store.buckets.settings_by_name(bucket).await.map_err(|error| refused(error, ""))?
+                self.store.buckets.settings_by_name(bucket).await.map_err(|error| s3_error_for(error, ""))?
             }
             None => None,
         };
@@ -219,7 +227,7 @@ impl Frontend {
 
     /// Validates a request and returns the body for `s3s`. Errors found later, while the body streams, go to
     /// `error_tx`.
-    async fn examine(
+    async fn validate(
         &self,
         head: &mut Parts,
         peer: SocketAddr,
@@ -236,22 +244,26 @@ impl Frontend {
         if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
             unsupported::take_headers(head, &query)?;
         }
-        match () {
-            () if forms::is_form(head) => forms::take(head, body).await,
-            () if chunks::are_in(head) => Ok(chunks::cut(body, error_tx)),
-            () => Ok(body),
+        if forms::is_form(head) {
+            forms::take(head, body).await
+        } else if chunks::is_chunked(head) {
+            Ok(chunks::split(body, error_tx))
+        } else {
+            Ok(body)
         }
     }
 
     /// Completes once no master has responded, and no bytes of the request have arrived, for
     /// `MASTER_TIMEOUT`.
-    async fn no_master(&self, logged: &LoggedRequest) -> S3Error {
+    async fn wait_for_outage(&self, logged: &LoggedRequest) -> S3Error {
         tokio::time::sleep(MASTER_TIMEOUT).await;
         loop {
             let bulk = || self.store.bulk.as_ref()?.cluster.silent_for(MASTER_TIMEOUT);
             let silent = self.store.cluster.silent_for(MASTER_TIMEOUT).or_else(bulk);
-            if let Some((master, why)) = silent.filter(|_| logged.idle_for() >= MASTER_TIMEOUT) {
-                tracing::warn!("S3: the master at {master} does not respond: {why}");
+            if let Some((master, reason)) = silent
+                && logged.idle_for() >= MASTER_TIMEOUT
+            {
+                tracing::warn!("S3: the master at {master} does not respond: {reason}");
                 return s3_error!(ServiceUnavailable, "no master is responding; retry later");
             }
             tokio::time::sleep(MASTER_CHECK_INTERVAL).await;
@@ -259,6 +271,6 @@ impl Frontend {
     }
 }
 
-fn refusal(error: S3Error) -> Result<HttpResponse, HttpError> {
+fn error_response(error: S3Error) -> Result<HttpResponse, HttpError> {
     error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
 }

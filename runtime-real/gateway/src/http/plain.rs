@@ -31,7 +31,8 @@ pub(super) struct Plain(pub(super) S3Service);
 /// multiple ranges, RFC 9110 and S3 return the whole object.
 fn range(headers: &HeaderMap) -> Option<HeaderValue> {
     let mut lines = headers.get_all(RANGE).iter();
-    let text = lines.next().filter(|_| lines.next().is_none())?.to_str().ok()?.to_ascii_lowercase();
+    let (Some(line), None) = (lines.next(), lines.next()) else { return None };
+    let text = line.to_str().ok()?.to_ascii_lowercase();
     Range::parse(&text).ok().and_then(|_| text.parse().ok())
 }
 
@@ -43,7 +44,7 @@ fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
 
 /// Returns the declared checksums of a body that is a document for `s3s`. Objects and parts are verified
 /// where they are stored.
-fn of_document(request: &S3Request<Body>) -> S3Result<Option<DeclaredChecksums>> {
+fn document_checksums(request: &S3Request<Body>) -> S3Result<Option<DeclaredChecksums>> {
     let query = pairs(request.uri.query().unwrap_or_default());
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
     Ok(if ["delete", "tagging", "cors", "lifecycle", "policy"].into_iter().any(has) {
@@ -60,11 +61,17 @@ fn of_document(request: &S3Request<Body>) -> S3Result<Option<DeclaredChecksums>>
 }
 
 /// Holds an error in the request body, which `s3s` would report as an internal error.
-type Fault = Arc<Mutex<Option<S3Error>>>;
+type BodyError = Arc<Mutex<Option<S3Error>>>;
 
 /// Wraps a body so that it ends with an error unless it matches its checksums and signature.
-fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeaders>, fault: Fault) -> Body {
-    let (mut body, mut hashing) = (StreamingBlob::from(body), hashing);
+fn checked(
+    body: Body,
+    hashing: Option<Hashing>,
+    trailers: Option<TrailingHeaders>,
+    body_error: BodyError,
+) -> Body {
+    let mut body = StreamingBlob::from(body);
+    let mut hashing = hashing;
     let bytes = stream::poll_fn(move |cx| {
         body.poll_next_unpin(cx).map(|next| {
             let error = match next {
@@ -75,7 +82,7 @@ fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeader
                 Some(Err(error)) => broken_body(error),
                 None => hashing.take()?.finish(trailers.as_ref()).err()?,
             };
-            *fault.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+            *body_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
             Some(Err(s3_error!(IncompleteBody)))
         })
     });
@@ -83,11 +90,12 @@ fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeader
 }
 
 /// Reads a [`checked`] XML body to its end, and returns it in the form that `s3s` reads correctly.
-async fn read_document(kind: xml::Document, body: Body, fault: &Fault) -> S3Result<String> {
-    let (mut body, mut document) = (StreamingBlob::from(body), Vec::new());
+async fn read_document(kind: xml::Document, body: Body, body_error: &BodyError) -> S3Result<String> {
+    let mut body = StreamingBlob::from(body);
+    let mut document = Vec::new();
     while let Some(next) = body.next().await {
         let Ok(bytes) = next else {
-            let cause = fault.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let cause = body_error.lock().unwrap_or_else(PoisonError::into_inner).take();
             return Err(cause.unwrap_or_else(|| s3_error!(IncompleteBody)));
         };
         if document.len() + bytes.len() > MAX_XML {
@@ -110,7 +118,7 @@ impl S3Route for Plain {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let hashing = of_document(&request)?.map(Hashing::new).transpose()?;
+        let hashing = document_checksums(&request)?.map(Hashing::new).transpose()?;
         let S3Request {
             input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
         } = request;
@@ -130,10 +138,10 @@ impl S3Route for Plain {
         if let Some(trailers) = trailing_headers.clone() {
             extensions.insert(trailers);
         }
-        let fault = Fault::default();
-        let mut body = checked(input, hashing, trailing_headers, fault.clone());
+        let body_error = BodyError::default();
+        let mut body = checked(input, hashing, trailing_headers, body_error.clone());
         if let Some(kind) = document {
-            let document = read_document(kind, body, &fault).await?;
+            let document = read_document(kind, body, &body_error).await?;
             headers.insert(CONTENT_LENGTH, document.len().into());
             let document = bytes::Bytes::from(document);
             extensions.insert(xml::Normalized(document.clone()));
@@ -141,12 +149,13 @@ impl S3Route for Plain {
         }
         let mut plain = HttpRequest::new(body);
         (*plain.method_mut(), *plain.uri_mut()) = (method, unsigned(uri.path(), &query)?);
-        (*plain.headers_mut(), *plain.extensions_mut()) = (headers, extensions);
-        let answer = self.0.call(plain).await.map_err(|error| s3_error!(InternalError, "{:?}", error))?;
-        if let Some(error) = fault.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        *plain.headers_mut() = headers;
+        *plain.extensions_mut() = extensions;
+        let response = self.0.call(plain).await.map_err(|error| s3_error!(InternalError, "{:?}", error))?;
+        if let Some(error) = body_error.lock().unwrap_or_else(PoisonError::into_inner).take() {
             return Err(error);
         }
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         // `s3s` sets status 206 only for GET.
         let is_partial = head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE);
         let status = Some(if is_partial { StatusCode::PARTIAL_CONTENT } else { head.status });
@@ -160,7 +169,7 @@ mod tests {
 
     #[test]
     fn only_a_single_valid_byte_range_is_kept() {
-        for (asked, is_one) in [
+        for (header, is_one) in [
             ("bytes=0-499", true),
             ("Bytes=-5", true),
             ("bytes=7-", true),
@@ -170,8 +179,8 @@ mod tests {
             ("bytes=", false),
             ("nonsense", false),
         ] {
-            let headers = HeaderMap::from_iter([(RANGE, HeaderValue::from_static(asked))]);
-            assert_eq!(range(&headers).is_some(), is_one, "{asked}");
+            let headers = HeaderMap::from_iter([(RANGE, HeaderValue::from_static(header))]);
+            assert_eq!(range(&headers).is_some(), is_one, "{header}");
         }
         assert_eq!(range(&HeaderMap::new()), None);
     }

@@ -28,7 +28,7 @@ pub(crate) struct Received(Arc<Mutex<Reading>>, Arc<LoggedRequest>);
 struct Reading {
     body: Incoming,
     timeout: Pin<Box<Sleep>>,
-    waits: bool,
+    is_waiting: bool,
     /// Whether the client may still be waiting for `100 Continue`. `hyper` sends it when the body is first
     /// polled, unless the body is empty.
     is_held_back: bool,
@@ -37,7 +37,8 @@ struct Reading {
 impl Received {
     /// Set `is_held_back` if the request has an `Expect` header.
     pub(crate) fn new(body: Incoming, is_held_back: bool, logged: Arc<LoggedRequest>) -> Received {
-        let reading = Reading { body, timeout: Box::pin(sleep(BODY_TIMEOUT)), waits: false, is_held_back };
+        let reading =
+            Reading { body, timeout: Box::pin(sleep(BODY_TIMEOUT)), is_waiting: false, is_held_back };
         Received(Arc::new(Mutex::new(reading)), logged)
     }
 
@@ -52,18 +53,19 @@ impl Received {
         if self.lock().is_held_back {
             return false;
         }
-        let (mut drained, mut until) = (0, Instant::now() + DRAIN_TIMEOUT);
+        let mut drained = 0;
+        let mut deadline = Instant::now() + DRAIN_TIMEOUT;
         while drained + self.size_hint().lower() <= MAX_DRAIN_BYTES {
             if self.is_end_stream() {
                 return true;
             }
-            match timeout_at(until, std::future::poll_fn(|cx| Pin::new(&mut self).poll_frame(cx))).await {
+            match timeout_at(deadline, std::future::poll_fn(|cx| Pin::new(&mut self).poll_frame(cx))).await {
                 Ok(Some(Ok(frame))) => drained += frame.data_ref().map_or(0, Bytes::len) as u64,
                 Ok(None) => return true,
                 Ok(Some(Err(_))) | Err(_) => return false,
             }
             if self.1.has_key() {
-                until = Instant::now() + DRAIN_TIMEOUT;
+                deadline = Instant::now() + DRAIN_TIMEOUT;
             }
         }
         false
@@ -80,17 +82,17 @@ impl Body for Received {
     ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         let mut reading = self.lock();
         if let Poll::Ready(frame) = Pin::new(&mut reading.body).poll_frame(cx) {
-            reading.waits = false;
+            reading.is_waiting = false;
             reading.is_held_back &= frame.is_none();
-            self.1.moves();
+            self.1.record_progress();
             return Poll::Ready(frame.map(|frame| frame.map_err(StdError::from)));
         }
-        if !reading.waits {
-            reading.waits = true;
+        if !reading.is_waiting {
+            reading.is_waiting = true;
             reading.timeout.as_mut().reset(Instant::now() + BODY_TIMEOUT);
         }
-        let late = || Some(Err(StdError::from("timed out waiting for the request body")));
-        reading.timeout.as_mut().poll(cx).map(|()| late())
+        let timed_out = || Some(Err(StdError::from("timed out waiting for the request body")));
+        reading.timeout.as_mut().poll(cx).map(|()| timed_out())
     }
 
     fn is_end_stream(&self) -> bool {

@@ -87,7 +87,9 @@ fn check_content(schema: Schema, element: &str, rest: &mut &str) -> S3Result<()>
         }
         // Every second piece is the value of an attribute.
         let mut attributes = tag[1 + name.len()..].split(['"', '\'']).step_by(2).map(str::trim);
-        if element != TOP && !attributes.all(|it| it.starts_with("xmlns") || matches!(it, ">" | "/>")) {
+        if element != TOP
+            && !attributes.all(|attribute| attribute.starts_with("xmlns") || matches!(attribute, ">" | "/>"))
+        {
             return Err(malformed(&format!("the element {name} cannot have attributes")));
         }
         match tag.ends_with("/>") {
@@ -116,7 +118,7 @@ mod tests {
         for valid in ["<Filter />", "<Filter xmlns=''> <Prefix>a>b</Prefix> </Filter>", "<Prefix/>"] {
             checked(valid).unwrap();
         }
-        for (rule, why) in [
+        for (rule, reason) in [
             ("<Filter>tmp/</Filter>", "Filter cannot hold text"),
             ("<Filter><Prefix/>tmp/</Filter>", "Filter cannot hold text"),
             ("<Filter><And>tmp/</And></Filter>", "And cannot hold text"),
@@ -130,7 +132,7 @@ mod tests {
             ("</Rule><Rule>", "Rule lacks the element Status"),
         ] {
             let error = checked(rule).unwrap_err();
-            assert!(error.message().unwrap().contains(why), "{rule}: {error:?}");
+            assert!(error.message().unwrap().contains(reason), "{rule}: {error:?}");
         }
     }
 

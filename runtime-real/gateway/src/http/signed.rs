@@ -56,11 +56,11 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
         return Ok(());
     };
     let is_signed = |name: &str| signed.is_some_and(|signed| signed.split(';').any(|other| other == name));
-    let matters = |name: &&str| {
+    let must_be_signed = |name: &&str| {
         name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-") && !UNSIGNED_ALLOWED.contains(name)
     };
     // `Host` must be signed: it identifies the store and may name the bucket.
-    let sent = request.headers.keys().map(|name| name.as_str()).filter(matters);
+    let sent = request.headers.keys().map(|name| name.as_str()).filter(must_be_signed);
     match sent.chain(["host"]).find(|name| !is_signed(name)) {
         Some(name) => Err(s3_error!(AccessDenied, "the header {name} was not signed")),
         None => Ok(()),
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    fn refused(target: &str, headers: &[(&str, &str)]) -> Option<S3ErrorCode> {
+    fn error_code(target: &str, headers: &[(&str, &str)]) -> Option<S3ErrorCode> {
         let request = crate::tests::request("GET", target, headers);
         let query = crate::checks::pairs(request.uri.query().unwrap_or_default());
         check(&request, &query).err().map(|error| error.code().clone())
@@ -86,29 +86,33 @@ mod tests {
         };
         let copies = ("x-amz-copy-source", "/others/secret");
         let checked = ("x-amz-checksum-crc32", "AAAAAA==");
-        assert_eq!(refused(&link("604800", "host"), &[checked, ("range", "bytes=0-1")]), None);
-        assert_eq!(refused(&link("600", "host%3Bx-amz-copy-source"), &[copies]), None);
-        assert_eq!(refused(&link("600", "host"), &[copies]), Some(S3ErrorCode::AccessDenied));
-        assert_eq!(refused(&link("600", "range"), &[]), Some(S3ErrorCode::AccessDenied));
+        assert_eq!(error_code(&link("604800", "host"), &[checked, ("range", "bytes=0-1")]), None);
+        assert_eq!(error_code(&link("600", "host%3Bx-amz-copy-source"), &[copies]), None);
+        assert_eq!(error_code(&link("600", "host"), &[copies]), Some(S3ErrorCode::AccessDenied));
+        assert_eq!(error_code(&link("600", "range"), &[]), Some(S3ErrorCode::AccessDenied));
         let hostless = ("authorization", "AWS4-HMAC-SHA256 SignedHeaders=x-amz-date, Signature=c");
-        assert_eq!(refused("/b/k", &[hostless]), Some(S3ErrorCode::AccessDenied));
+        assert_eq!(error_code("/b/k", &[hostless]), Some(S3ErrorCode::AccessDenied));
         for seconds in ["604801", "", "-1", "x"] {
             let expected = Some(S3ErrorCode::AuthorizationQueryParametersError);
-            assert_eq!(refused(&link(seconds, "host"), &[]), expected, "{seconds}");
+            assert_eq!(error_code(&link(seconds, "host"), &[]), expected, "{seconds}");
         }
         for text in
             ["Credential=a/b, SignedHeaders=host;x-amz-date, Signature=c", "SignedHeaders=host,Signature=c"]
         {
             let header = ("authorization", &*format!("AWS4-HMAC-SHA256 {text}"));
-            assert_eq!(refused("/b/k", &[header, ("x-amz-date", "d")]), None);
-            assert_eq!(refused("/b/k", &[header, copies]), Some(S3ErrorCode::AccessDenied));
+            assert_eq!(error_code("/b/k", &[header, ("x-amz-date", "d")]), None);
+            assert_eq!(error_code("/b/k", &[header, copies]), Some(S3ErrorCode::AccessDenied));
         }
         let old = Some(S3ErrorCode::InvalidRequest);
-        assert_eq!(refused("/b/k?AWSAccessKeyId=a&Expires=9999999999&%53ignature=b", &[]), old);
-        assert_eq!(refused("/b/k", &[("authorization", "AWS key:signature")]), old);
+        assert_eq!(error_code("/b/k?AWSAccessKeyId=a&Expires=9999999999&%53ignature=b", &[]), old);
+        assert_eq!(error_code("/b/k", &[("authorization", "AWS key:signature")]), old);
         let page = "response-content-type=text%2Fhtml";
-        assert_eq!(refused(&format!("/b/k?{page}"), &[]), Some(S3ErrorCode::InvalidRequest));
-        assert_eq!(refused(&format!("{}&{page}", link("600", "host")), &[]), None);
-        assert_eq!(refused("/b/k", &[copies]), None, "anonymous requests are rejected later, by admission");
+        assert_eq!(error_code(&format!("/b/k?{page}"), &[]), Some(S3ErrorCode::InvalidRequest));
+        assert_eq!(error_code(&format!("{}&{page}", link("600", "host")), &[]), None);
+        assert_eq!(
+            error_code("/b/k", &[copies]),
+            None,
+            "anonymous requests are rejected later, by admission"
+        );
     }
 }

@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
 use s3s::{S3Result, s3_error};
 
-use super::hosts::BY_PATH;
+use super::hosts::PATH_STYLE_HINT;
 use crate::checks::{decoded, pairs};
 use crate::checksums::is_empty_body_checksum;
 use crate::responses::ONLY_VERSION;
@@ -128,7 +128,7 @@ fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
 /// Whether a header or form field requests an S3 feature that the gateway lacks. Values that match the
 /// gateway's behavior, such as the `STANDARD` storage class that all clients send, are accepted.
 pub(super) fn is_unsupported(name: &str, value: &str) -> bool {
-    let is_none_of = |kept: &[&str]| !value.is_empty() && !kept.contains(&value);
+    let is_none_of = |supported: &[&str]| !value.is_empty() && !supported.contains(&value);
     match name {
         // These canned ACLs can be expressed as permission bits.
         "acl" | "x-amz-acl" => is_none_of(&[
@@ -182,7 +182,8 @@ pub(super) fn without_signature(query: &str) -> String {
 /// the bucket.
 pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     let query = pairs(request.uri.query().unwrap_or_default());
-    let (level, method) = (Level::of(path), &request.method);
+    let level = Level::of(path);
+    let method = &request.method;
     let known = known(method, level);
     let reads = method == Method::GET || method == Method::HEAD;
     for (name, value) in &query {
@@ -201,16 +202,20 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
             ));
         }
         // Taken literally, this would create, list or delete a bucket named like the key.
-        let is_of_object = ["CopyObject", "DeleteObject", "GetObject", "PutObject"].contains(&&**value);
-        if name == "x-id" && is_of_object && level != Level::Object {
+        let is_object_operation =
+            ["CopyObject", "DeleteObject", "GetObject", "PutObject"].contains(&&**value);
+        if name == "x-id" && is_object_operation && level != Level::Object {
             return Err(s3_error!(
                 InvalidRequest,
-                "the path of this {value} request must contain a bucket and a key: {BY_PATH}"
+                "the path of this {value} request must contain a bucket and a key: {PATH_STYLE_HINT}"
             ));
         }
         // The client would misread the list of buckets as the listing of an empty bucket.
         if name == "list-type" && level == Level::Root {
-            return Err(s3_error!(InvalidRequest, "the path of this listing has no bucket: {BY_PATH}"));
+            return Err(s3_error!(
+                InvalidRequest,
+                "the path of this listing has no bucket: {PATH_STYLE_HINT}"
+            ));
         }
         if name == "versionId" && !value.is_empty() && value != ONLY_VERSION {
             return Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported"));
@@ -229,8 +234,8 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     if request.headers.get_all(HOST).iter().count() > 1 {
         return Err(s3_error!(InvalidRequest, "the request has more than one Host header"));
     }
-    let is_piece = request.headers.get(CONTENT_RANGE).is_some_and(|range| !is_whole(range));
-    if method == Method::PUT && is_piece && !has("uploadId") {
+    let is_partial = request.headers.get(CONTENT_RANGE).is_some_and(|range| !is_whole(range));
+    if method == Method::PUT && is_partial && !has("uploadId") {
         return Err(s3_error!(InvalidRequest, "partial uploads with Content-Range are not supported"));
     }
     for (name, value) in &request.headers {
@@ -271,7 +276,7 @@ mod tests {
     use super::*;
     use crate::tests::request;
 
-    fn asked(method: &str, target: &str, headers: &[(&str, &str)]) -> S3Result<Query> {
+    fn check_request(method: &str, target: &str, headers: &[(&str, &str)]) -> S3Result<Query> {
         let request = request(method, target, headers);
         check(&request, request.uri.path())
     }
@@ -300,18 +305,22 @@ mod tests {
             ("PUT", "/b/k", "x-amz-trailer", "x-amz-checksum-sha512"),
         ];
         for (method, target, header, value) in refused {
-            let error = asked(method, target, &[(header, value)]).expect_err(target);
+            let error = check_request(method, target, &[(header, value)]).expect_err(target);
             assert_eq!(*error.code(), s3s::S3ErrorCode::NotImplemented, "{method} {target} {header}");
         }
         for target in ["/b/k?partNumber=1", "/b/k?uploadId=u", "/b/k?tagging&versionId=v"] {
-            assert!(asked("PUT", target, &[]).is_err(), "{target}");
+            assert!(check_request("PUT", target, &[]).is_err(), "{target}");
         }
         for target in ["/b?id=a", "/k?x-id=DeleteObject"] {
-            assert!(asked("DELETE", target, &[]).is_err(), "{target}");
+            assert!(check_request("DELETE", target, &[]).is_err(), "{target}");
         }
-        assert!(asked("GET", "/b/k", &[("host", "a"), ("host", "b")]).is_err());
+        assert!(check_request("GET", "/b/k", &[("host", "a"), ("host", "b")]).is_err());
         for (range, is_whole) in [("bytes 0-4/5", true), ("bytes 0-4/9", false), ("bytes 5-8/9", false)] {
-            assert_eq!(asked("PUT", "/b/k", &[("content-range", range)]).is_ok(), is_whole, "{range}");
+            assert_eq!(
+                check_request("PUT", "/b/k", &[("content-range", range)]).is_ok(),
+                is_whole,
+                "{range}"
+            );
         }
     }
 
@@ -360,7 +369,8 @@ mod tests {
             ("x-amz-optional-object-attributes", "RestoreStatus"),
         ];
         for (method, target) in plain {
-            asked(method, target, &headers).unwrap_or_else(|error| panic!("{method} {target}: {error:?}"));
+            check_request(method, target, &headers)
+                .unwrap_or_else(|error| panic!("{method} {target}: {error:?}"));
         }
     }
 

@@ -76,8 +76,9 @@ pub(super) fn normalize(document: &[u8]) -> S3Result<String> {
     let text = std::str::from_utf8(document).map_err(|_| malformed("it is not encoded in UTF-8"))?;
     // XML 1.0, section 2.11: a carriage return survives only as a character reference.
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-    let (mut rest, mut output, is_ascii) =
-        (text.as_str(), String::with_capacity(text.len()), text.is_ascii());
+    let mut rest = text.as_str();
+    let mut output = String::with_capacity(text.len());
+    let is_ascii = text.is_ascii();
     // The current element and where its content begins in `output`, if it must be an integer.
     let mut integer = None;
     while let Some(at) = rest.find(['<', '&']) {
@@ -250,7 +251,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_mix_of_spellings_round_trips(characters in prop::collection::vec(("[ -~é😀]", 0..3), 1..20)) {
-            let spell = |(text, how): &(String, i32)| match how {
+            let spell = |(text, style): &(String, i32)| match style {
                 0 => format!("<![CDATA[{text}]]>"),
                 1 => format!("&#{};", u32::from(text.chars().next().unwrap())),
                 _ => format!("{}<!--x-->", text.replace('&', "&amp;").replace('<', "&lt;")),

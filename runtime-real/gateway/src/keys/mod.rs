@@ -133,7 +133,8 @@ impl Keys {
         }
         self.check_first_key().await?;
         self.prepare().await?;
-        let (member, is_closed) = (self.member(user).await?, self.cluster.is_closed().await?);
+        let member = self.member(user).await?;
+        let is_closed = self.cluster.is_closed().await?;
         let groups = match &member {
             None if is_closed => {
                 return Err(invalid(format!(
@@ -144,8 +145,9 @@ impl Keys {
             Some(member) if is_closed => member.groups.clone(),
             _ => groups.to_vec(),
         };
-        let drawn = |length| random_string(length).map_err(|error| ClientError::Timeout(error.to_string()));
-        let (id, secret) = (drawn(20)?, drawn(40)?);
+        let random = |length| random_string(length).map_err(|error| ClientError::Timeout(error.to_string()));
+        let id = random(20)?;
+        let secret = random(40)?;
         let member = member.map_or(0, |member| member.since);
         let key = AccessKey { id, secret, user: user.into(), groups, member, is_void: false };
         let path = if scope.is_some() { self.scoped_path(&key.id) } else { self.path(&key.id) };
@@ -246,8 +248,8 @@ impl Keys {
         let is_closed = match &self.was_closed {
             None => self.cluster.is_closed().await?,
             Some(last) => {
-                if let Ok(told) = tokio::time::timeout(LEADER_TIMEOUT, self.cluster.is_closed()).await {
-                    last.store(told?, Ordering::Relaxed);
+                if let Ok(response) = tokio::time::timeout(LEADER_TIMEOUT, self.cluster.is_closed()).await {
+                    last.store(response?, Ordering::Relaxed);
                 }
                 last.load(Ordering::Relaxed)
             }
@@ -259,18 +261,20 @@ impl Keys {
     /// Updates a key with its user's current groups, and marks it void if the user was revoked.
     async fn validated(&self, stored: &StoredKey) -> cairn_client::Result<AccessKey> {
         let key = stored.key.clone();
-        let (member, is_closed) = (self.member(&key.user).await?, self.is_closed().await?);
+        let member = self.member(&key.user).await?;
+        let is_closed = self.is_closed().await?;
         let Some(MemberStatus { since, groups, .. }) = member else {
             // An insecure cluster accepts any user name, but the keys of a revoked principal stay void.
             return Ok(AccessKey { is_void: is_closed || key.member != 0, ..key });
         };
         // Masters of earlier releases report 0.
-        let (knows, was) = (since != 0, key.member);
-        if knows && was == 0 {
+        let has_join_time = since != 0;
+        let bound_since = key.member;
+        if has_join_time && bound_since == 0 {
             self.bind(stored, since).await?;
         }
         let groups = if is_closed { groups } else { key.groups };
-        Ok(AccessKey { groups, is_void: knows && was != 0 && was != since, ..key })
+        Ok(AccessKey { groups, is_void: has_join_time && bound_since != 0 && bound_since != since, ..key })
     }
 
     /// Looks up a valid key and its scope. The result may be a few seconds out of date.

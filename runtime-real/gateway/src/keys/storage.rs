@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{AccessKey, Keys, invalid, is_id};
 use crate::access::scope::Scope;
 use crate::buckets;
-use crate::errors::{if_there, is_missing};
+use crate::errors::{if_exists, is_missing};
 use crate::permissions::STICKY;
 use crate::store::{make_internal_directory, purge};
 
@@ -48,12 +48,12 @@ pub(super) struct StoredKey {
     pub(super) status: FileStatus,
 }
 
-fn notes_of(key: &AccessKey, scope: Option<&Scope>) -> String {
+fn serialize_key(key: &AccessKey, scope: Option<&Scope>) -> String {
     scope.map_or_else(|| text(key), |scope| text(&Scoped { key: key.clone(), scope: scope.clone() }))
 }
 
-fn text(of: &impl Serialize) -> String {
-    serde_json::to_string(of).unwrap_or_default()
+fn text(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_default()
 }
 
 /// Rejects a file or directory that a user other than root owns or can write.
@@ -105,7 +105,7 @@ impl Keys {
 
     /// Returns the directories from `/` to the key directory, each with the mode to create it with and its
     /// check.
-    fn way(&self) -> Vec<(String, u16, Check)> {
+    fn required_directories(&self) -> Vec<(String, u16, Check)> {
         let above = self.ancestors().into_iter().map(|path| (path, 0o755, check_directory as Check));
         // Users need access to the siblings of the key directory.
         above
@@ -113,7 +113,7 @@ impl Keys {
                 (self.own(), 0o755, check_root_only as Check),
                 (self.directory(), 0o700, check_root_only),
                 (self.scoped_directory(), 0o700, check_root_only),
-                (self.root.own(buckets::storage::DIRECTORY), 0o700, check_root_only),
+                (self.root.internal(buckets::storage::DIRECTORY), 0o700, check_root_only),
             ])
             .collect()
     }
@@ -122,7 +122,7 @@ impl Keys {
     pub async fn warnings(&self) -> cairn_client::Result<Vec<String>> {
         let mut warnings = Vec::new();
         for path in self.ancestors() {
-            let Some(status) = if_there(self.cluster.stat(&path).await)? else { break };
+            let Some(status) = if_exists(self.cluster.stat(&path).await)? else { break };
             warnings.extend(ancestor_warning(&path, &status));
         }
         Ok(warnings)
@@ -131,7 +131,7 @@ impl Keys {
     /// Refuses to set up a new key directory in a secure cluster where [`Keys::warnings`] has any. No deployment depends on it yet.
     pub(super) async fn check_first_key(&self) -> cairn_client::Result<()> {
         let Some(warning) = self.warnings().await?.into_iter().next() else { return Ok(()) };
-        let is_first = if_there(self.cluster.stat(self.directory()).await)?.is_none();
+        let is_first = if_exists(self.cluster.stat(self.directory()).await)?.is_none();
         if is_first && self.cluster.is_closed().await? {
             return Err(invalid(format!("the first access key was not created: {warning}")));
         }
@@ -140,15 +140,15 @@ impl Keys {
 
     /// Returns the path of the gateways' internal directory.
     fn own(&self) -> String {
-        self.root.own("").trim_end_matches('/').to_owned()
+        self.root.internal("").trim_end_matches('/').to_owned()
     }
 
     pub(super) fn directory(&self) -> String {
-        self.root.own("keys")
+        self.root.internal("keys")
     }
 
     pub(super) fn scoped_directory(&self) -> String {
-        self.root.own("scoped-keys")
+        self.root.internal("scoped-keys")
     }
 
     pub(super) fn scoped_path(&self, id: &str) -> String {
@@ -162,12 +162,12 @@ impl Keys {
     /// Creates the key directory and its ancestors if necessary. Fails if a user other than root could have
     /// written a key.
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
-        for (path, mode, check) in self.way() {
+        for (path, mode, check) in self.required_directories() {
             let is_new = match self.cluster.stat(&path).await {
                 Err(error) if is_missing(&error) => {
                     make_internal_directory(&self.cluster, &path, mode).await?
                 }
-                there => there.map(|_| false)?,
+                result => result.map(|_| false)?,
             };
             let status = self.cluster.stat(&path).await?;
             if is_new && check_root_only(&path, &status).is_err() {
@@ -201,7 +201,7 @@ impl Keys {
     ) -> cairn_client::Result<()> {
         let file = self.cluster.create(path).replace(true).mode(0o600).await?;
         file.close().await?;
-        self.cluster.publish(path, path, Replaces::Anything, notes_of(key, scope)).await.map(drop)
+        self.cluster.publish(path, path, Replaces::Anything, serialize_key(key, scope)).await.map(drop)
     }
 
     /// Reads a key of either kind.
@@ -210,7 +210,7 @@ impl Keys {
             return Ok(Some(StoredKey { key, scope: None, status }));
         }
         let path = self.scoped_path(id);
-        let Some(status) = if_there(self.cluster.stat(&path).await)? else { return Ok(None) };
+        let Some(status) = if_exists(self.cluster.stat(&path).await)? else { return Ok(None) };
         self.check_directories(&path).await?;
         check_root_only(&path, &status)?;
         let Ok(Scoped { key, scope }) = serde_json::from_str(&status.notes) else { return Ok(None) };
@@ -220,19 +220,19 @@ impl Keys {
     async fn read_unscoped(&self, id: &str) -> cairn_client::Result<Option<(AccessKey, FileStatus)>> {
         let path = self.path(id);
         for _ in 0..ATTEMPTS {
-            let Some(status) = if_there(self.cluster.stat(&path).await)? else { return Ok(None) };
+            let Some(status) = if_exists(self.cluster.stat(&path).await)? else { return Ok(None) };
             self.check_directories(&path).await?;
             check_root_only(&path, &status)?;
             let key = if status.length == 0 {
                 serde_json::from_str(&status.notes).ok()
             } else {
-                let Some(reader) = if_there(self.cluster.open(&path).await)? else { return Ok(None) };
+                let Some(reader) = if_exists(self.cluster.open(&path).await)? else { return Ok(None) };
                 if reader.id() != status.id {
                     continue;
                 }
-                let (bytes, noted) =
-                    (reader.read_at(0, MAX_BYTES).await?, serde_json::from_str(&status.notes));
-                let Bound { member } = noted.unwrap_or_default();
+                let bytes = reader.read_at(0, MAX_BYTES).await?;
+                let metadata_json = serde_json::from_str(&status.notes);
+                let Bound { member } = metadata_json.unwrap_or_default();
                 serde_json::from_slice(&bytes).ok().map(|key| AccessKey { member, ..key })
             };
             let key = key.map(|key: AccessKey| AccessKey { id: id.to_owned(), ..key });
@@ -244,12 +244,12 @@ impl Keys {
     /// Binds a key to its user's current principal, by recording when that principal joined.
     pub(super) async fn bind(&self, stored: &StoredKey, member: u64) -> cairn_client::Result<()> {
         let StoredKey { key, scope, status } = stored;
-        let notes = match status.length {
-            0 => notes_of(&AccessKey { member, ..key.clone() }, scope.as_ref()),
+        let metadata = match status.length {
+            0 => serialize_key(&AccessKey { member, ..key.clone() }, scope.as_ref()),
             _ => text(&Bound { member }),
         };
         let path = if scope.is_some() { self.scoped_path(&key.id) } else { self.path(&key.id) };
-        match self.cluster.publish(&path, &path, Replaces::File(status.id), notes).await {
+        match self.cluster.publish(&path, &path, Replaces::File(status.id), metadata).await {
             // Another client rewrote or revoked the key.
             Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => Ok(()),
             bound => bound.map(drop),
@@ -262,8 +262,8 @@ impl Keys {
         let mut listing = self.cluster.list(self.directory());
         while let Some(page) = listing.next_page().await? {
             for name in page.iter().map(|status| &*status.path) {
-                let is_left = TEMP_SUFFIXES.iter().any(|end| name.strip_suffix(end).is_some_and(is_id));
-                if is_left {
+                let is_leftover = TEMP_SUFFIXES.iter().any(|end| name.strip_suffix(end).is_some_and(is_id));
+                if is_leftover {
                     purge(&self.cluster, &self.path(name), false).await?;
                 } else if is_id(name)
                     && let Some((key, old)) = self.read_unscoped(name).await?
@@ -278,14 +278,14 @@ impl Keys {
 
     async fn replace(&self, key: &AccessKey, old: &FileStatus) -> cairn_client::Result<()> {
         let path = self.path(&key.id);
-        let [new, was] = TEMP_SUFFIXES.map(|end| format!("{path}{end}"));
+        let [new, old_copy] = TEMP_SUFFIXES.map(|end| format!("{path}{end}"));
         self.write(&new, key, None).await?;
         self.cluster.publish(&new, &path, Replaces::File(old.id), text(key)).await?;
         // The replaced file is the newest trash entry for this path, unless the key was revoked concurrently.
-        while if_there(self.cluster.restore(&path, None, Some(was.clone())).await)?.is_some() {
-            let is_it = self.cluster.stat(&was).await?.id == old.id;
-            purge(&self.cluster, &was, false).await?;
-            if is_it {
+        while if_exists(self.cluster.restore(&path, None, Some(old_copy.clone())).await)?.is_some() {
+            let is_old_key = self.cluster.stat(&old_copy).await?.id == old.id;
+            purge(&self.cluster, &old_copy, false).await?;
+            if is_old_key {
                 break;
             }
         }

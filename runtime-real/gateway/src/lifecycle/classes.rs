@@ -8,7 +8,7 @@ use cairn_client::{ClassStatus, ClientError, Cluster, MasterError, StorageClass}
 
 use super::pass::Scan;
 use super::progress::Pass;
-use crate::errors::{if_there, is_denied};
+use crate::errors::{if_exists, is_denied};
 
 /// The ages that rules have set, by directory number.
 type Classes = BTreeMap<u64, u64>;
@@ -20,7 +20,7 @@ async fn set_by_rule(
     classes: &Classes,
 ) -> cairn_client::Result<Option<u64>> {
     let Some(age) = class.cold_after_ms else { return Ok(None) };
-    let directory = if_there(cluster.stat(&class.from).await)?.map(|status| status.node.0);
+    let directory = if_exists(cluster.stat(&class.from).await)?.map(|status| status.node.0);
     Ok(directory.filter(|directory| classes.get(directory) == Some(&age)))
 }
 
@@ -40,7 +40,8 @@ impl Scan<'_> {
                 }
                 status => status?,
             };
-            let (class, age) = (self.owner.gateway.class_of(&path).await?, days.saturating_mul(self.day_ms));
+            let class = self.owner.gateway.class_of(&path).await?;
+            let age = days.saturating_mul(self.day_ms);
             let is_own = class.from == path;
             if !directory.directory || is_own && class.cold_after_ms == Some(age) {
                 wanted.extend(classes.get_key_value(&directory.node.0));
@@ -89,7 +90,7 @@ pub(super) async fn remove_other_classes(
                     .await?
                     .is_some_and(|number| !wanted.contains_key(&number))
             {
-                if_there(gateway.set_class(&class.from, None, 0).await)?;
+                if_exists(gateway.set_class(&class.from, None, 0).await)?;
             }
         }
     }

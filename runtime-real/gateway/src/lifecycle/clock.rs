@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn passes_stop_while_clocks_disagree_and_for_a_day_after_both_jump() {
-        let (start, year) = (Instant::now(), 365 * DAY_MS);
+        let start = Instant::now();
+        let year = 365 * DAY_MS;
         let mut check = ClockCheck::new(start, year);
         let mut is_faulty = |hours: u64, gateway: u64, master: u64| {
             let wall = year + hours * TOLERANCE_MS;

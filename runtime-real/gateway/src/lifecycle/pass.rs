@@ -9,8 +9,8 @@ use s3s::S3Result;
 use super::progress::Pass;
 use super::rules::{Rule, Rules};
 use crate::access::User;
-use crate::errors::refused;
-use crate::metadata::Notes;
+use crate::errors::s3_error_for;
+use crate::metadata::ObjectMetadata;
 use crate::objects::listing::{Directories, ListQuery, Listed, list};
 use crate::responses::bytes;
 use crate::store::{entries, parent, purge};
@@ -61,17 +61,19 @@ impl<'a> Scan<'a> {
         now_ms: u64,
         pass: &mut Pass,
     ) -> S3Result<(Vec<Found<'a>>, Option<String>)> {
-        let (top, mut due, mut room) = (self.top(), Vec::new(), BATCH);
+        let top = self.top();
+        let mut due = Vec::new();
+        let mut capacity = BATCH;
         // Rules cover other writers' private directories too, and need the tags of their private objects.
         let root = self.owner.to_root();
         for prefix in
             self.rules.prefixes().into_iter().filter(|prefix| *prefix > cursor || cursor.starts_with(prefix))
         {
-            let wanted =
-                ListQuery { prefix: prefix.into(), delimiter: None, after: cursor.into(), limit: room };
-            let (listed, next) = list(&WithoutLinks(&root), &top, &wanted, usize::MAX).await?;
+            let query =
+                ListQuery { prefix: prefix.into(), delimiter: None, after: cursor.into(), limit: capacity };
+            let (listed, next) = list(&WithoutLinks(&root), &top, &query, usize::MAX).await?;
             let last = listed.last().map(|last| last.key().to_owned());
-            room -= listed.len();
+            capacity -= listed.len();
             for listed in listed {
                 let Listed::Object(key, status) = listed else { continue };
                 pass.scanned += 1;
@@ -85,7 +87,7 @@ impl<'a> Scan<'a> {
                     None => {}
                 }
             }
-            if next.is_some() || room == 0 {
+            if next.is_some() || capacity == 0 {
                 return Ok((due, last));
             }
         }
@@ -96,7 +98,7 @@ impl<'a> Scan<'a> {
     pub(super) async fn expire(&self, due: Vec<Found<'_>>, pass: &mut Pass) -> S3Result<()> {
         let (markers, files): (Vec<_>, Vec<_>) = due.into_iter().partition(|found| found.status.directory);
         let names: Vec<_> = files.iter().map(|found| (found.path.clone(), Some(found.status.id))).collect();
-        let results = self.owner.delete_files(names).await.map_err(|error| refused(error, ""))?;
+        let results = self.owner.delete_files(names).await.map_err(|error| s3_error_for(error, ""))?;
         let mut emptied = BTreeSet::new();
         for (found, result) in files.iter().zip(results) {
             match result {
@@ -108,14 +110,13 @@ impl<'a> Scan<'a> {
                 Err(MasterError::Changed(_) | MasterError::NotFound(_) | MasterError::IsADirectory(_)) => {
                     pass.skipped += 1
                 }
-                Err(error) => {
-                    pass.fail(&found.key, refused(ClientError::Master(error), "").message().unwrap_or(""))
-                }
+                Err(error) => pass
+                    .fail(&found.key, s3_error_for(ClientError::Master(error), "").message().unwrap_or("")),
             }
         }
         for found in markers {
-            let Ok(place) = self.owner.root.place(self.bucket, &found.key) else { continue };
-            match self.owner.unmark(&place, &found.status).await {
+            let Ok(object) = self.owner.root.object_path(self.bucket, &found.key) else { continue };
+            match self.owner.unmark(&object, &found.status).await {
                 Ok(()) => pass.expired += 1,
                 Err(error) => pass.fail(&found.key, error.message().unwrap_or("")),
             }
@@ -126,7 +127,9 @@ impl<'a> Scan<'a> {
 
     /// Returns the incomplete uploads of all users that are due at `now_ms`.
     pub(super) async fn due_uploads(&self, now_ms: u64) -> cairn_client::Result<Vec<Found<'a>>> {
-        let (gateway, users, mut due) = (&self.owner.gateway, self.owner.root.own("users"), Vec::new());
+        let gateway = &self.owner.gateway;
+        let users = self.owner.root.internal("users");
+        let mut due = Vec::new();
         if !self.rules.abort_uploads() {
             return Ok(due);
         }
@@ -134,7 +137,7 @@ impl<'a> Scan<'a> {
             let home = format!("{users}/{}", home.path);
             for status in entries(gateway, &home).await? {
                 // Once its parts are joined, an upload is complete or about to be.
-                let upload = Notes::of(&status).upload.filter(|upload| upload.bucket == self.bucket);
+                let upload = ObjectMetadata::of(&status).upload.filter(|upload| upload.bucket == self.bucket);
                 let Some(upload) = upload.filter(|upload| upload.joined.is_none()) else { continue };
                 if let Some((at, rule)) = self.rules.abort(&upload.key, status.modified.0, self.day_ms)
                     && at <= now_ms

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::buckets::Buckets;
 use crate::buckets::storage::FILE_MODE;
-use crate::errors::if_there;
+use crate::errors::if_exists;
 use crate::store::touch;
 
 pub(super) const SUFFIX: &str = ".lifecycle";
@@ -43,9 +43,10 @@ pub struct Pass {
 }
 
 impl Pass {
-    pub(super) fn fail(&mut self, subject: &str, why: &str) {
+    pub(super) fn fail(&mut self, subject: &str, reason: &str) {
         self.failed += 1;
-        self.failure.get_or_insert_with(|| format!("{why}: {subject}").chars().take(MAX_MESSAGE).collect());
+        self.failure
+            .get_or_insert_with(|| format!("{reason}: {subject}").chars().take(MAX_MESSAGE).collect());
     }
 }
 
@@ -73,16 +74,16 @@ impl Progress {
         serde_json::from_str(&status.notes).unwrap_or_default()
     }
 
-    pub(super) fn stop(&mut self, why: &str) {
+    pub(super) fn stop(&mut self, reason: &str) {
         self.worker.clear();
-        self.stopped = Some(why.chars().take(MAX_MESSAGE).collect());
+        self.stopped = Some(reason.chars().take(MAX_MESSAGE).collect());
     }
 
     pub(super) async fn read(
         cluster: &Cluster,
         path: &str,
     ) -> cairn_client::Result<Option<(Progress, FileStatus)>> {
-        Ok(if_there(cluster.stat(path).await)?.map(|status| (Progress::of(&status), status)))
+        Ok(if_exists(cluster.stat(path).await)?.map(|status| (Progress::of(&status), status)))
     }
 
     pub(super) async fn create(cluster: &Cluster, path: &str) -> cairn_client::Result<()> {

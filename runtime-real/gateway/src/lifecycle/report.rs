@@ -76,7 +76,7 @@ impl Lifecycle {
             return Err(invalid(format!("{} is not a bucket", root.bucket(name))));
         }
         // No gateway with bucket settings has run if this is missing.
-        let has_settings = crate::errors::if_there(cluster.stat(buckets.path(status.node)).await)?.is_some();
+        let has_settings = crate::errors::if_exists(cluster.stat(buckets.path(status.node)).await)?.is_some();
         let settings = if has_settings { buckets.settings(status.node).await? } else { Default::default() };
         let progress = Progress::read(cluster, &buckets.progress_path(status.node)).await?;
         let progress = progress.map(|(progress, _)| progress).unwrap_or_default();
@@ -110,8 +110,8 @@ impl Lifecycle {
             let Some(owner) = self.0.keys.current(owner).await? else { return Ok(preview) };
             let rules = if with_disabled { &rules.all_enabled() } else { rules };
             let day_ms = progress.day_ms.unwrap_or(DAY_MS).max(1);
-            let (scan, now) =
-                (Scan { owner: User::for_lifecycle(&self.0, owner), bucket, rules, day_ms }, now_ms());
+            let scan = Scan { owner: User::for_lifecycle(&self.0, owner), bucket, rules, day_ms };
+            let now = now_ms();
             preview.transitions =
                 rules.transitions().map(|(rule, days)| (rule.prefix.clone(), days)).collect();
             let mut list = |found: Found<'_>, bytes| {
@@ -119,7 +119,8 @@ impl Lifecycle {
                     preview.due.push(Due { key: found.key, rule: found.rule.id.clone(), bytes });
                 }
             };
-            let (mut totals, mut cursor) = (Pass { started_ms: now, ..Pass::default() }, Some(String::new()));
+            let mut totals = Pass { started_ms: now, ..Pass::default() };
+            let mut cursor = Some(String::new());
             while let Some(after) = cursor {
                 let failed =
                     |error: S3Error| MasterError::Unavailable(error.message().unwrap_or_default().into());

@@ -12,7 +12,7 @@ use s3s::{S3Error, S3Result, s3_error};
 
 use super::DAY_MS;
 use crate::checks::check_tags;
-use crate::metadata::Notes;
+use crate::metadata::ObjectMetadata;
 use crate::names::{MAX_KEY, can_begin_keys};
 use crate::responses::{Encoding, bytes};
 
@@ -47,12 +47,12 @@ enum Expiry {
     At(u64),
 }
 
-fn invalid(why: &str) -> S3Error {
-    s3_error!(InvalidArgument, "{why}")
+fn invalid(reason: &str) -> S3Error {
+    s3_error!(InvalidArgument, "{reason}")
 }
 
-fn unsupported(what: &str) -> S3Error {
-    s3_error!(NotImplemented, "{what} is not supported")
+fn unsupported(problem: &str) -> S3Error {
+    s3_error!(NotImplemented, "{problem} is not supported")
 }
 
 fn at_least(value: Option<impl Into<i64>>, min: u64, element: &str) -> S3Result<u64> {
@@ -82,12 +82,12 @@ fn header_time(ms: u64) -> SystemTime {
 pub(crate) fn mistake_in(configuration: &BucketLifecycleConfiguration) -> Option<String> {
     let only_empty_and = LifecycleRuleFilter { and: Some(Default::default()), ..Default::default() };
     (1..).zip(&configuration.rules).filter(|(_, rule)| rule.prefix.is_none()).find_map(|(number, rule)| {
-        let what = match &rule.filter {
+        let problem = match &rule.filter {
             None => "the element Filter is missing",
             Some(filter) if *filter == only_empty_and => "the element And is empty",
             Some(_) => return None,
         };
-        Some(format!("rule {number}: {what}: name a Prefix, or use an empty Filter for the whole bucket"))
+        Some(format!("rule {number}: {problem}: name a Prefix, or use an empty Filter for the whole bucket"))
     })
 }
 
@@ -209,7 +209,9 @@ impl Rules {
         if !(1..=MAX_RULES).contains(&configuration.rules.len()) {
             return Err(invalid(&format!("a bucket can have 1 to {MAX_RULES} lifecycle rules")));
         }
-        let (mut rules, mut ids, mut directories) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut rules = Vec::new();
+        let mut ids = BTreeSet::new();
+        let mut directories = BTreeSet::new();
         for (number, rule) in (1..).zip(&configuration.rules) {
             let rule = Rule::new(rule).map_err(|error| {
                 S3Error::with_message(
@@ -265,13 +267,17 @@ impl Rules {
     pub(crate) fn expiry(&self, key: &str, status: &FileStatus, day_ms: u64) -> Option<(u64, &Rule)> {
         // A copy that preserves an old modification time must not expire at once.
         let since = status.modified_at().max(status.changed_at()).to_ms().0;
-        let (size, notes) = (bytes(status), std::cell::LazyCell::new(|| Notes::of(status)));
+        let size = bytes(status);
+        let metadata = std::cell::LazyCell::new(|| ObjectMetadata::of(status));
         let due = |rule: &Rule| {
             let applies = key.starts_with(&rule.prefix)
                 && rule.larger_than.is_none_or(|min| size > min)
                 && rule.smaller_than.is_none_or(|max| size < max)
-                && rule.tags.iter().all(|tag| notes.tags.contains(tag));
-            rule.expiry.filter(|_| applies).map(|expiry| match expiry {
+                && rule.tags.iter().all(|tag| metadata.tags.contains(tag));
+            if !applies {
+                return None;
+            }
+            rule.expiry.map(|expiry| match expiry {
                 Expiry::Days(days) => days_after(since, days, day_ms),
                 Expiry::At(at) => at,
             })
@@ -326,8 +332,9 @@ mod tests {
         .unwrap();
         assert_eq!(rules.prefixes(), ["a/", "c"]);
         let file = |length, tag: &str| {
-            let notes = Notes { tags: vec![("k".into(), tag.into())], ..Notes::default() }.text();
-            let mut status = FileStatus { length, notes, ..crate::tests::status() };
+            let metadata =
+                ObjectMetadata { tags: vec![("k".into(), tag.into())], ..ObjectMetadata::default() }.text();
+            let mut status = FileStatus { length, notes: metadata, ..crate::tests::status() };
             status.set_times(UnixMs(1).into(), Some(UnixMs(10 * DAY_MS + 1).into()));
             status
         };

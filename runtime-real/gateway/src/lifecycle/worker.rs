@@ -16,7 +16,7 @@ use super::progress::{Pass, Progress, SUFFIX};
 use crate::access::User;
 use crate::buckets::storage::directory_of;
 use crate::buckets::{Bucket, Settings};
-use crate::errors::{if_there, refused};
+use crate::errors::{if_exists, s3_error_for};
 use crate::ids;
 use crate::names::is_bucket;
 use crate::store::Store;
@@ -46,7 +46,7 @@ struct Worker {
 }
 
 fn to_s3_error(error: cairn_client::ClientError) -> S3Error {
-    refused(error, "")
+    s3_error_for(error, "")
 }
 
 /// Identifies a bucket's rules, so that a change starts a new pass.
@@ -126,7 +126,8 @@ impl Worker {
         &self,
         directories: &BTreeSet<FileId>,
     ) -> cairn_client::Result<BTreeMap<FileId, String>> {
-        let (mut listing, mut names) = (self.store.cluster.list(self.store.root.path()), BTreeMap::new());
+        let mut listing = self.store.cluster.list(self.store.root.path());
+        let mut names = BTreeMap::new();
         while names.len() < directories.len()
             && let Some(page) = listing.next_page().await?
         {
@@ -139,7 +140,7 @@ impl Worker {
 
     /// Returns a bucket with its current owner and settings. Deleting must not rest on cached rules.
     async fn current(&self, name: &str) -> cairn_client::Result<Option<Bucket>> {
-        let Some(status) = if_there(self.store.cluster.stat(self.store.root.bucket(name)).await)? else {
+        let Some(status) = if_exists(self.store.cluster.stat(self.store.root.bucket(name)).await)? else {
             return Ok(None);
         };
         let settings = Arc::new(self.store.buckets.load(status.node).await?);
@@ -148,8 +149,8 @@ impl Worker {
 
     async fn make_pass(&mut self, name: &str) -> cairn_client::Result<()> {
         let Some(bucket) = self.current(name).await? else { return Ok(()) };
-        let (cluster, path) =
-            (self.store.cluster.clone(), self.store.buckets.progress_path(bucket.status.node));
+        let cluster = self.store.cluster.clone();
+        let path = self.store.buckets.progress_path(bucket.status.node);
         let mut progress = match Progress::read(&cluster, &path).await? {
             // Another gateway made or began the pass while this one was busy.
             Some((progress, saved)) if !self.is_due(&bucket.settings, &progress, &saved) => return Ok(()),
@@ -164,13 +165,16 @@ impl Worker {
                 BTreeMap::new(),
             )
             .await?;
-            return if_there(cluster.delete(&path, false).await).map(drop);
+            return if_exists(cluster.delete(&path, false).await).map(drop);
         }
         let rules = hash_of(&bucket.settings);
         if progress.rules != rules || progress.current.is_none() {
-            (progress.current, progress.cursor) = (Some(Pass::default()), String::new());
+            progress.current = Some(Pass::default());
+            progress.cursor = String::new();
         }
-        (progress.worker, progress.rules, progress.day_ms) = (self.id.clone(), rules, Some(self.day_ms));
+        progress.worker = self.id.clone();
+        progress.rules = rules;
+        progress.day_ms = Some(self.day_ms);
         match self.run(name, &bucket, &path, &mut progress).await {
             Ok(false) => return Ok(()),
             Ok(true) => {
@@ -184,10 +188,11 @@ impl Worker {
                 };
             }
             Err(error) => {
-                let (before, why) = (progress.stopped.take(), error.message().unwrap_or_default());
-                progress.stop(why);
+                let before = progress.stopped.take();
+                let reason = error.message().unwrap_or_default();
+                progress.stop(reason);
                 if before != progress.stopped {
-                    tracing::warn!("S3: the lifecycle pass of the bucket {name} stopped: {why}");
+                    tracing::warn!("S3: the lifecycle pass of the bucket {name} stopped: {reason}");
                 }
             }
         }
@@ -200,7 +205,7 @@ impl Worker {
         let now = now_ms();
         let fault = self.clock.fault(Instant::now(), now, master_ms);
         self.metrics.clock_fault.store(fault.is_some().into(), Relaxed);
-        fault.map_or(Ok(now.min(master_ms)), |why| Err(s3_error!(InternalError, "{why}")))
+        fault.map_or(Ok(now.min(master_ms)), |reason| Err(s3_error!(InternalError, "{reason}")))
     }
 
     /// Continues the current pass. Returns whether it is complete; if not, another gateway has taken over.
@@ -219,7 +224,8 @@ impl Worker {
         let scan =
             Scan { owner: User::for_lifecycle(&self.store, owner), bucket: name, rules, day_ms: self.day_ms };
         loop {
-            let (begin, now) = (tokio::time::Instant::now(), self.checkpoint(path, progress).await?);
+            let begin = tokio::time::Instant::now();
+            let now = self.checkpoint(path, progress).await?;
             let before = progress.current.clone().unwrap_or_default();
             let mut pass = before.clone();
             if pass.started_ms == 0 {
@@ -248,7 +254,8 @@ impl Worker {
             let pace = Duration::from_secs(pass.scanned - before.scanned) / OBJECTS_PER_SECOND;
             progress.current = Some(pass);
             let Some(next) = next else { return Ok(true) };
-            (progress.cursor, progress.stopped) = (next, None);
+            progress.cursor = next;
+            progress.stopped = None;
             tokio::time::sleep_until(begin + pace).await;
         }
     }

@@ -9,7 +9,7 @@ use cairn_client::{ClientError, MasterError};
 use tokio::sync::oneshot;
 
 use crate::access::User;
-use crate::names::Place;
+use crate::names::ObjectPath;
 use crate::store::parent;
 
 /// The result of the request, and within it that of one file.
@@ -35,8 +35,8 @@ impl DeleteBatches {
 
     /// Queues a call. Returns true if no task serves its key yet.
     fn push(&self, key: Key, waiting: Waiting) -> bool {
-        let mut all = self.lock();
-        let entry = all.entry(key);
+        let mut entries = self.lock();
+        let entry = entries.entry(key);
         let is_first = matches!(entry, Entry::Vacant(_));
         entry.or_default().push(waiting);
         is_first
@@ -44,11 +44,11 @@ impl DeleteBatches {
 
     /// Takes the calls whose clients are still waiting. If there are none, the task for the key must end.
     fn take(&self, key: &Key) -> Option<Vec<Waiting>> {
-        let mut all = self.lock();
-        let mut batch = std::mem::take(all.get_mut(key)?);
+        let mut entries = self.lock();
+        let mut batch = std::mem::take(entries.get_mut(key)?);
         batch.retain(|waiting| !waiting.reply.is_closed());
         if batch.is_empty() {
-            all.remove(key);
+            entries.remove(key);
             return None;
         }
         Some(batch)
@@ -57,12 +57,12 @@ impl DeleteBatches {
 
 impl User {
     /// Deletes a file, and then the directories that this leaves empty.
-    pub(super) async fn delete_in_batch(&self, place: &Place) -> Deleted {
-        let key = (parent(&place.path).to_owned(), self.name.clone(), self.groups.clone());
+    pub(super) async fn delete_in_batch(&self, object: &ObjectPath) -> Deleted {
+        let key = (parent(&object.path).to_owned(), self.name.clone(), self.groups.clone());
         let (reply, deleted) = oneshot::channel();
-        if self.deletes.push(key.clone(), Waiting { path: place.path.clone(), reply }) {
+        if self.deletes.push(key.clone(), Waiting { path: object.path.clone(), reply }) {
             // Its own task, because the other calls must not depend on this client's connection.
-            tokio::spawn(self.clone().send_batches(place.bucket.clone(), key));
+            tokio::spawn(self.clone().send_batches(object.bucket.clone(), key));
         }
         deleted.await.unwrap_or(Err(ClientError::Closed))
     }
@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn batch_holds_the_calls_that_arrived_during_a_request_and_still_wait() {
-        let (batches, key) = (DeleteBatches::default(), |user: &str| ("/b".into(), user.into(), Vec::new()));
+        let batches = DeleteBatches::default();
+        let key = |user: &str| ("/b".into(), user.into(), Vec::new());
         let push = |user, path: &str| {
             let (reply, deleted) = oneshot::channel();
             (batches.push(key(user), Waiting { path: path.into(), reply }), deleted)

@@ -14,10 +14,10 @@ use crate::access::operations::Feature;
 use crate::access::{Caller, User};
 use crate::checks::{MAX_KEYS, check_version};
 use crate::conditions::Conditions;
-use crate::errors::{is_denied, is_missing, refused};
-use crate::metadata::Notes;
-use crate::names::Place;
-use crate::responses::{Answer, answer};
+use crate::errors::{is_denied, is_missing, s3_error_for};
+use crate::metadata::ObjectMetadata;
+use crate::names::ObjectPath;
+use crate::responses::{ApiResult, respond};
 use crate::store::{ATTEMPTS, Store, parent};
 
 /// The number of concurrent requests to the master for one `DeleteObjects` call.
@@ -38,18 +38,24 @@ fn code_and_message(error: &S3Error) -> (String, Option<String>) {
     (error.code().as_str().to_owned(), error.message().map(str::to_owned))
 }
 
-pub(crate) async fn one(store: &Store, req: S3Request<DeleteObjectInput>) -> Answer<DeleteObjectOutput> {
+pub(crate) async fn delete_object(
+    store: &Store,
+    req: S3Request<DeleteObjectInput>,
+) -> ApiResult<DeleteObjectOutput> {
     check_version(req.input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
-    let place = store.root.place(&req.input.bucket, &req.input.key)?;
+    let object = store.root.object_path(&req.input.bucket, &req.input.key)?;
     match Conditions::of(&req.extensions) {
-        conditions if conditions.are_none() => user.delete(&place).await?,
-        conditions => user.delete_if(&place, &conditions).await?,
+        conditions if conditions.is_empty() => user.delete(&object).await?,
+        conditions => user.delete_if(&object, &conditions).await?,
     }
-    answer(DeleteObjectOutput::default())
+    respond(DeleteObjectOutput::default())
 }
 
-pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> Answer<DeleteObjectsOutput> {
+pub(crate) async fn delete_objects(
+    store: &Store,
+    req: S3Request<DeleteObjectsInput>,
+) -> ApiResult<DeleteObjectsOutput> {
     let caller = Caller::of(&req.extensions)?;
     let Delete { objects, quiet } = req.input.delete;
     if objects.len() > MAX_KEYS as usize {
@@ -59,27 +65,31 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
     let name = &*req.input.bucket;
     let found = caller.bucket_for(DELETE_OBJECT, name, Target::UnknownObjects).await?;
     let (caller, found) = (&caller, &found);
-    let looks = objects.clone().into_iter().map(|object| async move {
+    let preparations = objects.clone().into_iter().map(|object| async move {
         let version = object.version_id.as_ref().map(|_| Feature::Version);
         let features =
             Vec::from_iter(version.into_iter().chain(object.e_tag.as_ref().map(|_| Feature::Etag)));
         // A long policy takes a while to evaluate for each of many keys.
         tokio::task::consume_budget().await;
         // No object can have an invalid key.
-        let Ok(place) = store.root.place(name, &object.key) else { return Remaining::Nothing(Ok(())) };
+        let Ok(object_path) = store.root.object_path(name, &object.key) else {
+            return Remaining::Nothing(Ok(()));
+        };
         match caller.authorize_in(name, found, Target::Object(&object.key), &features).await {
-            Ok(user) => user.look(&place, &object).await,
+            Ok(user) => user.prepare_delete(&object_path, &object).await,
             Err(refusal) => Remaining::Nothing(Err(refusal)),
         }
     });
-    let mut looked: Vec<Remaining> = stream::iter(looks).buffered(DELETE_CONCURRENCY).collect().await;
-    for is_lent in [false, true] {
-        delete_remaining(&bucket, &mut looked, is_lent).await?;
+    let mut prepared: Vec<Remaining> =
+        stream::iter(preparations).buffered(DELETE_CONCURRENCY).collect().await;
+    for acts_as_owner in [false, true] {
+        delete_remaining(&bucket, &mut prepared, acts_as_owner).await?;
     }
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-    for (object, done) in objects.into_iter().zip(looked) {
-        let (key, version_id) = (Some(object.key), object.version_id);
-        match done {
+    for (object, outcome) in objects.into_iter().zip(prepared) {
+        let key = Some(object.key);
+        let version_id = object.version_id;
+        match outcome {
             Remaining::Nothing(Err(error)) => {
                 let (code, message) = code_and_message(&error);
                 errors.push(Error { code: Some(code), message, key, version_id });
@@ -87,28 +97,30 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
             _ => deleted.push(DeletedObject { key, version_id, ..DeletedObject::default() }),
         }
     }
-    let deleted = Some(deleted).filter(|_| quiet != Some(true));
-    answer(DeleteObjectsOutput { deleted, errors: Some(errors), ..DeleteObjectsOutput::default() })
+    let deleted = if quiet == Some(true) { None } else { Some(deleted) };
+    respond(DeleteObjectsOutput { deleted, errors: Some(errors), ..DeleteObjectsOutput::default() })
 }
 
 /// Deletes, in one request, the remaining files of the caller or else those that a policy lets the caller delete
 /// as the bucket's owner.
-async fn delete_remaining(bucket: &str, all: &mut [Remaining], is_lent: bool) -> S3Result<()> {
-    let (mut deleter, mut files, mut positions) = (None, Vec::new(), Vec::new());
-    for (at, left) in all.iter().enumerate() {
-        if let Remaining::File(user, path, only) = left
-            && user.is_lent() == is_lent
+async fn delete_remaining(bucket: &str, outcomes: &mut [Remaining], acts_as_owner: bool) -> S3Result<()> {
+    let mut deleter = None;
+    let mut files = Vec::new();
+    let mut positions = Vec::new();
+    for (at, remaining) in outcomes.iter().enumerate() {
+        if let Remaining::File(user, path, expected_id) = remaining
+            && user.acts_as_owner() == acts_as_owner
         {
             deleter.get_or_insert_with(|| user.clone());
-            files.push((path.clone(), *only));
+            files.push((path.clone(), *expected_id));
             positions.push((at, parent(path).to_owned()));
         }
     }
     let Some(user) = deleter else { return Ok(()) };
-    let results = user.delete_files(files).await.map_err(|error| refused(error, bucket))?;
+    let results = user.delete_files(files).await.map_err(|error| s3_error_for(error, bucket))?;
     let mut emptied = BTreeSet::new();
     for ((at, directory), result) in positions.into_iter().zip(results) {
-        all[at] = Remaining::Nothing(match result {
+        outcomes[at] = Remaining::Nothing(match result {
             Ok(_) => {
                 emptied.insert(directory);
                 Ok(())
@@ -117,7 +129,7 @@ async fn delete_remaining(bucket: &str, all: &mut [Remaining], is_lent: bool) ->
             Err(MasterError::NotFound(_) | MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {
                 Ok(())
             }
-            Err(error) => Err(refused(ClientError::Master(error), bucket)),
+            Err(error) => Err(s3_error_for(ClientError::Master(error), bucket)),
         });
     }
     user.prune_all(bucket, emptied).await;
@@ -127,81 +139,81 @@ async fn delete_remaining(bucket: &str, all: &mut [Remaining], is_lent: bool) ->
 impl User {
     /// Checks the conditions on one entry of `DeleteObjects`, and returns the remaining work. Directory
     /// markers are deleted here.
-    async fn look(&self, place: &Place, meant: &ObjectIdentifier) -> Remaining {
-        let looked = async {
-            check_version(meant.version_id.as_deref())?;
-            if meant.last_modified_time.is_some() || meant.size.is_some() {
+    async fn prepare_delete(&self, object: &ObjectPath, identifier: &ObjectIdentifier) -> Remaining {
+        let prepared = async {
+            check_version(identifier.version_id.as_deref())?;
+            if identifier.last_modified_time.is_some() || identifier.size.is_some() {
                 return Err(s3_error!(
                     NotImplemented,
                     "deletes conditional on size or modification time are not supported; use the ETag"
                 ));
             }
-            let only = |etag: &ETag| Conditions {
+            let if_match = |etag: &ETag| Conditions {
                 if_match: vec![ETagCondition::ETag(etag.clone())],
                 ..Conditions::default()
             };
-            match (&meant.e_tag, place.is_directory) {
-                (None, false) => Ok(Remaining::File(Box::new(self.clone()), place.path.clone(), None)),
-                (None, true) => self.delete(place).await.map(|()| Remaining::Nothing(Ok(()))),
+            match (&identifier.e_tag, object.is_directory) {
+                (None, false) => Ok(Remaining::File(Box::new(self.clone()), object.path.clone(), None)),
+                (None, true) => self.delete(object).await.map(|()| Remaining::Nothing(Ok(()))),
                 (Some(etag), true) => {
-                    self.delete_if(place, &only(etag)).await.map(|()| Remaining::Nothing(Ok(())))
+                    self.delete_if(object, &if_match(etag)).await.map(|()| Remaining::Nothing(Ok(())))
                 }
                 (Some(etag), false) => {
-                    let (status, notes) = self.find(place).await?;
-                    only(etag).check_changing(&status, &notes)?;
-                    Ok(Remaining::File(Box::new(self.clone()), place.path.clone(), Some(status.id)))
+                    let (status, metadata) = self.find(object).await?;
+                    if_match(etag).check_changing(&status, &metadata)?;
+                    Ok(Remaining::File(Box::new(self.clone()), object.path.clone(), Some(status.id)))
                 }
             }
         };
-        let looked: S3Result<Remaining> = looked.await;
-        looked.unwrap_or_else(|error| Remaining::Nothing(Err(error)))
+        let prepared: S3Result<Remaining> = prepared.await;
+        prepared.unwrap_or_else(|error| Remaining::Nothing(Err(error)))
     }
 
     /// Deletes an object. Succeeds if it does not exist.
-    pub(crate) async fn delete(&self, place: &Place) -> S3Result<()> {
-        if place.is_directory {
-            return match self.find(place).await {
-                Ok((status, _)) => self.unmark(place, &status).await,
+    pub(crate) async fn delete(&self, object: &ObjectPath) -> S3Result<()> {
+        if object.is_directory {
+            return match self.find(object).await {
+                Ok((status, _)) => self.unmark(object, &status).await,
                 Err(error) if *error.code() == S3ErrorCode::NoSuchKey => Ok(()),
                 Err(error) => Err(error),
             };
         }
-        match self.delete_in_batch(place).await.map_err(|error| refused(error, &place.bucket))? {
+        match self.delete_in_batch(object).await.map_err(|error| s3_error_for(error, &object.bucket))? {
             Ok(()) | Err(MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {}
             Err(MasterError::NotFound(_)) => {
-                let absent = self.absent(place).await;
+                let absent = self.absent(object).await;
                 return if *absent.code() == S3ErrorCode::NoSuchKey { Ok(()) } else { Err(absent) };
             }
-            Err(error) => return Err(refused(ClientError::Master(error), &place.bucket)),
+            Err(error) => return Err(s3_error_for(ClientError::Master(error), &object.bucket)),
         }
         Ok(())
     }
 
     /// Deletes an object if it satisfies the preconditions.
-    async fn delete_if(&self, place: &Place, conditions: &Conditions) -> S3Result<()> {
+    async fn delete_if(&self, object: &ObjectPath, conditions: &Conditions) -> S3Result<()> {
         for _ in 0..ATTEMPTS {
-            let (status, notes) = match self.find(place).await {
+            let (status, metadata) = match self.find(object).await {
                 Err(error) if *error.code() == S3ErrorCode::NoSuchKey && conditions.if_match.is_empty() => {
                     return Ok(());
                 }
                 found => found?,
             };
-            conditions.check_changing(&status, &notes)?;
+            conditions.check_changing(&status, &metadata)?;
             if status.directory {
-                return self.unmark(place, &status).await;
+                return self.unmark(object, &status).await;
             }
-            let mut deleted = self.cluster.delete_if(&place.path, status.id).await;
+            let mut deleted = self.cluster.delete_if(&object.path, status.id).await;
             if deleted.as_ref().is_err_and(is_denied)
-                && let Some(root) = self.overriding(parent(&place.path)).await
+                && let Some(root) = self.overriding(parent(&object.path)).await
             {
-                deleted = root.cluster.delete_if(&place.path, status.id).await;
+                deleted = root.cluster.delete_if(&object.path, status.id).await;
             }
             match deleted {
                 // Retry: the new object may also satisfy the preconditions.
                 Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => {}
                 deleted => {
-                    deleted.map_err(|error| refused(error, &place.bucket))?;
-                    self.prune(&place.bucket, parent(&place.path)).await;
+                    deleted.map_err(|error| s3_error_for(error, &object.bucket))?;
+                    self.prune(&object.bucket, parent(&object.path)).await;
                     return Ok(());
                 }
             }
@@ -211,21 +223,23 @@ impl User {
 
     /// Deletes a bucket that contains no objects.
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
-        let to_s3_error = |error| refused(error, bucket);
+        let to_s3_error = |error| s3_error_for(error, bucket);
         let has_objects = || s3_error!(BucketNotEmpty, "the bucket is not empty");
         match self.cluster.delete(bucket, false).await {
             Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
             deleted => return deleted.map(drop).map_err(to_s3_error),
         }
         // The bucket may contain only empty directories.
-        let (mut directories, mut at) = (vec![bucket.to_owned()], 0);
+        let mut directories = vec![bucket.to_owned()];
+        let mut at = 0;
         while let Some(directory) = directories.get(at).cloned() {
             let mut listing = self.cluster.list(&*directory);
             // A directory that the user cannot list must be assumed to contain objects.
             let hidden = |error| if is_denied(&error) { has_objects() } else { to_s3_error(error) };
             while let Some(page) = listing.next_page().await.map_err(hidden)? {
-                let has_none = |status: &FileStatus| status.directory && !Notes::of(status).marker;
-                if !page.iter().all(has_none) || directories.len() + page.len() > MAX_DIRECTORIES {
+                let has_no_object =
+                    |status: &FileStatus| status.directory && !ObjectMetadata::of(status).marker;
+                if !page.iter().all(has_no_object) || directories.len() + page.len() > MAX_DIRECTORIES {
                     return Err(has_objects());
                 }
                 directories.extend(page.iter().map(|status| format!("{directory}/{}", status.path)));

@@ -11,11 +11,11 @@ use s3s::{S3Result, s3_error};
 
 use super::deleting::DELETE_CONCURRENCY;
 use crate::access::User;
-use crate::errors::{if_there, is_missing, refused};
+use crate::errors::{if_exists, is_missing, s3_error_for};
 use crate::ids;
-use crate::metadata::Notes;
-use crate::names::Place;
-use crate::permissions::{READ, SEARCH, WRITE, of_marker};
+use crate::metadata::ObjectMetadata;
+use crate::names::ObjectPath;
+use crate::permissions::{READ, SEARCH, WRITE, marker_mode};
 use crate::store::{ATTEMPTS, parent, set_mode, touch};
 
 /// The mode of a new directory. Under a default ACL, the ACL limits it instead of the umask.
@@ -24,34 +24,34 @@ const DIRECTORY_MODE: u16 = CreationMode::encode(0o777, 0o022);
 pub(crate) const USUAL_MODE: u16 = 0o755;
 
 /// Returns a hash of the identity and the permissions of the directory at `path`.
-fn fingerprint(path: &str, directory: &FileStatus) -> String {
+fn fingerprint_of(path: &str, directory: &FileStatus) -> String {
     let FileStatus { node, owner, group, mode, acl, default_acl, .. } = directory;
     let name = &path[parent(path).len()..];
     ids::hash(&serde_json::to_vec(&(node.0, name, owner, group, mode, acl, default_acl)).unwrap_or_default())
 }
 
 /// Whether the gateway created a directory, and its name and permissions are still the same.
-fn is_as_created(path: &str, directory: &FileStatus, notes: &Notes) -> bool {
-    match &notes.created {
-        Some(created) => *created == fingerprint(path, directory),
+fn is_as_created(path: &str, directory: &FileStatus, metadata: &ObjectMetadata) -> bool {
+    match &metadata.fingerprint {
+        Some(fingerprint) => *fingerprint == fingerprint_of(path, directory),
         // Earlier releases recorded nothing, but a client asked for a directory that has a marker.
-        None => notes.marker && directory.mode == notes.asked.unwrap_or(USUAL_MODE),
+        None => metadata.marker && directory.mode == metadata.requested_mode.unwrap_or(USUAL_MODE),
     }
 }
 
-/// Returns the value of [`Notes::created`] for a directory that has a marker, or has just lost it.
-fn record(path: &str, directory: &FileStatus, is_removable: bool) -> Option<String> {
-    Some(if is_removable { fingerprint(path, directory) } else { String::new() })
+/// Returns the value of [`ObjectMetadata::fingerprint`] for a directory that has a marker, or has just lost it.
+fn fingerprint_if_removable(path: &str, directory: &FileStatus, is_removable: bool) -> Option<String> {
+    Some(if is_removable { fingerprint_of(path, directory) } else { String::new() })
 }
 
 impl User {
     /// Creates the missing directories from the bucket down to `path`, the last with `mode`. If a concurrent
     /// request removes one of them, the caller finds it missing again.
-    async fn make_directories(&self, place: &Place, path: &str, mode: u16) -> S3Result<()> {
-        let to_s3_error = |error| refused(error, &place.bucket);
+    async fn make_directories(&self, object: &ObjectPath, path: &str, mode: u16) -> S3Result<()> {
+        let to_s3_error = |error| s3_error_for(error, &object.bucket);
         let first = match self.cluster.stat(path).await {
             Err(ClientError::Master(MasterError::NotFound(missing)))
-                if missing.len() > place.bucket.len() =>
+                if missing.len() > object.bucket.len() =>
             {
                 missing
             }
@@ -63,7 +63,7 @@ impl User {
         let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
         for directory in ends.filter(|end| *end >= first.len()).map(|end| &path[..end]) {
             // One at a time, because only that shows which of them this request created.
-            let made = async {
+            let creation = async {
                 self.cluster
                     .mkdir(directory, false, if directory == path { mode } else { DIRECTORY_MODE })
                     .await?;
@@ -71,15 +71,18 @@ impl User {
                 if directory != path || mode == DIRECTORY_MODE {
                     status = self.admit_owner(status, READ | WRITE | SEARCH).await?;
                 }
-                let notes = Notes { created: Some(fingerprint(directory, &status)), ..Notes::of(&status) };
-                self.cluster.publish(directory, directory, Replaces::File(status.id), notes.text()).await
+                let metadata = ObjectMetadata {
+                    fingerprint: Some(fingerprint_of(directory, &status)),
+                    ..ObjectMetadata::of(&status)
+                };
+                self.cluster.publish(directory, directory, Replaces::File(status.id), metadata.text()).await
             };
-            match made.await {
+            match creation.await {
                 Ok(_) | Err(ClientError::Master(MasterError::AlreadyExists(_) | MasterError::Changed(_))) => {
                 }
                 Err(error) if is_missing(&error) => break,
                 Err(error) => {
-                    self.prune(&place.bucket, parent(directory)).await;
+                    self.prune(&object.bucket, parent(directory)).await;
                     return Err(to_s3_error(error));
                 }
             }
@@ -87,53 +90,69 @@ impl User {
         Ok(())
     }
 
-    pub(crate) async fn make_parents(&self, place: &Place) -> S3Result<()> {
-        self.make_directories(place, parent(&place.path), DIRECTORY_MODE).await
+    pub(crate) async fn make_parents(&self, object: &ObjectPath) -> S3Result<()> {
+        self.make_directories(object, parent(&object.path), DIRECTORY_MODE).await
     }
 
     /// Stores a directory marker, the object for a key with a trailing slash. `mode` holds the object's
     /// permission bits, if the request specified any. They become the directory's mode, which governs other
     /// objects too, only if the directory is empty and the request may change ACLs.
-    pub(crate) async fn mark(&self, place: &Place, notes: Notes, mode: Option<u16>) -> S3Result<FileStatus> {
-        let mode = mode.filter(|_| self.may_set_shared_mode(&format!("{}/", place.key())));
-        self.store_marker(place, notes, mode, |directory| directory.length == 0).await
+    pub(crate) async fn mark(
+        &self,
+        object: &ObjectPath,
+        metadata: ObjectMetadata,
+        mode: Option<u16>,
+    ) -> S3Result<FileStatus> {
+        let mode = mode.filter(|_| self.may_set_shared_mode(&format!("{}/", object.key())));
+        self.store_marker(object, metadata, mode, |directory| directory.length == 0).await
     }
 
     /// Applies `PutObjectAcl` to a directory marker, and so to the directory.
-    pub(crate) async fn set_marker_mode(&self, place: &Place, notes: Notes, mode: u16) -> S3Result<()> {
-        if !self.may_set_shared_mode(&format!("{}/", place.key())) {
+    pub(crate) async fn set_marker_mode(
+        &self,
+        object: &ObjectPath,
+        metadata: ObjectMetadata,
+        mode: u16,
+    ) -> S3Result<()> {
+        if !self.may_set_shared_mode(&format!("{}/", object.key())) {
             return Err(s3_error!(
                 AccessDenied,
                 "a bucket policy does not grant changing the ACL of a directory"
             ));
         }
-        self.store_marker(place, notes, Some(mode), |_| true).await.map(drop)
+        self.store_marker(object, metadata, Some(mode), |_| true).await.map(drop)
     }
 
     async fn store_marker(
         &self,
-        place: &Place,
-        notes: Notes,
+        object: &ObjectPath,
+        metadata: ObjectMetadata,
         mode: Option<u16>,
         takes_mode: fn(&FileStatus) -> bool,
     ) -> S3Result<FileStatus> {
-        let (path, wanted) = (&*place.path, mode.map(of_marker));
-        let to_s3_error = |error| refused(error, &place.bucket);
+        let path = &*object.path;
+        let new_mode = mode.map(marker_mode);
+        let to_s3_error = |error| s3_error_for(error, &object.bucket);
         for _ in 0..ATTEMPTS {
-            self.make_directories(place, path, wanted.unwrap_or(DIRECTORY_MODE)).await?;
-            let found = if_there(self.cluster.stat(path).await).map_err(to_s3_error)?;
-            let Some(mut there) = found.filter(|there| there.directory) else { continue };
-            let old = Notes::of(&there);
-            let is_removable = is_as_created(path, &there, &old);
-            let wanted = wanted.filter(|_| takes_mode(&there));
-            if let Some(wanted) = wanted.filter(|wanted| *wanted != there.mode & 0o777) {
-                there = set_mode(&self.cluster, &there, wanted).await.map_err(to_s3_error)?;
+            self.make_directories(object, path, new_mode.unwrap_or(DIRECTORY_MODE)).await?;
+            let found = if_exists(self.cluster.stat(path).await).map_err(to_s3_error)?;
+            let Some(mut directory) = found.filter(|directory| directory.directory) else { continue };
+            let old = ObjectMetadata::of(&directory);
+            let is_removable = is_as_created(path, &directory, &old);
+            let new_mode = new_mode.filter(|_| takes_mode(&directory));
+            if let Some(new_mode) = new_mode.filter(|new_mode| *new_mode != directory.mode & 0o777) {
+                directory = set_mode(&self.cluster, &directory, new_mode).await.map_err(to_s3_error)?;
             }
-            let created = record(path, &there, is_removable);
-            let text = Notes { marker: true, asked: wanted.or(old.asked), created, ..notes.clone() }
-                .checked_text()?;
+            let fingerprint = fingerprint_if_removable(path, &directory, is_removable);
+            let text = ObjectMetadata {
+                marker: true,
+                requested_mode: new_mode.or(old.requested_mode),
+                fingerprint,
+                ..metadata.clone()
+            }
+            .checked_text()?;
             let marked = async {
-                let status = self.cluster.publish(path, path, Replaces::File(there.id), text).await?;
+                let status = self.cluster.publish(path, path, Replaces::File(directory.id), text).await?;
                 if old.marker { touch(&self.cluster, &status).await } else { Ok(status) }
             };
             match marked.await {
@@ -145,15 +164,18 @@ impl User {
     }
 
     /// Deletes a directory marker. The directory stays if it contains other objects.
-    pub(crate) async fn unmark(&self, place: &Place, directory: &FileStatus) -> S3Result<()> {
-        let (path, old) = (&*place.path, Notes::of(directory));
-        let created = record(path, directory, is_as_created(path, directory, &old));
-        let left = Notes { asked: old.asked, created, ..Notes::default() }.text();
+    pub(crate) async fn unmark(&self, object: &ObjectPath, directory: &FileStatus) -> S3Result<()> {
+        let path = &*object.path;
+        let old = ObjectMetadata::of(directory);
+        let fingerprint = fingerprint_if_removable(path, directory, is_as_created(path, directory, &old));
+        let remaining =
+            ObjectMetadata { requested_mode: old.requested_mode, fingerprint, ..ObjectMetadata::default() }
+                .text();
         let root = if self.owns(directory) { None } else { self.overriding(path).await };
         let user = root.as_ref().unwrap_or(self);
-        let done = user.cluster.publish(path, path, Replaces::File(directory.id), left).await;
-        if_there(done).map_err(|error| refused(error, &place.bucket))?;
-        user.prune(&place.bucket, path).await;
+        let result = user.cluster.publish(path, path, Replaces::File(directory.id), remaining).await;
+        if_exists(result).map_err(|error| s3_error_for(error, &object.bucket))?;
+        user.prune(&object.bucket, path).await;
         Ok(())
     }
 
@@ -162,10 +184,10 @@ impl User {
     pub(crate) async fn prune(&self, bucket: &str, mut path: &str) {
         while path.len() > bucket.len() {
             let Ok(directory) = self.cluster.stat(path).await else { break };
-            let notes = Notes::of(&directory);
-            let is_unused = directory.directory && directory.length == 0 && !notes.marker;
+            let metadata = ObjectMetadata::of(&directory);
+            let is_unused = directory.directory && directory.length == 0 && !metadata.marker;
             if !is_unused
-                || !is_as_created(path, &directory, &notes)
+                || !is_as_created(path, &directory, &metadata)
                 || Box::pin(self.is_configured(path, &directory)).await != Ok(false)
             {
                 break;
@@ -219,27 +241,33 @@ mod tests {
 
     #[test]
     fn only_an_unchanged_directory_of_the_gateway_is_removable() {
-        let made = FileStatus { directory: true, mode: 0o2755, ..crate::tests::status() };
-        let notes = Notes { created: record("/b/a", &made, true), ..Notes::default() };
-        assert!(is_as_created("/b/a", &made, &notes) && is_as_created("/renamed/a", &made, &notes));
-        assert!(!is_as_created("/b/renamed", &made, &notes));
-        for changed in [
-            FileStatus { mode: 0o2750, ..made.clone() },
-            FileStatus { owner: "bob".into(), ..made.clone() },
-            FileStatus { group: "team".into(), ..made.clone() },
-            FileStatus { node: FileId(9), ..made.clone() },
-        ] {
-            assert!(!is_as_created("/b/a", &changed, &notes), "{changed:?}");
-        }
-        let (plain, old_marker) =
-            (FileStatus { mode: USUAL_MODE, ..made }, Notes { marker: true, ..Notes::default() });
+        let original = FileStatus { directory: true, mode: 0o2755, ..crate::tests::status() };
+        let metadata = ObjectMetadata {
+            fingerprint: fingerprint_if_removable("/b/a", &original, true),
+            ..ObjectMetadata::default()
+        };
         assert!(
-            !is_as_created("/b/a", &plain, &Notes::default()) && is_as_created("/b/a", &plain, &old_marker)
+            is_as_created("/b/a", &original, &metadata) && is_as_created("/renamed/a", &original, &metadata)
+        );
+        assert!(!is_as_created("/b/renamed", &original, &metadata));
+        for changed in [
+            FileStatus { mode: 0o2750, ..original.clone() },
+            FileStatus { owner: "bob".into(), ..original.clone() },
+            FileStatus { group: "team".into(), ..original.clone() },
+            FileStatus { node: FileId(9), ..original.clone() },
+        ] {
+            assert!(!is_as_created("/b/a", &changed, &metadata), "{changed:?}");
+        }
+        let plain = FileStatus { mode: USUAL_MODE, ..original };
+        let old_marker = ObjectMetadata { marker: true, ..ObjectMetadata::default() };
+        assert!(
+            !is_as_created("/b/a", &plain, &ObjectMetadata::default())
+                && is_as_created("/b/a", &plain, &old_marker)
         );
         assert!(!is_as_created(
             "/b/a",
             &plain,
-            &Notes { created: record("/b/a", &plain, false), ..old_marker }
+            &ObjectMetadata { fingerprint: fingerprint_if_removable("/b/a", &plain, false), ..old_marker }
         ));
     }
 }

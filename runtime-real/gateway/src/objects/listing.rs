@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use cairn_client::{FileKind, FileStatus};
 use s3s::S3Result;
 
-use crate::metadata::Notes;
+use crate::metadata::ObjectMetadata;
 use crate::names::{SNAPSHOTS, can_begin_keys};
 
 /// The maximum number of keys scanned for one page. If many share a common prefix, the page may have few
@@ -59,37 +59,41 @@ struct Level {
     /// The prefix of all keys in the directory.
     key: String,
     /// Entries that have been read but not yet returned, by key.
-    due: BTreeMap<String, FileStatus>,
+    pending: BTreeMap<String, FileStatus>,
     /// The last name that was read.
     last: Option<String>,
-    is_read: bool,
+    is_exhausted: bool,
 }
 
-/// Lists the bucket whose directory is `top`, scanning about `max` keys at most. Also returns the key after
+/// Lists the bucket whose directory is `bucket_path`, scanning about `max` keys at most. Also returns the key after
 /// which to continue, if there may be more.
 pub(crate) async fn list(
     directories: &dyn Directories,
-    top: &str,
-    wanted: &ListQuery,
+    bucket_path: &str,
+    query: &ListQuery,
     max: usize,
 ) -> S3Result<(Vec<Listed>, Option<String>)> {
     let mut found: Vec<Listed> = Vec::new();
-    if wanted.limit == 0 {
+    if query.limit == 0 {
         return Ok((found, None));
     }
-    let mut walk = Walk { directories, top, wanted, levels: Vec::new() };
-    let start = wanted.prefix.rfind('/').map_or("", |at| &wanted.prefix[..=at]);
+    let mut walk = Walk { directories, bucket_path, query, levels: Vec::new() };
+    let start = query.prefix.rfind('/').map_or("", |at| &query.prefix[..=at]);
     if !start.is_empty() {
         // Such a prefix matches no key, although as a path it might resolve.
         if !can_begin_keys(start) {
             return Ok((found, None));
         }
-        let itself = directories.stat(&format!("{top}/{}", start.trim_end_matches('/'))).await?;
-        if itself.as_ref().is_some_and(|status| !status.directory) {
+        let start_status =
+            directories.stat(&format!("{bucket_path}/{}", start.trim_end_matches('/'))).await?;
+        if start_status.as_ref().is_some_and(|status| !status.directory) {
             return Ok((found, None));
         }
-        let marked = itself.filter(|status| Notes::of(status).marker);
-        if let Some(status) = marked.filter(|_| start.starts_with(&wanted.prefix) && start > &*wanted.after) {
+        let marked = start_status.filter(|status| ObjectMetadata::of(status).marker);
+        if let Some(status) = marked
+            && start.starts_with(&query.prefix)
+            && start > &*query.after
+        {
             found.push(Listed::Object(start.to_owned(), Box::new(status)));
         }
     }
@@ -97,17 +101,17 @@ pub(crate) async fn list(
     let mut scanned = 0;
     while let Some((key, status)) = walk.next().await? {
         scanned += 1;
-        let common = wanted.common(&key);
+        let common = query.common(&key);
         let is_listed =
-            |common: &str| common <= &*wanted.after || found.last().is_some_and(|last| last.key() == common);
+            |common: &str| common <= &*query.after || found.last().is_some_and(|last| last.key() == common);
         if common.is_some_and(is_listed) {
             // When the listing resumes after this key, its common prefix again counts as already listed.
-            if scanned >= max && key > wanted.after {
+            if scanned >= max && key > query.after {
                 return Ok((found, Some(key)));
             }
             continue;
         }
-        if found.len() == wanted.limit {
+        if found.len() == query.limit {
             let last = found.last().map(|last| last.key().to_owned());
             return Ok((found, last));
         }
@@ -146,26 +150,26 @@ impl ListQuery {
 
 struct Walk<'a> {
     directories: &'a dyn Directories,
-    top: &'a str,
-    wanted: &'a ListQuery,
+    bucket_path: &'a str,
+    query: &'a ListQuery,
     /// The stack of directories that leads to the current position.
     levels: Vec<Level>,
 }
 
 impl Walk<'_> {
     fn path(&self, key: &str) -> String {
-        format!("{}/{}", self.top, key).trim_end_matches('/').to_owned()
+        format!("{}/{}", self.bucket_path, key).trim_end_matches('/').to_owned()
     }
 
     /// Starts reading the directory whose keys start with `key`.
     async fn enter(&mut self, key: String) -> S3Result<()> {
-        let mut level = Level { key, due: BTreeMap::new(), last: None, is_read: false };
+        let mut level = Level { key, pending: BTreeMap::new(), last: None, is_exhausted: false };
         let first = |text: &str| {
             text.strip_prefix(&*level.key).map(|rest| rest.split('/').next().unwrap_or(rest).to_owned())
         };
-        let begins = first(&self.wanted.after).filter(|name| !name.is_empty());
-        let begins = begins.max(first(&self.wanted.prefix)).filter(|name| !name.is_empty());
-        if let Some(name) = begins {
+        let first_name = first(&self.query.after).filter(|name| !name.is_empty());
+        let first_name = first_name.max(first(&self.query.prefix)).filter(|name| !name.is_empty());
+        if let Some(name) = first_name {
             // A directory whose name is a prefix of `name` may have keys that sort after it.
             for (at, _) in name.char_indices().filter(|(at, c)| *at > 0 && *c < '/') {
                 let key = format!("{}{}/", level.key, &name[..at]);
@@ -176,10 +180,10 @@ impl Walk<'_> {
                 if let Some(status) =
                     self.directories.stat(&self.path(&key)).await?.filter(|status| status.directory)
                 {
-                    level.due.insert(key, status);
+                    level.pending.insert(key, status);
                 }
             }
-            level.last = before(&name);
+            level.last = name_before(&name);
         }
         self.levels.push(level);
         Ok(())
@@ -189,32 +193,33 @@ impl Walk<'_> {
     /// it, or if it is a directory marker.
     async fn next(&mut self) -> S3Result<Option<(String, FileStatus)>> {
         while let Some(level) = self.levels.last_mut() {
-            let is_due = |key: &str| {
+            let is_ready = |key: &str| {
                 let name = &key[level.key.len()..];
-                level.is_read || level.last.as_deref().is_some_and(|last| name <= last)
+                level.is_exhausted || level.last.as_deref().is_some_and(|last| name <= last)
             };
-            let Some(first) = level.due.first_entry().filter(|first| is_due(first.key())) else {
-                if level.is_read {
+            let Some(first) = level.pending.first_entry().filter(|first| is_ready(first.key())) else {
+                if level.is_exhausted {
                     self.levels.pop();
                     continue;
                 }
                 let (directory, after) = (level.key.clone(), level.last.clone());
                 let (entries, more) = self.directories.page(&self.path(&directory), after.as_deref()).await?;
                 let Some(level) = self.levels.last_mut() else { continue };
-                level.is_read = !more || entries.is_empty();
+                level.is_exhausted = !more || entries.is_empty();
                 level.last = entries.last().map(|entry| entry.path.clone()).or(after);
                 for entry in entries {
                     let slash = if entry.directory { "/" } else { "" };
-                    level.due.insert(format!("{directory}{}{slash}", entry.path), entry);
+                    level.pending.insert(format!("{directory}{}{slash}", entry.path), entry);
                 }
                 // Names are sorted, so no later name can match the prefix either.
-                let wanted = self.wanted.prefix.strip_prefix(&*directory).unwrap_or_default();
-                let is_past = |last: &String| !last.starts_with(wanted) && &**last > wanted;
-                level.is_read |= !wanted.contains('/') && level.last.as_ref().is_some_and(is_past);
+                let query = self.query.prefix.strip_prefix(&*directory).unwrap_or_default();
+                let is_past = |last: &String| !last.starts_with(query) && &**last > query;
+                level.is_exhausted |= !query.contains('/') && level.last.as_ref().is_some_and(is_past);
                 continue;
             };
             let (key, status) = first.remove_entry();
-            let (after, prefix) = (&*self.wanted.after, &*self.wanted.prefix);
+            let after = &*self.query.after;
+            let prefix = &*self.query.prefix;
             if !(key.starts_with(prefix) || status.directory && prefix.starts_with(&*key)) {
                 continue;
             }
@@ -228,7 +233,7 @@ impl Walk<'_> {
                 }
                 continue;
             }
-            if !self.wanted.descends_into(&key) {
+            if !self.query.descends_into(&key) {
                 return Ok(Some((key, status)));
             }
             // All keys in this directory sort before `after`.
@@ -236,7 +241,7 @@ impl Walk<'_> {
                 continue;
             }
             self.enter(key.clone()).await?;
-            if &*key > after && key.starts_with(prefix) && Notes::of(&status).marker {
+            if &*key > after && key.starts_with(prefix) && ObjectMetadata::of(&status).marker {
                 return Ok(Some((key, status)));
             }
         }
@@ -245,11 +250,11 @@ impl Walk<'_> {
 }
 
 /// Returns a string that sorts just before `name`, with almost no possible names between them.
-fn before(name: &str) -> Option<String> {
+fn name_before(name: &str) -> Option<String> {
     let mut rest = name.chars();
     let last = rest.next_back()?;
     let one_less = (0..last as u32).rev().find_map(char::from_u32).filter(|c| *c != '\0' && *c != '/')?;
-    Some(format!("{}{one_less}\u{10ffff}", rest.as_str())).filter(|before| before.len() <= 255)
+    Some(format!("{}{one_less}\u{10ffff}", rest.as_str())).filter(|name_before| name_before.len() <= 255)
 }
 
 #[cfg(test)]
@@ -298,16 +303,16 @@ mod tests {
     }
 
     /// The reference model of an S3 listing: all keys in order, rolled up by the delimiter.
-    fn expected(keys: &BTreeSet<String>, wanted: &ListQuery) -> (Vec<String>, bool) {
+    fn expected(keys: &BTreeSet<String>, query: &ListQuery) -> (Vec<String>, bool) {
         let mut found: Vec<String> = Vec::new();
-        for key in keys.iter().filter(|key| key.starts_with(&wanted.prefix)) {
-            let entry = wanted.common(key).unwrap_or(key);
-            if entry > &*wanted.after && found.last().is_none_or(|last| last != entry) {
+        for key in keys.iter().filter(|key| key.starts_with(&query.prefix)) {
+            let entry = query.common(key).unwrap_or(key);
+            if entry > &*query.after && found.last().is_none_or(|last| last != entry) {
                 found.push(entry.to_owned());
             }
         }
-        let more = found.len() > wanted.limit;
-        found.truncate(wanted.limit);
+        let more = found.len() > query.limit;
+        found.truncate(query.limit);
         (found, more)
     }
 
@@ -329,24 +334,24 @@ mod tests {
             let parents = keys.iter().flat_map(|key| key.match_indices('/').map(|(at, _)| format!("/b/{}", &key[..at])));
             let directories = parents.chain(["/b".to_owned()]).collect();
             let bucket = Bucket { files: keys.iter().map(|key| format!("/b/{key}")).collect(), directories, page };
-            let mut wanted = ListQuery { prefix, delimiter, after: String::new(), limit };
-            let (whole, _) = expected(&keys, &ListQuery { limit: usize::MAX, ..wanted.clone() });
+            let mut query = ListQuery { prefix, delimiter, after: String::new(), limit };
+            let (whole, _) = expected(&keys, &ListQuery { limit: usize::MAX, ..query.clone() });
             let mut all = Vec::new();
             // Read all pages.
             loop {
-                let (found, next) = list(&bucket, "/b", &wanted, max).now_or_never().unwrap().unwrap();
+                let (found, next) = list(&bucket, "/b", &query, max).now_or_never().unwrap().unwrap();
                 let names: Vec<String> = found.iter().map(|listed| listed.key().to_owned()).collect();
                 if max == MAX_KEYS_SCANNED {
                     let page = (names.clone(), next.is_some());
-                    prop_assert_eq!(page, expected(&keys, &wanted), "{:?} of {:?}", wanted, keys);
+                    prop_assert_eq!(page, expected(&keys, &query), "{:?} of {:?}", query, keys);
                 }
                 prop_assert!(names.len() <= limit);
                 all.extend(names);
                 let Some(next) = next else { break };
-                prop_assert!(next > wanted.after, "{:?} continues after {:?}", wanted, next);
-                wanted.after = next;
+                prop_assert!(next > query.after, "{:?} continues after {:?}", query, next);
+                query.after = next;
             }
-            prop_assert_eq!(all, whole, "{:?} of {:?}", wanted, keys);
+            prop_assert_eq!(all, whole, "{:?} of {:?}", query, keys);
         }
     }
 
@@ -359,8 +364,8 @@ mod tests {
     fn invalid_prefix_lists_no_keys() {
         let bucket = bucket(&["/b/a/x"], &["/b", "/b/a", "/b/.", "/b/a/.."]);
         let keys = |prefix: &str| {
-            let wanted = ListQuery { prefix: prefix.into(), limit: 10, ..ListQuery::default() };
-            let (found, next) = list(&bucket, "/b", &wanted, 10).now_or_never().unwrap().unwrap();
+            let query = ListQuery { prefix: prefix.into(), limit: 10, ..ListQuery::default() };
+            let (found, next) = list(&bucket, "/b", &query, 10).now_or_never().unwrap().unwrap();
             assert_eq!(next, None);
             found.iter().map(|listed| listed.key().to_owned()).collect::<Vec<_>>()
         };
@@ -375,13 +380,13 @@ mod tests {
         let files: Vec<String> =
             (10..40).map(|number| format!("/b/a-{number}")).chain(["/b/b".into()]).collect();
         let bucket = bucket(&files.iter().map(String::as_str).collect::<Vec<_>>(), &["/b"]);
-        let mut wanted = ListQuery { delimiter: Some("-".into()), limit: 10, ..ListQuery::default() };
+        let mut query = ListQuery { delimiter: Some("-".into()), limit: 10, ..ListQuery::default() };
         let mut pages = Vec::new();
         loop {
-            let (found, next) = list(&bucket, "/b", &wanted, 12).now_or_never().unwrap().unwrap();
+            let (found, next) = list(&bucket, "/b", &query, 12).now_or_never().unwrap().unwrap();
             pages.push(found.iter().map(|listed| listed.key().to_owned()).collect::<Vec<_>>());
             let Some(next) = next else { break };
-            wanted.after = next;
+            query.after = next;
         }
         assert_eq!(pages, [vec!["a-"], vec![], vec!["b"]]);
     }

@@ -17,10 +17,10 @@ use crate::access::User;
 use crate::checks::check_version;
 use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum, set_checksum};
 use crate::conditions::{Conditions, date};
-use crate::errors::{custom, is_missing, refused};
-use crate::metadata::{self, Notes, etag, modified};
-use crate::names::Place;
-use crate::responses::{Answer, bytes, describe};
+use crate::errors::{custom, is_missing, s3_error_for};
+use crate::metadata::{self, ObjectMetadata, etag, modified};
+use crate::names::ObjectPath;
+use crate::responses::{ApiResult, bytes, describe};
 use crate::store::Store;
 use crate::uploads::parts::check_number;
 
@@ -30,30 +30,38 @@ const ATTEMPTS: usize = 100;
 impl User {
     /// Opens an object. Returns its status, its metadata and, unless it is a directory, a reader. If the
     /// object is replaced concurrently, all three belong to the same version.
-    pub(crate) async fn open(&self, place: &Place) -> S3Result<(FileStatus, Notes, Option<FileReader>)> {
+    pub(crate) async fn open(
+        &self,
+        object: &ObjectPath,
+    ) -> S3Result<(FileStatus, ObjectMetadata, Option<FileReader>)> {
         // Both requests at once, because they nearly always find the same version.
-        let (found, early) = tokio::join!(self.readable(place), async {
-            if place.is_directory { None } else { self.cluster.open(&place.path).await.ok() }
+        let (found, speculative) = tokio::join!(self.readable(object), async {
+            if object.is_directory { None } else { self.cluster.open(&object.path).await.ok() }
         });
-        let (status, notes) = found?;
+        let (status, metadata) = found?;
         if status.directory
-            || early.as_ref().is_some_and(|it| it.id() == status.id && it.len() >= status.length)
+            || speculative
+                .as_ref()
+                .is_some_and(|reader| reader.id() == status.id && reader.len() >= status.length)
         {
-            let reader = early.filter(|_| !status.directory);
-            return Ok((status, notes, reader));
+            let reader = if status.directory { None } else { speculative };
+            return Ok((status, metadata, reader));
         }
-        Box::pin(self.open_in_order(place)).await
+        Box::pin(self.open_in_order(object)).await
     }
 
-    async fn open_in_order(&self, place: &Place) -> S3Result<(FileStatus, Notes, Option<FileReader>)> {
+    async fn open_in_order(
+        &self,
+        object: &ObjectPath,
+    ) -> S3Result<(FileStatus, ObjectMetadata, Option<FileReader>)> {
         for _ in 0..ATTEMPTS {
-            let (status, notes) = self.readable(place).await?;
+            let (status, metadata) = self.readable(object).await?;
             if status.directory {
-                return Ok((status, notes, None));
+                return Ok((status, metadata, None));
             }
-            match self.cluster.open(&place.path).await {
-                Ok(reader) if reader.id() == status.id => return Ok((status, notes, Some(reader))),
-                Err(error) if !is_missing(&error) => return Err(refused(error, &place.bucket)),
+            match self.cluster.open(&object.path).await {
+                Ok(reader) if reader.id() == status.id => return Ok((status, metadata, Some(reader))),
+                Err(error) if !is_missing(&error) => return Err(s3_error_for(error, &object.bucket)),
                 _ => {}
             }
         }
@@ -62,13 +70,13 @@ impl User {
 
     /// Reads a whole file to compute a checksum that was not computed when it was stored.
     pub(crate) async fn compute_checksum(&self, path: &str, algorithm: &str) -> S3Result<StoredChecksum> {
-        let to_s3_error = |error| refused(error, "");
+        let to_s3_error = |error| s3_error_for(error, "");
         let mut hashing = Hashing::new(DeclaredChecksums::default().or(Some(algorithm)))?;
         let mut body = Body::new(self.cluster.open(path).await.map_err(to_s3_error)?, 0, u64::MAX);
         while let Some(bytes) = body.next().await {
             hashing.update(&bytes.map_err(to_s3_error)?);
         }
-        hashing.finish(None).map(|(_, sums)| sums)
+        hashing.finish(None).map(|(_, checksum)| checksum)
     }
 }
 
@@ -83,9 +91,11 @@ struct Span {
 
 impl Span {
     fn of(
-        (range, part): (Option<Range>, Option<PartNumber>),
+        range: Option<Range>,
+        part: Option<PartNumber>,
         headers: &HeaderMap,
-        (status, notes): (&FileStatus, &Notes),
+        status: &FileStatus,
+        metadata: &ObjectMetadata,
     ) -> S3Result<Span> {
         let length = bytes(status);
         let whole = Span { bytes: 0..length, is_whole: true, parts: None };
@@ -93,47 +103,49 @@ impl Span {
             (Some(_), Some(_)) => {
                 Err(s3_error!(InvalidRequest, "a request cannot have both a Range header and a partNumber"))
             }
-            (None, Some(number)) => Span::of_part(number, length, notes),
+            (None, Some(number)) => Span::of_part(number, length, metadata),
             // A suffix range of an empty object is the whole object.
             (Some(Range::Suffix { length: 1.. }), _) if length == 0 => Ok(whole),
-            (Some(range), _) if if_range_matches(headers, status, notes) => {
-                let bytes = range.check(length).map_err(|error| beyond(error.into(), length))?;
+            (Some(range), _) if if_range_matches(headers, status, metadata) => {
+                let bytes = range.check(length).map_err(|error| with_content_range(error.into(), length))?;
                 Ok(Span { bytes, is_whole: false, parts: None })
             }
             _ => Ok(whole),
         }
     }
 
-    fn of_part(number: PartNumber, length: u64, notes: &Notes) -> S3Result<Span> {
+    fn of_part(number: PartNumber, length: u64, metadata: &ObjectMetadata) -> S3Result<Span> {
         check_number(number)?;
         let one = [(1, length)];
-        let (runs, parts) = match &*notes.parts {
+        let (runs, parts) = match &*metadata.parts {
             [] => (&one[..], None),
             runs => (runs, Some(runs.iter().map(|(count, _)| *count as i32).sum())),
         };
-        let made_of = notes.etag.rsplit_once('-').and_then(|(_, count)| count.parse::<u32>().ok());
-        if parts.is_none() && made_of.is_some_and(|count| count > 1) {
+        let part_count = metadata.etag.rsplit_once('-').and_then(|(_, count)| count.parse::<u32>().ok());
+        if parts.is_none() && part_count.is_some_and(|count| count > 1) {
             return Err(s3_error!(
                 NotImplemented,
                 "the part sizes of this object are unknown: read it with Range requests"
             ));
         }
-        let (mut start, mut before) = (0, u64::from(number.unsigned_abs()) - 1);
+        let mut start = 0;
+        let mut parts_before = u64::from(number.unsigned_abs()) - 1;
         for (count, length) in runs {
             let count = u64::from(*count);
-            if before < count {
-                let start = start + before * length;
+            if parts_before < count {
+                let start = start + parts_before * length;
                 // `Content-Range` cannot express an empty range.
                 return Ok(Span { bytes: start..start + length, is_whole: *length == 0, parts });
             }
-            (start, before) = (start + count * length, before - count);
+            start += count * length;
+            parts_before -= count;
         }
         let error = custom(
             "InvalidPartNumber",
             StatusCode::RANGE_NOT_SATISFIABLE,
             "the part number exceeds the object's number of parts",
         );
-        Err(beyond(error, length))
+        Err(with_content_range(error, length))
     }
 
     fn length(&self) -> u64 {
@@ -148,7 +160,7 @@ impl Span {
 }
 
 /// Adds the object's length to the error for an unsatisfiable range.
-fn beyond(mut error: S3Error, length: u64) -> S3Error {
+fn with_content_range(mut error: S3Error, length: u64) -> S3Error {
     if let Ok(range) = HeaderValue::from_str(&format!("bytes */{length}")) {
         error.set_headers(HeaderMap::from_iter([(CONTENT_RANGE, range)]));
     }
@@ -156,67 +168,67 @@ fn beyond(mut error: S3Error, length: u64) -> S3Error {
 }
 
 /// Evaluates `If-Range`. Returns true if the header is absent.
-fn if_range_matches(headers: &HeaderMap, status: &FileStatus, notes: &Notes) -> bool {
-    let Some(named) = headers.get(IF_RANGE) else { return true };
-    match ETag::parse_http_header(named.as_bytes()) {
-        Ok(named) => named.strong_cmp(&etag(status, notes)),
-        Err(_) => date(named.as_bytes()) == Some(modified(status)),
+fn if_range_matches(headers: &HeaderMap, status: &FileStatus, metadata: &ObjectMetadata) -> bool {
+    let Some(validator) = headers.get(IF_RANGE) else { return true };
+    match ETag::parse_http_header(validator.as_bytes()) {
+        Ok(validator) => validator.strong_cmp(&etag(status, metadata)),
+        Err(_) => date(validator.as_bytes()) == Some(modified(status)),
     }
 }
 
 /// The response, with the `Expires` header that `s3s` cannot format.
-fn with_expires<T>(output: T, request: &Extensions, notes: &Notes) -> S3Response<T> {
+fn with_expires<T>(output: T, request: &Extensions, metadata: &ObjectMetadata) -> S3Response<T> {
     let mut response = S3Response::new(output);
-    if let Some(value) = crate::expires::response_header(request, &notes.headers) {
+    if let Some(value) = crate::expires::response_header(request, &metadata.headers) {
         response.headers.insert(EXPIRES, value);
     }
     response
 }
 
-pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer<GetObjectOutput> {
+pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiResult<GetObjectOutput> {
     let input = req.input;
     check_version(input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
-    let (status, notes, reader) = user.open(&store.root.place(&input.bucket, &input.key)?).await?;
-    Conditions::of(&req.extensions).check_reading(&status, &notes)?;
-    let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
+    let (status, metadata, reader) = user.open(&store.root.object_path(&input.bucket, &input.key)?).await?;
+    Conditions::of(&req.extensions).check_reading(&status, &metadata)?;
+    let span = Span::of(input.range, input.part_number, &req.headers, &status, &metadata)?;
     let mut output = GetObjectOutput::default();
-    describe!(output, input, &status, &notes, span);
+    describe!(output, input, &status, &metadata, span);
     output.expiration = user.expiration(&input.key, &status);
-    output.tag_count = (!notes.tags.is_empty()).then_some(notes.tags.len() as i32);
+    output.tag_count = (!metadata.tags.is_empty()).then_some(metadata.tags.len() as i32);
     // Limit the length: the file may have grown beyond what its ETag describes.
     output.body =
         reader.map(|reader| StreamingBlob::wrap(Body::new(reader, span.bytes.start, span.length())));
-    Ok(with_expires(output, &req.extensions, &notes))
+    Ok(with_expires(output, &req.extensions, &metadata))
 }
 
-pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answer<HeadObjectOutput> {
+pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> ApiResult<HeadObjectOutput> {
     let input = req.input;
     check_version(input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
-    let (status, notes) = user.readable(&store.root.place(&input.bucket, &input.key)?).await?;
-    Conditions::of(&req.extensions).check_reading(&status, &notes)?;
-    let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
+    let (status, metadata) = user.readable(&store.root.object_path(&input.bucket, &input.key)?).await?;
+    Conditions::of(&req.extensions).check_reading(&status, &metadata)?;
+    let span = Span::of(input.range, input.part_number, &req.headers, &status, &metadata)?;
     let mut output = HeadObjectOutput::default();
-    describe!(output, input, &status, &notes, span);
+    describe!(output, input, &status, &metadata, span);
     output.expiration = user.expiration(&input.key, &status);
-    let mut answer = with_expires(output, &req.extensions, &notes);
-    if !notes.tags.is_empty() {
-        answer.headers.insert("x-amz-tagging-count", notes.tags.len().into());
+    let mut response = with_expires(output, &req.extensions, &metadata);
+    if !metadata.tags.is_empty() {
+        response.headers.insert("x-amz-tagging-count", metadata.tags.len().into());
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Streams a range of a file as a response body, reading only as fast as the client receives.
 pub(crate) struct Body {
     reader: FileReader,
-    left: u64,
+    remaining: u64,
 }
 
 impl Body {
     pub(crate) fn new(mut reader: FileReader, from: u64, length: u64) -> Body {
         reader.seek_to(from);
-        Body { reader, left: length }
+        Body { reader, remaining: length }
     }
 }
 
@@ -224,14 +236,14 @@ impl Stream for Body {
     type Item = Result<Bytes, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.left == 0 {
+        if self.remaining == 0 {
             return Poll::Ready(None);
         }
         let read = ready!(self.reader.poll_next_bytes(cx));
         Poll::Ready(read.transpose().map(|bytes| {
             let bytes = bytes?;
-            let bytes = bytes.slice(..bytes.len().min(usize::try_from(self.left).unwrap_or(usize::MAX)));
-            self.left -= bytes.len() as u64;
+            let bytes = bytes.slice(..bytes.len().min(usize::try_from(self.remaining).unwrap_or(usize::MAX)));
+            self.remaining -= bytes.len() as u64;
             Ok(bytes)
         }))
     }
@@ -243,54 +255,62 @@ mod tests {
 
     fn spans(
         length: u64,
-        notes: &Notes,
+        metadata: &ObjectMetadata,
         range: Option<&str>,
         part: Option<i32>,
-        same: &str,
+        if_range: &str,
     ) -> Result<Span, String> {
         let status = FileStatus { length, ..crate::tests::status() };
         let mut headers = HeaderMap::new();
-        if !same.is_empty() {
-            headers.insert(IF_RANGE, same.parse().unwrap());
+        if !if_range.is_empty() {
+            headers.insert(IF_RANGE, if_range.parse().unwrap());
         }
         let range = range.map(|range| Range::parse(range).unwrap());
-        let found = Span::of((range, part), &headers, (&status, notes));
+        let found = Span::of(range, part, &headers, &status, metadata);
         found.map_err(|error| error.code().as_str().to_owned())
     }
 
     #[test]
     fn range_applies_only_if_if_range_matches() {
-        let notes = Notes { length: 10, etag: "new".into(), ..Notes::default() };
-        let some = |bytes| Ok(Span { bytes, is_whole: false, parts: None });
+        let metadata = ObjectMetadata { length: 10, etag: "new".into(), ..ObjectMetadata::default() };
+        let partial = |bytes| Ok(Span { bytes, is_whole: false, parts: None });
         let whole = |length| Ok(Span { bytes: 0..length, is_whole: true, parts: None });
-        let at = |range, same| spans(10, &notes, Some(range), None, same);
-        assert_eq!(at("bytes=2-4", ""), some(2..5));
-        assert_eq!(at("bytes=2-4", "\"new\""), some(2..5));
+        let at = |range, if_range| spans(10, &metadata, Some(range), None, if_range);
+        assert_eq!(at("bytes=2-4", ""), partial(2..5));
+        assert_eq!(at("bytes=2-4", "\"new\""), partial(2..5));
         assert_eq!(at("bytes=2-4", "\"old\""), whole(10));
         assert_eq!(at("bytes=2-4", "W/\"new\""), whole(10));
-        assert_eq!(at("bytes=2-4", "Thu, 01 Jan 1970 00:00:00 GMT"), some(2..5));
+        assert_eq!(at("bytes=2-4", "Thu, 01 Jan 1970 00:00:00 GMT"), partial(2..5));
         assert_eq!(at("bytes=2-4", "Thu, 01 Jan 1970 00:00:01 GMT"), whole(10));
-        assert_eq!(at("bytes=-3", ""), some(7..10));
+        assert_eq!(at("bytes=-3", ""), partial(7..10));
         assert_eq!(at("bytes=10-", ""), Err("InvalidRange".into()));
-        assert_eq!(spans(0, &Notes::default(), Some("bytes=-3"), None, ""), whole(0));
-        assert_eq!(spans(0, &Notes::default(), Some("bytes=0-"), None, ""), Err("InvalidRange".into()));
+        assert_eq!(spans(0, &ObjectMetadata::default(), Some("bytes=-3"), None, ""), whole(0));
+        assert_eq!(
+            spans(0, &ObjectMetadata::default(), Some("bytes=0-"), None, ""),
+            Err("InvalidRange".into())
+        );
     }
 
     #[test]
     fn part_number_selects_the_uploaded_byte_range() {
-        let notes = Notes { length: 27, etag: "a-4".into(), parts: vec![(3, 8), (1, 3)], ..Notes::default() };
-        let part = |number| spans(27, &notes, None, Some(number), "").map(|span| (span.bytes, span.parts));
+        let metadata = ObjectMetadata {
+            length: 27,
+            etag: "a-4".into(),
+            parts: vec![(3, 8), (1, 3)],
+            ..ObjectMetadata::default()
+        };
+        let part = |number| spans(27, &metadata, None, Some(number), "").map(|span| (span.bytes, span.parts));
         assert_eq!(part(1), Ok((0..8, Some(4))));
         assert_eq!(part(3), Ok((16..24, Some(4))));
         assert_eq!(part(4), Ok((24..27, Some(4))));
         assert_eq!(part(5), Err("InvalidPartNumber".into()));
         assert_eq!(part(0), Err("InvalidArgument".into()));
-        let in_one_piece = Notes { length: 27, etag: "a".into(), ..Notes::default() };
-        let of_one = |number| spans(27, &in_one_piece, None, Some(number), "");
-        assert_eq!(of_one(1), Ok(Span { bytes: 0..27, is_whole: false, parts: None }));
-        assert_eq!(of_one(2), Err("InvalidPartNumber".into()));
-        let of_earlier_release = Notes { parts: Vec::new(), ..notes.clone() };
+        let in_one_piece = ObjectMetadata { length: 27, etag: "a".into(), ..ObjectMetadata::default() };
+        let single_part = |number| spans(27, &in_one_piece, None, Some(number), "");
+        assert_eq!(single_part(1), Ok(Span { bytes: 0..27, is_whole: false, parts: None }));
+        assert_eq!(single_part(2), Err("InvalidPartNumber".into()));
+        let of_earlier_release = ObjectMetadata { parts: Vec::new(), ..metadata.clone() };
         assert_eq!(spans(27, &of_earlier_release, None, Some(1), ""), Err("NotImplemented".into()));
-        assert_eq!(spans(27, &notes, Some("bytes=0-1"), Some(1), ""), Err("InvalidRequest".into()));
+        assert_eq!(spans(27, &metadata, Some("bytes=0-1"), Some(1), ""), Err("InvalidRequest".into()));
     }
 }

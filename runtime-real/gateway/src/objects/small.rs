@@ -18,9 +18,9 @@ use tokio::sync::OnceCell;
 use crate::access::User;
 use crate::body::{BLOCK_BYTES, Blocks, Content};
 use crate::conditions::Conditions;
-use crate::errors::refused;
-use crate::metadata::Notes;
-use crate::names::Place;
+use crate::errors::s3_error_for;
+use crate::metadata::ObjectMetadata;
+use crate::names::ObjectPath;
 use crate::permissions::NewMode;
 use crate::store::{Destination, parent};
 
@@ -53,18 +53,18 @@ impl RecentDirectories {
     }
 
     fn get(&self, path: &str, identity: Identity) -> Arc<Directory> {
-        let mut all = self.lock();
+        let mut entries = self.lock();
         let is_valid =
             |known: &&Arc<Directory>| known.identity == identity && known.since.elapsed() < CHECK_TTL;
-        if let Some(known) = all.get(path).filter(is_valid) {
+        if let Some(known) = entries.get(path).filter(is_valid) {
             return known.clone();
         }
-        if all.len() >= MAX_DIRECTORIES {
-            all.clear();
+        if entries.len() >= MAX_DIRECTORIES {
+            entries.clear();
         }
         let (checked, created) = (OnceCell::new(), OnceCell::new());
         let new = Arc::new(Directory { identity, since: Instant::now(), checked, created });
-        all.insert(path.to_owned(), new.clone());
+        entries.insert(path.to_owned(), new.clone());
         new
     }
 
@@ -74,12 +74,14 @@ impl RecentDirectories {
 }
 
 /// Removes the directories that were created for an object, if its request is cancelled before it ends.
-struct PruneOnCancel<'a>(Option<(&'a User, &'a Place)>);
+struct PruneOnCancel<'a>(Option<(&'a User, &'a ObjectPath)>);
 
 impl Drop for PruneOnCancel<'_> {
     fn drop(&mut self) {
-        if let Some(((user, place), runtime)) = self.0.zip(tokio::runtime::Handle::try_current().ok()) {
-            let (user, bucket, path) = (user.clone(), place.bucket.clone(), parent(&place.path).to_owned());
+        if let Some(((user, object), runtime)) = self.0.zip(tokio::runtime::Handle::try_current().ok()) {
+            let user = user.clone();
+            let bucket = object.bucket.clone();
+            let path = parent(&object.path).to_owned();
             runtime.spawn(async move { user.prune(&bucket, &path).await });
         }
     }
@@ -87,7 +89,7 @@ impl Drop for PruneOnCancel<'_> {
 
 /// A request to store a small object.
 pub(super) struct SmallPut<'a> {
-    pub(super) place: &'a Place,
+    pub(super) object: &'a ObjectPath,
     pub(super) conditions: &'a Conditions,
     pub(super) mode: NewMode,
     /// Whether the client waits for `100 Continue`, which only a current check may cause.
@@ -95,32 +97,33 @@ pub(super) struct SmallPut<'a> {
 }
 
 impl User {
-    /// Stores an object, and adds its hashes to `notes`.
+    /// Stores an object, and adds its hashes to `metadata`.
     pub(super) async fn put_small(
         &self,
         put: SmallPut<'_>,
         content: Content,
-        notes: &mut Notes,
+        metadata: &mut ObjectMetadata,
     ) -> S3Result<FileStatus> {
-        let (place, path) = (put.place, parent(&put.place.path));
+        let object = put.object;
+        let path = parent(&put.object.path);
         let directory = self.directories.get(path, self.cluster.identity());
-        let fresh = match put.expects_continue || !put.conditions.are_none() {
-            true => Some(self.check_place(place, put.conditions).await?),
+        let fresh = match put.expects_continue || !put.conditions.is_empty() {
+            true => Some(self.check_destination(object, put.conditions).await?),
             false => None,
         };
         let check = || async {
             let destination = match fresh {
                 Some(destination) => destination,
-                None => self.check_place(place, put.conditions).await?,
+                None => self.check_destination(object, put.conditions).await?,
             };
-            Ok::<_, S3Error>((destination, self.allows_packs(place, destination).await))
+            Ok::<_, S3Error>((destination, self.allows_packs(object, destination).await))
         };
         let (cached, allows_packs) = *directory.checked.get_or_try_init(check).await?;
         let destination = fresh.unwrap_or(cached);
 
         let received = async {
-            let room = Some(self.room(place, None, content.length).await?);
-            let mut blocks = Blocks::new(Content { room, ..content })?;
+            let reservation = Some(self.reservation(object, None, content.length).await?);
+            let mut blocks = Blocks::new(Content { reservation, ..content })?;
             let data = blocks.next().await?.unwrap_or_default();
             Ok::<_, S3Error>((data, blocks.verify().await?, blocks))
         };
@@ -128,71 +131,80 @@ impl User {
             Ok(received) => received,
             // An error of the destination takes precedence, also one that is newer than the check.
             Err(error) if fresh.is_none() => {
-                return self.check_place(place, put.conditions).await.and(Err(error));
+                return self.check_destination(object, put.conditions).await.and(Err(error));
             }
             Err(error) => return Err(error),
         };
-        (notes.length, notes.etag, notes.sums) = (verified.length, verified.etag, verified.sums);
+        metadata.length = verified.length;
+        metadata.etag = verified.etag;
+        metadata.checksum = verified.checksum;
 
-        let mut guard = PruneOnCancel((!destination.exists).then_some((self, place)));
+        let mut guard = PruneOnCancel((!destination.exists).then_some((self, object)));
         let stored = async {
             let is_ready = allows_packs
                 && (destination.exists
-                    || directory.created.get_or_try_init(|| self.make_parents(place)).await.is_ok());
+                    || directory.created.get_or_try_init(|| self.make_parents(object)).await.is_ok());
             if is_ready
-                && let Some(status) = self.pack(&put, notes, data.clone(), destination.pack_key).await?
+                && let Some(status) = self.pack(&put, metadata, data.clone(), destination.pack_key).await?
             {
                 return Ok(status);
             }
             // Boxed, because it is rare and would double the size of every request's future.
-            Box::pin(self.put_unpacked(&put, notes, data)).await
+            Box::pin(self.put_unpacked(&put, metadata, data)).await
         };
         let stored: S3Result<FileStatus> = stored.await;
         if stored.is_err() && !destination.exists {
-            Box::pin(self.prune(&place.bucket, path)).await;
+            Box::pin(self.prune(&object.bucket, path)).await;
         }
         guard.0 = None;
         stored
     }
 
     /// Whether the storage class of the destination lets its files share a pack.
-    async fn allows_packs(&self, place: &Place, destination: Destination) -> bool {
+    async fn allows_packs(&self, object: &ObjectPath, destination: Destination) -> bool {
         if destination.pack_key == PackKey::default() {
             return true;
         }
-        let check = MasterRequest::CheckCreate { path: place.path.clone(), replace: true, mode: 0o600 };
+        let check = MasterRequest::CheckCreate { path: object.path.clone(), replace: true, mode: 0o600 };
         matches!(self.cluster.master(check).await, Ok(MasterReply::Done))
     }
 
     /// Publishes the object from a pack. Returns `None` if it was certainly not stored.
     async fn pack(
         &self,
-        SmallPut { place, conditions, mode, .. }: &SmallPut<'_>,
-        notes: &Notes,
+        SmallPut { object, conditions, mode, .. }: &SmallPut<'_>,
+        metadata: &ObjectMetadata,
         data: Bytes,
         pack_key: PackKey,
     ) -> S3Result<Option<FileStatus>> {
-        let (notes, replaces) = (notes.checked_text()?, self.replaces(place, conditions).await?);
-        let file = SmallFile { path: place.path.clone(), replaces, mode: mode.bits(), notes, data };
+        let metadata = metadata.checked_text()?;
+        let replaces = self.replaces(object, conditions).await?;
+        let file =
+            SmallFile { path: object.path.clone(), replaces, mode: mode.bits(), notes: metadata, data };
         match self.cluster.publish_small(file, pack_key).await {
-            Ok(Some(status)) => self.correct_mode(status, *mode, place).await.map(Some),
+            Ok(Some(status)) => self.correct_mode(status, *mode, object).await.map(Some),
             Ok(None) => Ok(None),
             Err(ClientError::Master(error)) if !is_outage(&error) => {
-                self.directories.forget(parent(&place.path));
+                self.directories.forget(parent(&object.path));
                 Ok(None)
             }
-            Err(error) => Err(refused(error, &place.bucket)),
+            Err(error) => Err(s3_error_for(error, &object.bucket)),
         }
     }
 
-    async fn put_unpacked(&self, put: &SmallPut<'_>, notes: &Notes, data: Bytes) -> S3Result<FileStatus> {
-        let pack_key = self.check_place(put.place, put.conditions).await?.pack_key;
+    async fn put_unpacked(
+        &self,
+        put: &SmallPut<'_>,
+        metadata: &ObjectMetadata,
+        data: Bytes,
+    ) -> S3Result<FileStatus> {
+        let pack_key = self.check_destination(put.object, put.conditions).await?.pack_key;
         let (path, mut file) = self.create_temporary(&self.cluster, put.mode.bits(), pack_key).await?;
         if !data.is_empty() {
-            file.write_bytes(data).await.map_err(|error| refused(error, ""))?;
+            file.write_bytes(data).await.map_err(|error| s3_error_for(error, ""))?;
         }
-        file.close().await.map_err(|error| refused(error, ""))?;
-        self.publish(&path, put.place, put.conditions, notes, put.mode).await
+        file.close().await.map_err(|error| s3_error_for(error, ""))?;
+        self.publish(&path, put.object, put.conditions, metadata, put.mode).await
     }
 }
 

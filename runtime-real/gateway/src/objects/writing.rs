@@ -11,28 +11,30 @@ use crate::access::decision::Target;
 use crate::access::operations::Feature;
 use crate::access::{Caller, User, owner_bits};
 use crate::body::Content;
-use crate::checks::{metadata, reject_unsupported, tags_of};
+use crate::checks::{reject_unsupported, tags_of, user_metadata};
 use crate::checksums::{DeclaredChecksums, fields, set_checksum};
 use crate::conditions::Conditions;
 use crate::http::access_log::Location;
 use crate::http::forms::{Form, Posted};
-use crate::metadata::{self, Headers, Notes, etag};
-use crate::names::Place;
+use crate::metadata::{self, Headers, ObjectMetadata, etag};
+use crate::names::ObjectPath;
 use crate::permissions::NewMode;
-use crate::responses::{Answer, Encoding, headers};
+use crate::responses::{ApiResult, Encoding, headers};
 use crate::store::Store;
 use crate::uploads;
 
-pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
+pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiResult<PutObjectOutput> {
     let trailers = req.extensions.get().cloned();
     let posted = req.extensions.get::<Form>().and_then(Form::take);
     let mut location = None;
     let mut input = req.input;
-    let (mut claim, mut conditions) = (DeclaredChecksums::of(&req.headers)?, Conditions::of(&req.extensions));
+    let mut declared = DeclaredChecksums::of(&req.headers)?;
+    let mut conditions = Conditions::of(&req.extensions);
     if let Some(Posted { file, tagging, acl }) = posted {
         // For a form upload, the form's file and fields replace the body and headers.
-        (input.body, input.content_length) = (Some(file), None);
-        claim = DeclaredChecksums {
+        input.body = Some(file);
+        input.content_length = None;
+        declared = DeclaredChecksums {
             md5: input.content_md5.take(),
             values: fields!(input),
             ..DeclaredChecksums::default()
@@ -42,7 +44,8 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> Answer
         input.tagging = tagging.or(input.tagging);
         input.acl = acl.map(ObjectCannedACL::from).or(input.acl);
         let url = Encoding::url();
-        let (origin, path) = (uploads::origin(&req.headers, &req.uri), req.uri.path().trim_end_matches('/'));
+        let origin = uploads::origin(&req.headers, &req.uri);
+        let path = req.uri.path().trim_end_matches('/');
         location = Some(Location(format!("{origin}{path}/{}", url.of(&input.key))));
     }
     reject_unsupported!(input);
@@ -58,69 +61,74 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> Answer
         }
         None => User::of(&req.extensions)?,
     };
-    let place = store.root.place(&input.bucket, &input.key)?;
-    if place.is_directory && !conditions.are_none() {
+    let object = store.root.object_path(&input.bucket, &input.key)?;
+    if object.is_directory && !conditions.is_empty() {
         return Err(s3_error!(
             NotImplemented,
             "preconditions are not supported for a key that ends with a slash"
         ));
     }
-    let mode = user.of_object(acl, &input.bucket, &input.key).await?;
-    let mut notes = Notes {
+    let mode = user.object_mode(acl, &input.bucket, &input.key).await?;
+    let mut metadata = ObjectMetadata {
         headers: headers!(input, &req.extensions),
-        metadata: metadata(input.metadata)?,
+        user_metadata: user_metadata(input.metadata)?,
         tags: tags_of(input.tagging.as_deref())?,
-        ..Notes::default()
+        ..ObjectMetadata::default()
     };
-    notes.checked_text()?;
-    let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
-    let content = Content { body: input.body, length: input.content_length, claim, trailers, room: None };
-    let status = if !place.is_directory && is_small(content.length) {
-        let (mode, expects_continue) = (NewMode::of(mode), req.headers.contains_key(EXPECT));
-        let put = SmallPut { place: &place, conditions: &conditions, mode, expects_continue };
-        user.put_small(put, content, &mut notes).await?
+    metadata.checked_text()?;
+    let declared = declared.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
+    let content =
+        Content { body: input.body, length: input.content_length, declared, trailers, reservation: None };
+    let status = if !object.is_directory && is_small(content.length) {
+        let mode = NewMode::of(mode);
+        let expects_continue = req.headers.contains_key(EXPECT);
+        let put = SmallPut { object: &object, conditions: &conditions, mode, expects_continue };
+        user.put_small(put, content, &mut metadata).await?
     } else {
-        Box::pin(user.put_streamed(&place, &conditions, mode, content, &mut notes)).await?
+        Box::pin(user.put_streamed(&object, &conditions, mode, content, &mut metadata)).await?
     };
     user.apply_owner_acl(&status, owner_bits(input.acl.as_ref())).await?;
     let expiration = user.expiration(&input.key, &status);
     let mut output =
-        PutObjectOutput { e_tag: Some(etag(&status, &notes)), expiration, ..PutObjectOutput::default() };
-    if !notes.sums.value.is_empty() {
-        set_checksum!(notes.sums, output);
+        PutObjectOutput { e_tag: Some(etag(&status, &metadata)), expiration, ..PutObjectOutput::default() };
+    if !metadata.checksum.value.is_empty() {
+        set_checksum!(metadata.checksum, output);
         output.checksum_type = Some(metadata::checksum_type(true));
     }
-    let mut answer = S3Response::new(output);
+    let mut response = S3Response::new(output);
     if let Some(location) = location {
-        answer.extensions.insert(location);
+        response.extensions.insert(location);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 impl User {
-    /// Stores an object or a directory marker through a temporary file, and adds its hashes to `notes`.
+    /// Stores an object or a directory marker through a temporary file, and adds its hashes to `metadata`.
     async fn put_streamed(
         &self,
-        place: &Place,
+        object: &ObjectPath,
         conditions: &Conditions,
         mode: Option<u16>,
         content: Content,
-        notes: &mut Notes,
+        metadata: &mut ObjectMetadata,
     ) -> S3Result<FileStatus> {
-        let pack_key = match place.is_directory {
+        let pack_key = match object.is_directory {
             true => PackKey::default(),
-            false => self.check_place(place, conditions).await?.pack_key,
+            false => self.check_destination(object, conditions).await?.pack_key,
         };
-        let room = Some(self.room(place, None, content.length).await?);
-        let stored = self.store(Content { room, ..content }, NewMode::of(mode).bits(), pack_key).await?;
-        (notes.length, notes.etag, notes.sums) = (stored.length, stored.etag, stored.sums);
-        if !place.is_directory {
-            return self.publish(&stored.path, place, conditions, notes, NewMode::of(mode)).await;
+        let reservation = Some(self.reservation(object, None, content.length).await?);
+        let stored =
+            self.store(Content { reservation, ..content }, NewMode::of(mode).bits(), pack_key).await?;
+        metadata.length = stored.length;
+        metadata.etag = stored.etag;
+        metadata.checksum = stored.checksum;
+        if !object.is_directory {
+            return self.publish(&stored.path, object, conditions, metadata, NewMode::of(mode)).await;
         }
         self.discard(&stored.path, false).await;
         if stored.length > 0 {
             return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
         }
-        self.mark(place, notes.clone(), mode).await
+        self.mark(object, metadata.clone(), mode).await
     }
 }

@@ -10,14 +10,14 @@ use s3s::{S3Request, S3Result, s3_error};
 
 use crate::access::{User, owner_bits};
 use crate::body::Content;
-use crate::checks::{limit, metadata, reject_unsupported, tags_of};
+use crate::checks::{limit, reject_unsupported, tags_of, user_metadata};
 use crate::checksums::{DeclaredChecksums, check_joinable, fields, set_checksum};
 use crate::conditions::Conditions;
 use crate::http::hosts::host_of;
-use crate::metadata::{self, Headers, Notes, Upload, modified};
+use crate::metadata::{self, Headers, ObjectMetadata, Upload, modified};
 use crate::objects::listing::ListQuery;
 use crate::objects::reading::Body;
-use crate::responses::{Answer, Encoding, answer, bytes, headers, owner};
+use crate::responses::{ApiResult, Encoding, bytes, headers, owner, respond};
 use crate::store::Store;
 use claims::DeclaredObject;
 
@@ -31,27 +31,27 @@ pub(crate) fn origin(headers: &HeaderMap, uri: &Uri) -> String {
 pub(crate) async fn create(
     store: &Store,
     req: S3Request<CreateMultipartUploadInput>,
-) -> Answer<CreateMultipartUploadOutput> {
+) -> ApiResult<CreateMultipartUploadOutput> {
     let input = req.input;
     reject_unsupported!(input);
     let user = User::of(&req.extensions)?;
-    let place = store.root.place(&input.bucket, &input.key)?;
-    if place.is_directory {
+    let object = store.root.object_path(&input.bucket, &input.key)?;
+    if object.is_directory {
         return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
     }
-    user.check_place(&place, &Conditions::default()).await?;
+    user.check_destination(&object, &Conditions::default()).await?;
     let mode =
-        user.of_object(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket, &input.key).await?;
+        user.object_mode(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket, &input.key).await?;
     let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str().to_owned());
-    let asked = input.checksum_type.as_ref().map(ChecksumType::as_str);
-    let is_full = match asked {
+    let requested = input.checksum_type.as_ref().map(ChecksumType::as_str);
+    let is_full = match requested {
         Some(kind) => kind == ChecksumType::FULL_OBJECT,
         None => algorithm.as_deref() == Some("CRC64NVME"),
     };
     check_joinable(algorithm.as_deref(), is_full)?;
-    let notes = Notes {
+    let metadata = ObjectMetadata {
         headers: headers!(input, &req.extensions),
-        metadata: metadata(input.metadata)?,
+        user_metadata: user_metadata(input.metadata)?,
         tags: tags_of(input.tagging.as_deref())?,
         upload: Some(Upload {
             bucket: input.bucket.clone(),
@@ -60,14 +60,14 @@ pub(crate) async fn create(
             is_full,
             mode,
             owner_bits: owner_bits(input.acl.as_ref()),
-            initiator: user.is_lent().then(|| user.sender().to_owned()),
+            initiator: user.acts_as_owner().then(|| user.sender().to_owned()),
             joined: None,
         }),
-        ..Notes::default()
+        ..ObjectMetadata::default()
     };
-    let id = user.begin_upload(notes).await?;
+    let id = user.begin_upload(metadata).await?;
     let (abort_date, abort_rule_id) = user.abort_headers(&input.key, parts::now_ms()).unzip();
-    answer(CreateMultipartUploadOutput {
+    respond(CreateMultipartUploadOutput {
         abort_date,
         abort_rule_id,
         bucket: Some(input.bucket),
@@ -79,27 +79,28 @@ pub(crate) async fn create(
     })
 }
 
-pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPartOutput> {
+pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> ApiResult<UploadPartOutput> {
     let trailers = req.extensions.get().cloned();
     let input = req.input;
     let user = User::of(&req.extensions)?;
-    let under = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
+    let state = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
     // The object's checksum is computed from part checksums of the algorithm that the upload was created
     // with.
-    let claim = DeclaredChecksums {
-        algorithm: under.upload.algorithm.clone(),
+    let declared = DeclaredChecksums {
+        algorithm: state.upload.algorithm.clone(),
         ..DeclaredChecksums::of(&req.headers)?
     };
-    let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
-    let mut values = claim.values.clone();
-    let content = Content { body: input.body, length: input.content_length, claim, trailers, room: None };
-    let notes = user.add_part(&under, input.part_number, content).await?;
-    let e_tag = Some(ETag::Strong(notes.etag.clone()));
+    let declared = declared.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
+    let mut values = declared.values.clone();
+    let content =
+        Content { body: input.body, length: input.content_length, declared, trailers, reservation: None };
+    let metadata = user.add_part(&state, input.part_number, content).await?;
+    let e_tag = Some(ETag::Strong(metadata.etag.clone()));
     let mut output = UploadPartOutput { e_tag, ..UploadPartOutput::default() };
     values
         .iter_mut()
-        .zip(notes.sums.by_algorithm())
-        .for_each(|(claimed, kept)| *claimed = kept.or(claimed.take()));
+        .zip(metadata.checksum.by_algorithm())
+        .for_each(|(claimed, computed)| *claimed = computed.or(claimed.take()));
     [
         output.checksum_crc32,
         output.checksum_crc32c,
@@ -107,101 +108,104 @@ pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPa
         output.checksum_sha256,
         output.checksum_crc64nvme,
     ] = values;
-    answer(output)
+    respond(output)
 }
 
 /// Parses the source range of a part copy. A range that exceeds the source is rejected, because a short part
 /// would leave bytes missing from the object.
-fn copied(range: &str, length: u64) -> S3Result<std::ops::Range<u64>> {
+fn source_range(range: &str, length: u64) -> S3Result<std::ops::Range<u64>> {
     let invalid = |_| s3_error!(InvalidArgument, "{range:?} is not a valid byte range");
-    let asked = Range::parse(range).map_err(invalid)?;
-    if matches!(asked, Range::Int { last: Some(last), .. } if last >= length) {
+    let requested = Range::parse(range).map_err(invalid)?;
+    if matches!(requested, Range::Int { last: Some(last), .. } if last >= length) {
         return Err(s3_error!(InvalidRange, "{range} exceeds the source, which has {length} bytes"));
     }
-    Ok(asked.check(length)?)
+    Ok(requested.check(length)?)
 }
 
 pub(crate) async fn copy_part(
     store: &Store,
     req: S3Request<UploadPartCopyInput>,
-) -> Answer<UploadPartCopyOutput> {
+) -> ApiResult<UploadPartCopyOutput> {
     let input = req.input;
     let user = User::of(&req.extensions)?;
-    let under = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
+    let state = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
     let (from, source_user) = store.source(&req.extensions, &input.copy_source).await?;
     let (status, old, reader) = source_user.open(&from).await?;
     Conditions::of_source(&req.extensions).check_copying(&status, &old)?;
     let range = match input.copy_source_range {
-        Some(range) => copied(&range, bytes(&status))?,
+        Some(range) => source_range(&range, bytes(&status))?,
         None => 0..bytes(&status),
     };
     // The part's hash must be computed from its content, so the data is read and written again.
     let length = range.end - range.start;
     let body = reader.map(|reader| StreamingBlob::wrap(Body::new(reader, range.start, length)));
-    let claim =
-        DeclaredChecksums { algorithm: under.upload.algorithm.clone(), ..DeclaredChecksums::default() };
-    let content = Content { body, length: Some(length as i64), claim, trailers: None, room: None };
-    let notes = user.add_part(&under, input.part_number, content).await?;
-    let e_tag = Some(ETag::Strong(notes.etag.clone()));
+    let declared =
+        DeclaredChecksums { algorithm: state.upload.algorithm.clone(), ..DeclaredChecksums::default() };
+    let content = Content { body, length: Some(length as i64), declared, trailers: None, reservation: None };
+    let metadata = user.add_part(&state, input.part_number, content).await?;
+    let e_tag = Some(ETag::Strong(metadata.etag.clone()));
     let mut result =
         CopyPartResult { e_tag, last_modified: Some(modified(&status)), ..CopyPartResult::default() };
-    set_checksum!(notes.sums, result);
-    answer(UploadPartCopyOutput { copy_part_result: Some(result), ..UploadPartCopyOutput::default() })
+    set_checksum!(metadata.checksum, result);
+    respond(UploadPartCopyOutput { copy_part_result: Some(result), ..UploadPartCopyOutput::default() })
 }
 
 pub(crate) async fn complete(
     req: S3Request<CompleteMultipartUploadInput>,
-) -> Answer<CompleteMultipartUploadOutput> {
+) -> ApiResult<CompleteMultipartUploadOutput> {
     let input = req.input;
     let user = User::of(&req.extensions)?;
     let parts = input.multipart_upload.as_ref().and_then(|named| named.parts.clone()).unwrap_or_default();
     let claimed =
-        DeclaredObject { length: input.mpu_object_size, sums: fields!(input), kind: input.checksum_type };
+        DeclaredObject { length: input.mpu_object_size, checksum: fields!(input), kind: input.checksum_type };
     let conditions = Conditions::of(&req.extensions);
-    let upload = (&*input.upload_id, &*input.bucket, &*input.key);
-    let (notes, stored) = user.complete(upload, parts, &conditions, &claimed).await?;
+    let (metadata, stored) =
+        user.complete(&input.upload_id, &input.bucket, &input.key, parts, &conditions, &claimed).await?;
     let mut output = CompleteMultipartUploadOutput {
         expiration: stored.and_then(|status| user.expiration(&input.key, &status)),
         location: Some(format!("{}{}", origin(&req.headers, &req.uri), req.uri.path())),
         bucket: Some(input.bucket),
         key: Some(input.key),
-        e_tag: Some(ETag::Strong(notes.etag.clone())),
+        e_tag: Some(ETag::Strong(metadata.etag.clone())),
         ..CompleteMultipartUploadOutput::default()
     };
-    if !notes.sums.value.is_empty() {
-        set_checksum!(notes.sums, output);
-        output.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
+    if !metadata.checksum.value.is_empty() {
+        set_checksum!(metadata.checksum, output);
+        output.checksum_type = Some(metadata::checksum_type(metadata.checksum.is_full));
     }
-    answer(output)
+    respond(output)
 }
 
-pub(crate) async fn abort(req: S3Request<AbortMultipartUploadInput>) -> Answer<AbortMultipartUploadOutput> {
+pub(crate) async fn abort(
+    req: S3Request<AbortMultipartUploadInput>,
+) -> ApiResult<AbortMultipartUploadOutput> {
     let user = User::of(&req.extensions)?;
     user.abort(&req.input.upload_id, &req.input.bucket, &req.input.key).await?;
-    answer(AbortMultipartUploadOutput::default())
+    respond(AbortMultipartUploadOutput::default())
 }
 
-pub(crate) async fn parts(req: S3Request<ListPartsInput>) -> Answer<ListPartsOutput> {
+pub(crate) async fn parts(req: S3Request<ListPartsInput>) -> ApiResult<ListPartsOutput> {
     let input = req.input;
     let user = User::of(&req.extensions)?;
-    let under = user.upload(&input.upload_id, &input.bucket, &input.key).await?;
-    let (limit, after) = (limit(input.max_parts)?, input.part_number_marker.unwrap_or(0));
-    let mut parts = user.parts(&under).await?.into_iter().filter(|(number, ..)| *number > after);
+    let state = user.upload(&input.upload_id, &input.bucket, &input.key).await?;
+    let limit = limit(input.max_parts)?;
+    let after = input.part_number_marker.unwrap_or(0);
+    let mut parts = user.parts(&state).await?.into_iter().filter(|(number, ..)| *number > after);
     let page: Vec<_> = parts.by_ref().take(limit as usize).collect();
     let last = page.last().map(|(number, ..)| *number);
-    let part = |(number, status, notes): (i32, FileStatus, Notes)| {
+    let part = |(number, status, metadata): (i32, FileStatus, ObjectMetadata)| {
         let mut part = Part {
             part_number: Some(number),
             size: Some(status.length as i64),
-            e_tag: Some(ETag::Strong(notes.etag.clone())),
+            e_tag: Some(ETag::Strong(metadata.etag.clone())),
             last_modified: Some(modified(&status)),
             ..Part::default()
         };
-        set_checksum!(notes.sums, part);
+        set_checksum!(metadata.checksum, part);
         part
     };
-    let (abort_date, abort_rule_id) = user.abort_headers(&input.key, under.started_ms).unzip();
-    answer(ListPartsOutput {
+    let (abort_date, abort_rule_id) = user.abort_headers(&input.key, state.started_ms).unzip();
+    respond(ListPartsOutput {
         abort_date,
         abort_rule_id,
         bucket: Some(input.bucket),
@@ -217,10 +221,11 @@ pub(crate) async fn parts(req: S3Request<ListPartsInput>) -> Answer<ListPartsOut
     })
 }
 
-pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<ListMultipartUploadsOutput> {
+pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> ApiResult<ListMultipartUploadsOutput> {
     let input = req.input;
     let user = User::of(&req.extensions)?;
-    let (limit, encoding) = (limit(input.max_uploads)?, Encoding::asked(&input.encoding_type)?);
+    let limit = limit(input.max_uploads)?;
+    let encoding = Encoding::parse(&input.encoding_type)?;
     let prefix = input.prefix.clone().unwrap_or_default();
     let marker = (input.key_marker.clone().unwrap_or_default(), input.upload_id_marker.clone());
     let is_later = |id: &String, key: &String| match &marker {
@@ -228,18 +233,20 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
         (after, None) => after.is_empty() || key > after,
     };
     let all = user.uploads(&input.bucket).await?;
-    let wanted =
+    let query =
         ListQuery { prefix: prefix.clone(), delimiter: input.delimiter.clone(), ..ListQuery::default() };
     let (mut page, mut common) = (Vec::new(), Vec::new());
     // The last key or common prefix returned, with the upload id if it was a key.
-    let (mut last, mut is_truncated) = (None::<(String, Option<String>)>, false);
+    let mut last = None::<(String, Option<String>)>;
+    let mut is_truncated = false;
     for (id, upload, status) in all {
-        let shared = wanted.common(&upload.key).map(str::to_owned);
-        let is_listed =
-            |shared: &String| *shared <= marker.0 || last.as_ref().is_some_and(|last| last.0 == *shared);
+        let common_prefix = query.common(&upload.key).map(str::to_owned);
+        let is_listed = |common_prefix: &String| {
+            *common_prefix <= marker.0 || last.as_ref().is_some_and(|last| last.0 == *common_prefix)
+        };
         if !upload.key.starts_with(&prefix)
             || !is_later(&id, &upload.key)
-            || shared.as_ref().is_some_and(is_listed)
+            || common_prefix.as_ref().is_some_and(is_listed)
         {
             continue;
         }
@@ -247,10 +254,10 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
         if is_truncated {
             break;
         }
-        match shared {
-            Some(shared) => {
-                common.push(CommonPrefix { prefix: Some(encoding.of(&shared)) });
-                last = Some((shared, None));
+        match common_prefix {
+            Some(common_prefix) => {
+                common.push(CommonPrefix { prefix: Some(encoding.of(&common_prefix)) });
+                last = Some((common_prefix, None));
             }
             None => {
                 last = Some((upload.key.clone(), Some(id.clone())));
@@ -258,7 +265,7 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
             }
         }
     }
-    let (next_key, next_id) = last.filter(|_| is_truncated).unzip();
+    let (next_key, next_id) = if is_truncated { last.unzip() } else { (None, None) };
     let upload = |(id, upload, status): (String, Upload, FileStatus)| MultipartUpload {
         key: Some(encoding.of(&upload.key)),
         upload_id: Some(id),
@@ -271,7 +278,7 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
         storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         ..MultipartUpload::default()
     };
-    answer(ListMultipartUploadsOutput {
+    respond(ListMultipartUploadsOutput {
         bucket: Some(input.bucket),
         prefix: Some(encoding.of(&prefix)),
         max_uploads: Some(limit),
@@ -294,12 +301,12 @@ mod tests {
 
     #[test]
     fn part_copy_range_beyond_the_source_is_rejected() {
-        let copied = |range| copied(range, 10).map_err(|error| error.code().as_str().to_owned());
-        assert_eq!(copied("bytes=0-9"), Ok(0..10));
-        assert_eq!(copied("bytes=7-"), Ok(7..10));
+        let source_range = |range| source_range(range, 10).map_err(|error| error.code().as_str().to_owned());
+        assert_eq!(source_range("bytes=0-9"), Ok(0..10));
+        assert_eq!(source_range("bytes=7-"), Ok(7..10));
         for beyond in ["bytes=0-10", "bytes=5-20", "bytes=10-10", "bytes=10-"] {
-            assert_eq!(copied(beyond), Err("InvalidRange".into()), "{beyond}");
+            assert_eq!(source_range(beyond), Err("InvalidRange".into()), "{beyond}");
         }
-        assert_eq!(copied("0-9"), Err("InvalidArgument".into()));
+        assert_eq!(source_range("0-9"), Err("InvalidArgument".into()));
     }
 }

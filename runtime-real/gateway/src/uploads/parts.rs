@@ -18,9 +18,9 @@ use crate::access::User;
 use crate::body::Content;
 use crate::checksums::{Part, multipart_checksum, multipart_etag};
 use crate::conditions::Conditions;
-use crate::errors::{if_there, is_missing, refused};
+use crate::errors::{if_exists, is_missing, s3_error_for};
 use crate::ids::{self, LENGTH, is_name};
-use crate::metadata::{Joined, Notes, Upload};
+use crate::metadata::{Joined, ObjectMetadata, Upload};
 use crate::permissions::NewMode;
 use crate::store::{ATTEMPTS, Stored, purge};
 
@@ -50,30 +50,29 @@ pub(crate) struct UploadState {
     /// The upload's directory.
     path: String,
     /// Whether an earlier release created the upload. Its parts are then directly in `path`.
-    is_old: bool,
-    notes: Notes,
+    is_legacy: bool,
+    metadata: ObjectMetadata,
     pub(crate) upload: Upload,
     /// When the upload began, in milliseconds since the Unix epoch.
     pub(crate) started_ms: u64,
-    /// Whether the upload has completed.
-    is_over: bool,
+    is_completed: bool,
     /// The pack key of the object's location. Set only when a part is about to be stored.
     pack_key: PackKey,
 }
 
-fn gone() -> S3Error {
+fn no_such_upload() -> S3Error {
     s3_error!(NoSuchUpload, "no such upload: it may have been completed or aborted")
 }
 
 /// Returns the path of the concatenated file before it is published. The name contains the ETag, so an
 /// existing file there consists of the same parts.
-fn whole(path: &str, etag: &str) -> String {
+fn joined_path(path: &str, etag: &str) -> String {
     format!("{path}/whole-{etag}")
 }
 
 impl UploadState {
     fn parts(&self) -> String {
-        if self.is_old { self.path.clone() } else { format!("{}/{PARTS}", self.path) }
+        if self.is_legacy { self.path.clone() } else { format!("{}/{PARTS}", self.path) }
     }
 }
 
@@ -92,11 +91,15 @@ fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
             _ => runs.push((1, part.length)),
         }
     }
-    Some(runs).filter(|runs| runs.len() <= MAX_RUNS).unwrap_or_default()
+    if runs.len() <= MAX_RUNS { runs } else { Vec::new() }
 }
 
 /// Calls `take` for each entry of a directory. A missing or unreadable directory counts as empty.
-async fn each_of(cluster: &Cluster, directory: &str, mut take: impl FnMut(FileStatus)) -> S3Result<()> {
+async fn for_each_entry(
+    cluster: &Cluster,
+    directory: &str,
+    mut take: impl FnMut(FileStatus),
+) -> S3Result<()> {
     let mut listing = cluster.list(directory);
     loop {
         match listing.next_page().await {
@@ -105,7 +108,7 @@ async fn each_of(cluster: &Cluster, directory: &str, mut take: impl FnMut(FileSt
             Err(ClientError::Master(MasterError::NotFound(_) | MasterError::PermissionDenied { .. })) => {
                 return Ok(());
             }
-            Err(error) => return Err(refused(error, "")),
+            Err(error) => return Err(s3_error_for(error, "")),
         }
     }
 }
@@ -116,10 +119,10 @@ impl User {
     fn upload_path(&self, id: &str) -> S3Result<String> {
         match id.split_at_checked(LENGTH) {
             Some((user, name)) if is_name(user) && is_name(name) => {
-                Ok(self.root.own(&format!("users/{user}/{name}")))
+                Ok(self.root.internal(&format!("users/{user}/{name}")))
             }
-            Some((name, "")) if is_name(name) => Ok(self.root.own(&format!("uploads/{name}"))),
-            _ => Err(gone()),
+            Some((name, "")) if is_name(name) => Ok(self.root.internal(&format!("uploads/{name}"))),
+            _ => Err(no_such_upload()),
         }
     }
 
@@ -128,10 +131,11 @@ impl User {
         self.name == "root" || is_name(id) || id.starts_with(&ids::of_user(&self.name))
     }
 
-    pub(crate) async fn begin_upload(&self, notes: Notes) -> S3Result<String> {
+    pub(crate) async fn begin_upload(&self, metadata: ObjectMetadata) -> S3Result<String> {
         let id = format!("{}{}", ids::of_user(&self.name), ids::ordered_name()?);
-        let (path, to_s3_error) = (self.upload_path(&id)?, |error| refused(error, ""));
-        let text = notes.checked_text()?;
+        let path = self.upload_path(&id)?;
+        let to_s3_error = |error| s3_error_for(error, "");
+        let text = metadata.checked_text()?;
         // Create both directories in one request.
         let parts = format!("{path}/{PARTS}");
         self.in_private_dir(|| self.cluster.mkdir(&*parts, true, 0o700)).await.map_err(to_s3_error)?;
@@ -139,38 +143,39 @@ impl User {
         Ok(id)
     }
 
-    async fn under(&self, id: &str, bucket: &str, key: &str) -> S3Result<UploadState> {
+    async fn load_upload(&self, id: &str, bucket: &str, key: &str) -> S3Result<UploadState> {
         let path = self.upload_path(id)?;
-        let status = self.status_at(&path).await?.ok_or_else(gone)?;
-        let notes = Notes::of(&status);
-        let upload = notes.upload.clone().filter(|upload| (&*upload.bucket, &*upload.key) == (bucket, key));
+        let status = self.status_at(&path).await?.ok_or_else(no_such_upload)?;
+        let metadata = ObjectMetadata::of(&status);
+        let upload =
+            metadata.upload.clone().filter(|upload| (&*upload.bucket, &*upload.key) == (bucket, key));
         let upload = upload
             .ok_or_else(|| s3_error!(NoSuchUpload, "the upload belongs to a different bucket or key"))?;
-        if self.is_lent() && upload.initiator.as_deref() != Some(self.sender()) {
+        if self.acts_as_owner() && upload.initiator.as_deref() != Some(self.sender()) {
             return Err(s3_error!(AccessDenied, "another user began this upload"));
         }
-        let is_over = self.is_over(&path, &notes, &upload).await?;
+        let is_completed = self.is_completed(&path, &metadata, &upload).await?;
         Ok(UploadState {
             path,
-            is_old: is_name(id),
-            notes,
+            is_legacy: is_name(id),
+            metadata,
             upload,
             started_ms: status.modified.0,
-            is_over,
+            is_completed,
             pack_key: PackKey::default(),
         })
     }
 
     /// Whether the upload's object has been stored; see the module documentation.
-    async fn is_over(&self, path: &str, notes: &Notes, upload: &Upload) -> S3Result<bool> {
+    async fn is_completed(&self, path: &str, metadata: &ObjectMetadata, upload: &Upload) -> S3Result<bool> {
         let Some(joined) = &upload.joined else { return Ok(false) };
-        let file = if_there(self.gateway.stat(whole(path, &notes.etag)).await)
-            .map_err(|error| refused(error, ""))?;
+        let file = if_exists(self.gateway.stat(joined_path(path, &metadata.etag)).await)
+            .map_err(|error| s3_error_for(error, ""))?;
         Ok(file.map(|file| file.id) != Some(FileId(joined.file)))
     }
 
     async fn status_at(&self, path: &str) -> S3Result<Option<FileStatus>> {
-        if_there(self.cluster.stat(path).await).map_err(|error| refused(error, ""))
+        if_exists(self.cluster.stat(path).await).map_err(|error| s3_error_for(error, ""))
     }
 
     async fn file_at(&self, path: &str) -> S3Result<Option<FileId>> {
@@ -179,18 +184,20 @@ impl User {
 
     /// Looks up a multipart upload that is still in progress.
     pub(crate) async fn upload(&self, id: &str, bucket: &str, key: &str) -> S3Result<UploadState> {
-        self.under(id, bucket, key)
+        self.load_upload(id, bucket, key)
             .await
-            .and_then(|under| if under.is_over { Err(gone()) } else { Ok(under) })
+            .and_then(|state| if state.is_completed { Err(no_such_upload()) } else { Ok(state) })
     }
 
     /// Lists the sender's uploads in progress to a bucket, by key and then by age. Root sees those of all users.
     pub(crate) async fn uploads(&self, bucket: &str) -> S3Result<Vec<(String, Upload, FileStatus)>> {
-        let (sender, admitted) = (self.sender(), self.admitted_bucket()?);
+        let sender = self.sender();
+        let admitted = self.admitted_bucket()?;
         let mut homes = vec![ids::of_user(sender)];
         if sender == "root" {
             homes.clear();
-            each_of(&self.gateway, &self.root.own("users"), |status| homes.push(status.path)).await?;
+            for_each_entry(&self.gateway, &self.root.internal("users"), |status| homes.push(status.path))
+                .await?;
         } else if admitted.settings.policy.is_some() && admitted.status.owner != sender {
             homes.push(ids::of_user(&admitted.status.owner));
         }
@@ -198,8 +205,8 @@ impl User {
         for home in homes.iter().map(String::as_str).chain([""]) {
             // Uploads created by an earlier release share one directory.
             let path = if home.is_empty() { "uploads".into() } else { format!("users/{home}") };
-            each_of(&self.gateway, &self.root.own(&path), |status| {
-                let upload = Notes::of(&status).upload.filter(|upload| upload.bucket == bucket);
+            for_each_entry(&self.gateway, &self.root.internal(&path), |status| {
+                let upload = ObjectMetadata::of(&status).upload.filter(|upload| upload.bucket == bucket);
                 let is_own = sender == "root" || sender == status.owner;
                 found.extend(
                     upload
@@ -211,7 +218,7 @@ impl User {
         }
         let mut uploads = Vec::new();
         for (id, upload, status) in found {
-            if !self.is_over(&self.upload_path(&id)?, &Notes::of(&status), &upload).await? {
+            if !self.is_completed(&self.upload_path(&id)?, &ObjectMetadata::of(&status), &upload).await? {
                 uploads.push((id, upload, status));
             }
         }
@@ -220,13 +227,20 @@ impl User {
     }
 
     /// Lists the parts of an upload, sorted by number.
-    pub(crate) async fn parts(&self, under: &UploadState) -> S3Result<Vec<(i32, FileStatus, Notes)>> {
+    pub(crate) async fn parts(
+        &self,
+        state: &UploadState,
+    ) -> S3Result<Vec<(i32, FileStatus, ObjectMetadata)>> {
         let mut found = Vec::new();
-        each_of(&self.cluster, &under.parts(), |status| {
+        for_each_entry(&self.cluster, &state.parts(), |status| {
             let number = status.path.strip_prefix("part-").and_then(|number| number.parse().ok());
-            let notes = Notes::of(&status);
+            let metadata = ObjectMetadata::of(&status);
             // A part that is still being stored has no metadata yet.
-            found.extend(number.filter(|_| !notes.etag.is_empty()).map(|number| (number, status, notes)));
+            if let Some(number) = number
+                && !metadata.etag.is_empty()
+            {
+                found.push((number, status, metadata));
+            }
         })
         .await?;
         Ok(found)
@@ -240,34 +254,38 @@ impl User {
         key: &str,
         number: i32,
     ) -> S3Result<UploadState> {
-        let destination =
-            async { self.check_place(&self.root.place(bucket, key)?, &Conditions::default()).await };
-        let (under, destination) = tokio::join!(self.upload(id, bucket, key), destination);
-        let under = under?;
+        let destination = async {
+            self.check_destination(&self.root.object_path(bucket, key)?, &Conditions::default()).await
+        };
+        let (state, destination) = tokio::join!(self.upload(id, bucket, key), destination);
+        let state = state?;
         check_number(number)?;
-        Ok(UploadState { pack_key: destination?.pack_key, ..under })
+        Ok(UploadState { pack_key: destination?.pack_key, ..state })
     }
 
     /// Stores a part and returns its metadata. It replaces any earlier part with the same number.
     pub(crate) async fn add_part(
         &self,
-        under: &UploadState,
+        state: &UploadState,
         number: i32,
         content: Content,
-    ) -> S3Result<Notes> {
-        let to = format!("{}/part-{number:05}", under.parts());
-        let place = self.root.place(&under.upload.bucket, &under.upload.key)?;
-        let content = Content { room: Some(self.room(&place, Some(&to), content.length).await?), ..content };
-        let Stored { path, length, etag, sums } = self.store(content, PART_MODE, under.pack_key).await?;
-        let notes = Notes { length, etag, sums, ..Notes::default() };
-        match self.cluster.publish(&path, to, Replaces::Anything, notes.text()).await {
-            Ok(_) => Ok(notes),
+    ) -> S3Result<ObjectMetadata> {
+        let to = format!("{}/part-{number:05}", state.parts());
+        let object = self.root.object_path(&state.upload.bucket, &state.upload.key)?;
+        let content = Content {
+            reservation: Some(self.reservation(&object, Some(&to), content.length).await?),
+            ..content
+        };
+        let Stored { path, length, etag, checksum } = self.store(content, PART_MODE, state.pack_key).await?;
+        let metadata = ObjectMetadata { length, etag, checksum, ..ObjectMetadata::default() };
+        match self.cluster.publish(&path, to, Replaces::Anything, metadata.text()).await {
+            Ok(_) => Ok(metadata),
             Err(error) => {
                 self.discard(&path, false).await;
                 Err(if is_missing(&error) {
                     s3_error!(NoSuchUpload, "the upload was completed or aborted during this request")
                 } else {
-                    refused(error, "")
+                    s3_error_for(error, "")
                 })
             }
         }
@@ -275,154 +293,165 @@ impl User {
 
     /// Aborts an upload and deletes its parts.
     pub(crate) async fn abort(&self, id: &str, bucket: &str, key: &str) -> S3Result<()> {
-        let under = self.upload(id, bucket, key).await?;
-        let was_there = purge(&self.cluster, &under.path, true).await.map_err(|error| refused(error, ""))?;
-        if was_there { Ok(()) } else { Err(gone()) }
+        let state = self.upload(id, bucket, key).await?;
+        let existed =
+            purge(&self.cluster, &state.path, true).await.map_err(|error| s3_error_for(error, ""))?;
+        if existed { Ok(()) } else { Err(no_such_upload()) }
     }
 
     /// Completes an upload from the listed parts, if they match the declared size and checksums. Returns the
     /// object's metadata, and its status unless an earlier request stored it.
     pub(crate) async fn complete(
         &self,
-        (id, bucket, key): (&str, &str, &str),
-        named: Vec<CompletedPart>,
+        id: &str,
+        bucket: &str,
+        key: &str,
+        listed_parts: Vec<CompletedPart>,
         conditions: &Conditions,
-        claimed: &DeclaredObject,
-    ) -> S3Result<(Notes, Option<FileStatus>)> {
+        declared: &DeclaredObject,
+    ) -> S3Result<(ObjectMetadata, Option<FileStatus>)> {
         for _ in 0..ATTEMPTS {
-            let under = self.under(id, bucket, key).await?;
-            if under.is_over {
-                return match is_made_of(&under.notes, &named) {
-                    true => claimed.check_stored(&under.notes).map(|()| (under.notes, None)),
-                    false => Err(gone()),
+            let state = self.load_upload(id, bucket, key).await?;
+            if state.is_completed {
+                return match consists_of(&state.metadata, &listed_parts) {
+                    true => declared.check_stored(&state.metadata).map(|()| (state.metadata, None)),
+                    false => Err(no_such_upload()),
                 };
             }
-            let made = self.whole_of(&under, &named, claimed).await;
-            if made.is_err() && self.under(id, bucket, key).await?.is_over {
+            let plan = self.plan_object(&state, &listed_parts, declared).await;
+            if plan.is_err() && self.load_upload(id, bucket, key).await?.is_completed {
                 // A concurrent request completed the upload and deleted the parts.
                 continue;
             }
-            let (notes, sources) = made?;
-            let whole = whole(&under.path, &notes.etag);
-            let file = match self.join(&under, sources, &whole).await {
+            let (metadata, sources) = plan?;
+            let joined_file = joined_path(&state.path, &metadata.etag);
+            let file = match self.join(&state, sources, &joined_file).await {
                 Ok(status) => status.id,
                 // An earlier attempt concatenated the parts, but has not published the result.
                 Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
-                    match self.file_at(&whole).await? {
+                    match self.file_at(&joined_file).await? {
                         Some(file) => file,
                         None => continue,
                     }
                 }
                 Err(error) if is_missing(&error) => continue,
-                Err(error) => return Err(refused(error, "")),
+                Err(error) => return Err(s3_error_for(error, "")),
             };
-            let now = self.under(id, bucket, key).await?;
-            if now.is_over {
+            let current = self.load_upload(id, bucket, key).await?;
+            if current.is_completed {
                 // A concurrent request completed the upload first, so this file is not needed.
-                self.discard(&whole, false).await;
+                self.discard(&joined_file, false).await;
                 continue;
             }
-            if now.upload.joined.as_ref().is_none_or(|joined| joined.file != file.0) {
-                let upload = Upload { joined: Some(Joined { file: file.0, at: now_ms() }), ..now.upload };
-                let text = Notes { upload: Some(upload), ..notes.clone() }.checked_text()?;
-                let noted = self.cluster.publish(&under.path, &under.path, Replaces::Anything, text).await;
-                noted.map_err(|error| refused(error, ""))?;
+            if current.upload.joined.as_ref().is_none_or(|joined| joined.file != file.0) {
+                let upload = Upload { joined: Some(Joined { file: file.0, at: now_ms() }), ..current.upload };
+                let text = ObjectMetadata { upload: Some(upload), ..metadata.clone() }.checked_text()?;
+                let recorded = self.cluster.publish(&state.path, &state.path, Replaces::Anything, text).await;
+                recorded.map_err(|error| s3_error_for(error, ""))?;
             }
-            let place = self.root.place(bucket, key)?;
-            let published =
-                self.try_publish(&whole, &place, conditions, &notes, NewMode::of(under.upload.mode)).await;
-            if published.is_err() && self.file_at(&whole).await? != Some(file) {
+            let object = self.root.object_path(bucket, key)?;
+            let published = self
+                .try_publish(&joined_file, &object, conditions, &metadata, NewMode::of(state.upload.mode))
+                .await;
+            if published.is_err() && self.file_at(&joined_file).await? != Some(file) {
                 // A concurrent request for the same completion published it.
                 continue;
             }
             let status = published?;
-            self.apply_owner_acl(&status, under.upload.owner_bits).await?;
+            self.apply_owner_acl(&status, state.upload.owner_bits).await?;
             // Keep the directory as a record of the completion, unless an earlier release would mistake it
             // for an upload in progress.
-            self.discard(&if under.is_old { under.path } else { under.parts() }, true).await;
-            return Ok((notes, Some(status)));
+            self.discard(&if state.is_legacy { state.path } else { state.parts() }, true).await;
+            return Ok((metadata, Some(status)));
         }
         Err(s3_error!(SlowDown, "other requests are completing this upload concurrently; retry later"))
     }
 
     /// Validates the listed parts and the declared values. Returns the object's metadata and the paths of the
     /// parts.
-    async fn whole_of(
+    async fn plan_object(
         &self,
-        under: &UploadState,
-        named: &[CompletedPart],
-        claimed: &DeclaredObject,
-    ) -> S3Result<(Notes, Vec<String>)> {
-        if named.is_empty() {
+        state: &UploadState,
+        listed_parts: &[CompletedPart],
+        declared: &DeclaredObject,
+    ) -> S3Result<(ObjectMetadata, Vec<String>)> {
+        if listed_parts.is_empty() {
             return Err(s3_error!(MalformedXML, "the request lists no parts"));
         }
-        if !named.is_sorted_by(|a, b| a.part_number < b.part_number) {
+        if !listed_parts.is_sorted_by(|a, b| a.part_number < b.part_number) {
             return Err(s3_error!(
                 InvalidPartOrder,
                 "parts must be listed in ascending order of part number"
             ));
         }
-        let (there, directory) = (self.parts(under).await?, under.parts());
+        let stored_parts = self.parts(state).await?;
+        let directory = state.parts();
         let (mut sources, mut parts) = (Vec::new(), Vec::new());
-        for wanted in named {
-            let number = wanted.part_number.unwrap_or_default();
-            let found = there.binary_search_by_key(&number, |(other, ..)| *other).ok().map(|at| &there[at]);
-            let is_it = |notes: &Notes| wanted.e_tag.as_ref().is_none_or(|etag| etag.value() == notes.etag);
-            let Some((_, status, notes)) = found.filter(|(.., notes)| is_it(notes)) else {
+        for listed in listed_parts {
+            let number = listed.part_number.unwrap_or_default();
+            let found = stored_parts
+                .binary_search_by_key(&number, |(other, ..)| *other)
+                .ok()
+                .map(|at| &stored_parts[at]);
+            let has_etag = |metadata: &ObjectMetadata| {
+                listed.e_tag.as_ref().is_none_or(|etag| etag.value() == metadata.etag)
+            };
+            let Some((_, status, metadata)) = found.filter(|(.., metadata)| has_etag(metadata)) else {
                 return Err(s3_error!(InvalidPart, "part {number} does not exist or has a different ETag"));
             };
             sources.push(format!("{directory}/{}", status.path));
-            let (etag, sums) = (notes.etag.clone(), notes.sums.clone());
-            parts.push(Part { length: status.length, etag, sums });
+            let (etag, checksum) = (metadata.etag.clone(), metadata.checksum.clone());
+            parts.push(Part { length: status.length, etag, checksum });
         }
         if parts.iter().rev().skip(1).any(|part| part.length < MIN_PART_BYTES) {
             return Err(s3_error!(EntityTooSmall, "every part but the last must be at least 5 MiB"));
         }
-        let sums = multipart_checksum(&parts, under.upload.algorithm.as_deref(), under.upload.is_full);
-        let notes = Notes {
+        let checksum = multipart_checksum(&parts, state.upload.algorithm.as_deref(), state.upload.is_full);
+        let metadata = ObjectMetadata {
             length: parts.iter().map(|part| part.length).sum(),
             etag: multipart_etag(&parts),
-            sums: sums.unwrap_or_default(),
+            checksum: checksum.unwrap_or_default(),
             parts: runs(&parts),
             upload: None,
-            ..under.notes.clone()
+            ..state.metadata.clone()
         };
-        self.check_claims((named, claimed), (&parts, &sources), (&under.upload, &notes)).await?;
-        Ok((notes, sources))
+        self.check_declared_parts(listed_parts, &parts, &sources).await?;
+        self.check_declared_object(declared, &parts, &sources, &state.upload, &metadata).await?;
+        Ok((metadata, sources))
     }
 
     /// Concatenates files, in several rounds if there are many. `to` must not exist, so only one of two
     /// concurrent callers succeeds.
     async fn join(
         &self,
-        under: &UploadState,
+        state: &UploadState,
         mut sources: Vec<String>,
         to: &str,
     ) -> cairn_client::Result<FileStatus> {
-        let mut made = 0;
+        let mut count = 0;
         while sources.len() > MAX_CONCAT_SOURCES {
             let mut joined = Vec::new();
-            for some in sources.chunks(MAX_CONCAT_SOURCES) {
-                made += 1;
-                let to = format!("{}/joined-{made}", under.parts());
-                self.cluster.concat(some.iter().cloned(), &to, true, 0o600).await?;
+            for group in sources.chunks(MAX_CONCAT_SOURCES) {
+                count += 1;
+                let to = format!("{}/joined-{count}", state.parts());
+                self.cluster.concat(group.iter().cloned(), &to, true, 0o600).await?;
                 joined.push(to);
             }
             sources = joined;
         }
-        let mode = NewMode::of(under.upload.mode).bits();
+        let mode = NewMode::of(state.upload.mode).bits();
         self.cluster.concat(sources, to, false, mode).await
     }
 }
 
 /// Whether an object consists of the listed parts. Assumes so if the list omits an ETag.
-fn is_made_of(notes: &Notes, named: &[CompletedPart]) -> bool {
-    let part = |named: &CompletedPart| {
-        let etag = named.e_tag.as_ref()?.value().to_owned();
-        Some(Part { length: 0, etag, sums: Default::default() })
+fn consists_of(metadata: &ObjectMetadata, listed_parts: &[CompletedPart]) -> bool {
+    let part = |listed_parts: &CompletedPart| {
+        let etag = listed_parts.e_tag.as_ref()?.value().to_owned();
+        Some(Part { length: 0, etag, checksum: Default::default() })
     };
-    let parts: Option<Vec<Part>> = named.iter().map(part).collect();
-    parts.is_none_or(|parts| multipart_etag(&parts) == notes.etag)
+    let parts: Option<Vec<Part>> = listed_parts.iter().map(part).collect();
+    parts.is_none_or(|parts| multipart_etag(&parts) == metadata.etag)
 }
 
 pub(crate) fn now_ms() -> u64 {
@@ -437,20 +466,20 @@ mod tests {
 
     #[test]
     fn part_sizes_are_run_length_encoded() {
-        let part = |length| Part { length, etag: "00".into(), sums: Default::default() };
+        let part = |length| Part { length, etag: "00".into(), checksum: Default::default() };
         assert_eq!(runs(&[8, 8, 8, 3].map(part)), [(3, 8), (1, 3)]);
         assert_eq!(runs(&(0..300).map(part).collect::<Vec<_>>()), []);
     }
 
     #[test]
     fn repeated_completion_is_recognized_by_part_etags() {
-        let named =
+        let listed_parts =
             |etag: &str| CompletedPart { e_tag: Some(ETag::Strong(etag.into())), ..Default::default() };
         let part =
-            Part { length: 1, etag: "0cc175b9c0f1b6a831c399e269772661".into(), sums: Default::default() };
-        let notes = Notes { etag: multipart_etag(&[part]), ..Notes::default() };
-        assert!(is_made_of(&notes, &[named("0cc175b9c0f1b6a831c399e269772661")]));
-        assert!(is_made_of(&notes, &[CompletedPart::default()]));
-        assert!(!is_made_of(&notes, &[named("92eb5ffee6ae2fec3ad71c777531578f")]));
+            Part { length: 1, etag: "0cc175b9c0f1b6a831c399e269772661".into(), checksum: Default::default() };
+        let metadata = ObjectMetadata { etag: multipart_etag(&[part]), ..ObjectMetadata::default() };
+        assert!(consists_of(&metadata, &[listed_parts("0cc175b9c0f1b6a831c399e269772661")]));
+        assert!(consists_of(&metadata, &[CompletedPart::default()]));
+        assert!(!consists_of(&metadata, &[listed_parts("92eb5ffee6ae2fec3ad71c777531578f")]));
     }
 }

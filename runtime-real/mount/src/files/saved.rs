@@ -13,8 +13,10 @@ impl Files {
     pub(crate) fn save(&self) -> Vec<SavedFile> {
         let mut files = HashMap::new();
         for handle in self.handles() {
-            let (id, is_lost) = (handle.id, self.is_stale(&handle));
-            let (file, OpenMode { reads, writes, is_direct }) = (&handle.file, handle.how);
+            let id = handle.id;
+            let is_lost = self.is_stale(&handle);
+            let file = &handle.file;
+            let OpenMode { reads, writes, is_direct } = handle.open_mode;
             let saved = files.entry((Arc::as_ptr(file), is_lost)).or_insert_with(|| SavedFile {
                 number: file.number,
                 identity: file.cluster.identity(),
@@ -26,9 +28,9 @@ impl Files {
         files.into_values().chain(self.writes.state().loss_marks()).collect()
     }
 
-    /// Makes all new handle numbers greater than `last`.
-    pub(crate) fn start_handles_after(&self, last: u64) {
-        self.last.fetch_max(last, Ordering::Relaxed);
+    /// Makes all new handle numbers greater than `last_handle`.
+    pub(crate) fn start_handles_after(&self, last_handle: u64) {
+        self.last_handle.fetch_max(last_handle, Ordering::Relaxed);
     }
 
     /// Returns whether any handle is left that the kernel has released.

@@ -14,7 +14,7 @@ use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::is_in_snapshot;
 use crate::locked;
 
@@ -71,7 +71,7 @@ impl AclCache {
     }
 }
 
-impl Kernel {
+impl FileSystem {
     /// Returns the names of the ACL attributes that a file has.
     pub(super) fn acl_names(&self, number: INodeNo) -> impl Iterator<Item = OsString> {
         let known = locked(&self.nodes).known(number.0);
@@ -93,7 +93,7 @@ impl Kernel {
             None => {
                 self.settle_attributes(context, number).await?;
                 let status = self.status_of(context, number).await?;
-                self.seen(number.0, &status).await;
+                self.record_status(number.0, &status).await;
                 status.acls()
             }
         };
@@ -137,13 +137,13 @@ impl Kernel {
                 let mut mode = 0;
                 if known.mode > 0o777 {
                     self.settle_attributes(context, number).await?;
-                    mode = self.look(context, number, None).await?.mode;
+                    mode = self.fetch_attributes(context, number, None).await?.mode;
                 }
-                let wanted =
+                let requested =
                     AttributeChanges { mode: Some(acl.apply_to(mode)), ..AttributeChanges::default() };
-                if self.set_later(context, number, &wanted).await.is_none() {
+                if self.try_defer(context, number, &requested).await.is_none() {
                     self.settle_attributes(context, number).await?;
-                    self.set_attributes(context, number, wanted, false).await?;
+                    self.set_attributes(context, number, requested, false).await?;
                 }
             }
             _ => self.store_acl(context, number, kind, acl).await?,
@@ -151,7 +151,7 @@ impl Kernel {
         self.just_opened.forget(number.0);
         // The mode has changed, which the kernel expects only with `FUSE_POSIX_ACL`.
         if kind == AclKind::Access && !self.is_shared() {
-            self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;
+            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl Kernel {
         kind: AclKind,
         acl: Option<Acl>,
     ) -> Result<()> {
-        if !self.masters.are_latest() {
+        if !self.masters.support_all_features() {
             return Err(Errno::EOPNOTSUPP);
         }
         self.settle_attributes(context, number).await?;
@@ -171,7 +171,8 @@ impl Kernel {
         if kind == AclKind::Access {
             self.hold_open_files(context, number).await?;
         }
-        let (file, caller) = (self.file(number), self.cluster(context).await);
+        let file = self.file(number);
+        let caller = self.cluster(context).await;
         for _ in 0..TRIES {
             let status = self.status_of(context, number).await?;
             // The master clears the set-group-ID bit for an owner outside the group. Linux keeps it if the ACL is only removed.
@@ -190,13 +191,13 @@ impl Kernel {
             };
             let request =
                 MasterRequest::SetAcl { file, access, default, remove_default, expected: Some(before) };
-            match self.answer(context, cluster.file_status(request)).await? {
+            match self.await_result(context, cluster.file_status(request)).await? {
                 Ok(status) => {
-                    self.seen(number.0, &status).await;
+                    self.record_status(number.0, &status).await;
                     return Ok(());
                 }
                 Err(ClientError::Master(MasterError::Changed(_))) => {}
-                Err(error) => return Err(self.refusal(context, &error, &[file])),
+                Err(error) => return Err(self.errno_for(context, &error, &[file])),
             }
         }
         Err(Errno::EBUSY)

@@ -11,7 +11,7 @@ use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
 use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::{errno, is_in_snapshot};
 use super::pages::Occasion;
 use super::requests::FAST_FAIL_TIMEOUT;
@@ -25,19 +25,19 @@ fn without_set_id(context: &RequestContext, known: &Known) -> Option<u16> {
             || context.gid() == Some(known.owner.1)
             || process::groups(context.pid()).is_none_or(|groups| groups.contains(&known.owner.1))
     };
-    acl::without_set_id(known.mode, is_in_group).filter(|_| !known.directory)
+    if known.directory { None } else { acl::without_set_id(known.mode, is_in_group) }
 }
 
-impl Kernel {
+impl FileSystem {
     /// Records a status from the master. Returns the latest known attributes.
-    pub(super) async fn seen(&self, number: u64, status: &FileStatus) -> Known {
+    pub(super) async fn record_status(&self, number: u64, status: &FileStatus) -> Known {
         self.acls.record(status, true);
         let seen = Known::of(status, self.owners.of(status).await);
         locked(&self.nodes).seen(number, seen)
     }
 
     /// Fetches a file's current attributes, without unsent changes.
-    pub(super) async fn look(
+    pub(super) async fn fetch_attributes(
         &self,
         context: &RequestContext,
         number: INodeNo,
@@ -50,22 +50,25 @@ impl Kernel {
             None => self.cluster(context).await,
         };
         let file = self.file(number);
-        let asked = self.answer(context, cluster.file_status(MasterRequest::StatFile { file }));
-        let answer = match number.0 {
-            ROOT => match tokio::time::timeout(FAST_FAIL_TIMEOUT, asked).await {
-                Ok(answer) => answer?,
+        let request = self.await_result(context, cluster.file_status(MasterRequest::StatFile { file }));
+        let result = match number.0 {
+            ROOT => match tokio::time::timeout(FAST_FAIL_TIMEOUT, request).await {
+                Ok(result) => result?,
                 Err(_) => return locked(&self.nodes).known(ROOT).ok_or(Errno::EIO),
             },
-            _ => asked.await?,
+            _ => request.await?,
         };
-        match answer {
-            Ok(status) => Ok(self.seen(number.0, &status).await),
+        match result {
+            Ok(status) => Ok(self.record_status(number.0, &status).await),
             // Another client deleted or replaced it. An open file or a working directory keeps its last known
             // attributes.
             Err(error) if is_missing(&error) => {
                 let mut nodes = locked(&self.nodes);
-                let is_in_use = nodes.handles(number.0) > 0 || self.stale.is_again(context.pid(), file);
-                is_in_use.then(|| nodes.nameless(number.0)).flatten().ok_or(Errno::ESTALE)
+                let is_in_use = nodes.handles(number.0) > 0 || self.stale.is_retry(context.pid(), file);
+                if !is_in_use {
+                    return Err(Errno::ESTALE);
+                }
+                nodes.nameless(number.0).ok_or(Errno::ESTALE)
             }
             Err(error) => Err(errno(&error)),
         }
@@ -79,12 +82,16 @@ impl Kernel {
     ) -> Result<AttrResponse> {
         let seen = match self.ignored(number.0) {
             Some(seen) => seen,
-            None => self.look(context, number, handle).await?,
+            None => self.fetch_attributes(context, number, handle).await?,
         };
-        let known = self.tell(number.0, seen, Occasion::Stat).await;
+        let known = self.refresh_cache(number.0, seen, Occasion::Stat).await;
         let mut attributes = self.file_attr(number.0, &known);
         attributes.ino = INodeNo(locked(&self.nodes).shown(number.0, &known));
-        let ttl = if self.is_guess(number.0, &known) { Duration::ZERO } else { self.timeouts.attributes };
+        let ttl = if self.is_length_provisional(number.0, &known) {
+            Duration::ZERO
+        } else {
+            self.timeouts.attributes
+        };
         Ok(AttrResponse::new(ttl, attributes))
     }
 
@@ -92,43 +99,44 @@ impl Kernel {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        (changes, drops_set_id): (&SetAttr, bool),
+        changes: &SetAttr,
+        drops_set_id: bool,
         handle: Option<FileHandle>,
     ) -> Result<AttrResponse> {
         if is_in_snapshot(self.file(number)) {
             return Err(Errno::EROFS);
         }
-        let mut wanted = self.in_names(changes).await;
+        let mut requested = self.with_owner_names(changes).await;
         let before = self.known(number.0);
         if changes.size.is_none()
-            && let Some(known) = self.set_later(context, number, &wanted).await
+            && let Some(known) = self.try_defer(context, number, &requested).await
         {
             self.keep_access_time(number, changes, before);
             return Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)));
         }
-        match wanted == AttributeChanges::default() {
+        match requested == AttributeChanges::default() {
             true => self.try_settle_attributes(context, number).await?,
             false => self.settle_attributes(context, number).await?,
         }
         // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
         if drops_set_id
-            && wanted.mode.is_none()
+            && requested.mode.is_none()
             && (changes.size.is_none() || self.has_set_id(context, number))
         {
-            wanted.mode = without_set_id(context, &self.look(context, number, handle).await?);
+            requested.mode = without_set_id(context, &self.fetch_attributes(context, number, handle).await?);
         }
         if let Some(size) = changes.size {
             self.resize(context, number, size, handle).await?;
         }
         let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
         // A new access time is not stored, but it needs ownership and updates `ctime`.
-        let seen = match wanted == AttributeChanges::default() && changes.atime.is_none() {
-            true => self.look(context, number, handle).await?,
-            false => self.set_attributes(context, number, wanted, is_touch).await?,
+        let seen = match requested == AttributeChanges::default() && changes.atime.is_none() {
+            true => self.fetch_attributes(context, number, handle).await?,
+            false => self.set_attributes(context, number, requested, is_touch).await?,
         };
         let known = match changes.size {
             Some(_) => self.with_written(number.0, seen),
-            None => self.tell(number.0, seen, Occasion::Stat).await,
+            None => self.refresh_cache(number.0, seen, Occasion::Stat).await,
         };
         self.keep_access_time(number, changes, before);
         Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)))
@@ -137,32 +145,32 @@ impl Kernel {
     /// The cluster stores no access times, and files show their modification time instead. One that a program
     /// has set, or has asked to leave alone, is kept while the kernel caches the inode.
     pub(super) fn keep_access_time(&self, number: INodeNo, changes: &SetAttr, before: Option<Known>) {
-        let mut kept = locked(&self.access_times);
+        let mut access_times = locked(&self.access_times);
         let accessed = match (changes.atime, before) {
             (Some(TimeOrNow::Now), _) if changes.mtime == changes.atime => None,
             (Some(TimeOrNow::Now), _) => Some(self.masters.cluster.now().into()),
             (Some(TimeOrNow::SpecificTime(at)), _) => Some(at),
             (None, Some(before)) if changes.mtime.is_some() && changes.size.is_none() => {
-                kept.get(&number.0).copied().or(Some(before.modified.into()))
+                access_times.get(&number.0).copied().or(Some(before.modified.into()))
             }
             (None, _) => return,
         };
         match accessed {
-            Some(accessed) => kept.insert(number.0, accessed),
-            None => kept.remove(&number.0),
+            Some(accessed) => access_times.insert(number.0, accessed),
+            None => access_times.remove(&number.0),
         };
     }
 
     /// Rounds a time to what the masters can store.
     fn storable(&self, time: SystemTime) -> UnixNs {
-        match self.masters.are_latest() {
+        match self.masters.support_all_features() {
             true => UnixNs::from(time),
             false => UnixMs::from(time).min(UnixMs(NOW.0 - 1)).into(),
         }
     }
 
     /// Converts all changes except the size to the form that the masters accept.
-    pub(super) async fn in_names(&self, changes: &SetAttr) -> AttributeChanges {
+    pub(super) async fn with_owner_names(&self, changes: &SetAttr) -> AttributeChanges {
         let owner = match changes.uid {
             Some(id) => Some((id, self.owners.assigned_user_name(id).await)),
             None => None,
@@ -182,27 +190,31 @@ impl Kernel {
     }
 
     /// Defers attribute changes if that is allowed. Returns the attributes with them applied.
-    pub(super) async fn set_later(
+    pub(super) async fn try_defer(
         &self,
         context: &RequestContext,
         number: INodeNo,
-        wanted: &AttributeChanges,
+        requested: &AttributeChanges,
     ) -> Option<Known> {
-        self.writes.state().may_defer(self.file(number)).then_some(())?;
-        self.defer(number, &self.cluster(context).await, wanted)
+        if !self.writes.state().may_defer(self.file(number)) {
+            return None;
+        }
+        self.defer(number, &self.cluster(context).await, requested)
     }
 
-    /// Like `set_later`, given the caller's identity.
+    /// Like `try_defer`, given the caller's identity.
     pub(super) fn defer(
         &self,
         number: INodeNo,
         caller: &Cluster,
-        wanted: &AttributeChanges,
+        requested: &AttributeChanges,
     ) -> Option<Known> {
-        let (file, known, now) = (self.file(number), self.known(number.0)?, caller.now());
+        let file = self.file(number);
+        let known = self.known(number.0)?;
+        let now = caller.now();
         let is_deferred =
-            self.writes.step(|path| path.defer(file, &caller.identity(), &known, wanted.clone(), now));
-        is_deferred.then(|| self.known(number.0))?
+            self.writes.step(|path| path.defer(file, &caller.identity(), &known, requested.clone(), now));
+        if is_deferred { self.known(number.0) } else { None }
     }
 
     /// Stops deferring changes to a file, because more than its mode decides who may access it.
@@ -212,8 +224,8 @@ impl Kernel {
 
     /// Sends deferred attributes, before a request that depends on them.
     pub(super) async fn settle_attributes(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        let waits = self.writes.state().has_deferred(self.file(number));
-        if waits { self.settle(context, number.0).await } else { Ok(()) }
+        let has_deferred = self.writes.state().has_deferred(self.file(number));
+        if has_deferred { self.settle(context, number.0).await } else { Ok(()) }
     }
 
     /// Like `settle_attributes`, for opening and truncating, which must work while the file's data cannot be stored.
@@ -223,32 +235,36 @@ impl Kernel {
         number: INodeNo,
     ) -> Result<()> {
         let file = self.file(number);
-        let waits = self.writes.state().has_deferred(file);
-        if waits { self.file_call(context, file.into(), FileCall::TryFlush).await.map(drop) } else { Ok(()) }
+        let has_deferred = self.writes.state().has_deferred(file);
+        if has_deferred {
+            self.file_call(context, file.into(), FileCall::TryFlush).await.map(drop)
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) async fn set_attributes(
         &self,
         context: &RequestContext,
         number: INodeNo,
-        wanted: AttributeChanges,
+        requested: AttributeChanges,
         is_touch: bool,
     ) -> Result<Known> {
-        if self.may_revoke_access(number, &wanted) {
+        if self.may_revoke_access(number, &requested) {
             self.hold_open_files(context, number).await?;
         }
         // Flush first: data sent afterwards would reset the time, clear set-ID bits, or be rejected for its writer.
-        if wanted.modified.is_some()
-            || wanted.owner.is_some()
-            || wanted.mode.is_some_and(|mode| mode & SET_ID != 0)
+        if requested.modified.is_some()
+            || requested.owner.is_some()
+            || requested.mode.is_some_and(|mode| mode & SET_ID != 0)
             || self.is_written_by_others(context, number.0).await
         {
             self.settle(context, number.0).await?;
         }
         let file = self.file(number);
-        let mut set = self.status(context, wanted.request(file)).await?;
+        let mut set = self.status(context, requested.request(file)).await?;
         let is_denied = matches!(set, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
-        if is_denied && is_touch && self.masters.are_current() {
+        if is_denied && is_touch && self.masters.support_file_numbers() {
             // `touch` only needs write permission, in which case the master's clock is used.
             let request = MasterRequest::SetAttributes {
                 file,
@@ -259,7 +275,9 @@ impl Kernel {
             };
             set = self.status(context, request).await?;
         }
-        Ok(self.seen(number.0, &set.map_err(|error| self.refusal(context, &error, &[file]))?).await)
+        Ok(self
+            .record_status(number.0, &set.map_err(|error| self.errno_for(context, &error, &[file]))?)
+            .await)
     }
 
     fn has_set_id(&self, context: &RequestContext, number: INodeNo) -> bool {
@@ -269,14 +287,16 @@ impl Kernel {
     /// Clears the set-user-ID and set-group-ID bits of a file that is being written.
     pub(super) async fn drop_set_id(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         if self.has_set_id(context, number)
-            && let Some(mode) = without_set_id(context, &self.look(context, number, None).await?)
+            && let Some(mode) = without_set_id(context, &self.fetch_attributes(context, number, None).await?)
         {
-            let wanted = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            let requested = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
             // The writer may have lost its permission since it opened the file.
-            let (cluster, file) = (self.data_cluster(self.cluster(context).await), self.file(number));
-            let set = self.answer(context, cluster.file_status(wanted.request(file))).await?;
-            self.seen(number.0, &set.map_err(|error| self.refusal(context, &error, &[file]))?).await;
-            self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;
+            let cluster = self.data_cluster(self.cluster(context).await);
+            let file = self.file(number);
+            let set = self.await_result(context, cluster.file_status(requested.request(file))).await?;
+            self.record_status(number.0, &set.map_err(|error| self.errno_for(context, &error, &[file]))?)
+                .await;
+            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
         }
         Ok(())
     }
@@ -293,6 +313,6 @@ impl Kernel {
     pub(super) async fn status_of(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
         let file = self.file(number);
         let found = self.status(context, MasterRequest::StatFile { file }).await?;
-        found.map_err(|error| self.refusal(context, &error, &[file]))
+        found.map_err(|error| self.errno_for(context, &error, &[file]))
     }
 }

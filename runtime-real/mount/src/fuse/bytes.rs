@@ -10,7 +10,7 @@ use cairn_core_mount::write_path::{FileCall, Reply, Resize, Target, Write, Write
 use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, OpenFlags, Whence};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::{errno, io_errno};
 use crate::files::{Handle, OpenMode};
 use crate::{CommitMode, delegations};
@@ -32,7 +32,7 @@ pub(super) fn buffered_kind(offset: Option<u64>, bytes: &[u8]) -> WriteKind {
     if may_have_remainder { WriteKind::Partial } else { WriteKind::Whole }
 }
 
-impl Kernel {
+impl FileSystem {
     pub(super) async fn read_bytes(
         &self,
         context: &RequestContext,
@@ -40,9 +40,11 @@ impl Kernel {
         offset: u64,
         size: usize,
     ) -> Result<ReadResponse> {
-        let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
-        let _busy =
-            (!handle.how.is_direct).then(|| self.pages.busy(handle.file.number, context.request_id().0));
+        let handle = self.handle(handle)?;
+        let files = self.files.clone();
+        let thread = context.pid();
+        let _busy = (!handle.open_mode.is_direct)
+            .then(|| self.pages.busy(handle.file.number, context.request_id().0));
         if let Some(bytes) = self.prefetch(&handle, offset, size).await {
             return Ok(ReadResponse::new(bytes));
         }
@@ -63,27 +65,29 @@ impl Kernel {
         &self,
         context: &RequestContext,
         handle: FileHandle,
-        (offset, data): (u64, WriteData),
+        offset: u64,
+        data: WriteData,
         flags: Option<OpenFlags>,
     ) -> Result<u32> {
         let handle = self.handle(handle)?;
-        let (number, target) = (handle.file.number, handle.target(context.pid()));
-        if offset.saturating_add(data.len() as u64) > handle.file.longest {
+        let number = handle.file.number;
+        let target = handle.target(context.pid());
+        if offset.saturating_add(data.len() as u64) > handle.file.max_length {
             return Err(Errno::EFBIG);
         }
-        let has = |flag: i32| flags.is_some_and(|flags| flags.0 & flag != 0);
-        let place = Some(offset).filter(|_| !has(libc::O_APPEND));
-        let is_direct = handle.how.is_direct && flags.is_some();
+        let has_flag = |flag: i32| flags.is_some_and(|flags| flags.0 & flag != 0);
+        let position = if has_flag(libc::O_APPEND) { None } else { Some(offset) };
+        let is_direct = handle.open_mode.is_direct && flags.is_some();
         let kind = match flags {
             None => WriteKind::Mapped,
             // The kernel itself syncs writes that go through the page cache, after all their parts.
-            Some(_) if is_direct && (has(libc::O_DSYNC) || self.mode == CommitMode::Sync) => {
+            Some(_) if is_direct && (has_flag(libc::O_DSYNC) || self.mode == CommitMode::Sync) => {
                 WriteKind::Durable
             }
-            Some(_) => buffered_kind(place, &data),
+            Some(_) => buffered_kind(position, &data),
         };
         let _busy = (!is_direct).then(|| self.pages.busy(number, context.request_id().0));
-        let write = Write { offset: place, modified: self.masters.cluster.now(), kind };
+        let write = Write { offset: position, modified: self.masters.cluster.now(), kind };
         let written = self.submit_write(context, target, write, &data).await;
         if written != Ok(Reply::Done) {
             // The kernel has already copied the data into its pages.
@@ -95,7 +99,11 @@ impl Kernel {
         };
         if !is_direct {
             self.cached(number, |cached| cached.written(offset..offset + u64::from(length)));
-        } else if self.files.find(number, |other| other.how.reads && !other.how.is_direct).is_some() {
+        } else if self
+            .files
+            .find(number, |other| other.open_mode.reads && !other.open_mode.is_direct)
+            .is_some()
+        {
             // The kernel is about to increase the file's length, so invalidate stale pages first.
             self.notify_from_cache(number).await;
         }
@@ -145,15 +153,15 @@ impl Kernel {
         if synced.is_err() && self.files.is_stale(&handle) {
             // Only the attributes: the kernel holds back the writes of dirty pages during `fsync`. The next read asks for them, and fails.
             let number = INodeNo(handle.file.number);
-            self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;
+            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
         }
         synced.map(drop).map_err(io_errno)
     }
 
     /// Waits until a directory's changes are committed. For the mount's root, stores all changes.
     pub(super) async fn sync_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        let (cluster, directory) =
-            (self.masters.cluster.clone(), (number.0 != ROOT).then(|| self.file(number)));
+        let cluster = self.masters.cluster.clone();
+        let directory = (number.0 != ROOT).then(|| self.file(number));
         let writes = self.writes.clone();
         let settling = async move {
             if directory.is_none() {
@@ -173,7 +181,7 @@ impl Kernel {
     ) -> Result<()> {
         let identity = self.cluster(context).await.identity();
         let may_write = |open: &Handle| {
-            open.how.writes
+            open.open_mode.writes
                 && open.opener == identity
                 && !open.is_released.load(Ordering::Relaxed)
                 && !self.files.is_stale(open)
@@ -181,22 +189,26 @@ impl Kernel {
         // For `O_TRUNC` the kernel passes no handle.
         let open = handle.and_then(|handle| self.files.at(handle.0));
         if let Some(open) = open.or_else(|| self.files.find(number.0, may_write)) {
-            return self.cut(context, &open, size).await;
+            return self.truncate(context, &open, size).await;
         }
         let epoch = self.writes.state().room_epoch();
         let status = self.status_of(context, number).await?;
         self.check_access(context, &status, AccessFlags::W_OK).await?;
-        let how = OpenMode { reads: false, writes: false, is_direct: true };
-        let open = self.handle_for(context, (&status, epoch), how).await?;
-        let cut = self.cut(context, &open, size).await;
+        let open_mode = OpenMode { reads: false, writes: false, is_direct: true };
+        let open = self.handle_for(context, &status, epoch, open_mode).await?;
+        let result = self.truncate(context, &open, size).await;
         self.known(number.0);
         self.files.close(open.id);
-        cut
+        result
     }
 
-    /// Sets the length of an open file.
-    pub(super) async fn cut(&self, context: &RequestContext, handle: &Arc<Handle>, size: u64) -> Result<()> {
-        if size > handle.file.longest {
+    pub(super) async fn truncate(
+        &self,
+        context: &RequestContext,
+        handle: &Arc<Handle>,
+        size: u64,
+    ) -> Result<()> {
+        if size > handle.file.max_length {
             return Err(Errno::EFBIG);
         }
         let call = FileCall::Resize(Resize::To(size), self.masters.cluster.now());
@@ -216,7 +228,8 @@ impl Kernel {
         whence: Whence,
     ) -> Result<u64> {
         let handle = self.handle(handle)?;
-        let (number, is_hole) = (handle.file.number, whence == Whence::Hole);
+        let number = handle.file.number;
+        let is_hole = whence == Whence::Hole;
         let found = self.seek_stored(context, &handle, offset, is_hole).await?.unwrap_or_else(|| {
             // Reporting the whole file as data is always valid.
             let end = self.known(number).map_or(0, |known| known.length);
@@ -235,8 +248,9 @@ impl Kernel {
         offset: u64,
         is_hole: bool,
     ) -> Result<Option<Option<u64>>> {
-        let (file, number) = (handle.file.clone(), handle.file.number);
-        if !handle.how.reads || self.settle(context, number).await.is_err() {
+        let file = handle.file.clone();
+        let number = handle.file.number;
+        if !handle.open_mode.reads || self.settle(context, number).await.is_err() {
             return Ok(None);
         }
         let accepted = || self.writes.state().accepted_if_clean(handle.target(0));

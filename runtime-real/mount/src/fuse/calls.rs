@@ -23,14 +23,14 @@ use super::dispatch::Served;
 use super::errno;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
-use super::names::escaped;
+use super::names::{EntryName, escaped};
 use super::requests::FAST_FAIL_TIMEOUT;
 use crate::locked;
 
 impl AsyncFilesystem for Served {
     async fn init(&self, config: &mut KernelConfig) -> std::io::Result<()> {
         // Request each capability separately, because older kernels lack some.
-        for wanted in [
+        for requested in [
             InitFlags::FUSE_AUTO_INVAL_DATA,
             InitFlags::FUSE_PARALLEL_DIROPS,
             InitFlags::FUSE_EXPORT_SUPPORT,
@@ -45,7 +45,7 @@ impl AsyncFilesystem for Served {
             // before each `chown`.
             InitFlags::FUSE_HANDLE_KILLPRIV_V2,
         ] {
-            let _ = config.add_capabilities(wanted);
+            let _ = config.add_capabilities(requested);
         }
         // This makes the kernel check permissions, which it does only in a shared mount. In a private one it
         // lacks a secure cluster's groups, and passes the ACL attributes through without this.
@@ -59,7 +59,7 @@ impl AsyncFilesystem for Served {
         match name.as_bytes() {
             b"." => self.find_itself(context, parent).await,
             b".." => self.find_parent(context, parent).await,
-            _ => self.find(context, (parent, &escaped(name))).await,
+            _ => self.find(context, EntryName { parent, name: &escaped(name) }).await,
         }
     }
 
@@ -74,7 +74,7 @@ impl AsyncFilesystem for Served {
     }
 
     async fn access(&self, context: &RequestContext, number: INodeNo, mask: AccessFlags) -> Result<()> {
-        self.may(context, number, mask).await
+        self.test_access(context, number, mask).await
     }
 
     async fn setattr(
@@ -93,7 +93,7 @@ impl AsyncFilesystem for Served {
         let is_empty =
             mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
         let changed =
-            self.change_attributes(context, number, (&changes, kill_suid_gid || is_empty), handle).await;
+            self.change_attributes(context, number, &changes, kill_suid_gid || is_empty, handle).await;
         self.just_opened.forget(number.0);
         changed
     }
@@ -117,9 +117,9 @@ impl AsyncFilesystem for Served {
         let (major, minor) = errno::major_minor(device);
         let is_device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
         let target = if is_device { format!("{major}:{minor}") } else { String::new() };
-        let name = (parent, &*escaped(name));
+        let name = EntryName { parent, name: &escaped(name) };
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        Ok(self.found(name, &self.make(context, name, mode, (kind, target)).await?).await)
+        Ok(self.record_entry(name, &self.make_node(context, name, mode, kind, target).await?).await)
     }
 
     async fn mkdir(
@@ -132,7 +132,7 @@ impl AsyncFilesystem for Served {
         _owner: Owner,
     ) -> Result<EntryResponse> {
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        self.make_directory(context, (parent, &escaped(name)), mode).await
+        self.make_directory(context, EntryName { parent, name: &escaped(name) }, mode).await
     }
 
     async fn symlink(
@@ -143,13 +143,15 @@ impl AsyncFilesystem for Served {
         target: &Path,
         _owner: Owner,
     ) -> Result<EntryResponse> {
-        let name = (parent, &*escaped(name));
+        let name = EntryName { parent, name: &escaped(name) };
         let target = name::escape_target(target.as_os_str().as_bytes()).into_owned();
         // The kernel has only checked the length before escaping.
         if target.len() > MAX_PATH_BYTES {
             return Err(Errno::ENAMETOOLONG);
         }
-        Ok(self.found(name, &self.make(context, name, 0o777, (FileKind::Link, target)).await?).await)
+        Ok(self
+            .record_entry(name, &self.make_node(context, name, 0o777, FileKind::Link, target).await?)
+            .await)
     }
 
     async fn create(
@@ -164,7 +166,7 @@ impl AsyncFilesystem for Served {
         _owner: Owner,
     ) -> Result<(EntryResponse, OpenResponse)> {
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        self.create_file(context, (parent, &escaped(name)), mode, flags).await
+        self.create_file(context, EntryName { parent, name: &escaped(name) }, mode, flags).await
     }
 
     async fn tmpfile(
@@ -182,11 +184,11 @@ impl AsyncFilesystem for Served {
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.remove_name(context, (parent, &escaped(name)), false).await
+        self.remove_name(context, EntryName { parent, name: &escaped(name) }, false).await
     }
 
     async fn rmdir(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.remove_name(context, (parent, &escaped(name)), true).await
+        self.remove_name(context, EntryName { parent, name: &escaped(name) }, true).await
     }
 
     async fn link(
@@ -196,7 +198,7 @@ impl AsyncFilesystem for Served {
         new_parent: INodeNo,
         new_name: &OsStr,
     ) -> Result<EntryResponse> {
-        self.hard_link(context, number, (new_parent, &escaped(new_name))).await
+        self.hard_link(context, number, EntryName { parent: new_parent, name: &escaped(new_name) }).await
     }
 
     async fn rename(
@@ -209,7 +211,8 @@ impl AsyncFilesystem for Served {
         flags: RenameFlags,
         _owner: Option<Owner>,
     ) -> Result<()> {
-        let (from, to) = ((parent, &*escaped(name)), (new_parent, &*escaped(new_name)));
+        let from = EntryName { parent, name: &escaped(name) };
+        let to = EntryName { parent: new_parent, name: &escaped(new_name) };
         if flags == RenameFlags::RENAME_EXCHANGE {
             return self.exchange(context, from, to).await;
         }
@@ -257,8 +260,8 @@ impl AsyncFilesystem for Served {
         if write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
             self.drop_set_id(context, number).await?;
         }
-        let flags = Some(flags).filter(|_| !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE));
-        self.write_bytes(context, handle, (offset, data), flags).await
+        let flags = if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { None } else { Some(flags) };
+        self.write_bytes(context, handle, offset, data, flags).await
     }
 
     async fn flush(
@@ -301,7 +304,7 @@ impl AsyncFilesystem for Served {
         length: u64,
         mode: FallocateFlags,
     ) -> Result<()> {
-        self.allocate(context, handle, (offset, length), mode).await
+        self.allocate(context, handle, offset, length, mode).await
     }
 
     async fn lseek(
@@ -333,7 +336,7 @@ impl AsyncFilesystem for Served {
         _lock_owner: Option<LockOwner>,
         _flush: bool,
     ) -> Result<()> {
-        self.kernel.release_file(number, handle).await;
+        self.file_system.release_file(number, handle).await;
         Ok(())
     }
 
@@ -349,10 +352,12 @@ impl AsyncFilesystem for Served {
         if let Some(kind) = AclKind::of(name) {
             return self.set_acl(context, number, kind, value).await;
         }
-        let exists = match () {
-            () if flags.contains(XattrFlags::XATTR_CREATE) => Some(false),
-            () if flags.contains(XattrFlags::XATTR_REPLACE) => Some(true),
-            () => None,
+        let exists = if flags.contains(XattrFlags::XATTR_CREATE) {
+            Some(false)
+        } else if flags.contains(XattrFlags::XATTR_REPLACE) {
+            Some(true)
+        } else {
+            None
         };
         self.set_xattr(context, number, name, Some(value.to_vec()), exists).await
     }
@@ -414,7 +419,7 @@ impl AsyncFilesystem for Served {
     ) -> Result<()> {
         let place = LockPlace { whole: false, from: start, to: end };
         let lock = Lock { owner: lock_owner.0, process: pid, kind: kind_of(lock_type), place };
-        self.lock(context, (number, handle), lock, non_blocking).await
+        self.lock(context, number, handle, lock, non_blocking).await
     }
 
     async fn flock(
@@ -431,7 +436,7 @@ impl AsyncFilesystem for Served {
         // Use the handle as the owner. The kernel's owner is an address, which can be reused as soon as the
         // file is closed, even before the release arrives.
         let lock = Lock { owner: handle.0, process: pid, kind: kind_of(lock_type), place };
-        self.lock(context, (number, handle), lock, non_blocking).await
+        self.lock(context, number, handle, lock, non_blocking).await
     }
 
     async fn opendir(
@@ -456,7 +461,7 @@ impl AsyncFilesystem for Served {
             let shown = locked(&self.nodes).shown(number, &known);
             builder.add(offset, name, INodeNo(shown), errno::file_type(&known)).is_ok()
         };
-        self.list(context, (number, handle, offset), false, add).await?;
+        self.list(context, number, handle, offset, false, add).await?;
         Ok(builder.build())
     }
 
@@ -471,7 +476,7 @@ impl AsyncFilesystem for Served {
         let add = |Listed { offset, name, number, known, is_old }: Listed<'_>| {
             builder.add(offset, name, &self.entry(number, &known, is_old)).is_ok()
         };
-        self.list(context, (number, handle, offset), true, add).await?;
+        self.list(context, number, handle, offset, true, add).await?;
         Ok(builder.build())
     }
 

@@ -12,11 +12,11 @@ use cairn_core_types::name;
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::errno;
-use super::names::Name;
+use super::names::EntryName;
 use super::pages::Occasion;
-use super::requests::Answer;
+use super::requests::ClientResult;
 use crate::files::is_missing;
 use crate::locked;
 
@@ -61,14 +61,15 @@ pub(super) struct Listed<'a> {
     pub(super) is_old: bool,
 }
 
-impl Kernel {
+impl FileSystem {
     /// Fetches the entries of a directory after a name.
     async fn page(
         &self,
         context: &RequestContext,
-        (number, open): (INodeNo, &mut OpenDirectory),
+        number: INodeNo,
+        open: &mut OpenDirectory,
         after: Option<String>,
-    ) -> Result<Answer<()>> {
+    ) -> Result<ClientResult<()>> {
         // A page that takes several requests is as old as the first of them.
         let as_of = match open.listing.is_partly_reloaded() {
             true => open.as_of,
@@ -79,7 +80,7 @@ impl Kernel {
             }),
         };
         let request = MasterRequest::List { path: self.path(number)?, after, limit: PAGE };
-        Ok(self.ask(context, request).await?.map(|reply| match reply {
+        Ok(self.master_request(context, request).await?.map(|reply| match reply {
             MasterReply::Entries { entries, more } => {
                 open.listing.take(entries, more);
                 open.as_of = as_of;
@@ -104,14 +105,14 @@ impl Kernel {
         let mut open = OpenDirectory::default();
         // `df` opens the mount's root and must not block.
         if number.0 != ROOT {
-            if !self.masters.are_current() {
+            if !self.masters.support_file_numbers() {
                 // Its path may refer to another directory by now.
-                self.look(context, number, None).await?;
+                self.fetch_attributes(context, number, None).await?;
             }
             // Fetch the first page now: it checks read permission, and most callers go on to read it.
             let (checked, page) = tokio::join!(
                 self.check_directory(context, number),
-                self.page(context, (number, &mut open), None)
+                self.page(context, number, &mut open, None)
             );
             checked?;
             match page? {
@@ -121,7 +122,7 @@ impl Kernel {
                 Err(_) => self.require_fresh_walk(context, number)?,
             }
         }
-        self.stale.is_over(context.pid());
+        self.stale.clear(context.pid());
         let handle = self.files.handle();
         locked(&self.directories).insert(handle, Arc::new(tokio::sync::Mutex::new(open)));
         locked(&self.nodes).opened(number.0);
@@ -129,7 +130,11 @@ impl Kernel {
     }
 
     /// Looks up a listed name again. Returns `None` if it has been removed.
-    async fn current_entry(&self, context: &RequestContext, name: Name<'_>) -> Result<Option<FileStatus>> {
+    async fn current_entry(
+        &self,
+        context: &RequestContext,
+        name: EntryName<'_>,
+    ) -> Result<Option<FileStatus>> {
         match self.status(context, MasterRequest::Stat { path: self.child(name)? }).await? {
             Ok(status) => Ok(Some(status)),
             Err(error) if is_missing(&error) => Ok(None),
@@ -142,16 +147,18 @@ impl Kernel {
     pub(super) async fn list(
         &self,
         context: &RequestContext,
-        (number, handle, offset): (INodeNo, FileHandle, u64),
+        number: INodeNo,
+        handle: FileHandle,
+        offset: u64,
         is_plus: bool,
         mut add: impl FnMut(Listed<'_>) -> bool,
     ) -> Result<()> {
         let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
-        let (known, above) = {
+        let (known, parent) = {
             let nodes = locked(&self.nodes);
             (
                 nodes.known(number.0).ok_or(Errno::ESTALE)?,
-                nodes.place(number.0).map_or(number.0, |place| place.0),
+                nodes.place(number.0).map_or(number.0, |(parent, _)| parent),
             )
         };
         let mut open = directory.lock().await;
@@ -159,17 +166,17 @@ impl Kernel {
         if offset == 0 && (!std::mem::take(&mut open.unread) || self.is_old(open.as_of)) {
             open.listing.rewind();
         }
-        let mut place = offset;
-        for (name, number) in [(".", number.0), ("..", above)].into_iter().skip(offset as usize) {
-            place += 1;
-            if !add(Listed { offset: place, name: name.as_ref(), number, known, is_old: false }) {
+        let mut cursor = offset;
+        for (name, number) in [(".", number.0), ("..", parent)].into_iter().skip(offset as usize) {
+            cursor += 1;
+            if !add(Listed { offset: cursor, name: name.as_ref(), number, known, is_old: false }) {
                 return Ok(());
             }
         }
-        let mut any = false;
+        let mut has_entries = false;
         loop {
             let as_of = open.as_of;
-            let after = match open.listing.at(place - 2) {
+            let after = match open.listing.at(cursor - 2) {
                 Step::End => return Ok(()),
                 Step::Expired => {
                     tracing::warn!(
@@ -178,7 +185,7 @@ impl Kernel {
                     return Err(Errno::ESTALE);
                 }
                 // Return the entries already added instead of waiting for the next page.
-                Step::Ask(_) if any => return Ok(()),
+                Step::Ask(_) if has_entries => return Ok(()),
                 Step::Ask(after) => after,
                 Step::Entries(entries) => {
                     for (position, status) in entries {
@@ -189,9 +196,9 @@ impl Kernel {
                         let is_contradicted = is_plus
                             && locked(&self.nodes).contradicts(status.node.0, (number.0, name), version);
                         let status = if is_contradicted {
-                            current = self.current_entry(context, (number, name)).await?;
+                            current = self.current_entry(context, EntryName { parent: number, name }).await?;
                             let Some(current) = &current else {
-                                place = next;
+                                cursor = next;
                                 continue;
                             };
                             current
@@ -201,8 +208,13 @@ impl Kernel {
                         let found = status.node.0;
                         self.acls.record(status, false);
                         let seen = Known::of(status, self.owners.of(status).await);
-                        let known = if is_plus { self.tell(found, seen, Occasion::Stat).await } else { seen };
-                        let is_old = self.is_guess(found, &known) || !is_contradicted && self.is_old(as_of);
+                        let known = if is_plus {
+                            self.refresh_cache(found, seen, Occasion::Stat).await
+                        } else {
+                            seen
+                        };
+                        let is_old = self.is_length_provisional(found, &known)
+                            || !is_contradicted && self.is_old(as_of);
                         let bytes = name::unescape(name);
                         if !add(Listed {
                             offset: next,
@@ -218,12 +230,13 @@ impl Kernel {
                             (true, false) => drop(self.names().found(found, number.0, name, seen)),
                             (false, _) => {}
                         }
-                        (place, any) = (next, true);
+                        cursor = next;
+                        has_entries = true;
                     }
                     continue;
                 }
             };
-            self.page(context, (number, &mut open), after).await?.map_err(|error| errno(&error))?;
+            self.page(context, number, &mut open, after).await?.map_err(|error| errno(&error))?;
         }
     }
 }

@@ -20,7 +20,7 @@ use fuser::{Errno, Filesystem, KernelConfig, Request, RequestId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::Kernel;
+use super::FileSystem;
 use crate::handover::isolation::Isolation;
 use crate::locked;
 
@@ -34,22 +34,22 @@ type Attach = Box<dyn FnOnce() + Send>;
 
 /// The file system as one adapter sees it.
 pub(super) struct Served {
-    pub(super) kernel: Arc<Kernel>,
+    pub(super) file_system: Arc<FileSystem>,
     /// The request, if this adapter serves a single call that may block on a lock.
     lock_wait: Option<u64>,
 }
 
 impl Deref for Served {
-    type Target = Kernel;
+    type Target = FileSystem;
 
-    fn deref(&self) -> &Kernel {
-        &self.kernel
+    fn deref(&self) -> &FileSystem {
+        &self.file_system
     }
 }
 
 impl Drop for Served {
     fn drop(&mut self) {
-        let mut state = locked(&self.kernel.calls.state);
+        let mut state = locked(&self.file_system.calls.state);
         state.adapters -= 1;
         self.lock_wait.and_then(|request| state.lock_waits.remove(&request));
     }
@@ -113,7 +113,7 @@ impl Calls {
 }
 
 pub(super) struct Dispatcher {
-    kernel: Arc<Kernel>,
+    file_system: Arc<FileSystem>,
     runtime: Handle,
     shared: RwLock<Option<Adapter>>,
     /// The last request that is replayed from a predecessor, and what to do once it has been read.
@@ -121,21 +121,22 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(super) fn new(kernel: Arc<Kernel>, runtime: Handle) -> Dispatcher {
+    pub(super) fn new(file_system: Arc<FileSystem>, runtime: Handle) -> Dispatcher {
         let mut dispatcher =
-            Dispatcher { kernel, runtime, shared: RwLock::default(), after_replay: Mutex::default() };
+            Dispatcher { file_system, runtime, shared: RwLock::default(), after_replay: Mutex::default() };
         dispatcher.shared = RwLock::new(Some(dispatcher.adapter(None)));
         dispatcher
     }
 
     fn adapter(&self, wait: Option<LockWait>) -> Adapter {
-        let mut state = locked(&self.kernel.calls.state);
+        let mut state = locked(&self.file_system.calls.state);
         state.adapters += 1;
         if let Some(request) = wait {
             let call = Blocking { request, interrupt: watch::Sender::new(false), is_parked: false };
             state.lock_waits.insert(request.request, call);
         }
-        let served = Served { kernel: self.kernel.clone(), lock_wait: wait.map(|wait| wait.request) };
+        let served =
+            Served { file_system: self.file_system.clone(), lock_wait: wait.map(|wait| wait.request) };
         AsyncAdapter::with_runtime(served, self.runtime.clone())
     }
 
@@ -153,7 +154,7 @@ impl Dispatcher {
     }
 
     pub(super) fn interrupt(&self, request: &Request, interrupted: RequestId) -> Result<()> {
-        if let Some(call) = locked(&self.kernel.calls.state).lock_waits.get(&interrupted.0) {
+        if let Some(call) = locked(&self.file_system.calls.state).lock_waits.get(&interrupted.0) {
             call.interrupt.send_replace(true);
             return Ok(());
         }
@@ -161,14 +162,14 @@ impl Dispatcher {
         self.with_shared(|shared| shared.map_or(Ok(()), |adapter| adapter.interrupt(request, interrupted)))
     }
 
-    pub(super) fn kernel(&self) -> &Kernel {
-        &self.kernel
+    pub(super) fn file_system(&self) -> &FileSystem {
+        &self.file_system
     }
 
     /// Runs work that does not block on the reading thread. It may spawn tasks.
-    pub(super) fn at_once<T>(&self, work: impl FnOnce(&Kernel) -> T) -> T {
+    pub(super) fn run_inline<T>(&self, work: impl FnOnce(&FileSystem) -> T) -> T {
         let _runtime = self.runtime.enter();
-        work(&self.kernel)
+        work(&self.file_system)
     }
 
     /// Starts a call. During a handover this may never return.
@@ -182,7 +183,7 @@ impl Dispatcher {
 
     /// Like `dispatch`, for a lock request. `wait` describes it if it may block.
     pub(super) fn dispatch_lock(&self, wait: Option<LockWait>, start: impl FnOnce(&Adapter)) {
-        let Some(wait) = wait.filter(|_| self.kernel.calls.isolation.get().is_some()) else {
+        let Some(wait) = wait.filter(|_| self.file_system.calls.isolation.get().is_some()) else {
             return self.dispatch(start);
         };
         if let Some((_, attach)) = locked(&self.after_replay).take_if(|(last, _)| *last == wait.request) {
@@ -195,7 +196,7 @@ impl Dispatcher {
     /// During a handover, holds the reading thread for good once only parked calls are left. Returns if a call
     /// in flight depends on a request that has not been read.
     fn drain(&self) {
-        let calls = &self.kernel.calls;
+        let calls = &self.file_system.calls;
         let Some(began) = calls.draining.get() else { return };
         // The predecessor's calls must all be read, or they would be missing from the next state.
         if locked(&self.after_replay).is_some() {
@@ -211,7 +212,7 @@ impl Dispatcher {
             // An append that the kernel has split stays atomic only if one process gets both parts.
             if is_blocked
                 || began.elapsed() < Duration::from_nanos(REMAINDER_TIMEOUT.0)
-                    && self.kernel.writes.state().awaits_remainder()
+                    && self.file_system.writes.state().awaits_remainder()
             {
                 return calls.is_reader_held.store(false, Ordering::Relaxed);
             }
@@ -227,7 +228,7 @@ impl Dispatcher {
     }
 }
 
-impl Kernel {
+impl FileSystem {
     /// Stops reading requests and waits for the calls in flight. Returns those that are blocked on a lock.
     pub(crate) async fn stop_reading(&self, at: &Path) -> io::Result<Vec<LockWait>> {
         let isolation = self.calls.isolation.get().ok_or(io::ErrorKind::Unsupported)?;

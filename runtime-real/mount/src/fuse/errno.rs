@@ -8,7 +8,7 @@ use cairn_core_types::message::FileKind;
 use fuser::asynchronous::EntryResponse;
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use crate::locked;
 
 const BLOCK: u64 = 512;
@@ -92,14 +92,14 @@ fn attributes(number: u64, known: &Known, accessed: Option<SystemTime>) -> FileA
         nlink: known.names,
         uid: known.owner.0,
         gid: known.owner.1,
-        rdev: device(known.device),
+        rdev: device(known.device.0, known.device.1),
         blksize: 128 * 1024,
         flags: 0,
     }
 }
 
 /// Encodes a major and minor number as the kernel does.
-fn device((major, minor): (u32, u32)) -> u32 {
+fn device(major: u32, minor: u32) -> u32 {
     (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12)
 }
 
@@ -108,7 +108,7 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
     ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xfff00))
 }
 
-impl Kernel {
+impl FileSystem {
     pub(super) fn file_attr(&self, number: u64, known: &Known) -> FileAttr {
         attributes(number, known, locked(&self.access_times).get(&number).copied())
     }
@@ -116,13 +116,13 @@ impl Kernel {
     /// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel
     /// revalidates it before use.
     pub(super) fn entry(&self, number: u64, known: &Known, is_old: bool) -> EntryResponse {
-        let name = if is_old { Duration::ZERO } else { self.timeouts.entries };
+        let entry_ttl = if is_old { Duration::ZERO } else { self.timeouts.entries };
         // A file in a snapshot shows an `st_ino` that differs from its inode number, and only `getattr` can
         // report that.
         let is_uncached = is_old || is_in_snapshot(FileId(number));
-        let file = if is_uncached { Duration::ZERO } else { self.timeouts.attributes };
+        let attribute_ttl = if is_uncached { Duration::ZERO } else { self.timeouts.attributes };
         // Inode numbers are never reused.
-        EntryResponse::new(file, name, self.file_attr(number, known), Generation(0))
+        EntryResponse::new(attribute_ttl, entry_ttl, self.file_attr(number, known), Generation(0))
     }
 }
 
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn device_numbers_round_trip() {
         for numbers in [(8, 1), (0xfff, 0xf_ffff), (0, 0), (259, 300)] {
-            assert_eq!(super::major_minor(super::device(numbers)), numbers);
+            assert_eq!(super::major_minor(super::device(numbers.0, numbers.1)), numbers);
         }
     }
 }

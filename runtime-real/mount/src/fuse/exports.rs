@@ -5,13 +5,13 @@ use cairn_core_mount::{Known, ROOT};
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::errno;
 use super::pages::Occasion;
 use crate::files::is_missing;
 use crate::locked;
 
-impl Kernel {
+impl FileSystem {
     /// Looks up an inode by its number.
     pub(super) async fn find_itself(
         &self,
@@ -29,8 +29,11 @@ impl Kernel {
         number: INodeNo,
     ) -> Result<EntryResponse> {
         let path = self.status_in_mount(context, number).await?.path;
-        let (above, _) = path.rsplit_once('/').filter(|_| number.0 != ROOT).ok_or(Errno::ESTALE)?;
-        let path = if above.is_empty() { "/" } else { above }.to_owned();
+        if number.0 == ROOT {
+            return Err(Errno::ESTALE);
+        }
+        let (parent_path, _) = path.rsplit_once('/').ok_or(Errno::ESTALE)?;
+        let path = if parent_path.is_empty() { "/" } else { parent_path }.to_owned();
         let status = self.existing(context, MasterRequest::Stat { path }).await?;
         let parent = if status.node == self.file(INodeNo(ROOT)) { ROOT } else { status.node.0 };
         Ok(self.found_by_number(parent, &status).await)
@@ -39,7 +42,8 @@ impl Kernel {
     /// Returns the status of an inode that still has a name below the mounted directory. A handle may come from another mount.
     async fn status_in_mount(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
         let stat = |number| self.existing(context, MasterRequest::StatFile { file: self.file(number) });
-        let (root, status) = (stat(INodeNo(ROOT)).await?, stat(number).await?);
+        let root = stat(INodeNo(ROOT)).await?;
+        let status = stat(number).await?;
         // The master gives an id instead of a path that the caller may not see.
         let below = status.path.strip_prefix(root.path.trim_end_matches('/'));
         let is_inside =
@@ -57,7 +61,8 @@ impl Kernel {
         self.acls.record(status, true);
         let seen = Known::of(status, self.owners.of(status).await);
         locked(&self.nodes).found_without_name(number, seen);
-        let known = self.tell(number, self.seen(number, status).await, Occasion::Stat).await;
+        let known =
+            self.refresh_cache(number, self.record_status(number, status).await, Occasion::Stat).await;
         self.entry(number, &known, true)
     }
 }

@@ -53,7 +53,9 @@ macro_rules! forward {
 /// Describes a request for a lock on a whole file.
 fn lock_wait(
     request: &Request,
-    (ino, fh, owner): (INodeNo, FileHandle, LockOwner),
+    ino: INodeNo,
+    fh: FileHandle,
+    owner: LockOwner,
     kind: i32,
     process: u32,
 ) -> LockWait {
@@ -86,7 +88,7 @@ impl Filesystem for WithFlushInterrupts {
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        if self.dispatcher.kernel().needs_no_flush(fh) {
+        if self.dispatcher.file_system().needs_no_flush(fh) {
             return self.dispatcher.dispatch(|_| reply.ok());
         }
         if !process::is_visible(request.pid()) {
@@ -108,7 +110,7 @@ impl Filesystem for WithFlushInterrupts {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let wait = LockWait { range: Some((start, end)), ..lock_wait(request, (ino, fh, owner), kind, pid) };
+        let wait = LockWait { range: Some((start, end)), ..lock_wait(request, ino, fh, owner, kind, pid) };
         self.dispatcher.dispatch_lock(sleep.then_some(wait), |adapter| {
             adapter.setlk(request, ino, fh, owner, start, end, kind, pid, sleep, reply);
         });
@@ -125,25 +127,28 @@ impl Filesystem for WithFlushInterrupts {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let wait = lock_wait(request, (ino, fh, owner), kind, pid);
+        let wait = lock_wait(request, ino, fh, owner, kind, pid);
         self.dispatcher.dispatch_lock(sleep.then_some(wait), |adapter| {
             adapter.flock(request, ino, fh, owner, kind, pid, sleep, reply);
         });
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
-        self.dispatcher.dispatch(|_| self.dispatcher.kernel().forget_now(ino, lookups));
+        self.dispatcher.dispatch(|_| self.dispatcher.file_system().forget_now(ino, lookups));
     }
 
     fn batch_forget(&self, _: &Request, nodes: &[Forget]) {
-        let forget = |node: &Forget| self.dispatcher.kernel().forget_now(node.ino(), node.nlookup());
+        let forget = |node: &Forget| self.dispatcher.file_system().forget_now(node.ino(), node.nlookup());
         self.dispatcher.dispatch(|_| nodes.iter().for_each(forget));
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         // A request with a handle comes from a read at the end of the file, which is looking for new data.
-        let now = self.dispatcher.at_once(|kernel| fh.is_none().then(|| kernel.getattr_now(request, ino))?);
-        self.dispatcher.dispatch(|adapter| match now {
+        let immediate = self.dispatcher.run_inline(|file_system| match fh {
+            None => file_system.getattr_now(request, ino),
+            Some(_) => None,
+        });
+        self.dispatcher.dispatch(|adapter| match immediate {
             Some((ttl, attributes)) => reply.attr(&ttl, &attributes),
             None => adapter.getattr(request, ino, fh, reply),
         });
@@ -170,12 +175,16 @@ impl Filesystem for WithFlushInterrupts {
     ) {
         let bits = mode.map(|mode| Mode::from_bits_truncate(mode as u16));
         let mut changes = SetAttr::default();
-        (changes.mode, changes.uid, changes.gid) = (bits, uid, gid);
-        (changes.size, changes.atime, changes.mtime) = (size, atime, mtime);
-        let now = self.dispatcher.at_once(|kernel| {
-            kernel.check_handle(fh).ok().and_then(|()| kernel.setattr_now(request, ino, &changes))
+        changes.mode = bits;
+        changes.uid = uid;
+        changes.gid = gid;
+        changes.size = size;
+        changes.atime = atime;
+        changes.mtime = mtime;
+        let immediate = self.dispatcher.run_inline(|file_system| {
+            file_system.check_handle(fh).ok().and_then(|()| file_system.setattr_now(request, ino, &changes))
         });
-        self.dispatcher.dispatch(|adapter| match now {
+        self.dispatcher.dispatch(|adapter| match immediate {
             Some((ttl, attributes)) => reply.attr(&ttl, &attributes),
             None => adapter.setattr(
                 request,
@@ -209,8 +218,8 @@ impl Filesystem for WithFlushInterrupts {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let now = self.dispatcher.at_once(|kernel| kernel.read_now(fh, offset, size));
-        self.dispatcher.dispatch(|adapter| match now {
+        let immediate = self.dispatcher.run_inline(|file_system| file_system.read_now(fh, offset, size));
+        self.dispatcher.dispatch(|adapter| match immediate {
             Some(bytes) => reply.data(&bytes),
             None => adapter.read(request, ino, fh, offset, size, flags, owner, reply),
         });
@@ -228,10 +237,10 @@ impl Filesystem for WithFlushInterrupts {
         owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let now = self
+        let immediate = self
             .dispatcher
-            .at_once(|kernel| kernel.write_now(request, fh, (offset, data), (write_flags, flags)));
-        self.dispatcher.dispatch(|adapter| match now {
+            .run_inline(|file_system| file_system.write_now(request, fh, offset, data, write_flags, flags));
+        self.dispatcher.dispatch(|adapter| match immediate {
             Some(()) => reply.written(data.len() as u32),
             None => adapter.write(request, ino, fh, offset, data, write_flags, flags, owner, reply),
         });

@@ -13,7 +13,7 @@ use cairn_core_mount::write_path::Write;
 use fuser::asynchronous::SetAttr;
 use fuser::{FileAttr, FileHandle, INodeNo, OpenFlags, Request, WriteFlags};
 
-use super::Kernel;
+use super::FileSystem;
 use super::bytes::buffered_kind;
 use super::errno::is_in_snapshot;
 use crate::locked;
@@ -31,7 +31,7 @@ pub(super) fn is_never_stored(name: &OsStr) -> bool {
     name.as_bytes().starts_with(b"security.")
 }
 
-impl Kernel {
+impl FileSystem {
     /// Decreases the kernel's lookup count of an inode.
     pub(super) fn forget_now(&self, number: INodeNo, lookups: u64) {
         let mut nodes = locked(&self.nodes);
@@ -44,7 +44,9 @@ impl Kernel {
     /// Returns whether closing this handle has no effect.
     pub(super) fn needs_no_flush(&self, handle: FileHandle) -> bool {
         let handle = self.files.at(handle.0);
-        handle.is_some_and(|it| !it.how.writes && !self.locks.is_used(self.file(INodeNo(it.file.number))))
+        handle.is_some_and(|handle| {
+            !handle.open_mode.writes && !self.locks.is_used(self.file(INodeNo(handle.file.number)))
+        })
     }
 
     pub(super) fn read_now(&self, handle: FileHandle, offset: u64, size: u32) -> Option<Bytes> {
@@ -56,7 +58,7 @@ impl Kernel {
     pub(super) fn getattr_now(&self, request: &Request, number: INodeNo) -> Option<(Duration, FileAttr)> {
         // In a shared mount, the kernel also asks before it denies an access, and needs the current permissions then.
         let is_exempt = !self.is_shared() || request.uid() == Some(0);
-        is_exempt.then(|| self.attributes_after_read(number, request.pid()))?
+        if is_exempt { self.attributes_after_read(number, request.pid()) } else { None }
     }
 
     /// Buffers an ordinary write through the page cache.
@@ -64,24 +66,32 @@ impl Kernel {
         &self,
         request: &Request,
         handle: FileHandle,
-        (offset, data): (u64, &[u8]),
-        (write_flags, flags): (WriteFlags, OpenFlags),
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
     ) -> Option<()> {
         let handle = self.files.at(handle.0)?;
-        let (number, end) = (handle.file.number, offset.checked_add(data.len() as u64)?);
-        let is_ordinary = !handle.how.is_direct
+        let number = handle.file.number;
+        let end = offset.checked_add(data.len() as u64)?;
+        let is_ordinary = !handle.open_mode.is_direct
             && flags.0 & libc::O_APPEND == 0
             && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
-            && end <= handle.file.longest
+            && end <= handle.file.max_length
             && locked(&self.nodes).known(number).is_some_and(|known| known.mode & 0o6000 == 0)
             && self.check_fence().is_ok();
-        let _busy = is_ordinary.then(|| self.pages.busy(number, request.request_id().0))?;
+        if !is_ordinary {
+            return None;
+        }
+        let _busy = self.pages.busy(number, request.request_id().0);
         let write = Write {
             offset: Some(offset),
             modified: self.masters.cluster.now(),
             kind: buffered_kind(Some(offset), data),
         };
-        self.writes.step(|path| path.try_write(handle.target(request.pid()), write, data)).then_some(())?;
+        if !self.writes.step(|path| path.try_write(handle.target(request.pid()), write, data)) {
+            return None;
+        }
         self.cached(number, |cached| cached.written(offset..end));
         Some(())
     }
@@ -96,11 +106,14 @@ impl Kernel {
         if changes.size.is_some() || is_in_snapshot(self.file(number)) {
             return None;
         }
-        self.writes.state().may_defer(self.file(number)).then_some(())?;
+        if !self.writes.state().may_defer(self.file(number)) {
+            return None;
+        }
         // These wait only for an account that is not cached.
         let caller = if_ready(self.cluster_of(request.uid().zip(request.gid()), request.pid()))?;
-        let (wanted, before) = (if_ready(self.in_names(changes))?, self.known(number.0));
-        let known = self.defer(number, &caller, &wanted)?;
+        let requested = if_ready(self.with_owner_names(changes))?;
+        let before = self.known(number.0);
+        let known = self.defer(number, &caller, &requested)?;
         self.keep_access_time(number, changes, before);
         Some((self.timeouts.attributes, self.file_attr(number.0, &known)))
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_core_mount::Known;
 use fuser::{FileAttr, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use crate::locked;
 
 /// The number of opens remembered.
@@ -51,10 +51,11 @@ impl JustOpened {
     }
 }
 
-impl Kernel {
+impl FileSystem {
     /// Records the start of an open, before its request to the master. Returns that time.
     pub(super) fn begin_open(&self, number: u64, thread: u32, writes: bool) -> Instant {
-        let (since, changes) = (Instant::now(), self.changes.load(Ordering::Relaxed));
+        let since = Instant::now();
+        let changes = self.changes.load(Ordering::Relaxed);
         self.just_opened.forget(number);
         if !writes && !self.files.has_handles(number) {
             let mut opens = locked(&self.just_opened.0);

@@ -9,7 +9,7 @@ use cairn_core_types::message::{Lock, LockKind};
 use fuser::asynchronous::{LockResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, INodeNo, LockType};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::io_errno;
 use super::pages::Occasion;
 use crate::locked;
@@ -28,12 +28,12 @@ pub(super) fn kind_of(lock: LockType) -> LockKind {
 }
 
 /// Maps a cluster error to `ENOLCK`, the only errno that lock calls have for a server failure.
-fn no_lock(error: ClientError) -> Errno {
+fn lock_errno(error: ClientError) -> Errno {
     tracing::warn!("lock request failed: {error}");
     Errno::ENOLCK
 }
 
-impl Kernel {
+impl FileSystem {
     /// Returns the lock that conflicts with this one, if any.
     pub(super) async fn test_lock(
         &self,
@@ -43,10 +43,10 @@ impl Kernel {
     ) -> Result<Option<LockResponse>> {
         let file = self.file(number);
         let testing = async {
-            drop(self.locks.turn(file).await);
+            drop(self.locks.lock_file(file).await);
             self.locks.test_after_closes(file, lock).await
         };
-        let found = self.answer(context, testing).await?.map_err(no_lock)?;
+        let found = self.await_result(context, testing).await?.map_err(lock_errno)?;
         let kind = match found.kind {
             LockKind::Free => return Ok(None),
             LockKind::Shared => LockType::Read,
@@ -59,38 +59,41 @@ impl Kernel {
     pub(super) async fn lock(
         &self,
         context: &RequestContext,
-        (number, id): (INodeNo, FileHandle),
+        number: INodeNo,
+        id: FileHandle,
         lock: Lock,
         non_blocking: bool,
     ) -> Result<()> {
-        let (target, file) = (self.handle(id)?.target(context.pid()), self.file(number));
+        let target = self.handle(id)?.target(context.pid());
+        let file = self.file(number);
         let (mut pause, mut is_retry) = (MIN_RETRY_INTERVAL, false);
         let name = locked(&self.nodes).place(number.0).map(|(_, name)| name);
         let shared_memory = name.filter(|name| is_liveness_lock(name, &lock));
         loop {
             let attempt = async {
-                let mut _held_turn = None;
+                let mut _held_guard = None;
                 // An unlock must reach the write path even if the caller stops waiting.
                 if lock.kind != LockKind::Free {
-                    let turn = self.locks.turn(file).await;
+                    let file_guard = self.locks.lock_file(file).await;
                     if let Some(name) = &shared_memory {
                         if self.locks.joins_another_mount(file, name, &lock) {
                             return Ok(None);
                         }
-                        _held_turn = Some(turn);
+                        _held_guard = Some(file_guard);
                     }
-                    self.locks.note_use(id.0, Owner::of(file, &lock));
+                    self.locks.record_use(id.0, Owner::of(file, &lock));
                 }
                 self.writes.call(target, FileCall::Lock(lock.clone())).await.map(Some)
             };
-            let reply = self.answer(context, attempt).await?.transpose().ok_or(Errno::ENOLCK)?;
+            let reply = self.await_result(context, attempt).await?.transpose().ok_or(Errno::ENOLCK)?;
             match self.with_errno(reply).await.map_err(io_errno)? {
                 Reply::Done | Reply::ShortWrite(_) => break,
-                Reply::LockFailed(error) => return Err(no_lock(error)),
+                Reply::LockFailed(error) => return Err(lock_errno(error)),
                 Reply::Conflict if non_blocking => {
                     let testing = self.locks.test_after_closes(file, lock.clone());
                     if is_retry
-                        || self.answer(context, testing).await?.map_err(no_lock)?.kind != LockKind::Free
+                        || self.await_result(context, testing).await?.map_err(lock_errno)?.kind
+                            != LockKind::Free
                     {
                         return Err(Errno::EAGAIN);
                     }
@@ -104,8 +107,8 @@ impl Kernel {
         }
         if lock.kind != LockKind::Free {
             // The page cache may predate what other clients wrote under their locks.
-            let seen = self.look(context, number, Some(id)).await?;
-            self.tell(number.0, seen, Occasion::Lock).await;
+            let seen = self.fetch_attributes(context, number, Some(id)).await?;
+            self.refresh_cache(number.0, seen, Occasion::Lock).await;
         }
         Ok(())
     }

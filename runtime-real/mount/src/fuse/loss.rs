@@ -8,7 +8,7 @@ use cairn_core_mount::ROOT;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::errno;
 use crate::rescuer::Rescuer;
 use crate::{Ended, LOSS_ATTRIBUTE};
@@ -19,15 +19,15 @@ pub(super) fn is_loss_attribute(number: INodeNo, name: &OsStr) -> bool {
     number.0 == ROOT && name == LOSS_ATTRIBUTE
 }
 
-impl Kernel {
+impl FileSystem {
     /// Saves lost data until the mount ends, and keeps the kernel from serving it from the page cache.
     pub(crate) async fn watch_losses(self: Arc<Self>, mut ended: Ended) {
         while tokio::time::timeout(POLL_INTERVAL, ended.wait_for(Option::is_some)).await.is_err() {
             self.rescuer.save_losses().await;
             // During a handover, no process would answer the requests for which an invalidation can wait.
             for number in self.rescuer.take_spoiled().into_iter().filter(|_| !self.calls.is_draining()) {
-                let kernel = self.clone();
-                tokio::spawn(async move { kernel.invalidate_pages(number, 0, None).await });
+                let file_system = self.clone();
+                tokio::spawn(async move { file_system.invalidate_pages(number, 0, None).await });
             }
         }
     }

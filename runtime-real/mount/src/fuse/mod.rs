@@ -54,16 +54,16 @@ use flush_interrupts::Flushes;
 use just_opened::JustOpened;
 use pages::Pages;
 use prefetch::Prefetching;
-use requests::Serves;
+pub(crate) use replay::InheritedConnection;
+use requests::ServedUsers;
 pub(crate) use session::{Unmounter, mount_in_namespace};
-use stale::Stale;
+use stale::StaleReplies;
 use waiting::Waiting;
 
-pub(crate) struct Kernel {
+pub(crate) struct FileSystem {
     masters: Arc<Masters>,
-    serves: Serves,
-    /// Deleted files go to the trash.
-    keeps: bool,
+    served_users: ServedUsers,
+    uses_trash: bool,
     mode: CommitMode,
     writes: Arc<Writes>,
     rescuer: Arc<Rescuer>,
@@ -77,7 +77,7 @@ pub(crate) struct Kernel {
     directories: Mutex<HashMap<u64, Directory>>,
     /// The number of namespace changes made through this mount.
     changes: AtomicU64,
-    stale: Stale,
+    stale: StaleReplies,
     /// The start of the clock by which cached names expire.
     started: std::time::Instant,
     pages: Pages,
@@ -91,25 +91,26 @@ pub(crate) struct Kernel {
     calls: Arc<Calls>,
 }
 
-impl std::fmt::Debug for Kernel {
+impl std::fmt::Debug for FileSystem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Kernel")
     }
 }
 
-impl Kernel {
+impl FileSystem {
     pub(crate) async fn new(
         masters: Arc<Masters>,
-        (root, at): (&FileStatus, &Path),
+        root: &FileStatus,
+        at: &Path,
         options: &MountOptions,
         extra_groups: Vec<String>,
-    ) -> Kernel {
+    ) -> FileSystem {
         let owners = Owners::new(extra_groups);
         let known = Known::of(root, owners.of(root).await);
-        let serves = match masters.cluster.identity() {
-            _ if options.everybody => Serves::AllUsers,
-            identity if identity == current_identity() => Serves::Account(identity.groups),
-            _ => Serves::Named,
+        let served_users = match masters.cluster.identity() {
+            _ if options.everybody => ServedUsers::AllUsers,
+            identity if identity == current_identity() => ServedUsers::Account(identity.groups),
+            _ => ServedUsers::Named,
         };
         let mut nodes = Nodes::new(&root.path, known);
         nodes.set_entry_timeout(Span(options.timeouts.entries.as_nanos() as u64));
@@ -120,10 +121,10 @@ impl Kernel {
         let parents = rescue::parents(options.rescue_dir.as_deref(), at);
         let rescuer =
             Arc::new(Rescuer::new(masters.clone(), files.clone(), nodes.clone(), at.to_owned(), parents));
-        Kernel {
+        FileSystem {
             masters,
-            serves,
-            keeps: options.uses_trash,
+            served_users,
+            uses_trash: options.uses_trash,
             mode: options.mode,
             writes,
             rescuer,
@@ -135,7 +136,7 @@ impl Kernel {
             locks,
             directories: Mutex::default(),
             changes: AtomicU64::new(0),
-            stale: Stale::default(),
+            stale: StaleReplies::default(),
             started: std::time::Instant::now(),
             pages: Pages::default(),
             prefetching: Arc::default(),

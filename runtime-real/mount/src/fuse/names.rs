@@ -17,10 +17,10 @@ use cairn_core_types::name;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo, Mode};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::{errno, is_in_snapshot};
 use super::pages::Occasion;
-use super::requests::{FAST_FAIL_TIMEOUT, Serves};
+use super::requests::{FAST_FAIL_TIMEOUT, ServedUsers};
 use crate::files::REMOTE_UNLINK_GRACE;
 use crate::locked;
 
@@ -28,15 +28,18 @@ use crate::locked;
 /// handle closes.
 const OPEN_UNLINKED_KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
-/// A name in a directory.
-pub(super) type Name<'a> = (INodeNo, &'a str);
+#[derive(Clone, Copy)]
+pub(super) struct EntryName<'a> {
+    pub(super) parent: INodeNo,
+    pub(super) name: &'a str,
+}
 
 /// Converts a name to the escaped form in which the cluster holds it.
 pub(super) fn escaped(name: &OsStr) -> Cow<'_, str> {
     name::escape(name.as_bytes())
 }
 
-impl Kernel {
+impl FileSystem {
     /// Combines a new file's mode with the caller's umask, which does not apply under a default ACL.
     pub(super) async fn creation_mode(
         &self,
@@ -45,10 +48,11 @@ impl Kernel {
         mode: Mode,
         umask: Mode,
     ) -> Result<u16> {
-        let (mode, umask) = (mode.bits(), umask.bits());
+        let mode = mode.bits();
+        let umask = umask.bits();
         // The master can undo the umask only for the group and others. Few umasks affect the owner.
         let is_overridden =
-            mode & umask & 0o700 != 0 && self.look(context, parent, None).await?.has_default_acl;
+            mode & umask & 0o700 != 0 && self.fetch_attributes(context, parent, None).await?.has_default_acl;
         Ok(CreationMode::encode(mode, if is_overridden { umask & 0o077 } else { umask }))
     }
 
@@ -58,19 +62,18 @@ impl Kernel {
     }
 
     /// Returns the path by which to refer to a name in a request.
-    pub(super) fn child(&self, (parent, name): Name<'_>) -> Result<String> {
+    pub(super) fn child(&self, EntryName { parent, name }: EntryName<'_>) -> Result<String> {
         self.masters.naming().child(&locked(&self.nodes), parent.0, name).ok_or(Errno::ESTALE)
     }
 
     /// Like `child`, for a name that is to be created or removed. Fails inside snapshots.
-    fn changeable(&self, (parent, name): Name<'_>) -> Result<String> {
-        let there = locked(&self.nodes).at(parent.0, name);
-        match () {
-            () if is_in_snapshot(self.file(parent)) => Err(Errno::EROFS),
-            // The `.snapshot` directory itself.
-            () if there.is_some_and(|there| is_in_snapshot(self.file(INodeNo(there)))) => Err(Errno::EROFS),
-            () => self.child((parent, name)),
+    fn writable_path(&self, EntryName { parent, name }: EntryName<'_>) -> Result<String> {
+        let existing = locked(&self.nodes).at(parent.0, name);
+        let is_snapshot_directory = existing.is_some_and(|number| is_in_snapshot(self.file(INodeNo(number))));
+        if is_in_snapshot(self.file(parent)) || is_snapshot_directory {
+            return Err(Errno::EROFS);
         }
+        self.child(EntryName { parent, name })
     }
 
     /// Marks the directory pages fetched so far as possibly outdated.
@@ -79,75 +82,86 @@ impl Kernel {
     }
 
     /// Records a successful lookup and builds the reply for the kernel.
-    pub(super) async fn found(&self, (parent, name): Name<'_>, status: &FileStatus) -> EntryResponse {
+    pub(super) async fn record_entry(
+        &self,
+        EntryName { parent, name }: EntryName<'_>,
+        status: &FileStatus,
+    ) -> EntryResponse {
         self.acls.record(status, true);
         let seen = Known::of(status, self.owners.of(status).await);
         let known = self.names().found(status.node.0, parent.0, name, seen);
-        let known = self.tell(status.node.0, known, Occasion::Stat).await;
-        self.entry(status.node.0, &known, self.is_guess(status.node.0, &known))
+        let known = self.refresh_cache(status.node.0, known, Occasion::Stat).await;
+        self.entry(status.node.0, &known, self.is_length_provisional(status.node.0, &known))
     }
 
     /// Looks up a name at the master.
-    pub(super) async fn at(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<FileStatus> {
-        let request = MasterRequest::Stat { path: self.child((parent, name))? };
+    pub(super) async fn stat_entry(
+        &self,
+        context: &RequestContext,
+        EntryName { parent, name }: EntryName<'_>,
+    ) -> Result<FileStatus> {
+        let request = MasterRequest::Stat { path: self.child(EntryName { parent, name })? };
         let found = self.status(context, request).await?;
         let error = match found {
             Ok(status) => {
-                self.stale.has_found(context.pid(), status.node);
+                self.stale.record_found(context.pid(), status.node);
                 return Ok(status);
             }
             Err(error) => error,
         };
         if !crate::files::is_missing(&error) {
-            return Err(match self.refusal(context, &error, &[]) {
+            return Err(match self.errno_for(context, &error, &[]) {
                 // An invalid name cannot exist.
                 Errno::EINVAL => Errno::ENOENT,
                 other => other,
             });
         }
         // For a name that it had cached, the kernel repeats the lookup after any error.
-        let was_there = self.names().vanished(parent.0, name);
-        if !was_there {
-            self.check_absence(context, (parent, name), &error).await?;
-            self.stale.has_missed(context.pid(), self.file(parent));
+        let was_cached = self.names().vanished(parent.0, name);
+        if !was_cached {
+            self.check_absence(context, EntryName { parent, name }, &error).await?;
+            self.stale.record_missing(context.pid(), self.file(parent));
         }
         Err(errno(&error))
     }
 
     /// Returns the target of a symbolic link, which the kernel is following or a program is reading.
     pub(super) async fn link_target(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {
-        let status = match self.still_named(context, number).await? {
+        let status = match self.status_by_route(context, number).await? {
             Some(status) => status,
             None => self.status_of(context, number).await?,
         };
-        self.stale.has_followed(context.pid(), status.node);
+        self.stale.record_followed(context.pid(), status.node);
         if status.kind != FileKind::Link {
             return Err(Errno::EINVAL);
         }
         Ok(OsStr::from_bytes(&name::unescape_target(&status.notes)).into())
     }
 
-    pub(super) async fn find(&self, context: &RequestContext, name: Name<'_>) -> Result<EntryResponse> {
-        Ok(self.found(name, &self.at(context, name).await?).await)
+    pub(super) async fn find(&self, context: &RequestContext, name: EntryName<'_>) -> Result<EntryResponse> {
+        Ok(self.record_entry(name, &self.stat_entry(context, name).await?).await)
     }
 
     /// Creates a file of any type. The name must not exist.
-    pub(super) async fn make(
+    pub(super) async fn make_node(
         &self,
         context: &RequestContext,
-        name: Name<'_>,
+        name: EntryName<'_>,
         mode: u16,
-        kind: (FileKind, String),
+        kind: FileKind,
+        target: String,
     ) -> Result<FileStatus> {
-        self.make_at(context, (name.0, self.changeable(name)?), mode, kind).await
+        self.make_at(context, name.parent, self.writable_path(name)?, mode, kind, target).await
     }
 
     async fn make_at(
         &self,
         context: &RequestContext,
-        (parent, path): (INodeNo, String),
+        parent: INodeNo,
+        path: String,
         mode: u16,
-        (kind, target): (FileKind, String),
+        kind: FileKind,
+        target: String,
     ) -> Result<FileStatus> {
         // `bind` is the only call that does not retry after `ESTALE`.
         if kind != FileKind::Socket {
@@ -155,9 +169,9 @@ impl Kernel {
         }
         let options = self.masters.cluster.storage();
         let request = MasterRequest::MakeNode { path, mode, kind, target, options };
-        let made = self.status(context, request).await?;
-        let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
-        self.stale.is_over(context.pid());
+        let created = self.status(context, request).await?;
+        let mut status = created.map_err(|error| self.errno_for(context, &error, &[self.file(parent)]))?;
+        self.stale.clear(context.pid());
         self.names_changed();
         if status.node.0 == 0 {
             // A response that a master remembers from before its restart lacks the node id. A new file's node
@@ -170,18 +184,20 @@ impl Kernel {
     pub(super) async fn make_directory(
         &self,
         context: &RequestContext,
-        name: Name<'_>,
+        name: EntryName<'_>,
         mode: u16,
     ) -> Result<EntryResponse> {
         // Check this before building the path, so that the path is numbered whenever this is true.
-        let is_numbered = self.masters.are_current();
-        let path = self.changeable(name)?;
+        let is_numbered = self.masters.support_file_numbers();
+        let path = self.writable_path(name)?;
         if is_numbered {
-            let made = self.make_at(context, (name.0, path + "/"), mode, (FileKind::Regular, String::new()));
-            return Ok(self.found(name, &made.await?).await);
+            let created =
+                self.make_at(context, name.parent, path + "/", mode, FileKind::Regular, String::new());
+            return Ok(self.record_entry(name, &created.await?).await);
         }
-        let made = self.ask(context, MasterRequest::Mkdir { path, parents: false, mode }).await?;
-        made.map_err(|error| self.refusal(context, &error, &[]))?;
+        let created =
+            self.master_request(context, MasterRequest::Mkdir { path, parents: false, mode }).await?;
+        created.map_err(|error| self.errno_for(context, &error, &[]))?;
         self.names_changed();
         self.find(context, name).await
     }
@@ -191,33 +207,41 @@ impl Kernel {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        to: Name<'_>,
+        to: EntryName<'_>,
     ) -> Result<EntryResponse> {
-        let (file, path) = (self.file(number), self.changeable(to)?);
+        let file = self.file(number);
+        let path = self.writable_path(to)?;
         if is_in_snapshot(file) {
             return Err(Errno::EXDEV);
         }
         // The new name must not show fewer bytes than the old one.
         self.settle_for_new_name(context, number.0).await?;
         let linked = self.status(context, MasterRequest::Link { file, to: path }).await?;
-        let status = linked.map_err(|error| self.refusal(context, &error, &[file, self.file(to.0)]))?;
+        let status =
+            linked.map_err(|error| self.errno_for(context, &error, &[file, self.file(to.parent)]))?;
         self.names_changed();
         self.writes.step(|path| path.on_moved(file));
-        Ok(self.found(to, &FileStatus { node: file, ..status }).await)
+        Ok(self.record_entry(to, &FileStatus { node: file, ..status }).await)
     }
 
     /// Returns how long to retain a file that is being unlinked. `None` is the normal trash period.
     fn keep_ms(&self, number: Option<u64>) -> Option<u64> {
         let is_open = number.is_some_and(|number| self.writes.state().is_open(FileId(number)));
         match number {
-            Some(_) if is_open && !self.masters.are_latest() => Some(OPEN_UNLINKED_KEEP_MS),
-            _ if self.keeps && !is_open => None,
+            Some(_) if is_open && !self.masters.support_all_features() => Some(OPEN_UNLINKED_KEEP_MS),
+            _ if self.uses_trash && !is_open => None,
             _ => Some(REMOTE_UNLINK_GRACE.as_millis() as u64),
         }
     }
 
     /// Ends what the mount keeps for a file that has lost a name.
-    async fn lose_name(&self, cluster: &Cluster, number: Option<u64>, keep_ms: Option<u64>, entry: TrashId) {
+    async fn on_unlinked(
+        &self,
+        cluster: &Cluster,
+        number: Option<u64>,
+        keep_ms: Option<u64>,
+        entry: TrashId,
+    ) {
         let Some(number) = number else { return };
         if entry.0 != 0 && keep_ms == Some(OPEN_UNLINKED_KEEP_MS) {
             self.files.unlink(number, cluster, entry);
@@ -232,19 +256,20 @@ impl Kernel {
     pub(super) async fn remove_name(
         &self,
         context: &RequestContext,
-        name: Name<'_>,
+        name: EntryName<'_>,
         directory: bool,
     ) -> Result<()> {
-        let (path, cluster) = (self.changeable(name)?, self.cluster(context).await);
-        let number = locked(&self.nodes).at(name.0.0, name.1);
+        let path = self.writable_path(name)?;
+        let cluster = self.cluster(context).await;
+        let number = locked(&self.nodes).at(name.parent.0, name.name);
         let keep_ms = if directory { Some(0) } else { self.keep_ms(number) };
         let request = MasterRequest::Unlink { path, directory, keep_ms };
-        match self.answer(context, cluster.master(request)).await? {
-            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, number, keep_ms, entry).await,
+        match self.await_result(context, cluster.master(request)).await? {
+            Ok(MasterReply::Trashed(entry)) => self.on_unlinked(&cluster, number, keep_ms, entry).await,
             Ok(other) => unreachable!("unexpected response to Unlink: {other:?}"),
-            Err(error) => return Err(self.refusal(context, &error, &[self.file(name.0)])),
+            Err(error) => return Err(self.errno_for(context, &error, &[self.file(name.parent)])),
         }
-        locked(&self.nodes).unlinked(name.0.0, name.1);
+        locked(&self.nodes).unlinked(name.parent.0, name.name);
         self.names_changed();
         Ok(())
     }
@@ -253,7 +278,7 @@ impl Kernel {
     async fn check_movable(
         &self,
         context: &RequestContext,
-        (parent, name): Name<'_>,
+        EntryName { parent, name }: EntryName<'_>,
         to: INodeNo,
     ) -> Result<()> {
         let directory = {
@@ -262,9 +287,11 @@ impl Kernel {
                 .at(parent.0, name)
                 .filter(|number| nodes.known(*number).is_some_and(|known| known.directory))
         };
-        match directory.filter(|_| parent != to && !matches!(self.serves, Serves::AllUsers)) {
-            Some(number) => self.may(context, INodeNo(number), AccessFlags::W_OK).await,
-            None => Ok(()),
+        match directory {
+            Some(number) if parent != to && !matches!(self.served_users, ServedUsers::AllUsers) => {
+                self.test_access(context, INodeNo(number), AccessFlags::W_OK).await
+            }
+            _ => Ok(()),
         }
     }
 
@@ -272,23 +299,29 @@ impl Kernel {
     pub(super) async fn exchange(
         &self,
         context: &RequestContext,
-        first: Name<'_>,
-        second: Name<'_>,
+        first: EntryName<'_>,
+        second: EntryName<'_>,
     ) -> Result<()> {
-        let request =
-            MasterRequest::Exchange { first: self.changeable(first)?, second: self.changeable(second)? };
-        for ((parent, name), other) in [(first, second.0), (second, first.0)] {
-            self.check_movable(context, (parent, name), other).await?;
+        let request = MasterRequest::Exchange {
+            first: self.writable_path(first)?,
+            second: self.writable_path(second)?,
+        };
+        for (EntryName { parent, name }, other) in [(first, second.parent), (second, first.parent)] {
+            self.check_movable(context, EntryName { parent, name }, other).await?;
             let Some(number) = locked(&self.nodes).at(parent.0, name) else { continue };
             // Each file replaces the other, so a crash must not leave it empty.
             self.settle_for_new_name(context, number).await?;
         }
-        match self.ask(context, request).await? {
-            Ok(_) => self.names().exchanged((first.0.0, first.1), (second.0.0, second.1)),
+        match self.master_request(context, request).await? {
+            Ok(_) => self.names().exchanged((first.parent.0, first.name), (second.parent.0, second.name)),
             // The masters are of an earlier release. Programs fall back to renames on this error.
             Err(ClientError::Master(MasterError::Protocol(_))) => return Err(Errno::EINVAL),
             Err(error) => {
-                return Err(self.refusal(context, &error, &[self.file(first.0), self.file(second.0)]));
+                return Err(self.errno_for(
+                    context,
+                    &error,
+                    &[self.file(first.parent), self.file(second.parent)],
+                ));
             }
         }
         self.names_changed();
@@ -299,13 +332,14 @@ impl Kernel {
     pub(super) async fn rename_entry(
         &self,
         context: &RequestContext,
-        from: Name<'_>,
-        to: Name<'_>,
+        from: EntryName<'_>,
+        to: EntryName<'_>,
         replace: bool,
     ) -> Result<()> {
-        let (path, new_path) = (self.changeable(from)?, self.changeable(to)?);
-        self.check_movable(context, from, to.0).await?;
-        let [old, new] = [from, to].map(|(parent, name)| (parent.0, name));
+        let path = self.writable_path(from)?;
+        let new_path = self.writable_path(to)?;
+        self.check_movable(context, from, to.parent).await?;
+        let [old, new] = [from, to].map(|EntryName { parent, name }| (parent.0, name));
         let (moved, replaced) = {
             let nodes = locked(&self.nodes);
             (nodes.at(old.0, old.1), nodes.at(new.0, new.1))
@@ -314,14 +348,19 @@ impl Kernel {
             // Flush first, or a crash could leave an empty file in place of a good one.
             self.settle_for_new_name(context, moved).await?;
         }
-        let (cluster, keep_ms) = (self.cluster(context).await, self.keep_ms(replaced));
+        let cluster = self.cluster(context).await;
+        let keep_ms = self.keep_ms(replaced);
         let request = MasterRequest::Move { from: path, to: new_path, replace, keep_ms };
-        match self.answer(context, cluster.master(request)).await? {
-            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, replaced, keep_ms, entry).await,
+        match self.await_result(context, cluster.master(request)).await? {
+            Ok(MasterReply::Trashed(entry)) => self.on_unlinked(&cluster, replaced, keep_ms, entry).await,
             Ok(other) => unreachable!("unexpected response to Move: {other:?}"),
-            Err(error) => return Err(self.refusal(context, &error, &[self.file(from.0), self.file(to.0)])),
+            Err(error) => {
+                return Err(self.errno_for(context, &error, &[self.file(from.parent), self.file(to.parent)]));
+            }
         }
-        if let Some(moved) = moved.filter(|_| from.0 != to.0) {
+        if let Some(moved) = moved
+            && from.parent != to.parent
+        {
             self.writes.step(|path| path.on_moved(FileId(moved)));
         }
         if moved != replaced || moved.is_none() {

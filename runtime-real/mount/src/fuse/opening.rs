@@ -10,12 +10,12 @@ use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::{io_errno, is_in_snapshot};
 use super::immediate::if_ready;
-use super::names::Name;
+use super::names::EntryName;
 use super::pages::Occasion;
-use crate::files::{Handle, OpenMode};
+use crate::files::{Handle, OpenMode, OpenRequest};
 use crate::{CommitMode, locked};
 
 /// The open flag that the kernel sets for a file that is being executed.
@@ -23,7 +23,7 @@ const FMODE_EXEC: i32 = 0x20;
 /// How many times to try a name that other clients keep creating and removing.
 const TRIES: u32 = 10;
 
-fn how(flags: OpenFlags) -> OpenMode {
+fn open_mode_of(flags: OpenFlags) -> OpenMode {
     OpenMode {
         reads: flags.acc_mode() != OpenAccMode::O_WRONLY,
         writes: flags.acc_mode() != OpenAccMode::O_RDONLY,
@@ -33,20 +33,21 @@ fn how(flags: OpenFlags) -> OpenMode {
 }
 
 fn needs(flags: OpenFlags) -> AccessFlags {
-    let (how, mut needs) = (how(flags), AccessFlags::empty());
-    needs.set(AccessFlags::R_OK, how.reads);
-    needs.set(AccessFlags::W_OK, how.writes || flags.0 & libc::O_TRUNC != 0);
+    let open_mode = open_mode_of(flags);
+    let mut needs = AccessFlags::empty();
+    needs.set(AccessFlags::R_OK, open_mode.reads);
+    needs.set(AccessFlags::W_OK, open_mode.writes || flags.0 & libc::O_TRUNC != 0);
     needs.set(AccessFlags::X_OK, flags.0 & FMODE_EXEC != 0);
     needs
 }
 
-fn opened(id: u64, how: OpenMode) -> OpenResponse {
+fn opened(id: u64, open_mode: OpenMode) -> OpenResponse {
     // Stale pages were already invalidated.
-    let flags = if how.is_direct { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
+    let flags = if open_mode.is_direct { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
     OpenResponse::new(FileHandle(id), flags | FopenFlags::FOPEN_KEEP_CACHE)
 }
 
-impl Kernel {
+impl FileSystem {
     pub(super) fn handle(&self, handle: FileHandle) -> Result<Arc<Handle>> {
         // The kernel passes only handles that were open, so a crashed predecessor had this one.
         self.files.at(handle.0).ok_or(Errno::ESTALE)
@@ -56,20 +57,29 @@ impl Kernel {
     pub(super) async fn handle_for(
         &self,
         context: &RequestContext,
-        (status, epoch): (&FileStatus, RoomEpoch),
-        how: OpenMode,
+        status: &FileStatus,
+        epoch: RoomEpoch,
+        open_mode: OpenMode,
     ) -> Result<Arc<Handle>> {
         let opener = self.cluster(context).await;
-        let clusters = (opener.identity(), self.data_cluster(opener));
-        let opening = self.files.open(self.files.handle(), clusters, (status, epoch), how);
-        self.answer(context, opening).await?.map_err(|error| self.refusal(context, &error, &[status.node]))
+        let request = OpenRequest {
+            id: self.files.handle(),
+            opener: opener.identity(),
+            cluster: self.data_cluster(opener),
+            epoch,
+            open_mode,
+        };
+        let opening = self.files.open(request, status);
+        self.await_result(context, opening)
+            .await?
+            .map_err(|error| self.errno_for(context, &error, &[status.node]))
     }
 
     /// Counts a handle that the kernel is about to get.
     fn record_open(&self, handle: &Handle) {
         let mut nodes = locked(&self.nodes);
         nodes.opened(handle.file.number);
-        if handle.how.writes {
+        if handle.open_mode.writes {
             handle.file.path.get_or_init(|| nodes.path(handle.file.number));
         }
     }
@@ -80,54 +90,55 @@ impl Kernel {
         number: INodeNo,
         flags: OpenFlags,
     ) -> Result<OpenResponse> {
-        let since = self.begin_open(number.0, context.pid(), how(flags).writes);
+        let since = self.begin_open(number.0, context.pid(), open_mode_of(flags).writes);
         self.try_settle_attributes(context, number).await?;
         let epoch = self.writes.state().room_epoch();
-        let status = match self.still_named(context, number).await? {
+        let status = match self.status_by_route(context, number).await? {
             Some(status) => status,
             None => self.status_of(context, number).await?,
         };
-        self.stale.is_over(context.pid());
+        self.stale.clear(context.pid());
         let mut needs = needs(flags);
         // Executing needs no read permission, but the master would refuse the reads of any user but root.
         if needs.contains(AccessFlags::X_OK) && self.acts_as_root() {
             needs.remove(AccessFlags::R_OK);
         }
         self.check_access(context, &status, needs).await?;
-        let seen = self.seen(number.0, &status).await;
-        let handle = self.handle_for(context, (&status, epoch), how(flags)).await?;
+        let seen = self.record_status(number.0, &status).await;
+        let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
         self.record_open(&handle);
         // Close-to-open consistency: an open sees what other clients have written.
-        let known = self.tell(number.0, seen, Occasion::Open).await;
+        let known = self.refresh_cache(number.0, seen, Occasion::Open).await;
         self.just_opened.opened(number.0, since, known);
-        Ok(opened(handle.id, handle.how))
+        Ok(opened(handle.id, handle.open_mode))
     }
 
     pub(super) async fn create_file(
         &self,
         context: &RequestContext,
-        name: Name<'_>,
+        name: EntryName<'_>,
         mode: u16,
         flags: OpenFlags,
     ) -> Result<(EntryResponse, OpenResponse)> {
         let epoch = self.writes.state().room_epoch();
         let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
-        self.stale.is_over(context.pid());
+        self.stale.clear(context.pid());
         let number = status.node.0;
-        let handle = self.handle_for(context, (&status, epoch), how(flags)).await?;
+        let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
         if !is_new && flags.0 & libc::O_TRUNC != 0 {
-            self.cut(context, &handle, 0).await.inspect_err(|_| self.files.close(handle.id))?;
+            self.truncate(context, &handle, 0).await.inspect_err(|_| self.files.close(handle.id))?;
         }
         if is_new {
             self.keep_creators_access(context, &status, handle.id).await?;
         }
-        if is_new && handle.how.writes && self.mode != CommitMode::Sync {
+        if is_new && handle.open_mode.writes && self.mode != CommitMode::Sync {
             self.writes.step(|path| path.begin_deferral(status.node, handle.opener.clone()));
         }
-        self.found(name, &status).await;
+        self.record_entry(name, &status).await;
         self.record_open(&handle);
-        let known = self.tell(number, self.seen(number, &status).await, Occasion::Open).await;
-        Ok((self.entry(number, &known, false), opened(handle.id, handle.how)))
+        let known =
+            self.refresh_cache(number, self.record_status(number, &status).await, Occasion::Open).await;
+        Ok((self.entry(number, &known, false), opened(handle.id, handle.open_mode)))
     }
 
     /// Handles `O_TMPFILE`.
@@ -141,18 +152,20 @@ impl Kernel {
         if is_in_snapshot(self.file(parent)) {
             return Err(Errno::EROFS);
         }
-        if !self.masters.are_latest() {
+        if !self.masters.support_all_features() {
             return Err(Errno::EOPNOTSUPP);
         }
         self.check_fence()?;
         self.check_directory(context, parent).await?;
-        let (directory, options) = (self.path(parent)?, self.masters.cluster.storage());
+        let directory = self.path(parent)?;
+        let options = self.masters.cluster.storage();
         let epoch = self.writes.state().room_epoch();
-        let made = self.status(context, MasterRequest::MakeUnnamed { directory, mode, options }).await?;
-        let status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
-        self.stale.is_over(context.pid());
-        let (number, known) = (status.node.0, Known::of(&status, self.owners.of(&status).await));
-        let handle = self.handle_for(context, (&status, epoch), how(flags)).await?;
+        let created = self.status(context, MasterRequest::MakeUnnamed { directory, mode, options }).await?;
+        let status = created.map_err(|error| self.errno_for(context, &error, &[self.file(parent)]))?;
+        self.stale.clear(context.pid());
+        let number = status.node.0;
+        let known = Known::of(&status, self.owners.of(&status).await);
+        let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
         self.keep_creators_access(context, &status, handle.id).await?;
         self.acls.record(&status, true);
         let mut nodes = self.names();
@@ -160,7 +173,7 @@ impl Kernel {
         nodes.found(number, parent.0, "", known);
         nodes.vanished(parent.0, "");
         nodes.opened(number);
-        Ok((self.entry(number, &known, false), opened(handle.id, handle.how)))
+        Ok((self.entry(number, &known, false), opened(handle.id, handle.open_mode)))
     }
 
     /// A program may read the file that it has just created, whatever the mode.
@@ -180,17 +193,17 @@ impl Kernel {
     async fn make_or_find(
         &self,
         context: &RequestContext,
-        name: Name<'_>,
+        name: EntryName<'_>,
         mode: u16,
         flags: OpenFlags,
     ) -> Result<(FileStatus, bool)> {
         for _ in 0..TRIES {
-            match self.make(context, name, mode, (FileKind::Regular, String::new())).await {
+            match self.make_node(context, name, mode, FileKind::Regular, String::new()).await {
                 // Another client created it first.
                 Err(Errno::EEXIST) if flags.0 & libc::O_EXCL == 0 => {}
-                made => return Ok((made?, true)),
+                created => return Ok((created?, true)),
             }
-            match self.at(context, name).await {
+            match self.stat_entry(context, name).await {
                 Ok(status) if status.directory => return Err(Errno::EISDIR),
                 // The kernel has to follow links itself.
                 Ok(status) if status.kind != FileKind::Regular => break,
@@ -212,7 +225,7 @@ impl Kernel {
         if closed == Ok(Reply::Done) && self.locks.is_used(target.file) {
             let locks = self.locks.clone();
             let announcing = async move {
-                let _turn = locks.turn(target.file).await;
+                let _guard = locks.lock_file(target.file).await;
                 locks.announce_close(target.file, id.0).await;
                 Ok(())
             };
@@ -229,12 +242,12 @@ impl Kernel {
         let Some(handle) = self.files.at(id.0) else { return };
         let target = handle.target(0);
         handle.is_released.store(true, Ordering::Relaxed);
-        let turn = self.locks.turn(target.file).await;
+        let file_guard = self.locks.lock_file(target.file).await;
         // No program waits for the result. The write path keeps the data and the locks until it has stored the data.
         let _ = self.writes.call(target, FileCall::Release).await;
         self.locks.forget_handle(target.file, id.0);
-        drop(turn);
-        if handle.how.writes {
+        drop(file_guard);
+        if handle.open_mode.writes {
             self.just_opened.forget(number.0);
         }
         // The kernel has few slots for background requests, so `release` must not wait for an outage to end.

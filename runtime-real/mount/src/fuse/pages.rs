@@ -9,8 +9,8 @@ use cairn_client::FileId;
 use cairn_core_mount::{Cached, Known};
 use fuser::{INodeNo, Notifier};
 
-use super::Kernel;
-use crate::file_mutex::Turns;
+use super::FileSystem;
+use crate::file_mutex::FileMutexes;
 use crate::locked;
 
 /// How long an attribute request waits for a file's last byte.
@@ -33,7 +33,7 @@ pub(super) enum Occasion {
 
 #[derive(Default)]
 pub(super) struct Pages {
-    turns: Turns,
+    mutexes: FileMutexes,
     /// When each file's pages were last invalidated. The kernel ignores the reply that caused it, and repeats
     /// the request.
     dropped: Mutex<HashMap<u64, Instant>>,
@@ -69,10 +69,11 @@ impl Pages {
     }
 }
 
-impl Kernel {
+impl FileSystem {
     /// Returns a file's attributes including local writes. No later read ends before that length.
     pub(super) fn with_written(&self, number: u64, seen: Known) -> Known {
-        let (file, may_be_mapped) = (FileId(number), seen.holes > 0 && self.files.may_be_mapped(number));
+        let file = FileId(number);
+        let may_be_mapped = seen.holes > 0 && self.files.may_be_mapped(number);
         let (mut nodes, mut writes) = (locked(&self.nodes), self.writes.state());
         let mut known = nodes.with_written(number, seen, |version| writes.sight(file, version));
         writes.show_deferred(file, &mut known);
@@ -95,27 +96,27 @@ impl Kernel {
         (dropped.elapsed() < IGNORED_REPLY_TTL).then(|| locked(&self.nodes).known(number))?
     }
 
-    pub(super) fn cached(&self, number: u64, note: impl FnOnce(&mut Cached)) {
-        locked(&self.nodes).cached(number).map(note);
+    pub(super) fn cached(&self, number: u64, update: impl FnOnce(&mut Cached)) {
+        locked(&self.nodes).cached(number).map(update);
     }
 
     /// Invalidates stale pages and returns the attributes to report to the kernel.
     ///
     /// This waits for locked pages, so it must not be called for requests during which the kernel holds some:
     /// reads, writes through the page cache, and size changes.
-    pub(super) async fn tell(&self, number: u64, seen: Known, occasion: Occasion) -> Known {
+    pub(super) async fn refresh_cache(&self, number: u64, seen: Known, occasion: Occasion) -> Known {
         self.prepare(number, seen, occasion, true).await
     }
 
     /// Returns whether a length includes unsent appends. Another client may append first, and the length
     /// would then end inside its record.
-    pub(super) fn is_guess(&self, number: u64, told: &Known) -> bool {
+    pub(super) fn is_length_provisional(&self, number: u64, reported: &Known) -> bool {
         let stored = locked(&self.nodes).known(number);
-        stored.is_some_and(|stored| stored.length != told.length) && self.is_appended_to(number)
+        stored.is_some_and(|stored| stored.length != reported.length) && self.is_appended_to(number)
     }
 
     fn is_appended_to(&self, number: u64) -> bool {
-        self.files.find(number, |handle| handle.how.writes && handle.how.is_direct).is_some()
+        self.files.find(number, |handle| handle.open_mode.writes && handle.open_mode.is_direct).is_some()
     }
 
     /// `may_send` is set if a read is about to follow, which would flush the appends anyway.
@@ -138,16 +139,16 @@ impl Kernel {
         if occasion != Occasion::Open && outdated(&known).is_none() {
             return known;
         }
-        let _turn = self.pages.turns.take(number).await;
+        let _guard = self.pages.mutexes.take(number).await;
         let known = self.with_written(number, seen);
         let Some((from, has_grown, is_in_use)) = outdated(&known) else { return known };
         self.pages.await_idle(number).await;
-        self.notify(Box::new(move |kernel| {
-            let invalidate = || kernel.inval_inode(INodeNo(number), from as i64, 0);
+        self.notify(Box::new(move |notifier| {
+            let invalidate = || notifier.inval_inode(INodeNo(number), from as i64, 0);
             // `sendfile` and `copy_file_range` stop at the kernel's length without asking for a new one. Storing
             // the last byte raises it. While no descriptor exists, a placeholder saves reading that byte.
             if has_grown && !is_in_use {
-                let _ = invalidate().and_then(|()| kernel.store(INodeNo(number), known.length - 1, &[0]));
+                let _ = invalidate().and_then(|()| notifier.store(INodeNo(number), known.length - 1, &[0]));
             }
             invalidate()
         }))
@@ -162,7 +163,7 @@ impl Kernel {
         known
     }
 
-    /// Like `tell`, but from cached attributes, so the kernel's next request still goes to the master.
+    /// Like `refresh_cache`, but from cached attributes, so the kernel's next request still goes to the master.
     pub(super) async fn notify_from_cache(&self, number: u64) {
         let Some(known) = locked(&self.nodes).known(number) else { return };
         self.prepare(number, known, Occasion::Stat, false).await;
@@ -171,12 +172,13 @@ impl Kernel {
 
     /// Stores a file's last byte in the page cache, which updates the kernel's length. Applications do see
     /// the reply that the kernel ignores, and their reads would otherwise end early.
-    async fn extend(&self, number: u64, (content, length): (FileId, u64), sends: bool) {
-        let Some(handle) = self.files.find(number, |handle| handle.how.reads) else { return };
+    async fn extend(&self, number: u64, version: (FileId, u64), may_send: bool) {
+        let (content, length) = version;
+        let Some(handle) = self.files.find(number, |handle| handle.open_mode.reads) else { return };
         // The kernel already knows about local positioned writes.
         let is_same = || {
             let sight = self.writes.state().sight(FileId(number), Default::default());
-            sight.is_some_and(|sight| (sends || sight.held.is_none()) && sight.stored.0 == content)
+            sight.is_some_and(|sight| (may_send || sight.held.is_none()) && sight.stored.0 == content)
         };
         if !is_same() {
             return;
@@ -188,15 +190,16 @@ impl Kernel {
         };
         self.pages.await_idle(number).await;
         if is_same() && !last.is_empty() {
-            self.notify(Box::new(move |kernel| kernel.store(INodeNo(number), length - 1, &last))).await;
+            self.notify(Box::new(move |notifier| notifier.store(INodeNo(number), length - 1, &last))).await;
         }
     }
 
     /// Drops cached pages, up to the end of the file if there is no `length`. The kernel first writes back the dirty ones.
     pub(super) async fn invalidate_pages(&self, number: u64, offset: u64, length: Option<u64>) {
         self.pages.await_idle(number).await;
-        let (offset, length) = (offset as i64, length.unwrap_or(0) as i64);
-        self.notify(Box::new(move |kernel| kernel.inval_inode(INodeNo(number), offset, length))).await;
+        let offset = offset as i64;
+        let length = length.unwrap_or(0) as i64;
+        self.notify(Box::new(move |notifier| notifier.inval_inode(INodeNo(number), offset, length))).await;
     }
 
     /// Makes the kernel write back the dirty pages of all shared mappings. Returns false if that takes longer than `timeout`.
@@ -204,17 +207,18 @@ impl Kernel {
         let open: BTreeSet<u64> = self.files.handles().iter().map(|handle| handle.file.number).collect();
         let mut tasks = tokio::task::JoinSet::new();
         for number in open.into_iter().filter(|number| self.files.may_be_mapped(*number)) {
-            let kernel = self.clone();
-            tasks.spawn(async move { kernel.invalidate_pages(number, 0, None).await });
+            let file_system = self.clone();
+            tasks.spawn(async move { file_system.invalidate_pages(number, 0, None).await });
         }
         tokio::time::timeout(timeout, tasks.join_all()).await.is_ok()
     }
 
-    pub(super) async fn notify(&self, news: Notification) {
-        let (notifier, isolation) = (self.notifier.clone(), self.calls.isolation.get().cloned());
+    pub(super) async fn notify(&self, notification: Notification) {
+        let notifier = self.notifier.clone();
+        let isolation = self.calls.isolation.get().cloned();
         let running = self.calls.notifying();
         // It fails if the kernel has forgotten the file.
-        let send = move || drop(notifier.get().map(news));
+        let send = move || drop(notifier.get().map(notification));
         let sending = tokio::task::spawn_blocking(move || {
             match isolation {
                 Some(isolation) => isolation.run(send),

@@ -11,14 +11,14 @@ use cairn_core_types::time::Time;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::errno;
-use super::names::Name;
+use super::names::EntryName;
 use super::stale::is_creating_a_name;
 use crate::files::is_missing;
 use crate::locked;
 
-impl Kernel {
+impl FileSystem {
     /// Locks the inode table for a use that depends on the age of cached names.
     pub(super) fn names(&self) -> MutexGuard<'_, Nodes> {
         let mut nodes = locked(&self.nodes);
@@ -52,10 +52,11 @@ impl Kernel {
     /// Finds the last name of a route that another client has changed. Programs that work below it then need no retries.
     async fn find_broken_name(&self, context: &RequestContext, route: &Route) -> Result<()> {
         for (index, (name, number)) in route.names.iter().enumerate().rev() {
-            let above = index.checked_sub(1).map_or(route.start, |above| route.names[above].1);
-            let status = self.status_at(context, self.child((INodeNo(above), name)).ok()).await?;
+            let parent = index.checked_sub(1).map_or(route.start, |parent| route.names[parent].1);
+            let status =
+                self.status_at(context, self.child(EntryName { parent: INodeNo(parent), name }).ok()).await?;
             if status.is_none_or(|status| status.node.0 != *number) {
-                self.names().broken(*number, above, name);
+                self.names().broken(*number, parent, name);
                 break;
             }
         }
@@ -64,7 +65,7 @@ impl Kernel {
 
     /// Returns the status of a file that is being opened, or of a link that is being followed, if the cached path still leads to it. Returns
     /// `None` if the caller wants this inode regardless of its name.
-    pub(super) async fn still_named(
+    pub(super) async fn status_by_route(
         &self,
         context: &RequestContext,
         number: INodeNo,
@@ -80,7 +81,7 @@ impl Kernel {
         Ok(status)
     }
 
-    /// Like `still_named`, for a directory that is being opened.
+    /// Like `status_by_route`, for a directory that is being opened.
     pub(super) async fn check_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let route = self.names().route(number.0);
         let is_broken = !route.names.is_empty() && self.follow(context, &route).await?.is_none();
@@ -93,7 +94,7 @@ impl Kernel {
     /// Checks the path of a directory in which a name is about to be created. The lookup of that name has already asked the master.
     pub(super) fn check_parent(&self, context: &RequestContext, parent: INodeNo) -> Result<()> {
         let is_doubted = is_doubted(context, &self.names().route(parent.0));
-        match is_doubted && !self.stale.creates_again(context.pid(), self.file(parent)) {
+        match is_doubted && !self.stale.is_create_retry(context.pid(), self.file(parent)) {
             true => Err(Errno::ESTALE),
             false => Ok(()),
         }
@@ -101,24 +102,25 @@ impl Kernel {
 
     /// Fails with `ESTALE`, unless the kernel has just looked up the caller's whole path again.
     pub(super) fn require_fresh_walk(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        if self.stale.opens_again(context.pid(), self.file(number)) { Ok(()) } else { Err(Errno::ESTALE) }
+        if self.stale.is_open_retry(context.pid(), self.file(number)) { Ok(()) } else { Err(Errno::ESTALE) }
     }
 
     /// Checks the path of a directory that lacks a name. Fails with `ESTALE` if a directory that has taken over that path has the name.
     pub(super) async fn check_absence(
         &self,
         context: &RequestContext,
-        (parent, name): Name<'_>,
+        EntryName { parent, name }: EntryName<'_>,
         error: &ClientError,
     ) -> Result<()> {
         let route = self.names().route(parent.0);
         if !route.names.is_empty()
-            && !self.is_located_by(error, &route, (parent, name))
+            && !self.is_located_by(error, &route, EntryName { parent, name })
             && self.follow(context, &route).await?.is_none()
         {
             self.find_broken_name(context, &route).await?;
         }
-        let (routes, mut successor) = (self.names().former_routes(parent.0), None);
+        let routes = self.names().former_routes(parent.0);
+        let mut successor = None;
         for former in routes {
             let path = self.path_of(&former).map(|path| format!("{}/{name}", path.trim_end_matches('/')));
             successor = self.status_at(context, path).await?;
@@ -129,13 +131,18 @@ impl Kernel {
         let Some(successor) = successor else { return Ok(()) };
         // The kernel does not retry such a call after its lookup, only after the next request.
         let is_final = is_creating_a_name(context.pid())
-            || self.stale.misses_again(context.pid(), self.file(parent), successor.node);
+            || self.stale.is_lookup_retry(context.pid(), self.file(parent), successor.node);
         if is_final { Ok(()) } else { Err(Errno::ESTALE) }
     }
 
     /// Whether the path that an error carries, which the cluster has built from the directory's current place, is the cached one. This saves a
     /// request for almost every missing name.
-    fn is_located_by(&self, error: &ClientError, route: &Route, (parent, name): Name<'_>) -> bool {
+    fn is_located_by(
+        &self,
+        error: &ClientError,
+        route: &Route,
+        EntryName { parent, name }: EntryName<'_>,
+    ) -> bool {
         let ClientError::Master(MasterError::NotFound(path)) = error else { return false };
         let directory = path.strip_suffix(name).and_then(|path| path.strip_suffix('/'));
         let absolute = || locked(&self.nodes).path(parent.0);

@@ -6,19 +6,20 @@ use cairn_core_mount::write_path::AttributeChanges;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::{errno, is_in_snapshot};
-use super::requests::Serves;
+use super::names::EntryName;
+use super::requests::ServedUsers;
 use crate::locked;
 
 pub(super) fn is_root(cluster: &Cluster) -> bool {
     cluster.identity().user == "root"
 }
 
-impl Kernel {
+impl FileSystem {
     /// Returns whether the mount serves all users.
     pub(super) fn is_shared(&self) -> bool {
-        matches!(self.serves, Serves::AllUsers)
+        matches!(self.served_users, ServedUsers::AllUsers)
     }
 
     /// Returns whether all data is read and written as root, which no later change of permissions affects.
@@ -32,24 +33,24 @@ impl Kernel {
     }
 
     /// Returns whether these changes could take a permission away from a program that has a file open.
-    pub(super) fn may_revoke_access(&self, number: INodeNo, wanted: &AttributeChanges) -> bool {
+    pub(super) fn may_revoke_access(&self, number: INodeNo, requested: &AttributeChanges) -> bool {
         let Some(Known { mode, owner, .. }) = locked(&self.nodes).known(number.0) else { return false };
-        let removed = mode & !wanted.mode.unwrap_or(mode);
-        let is_given_away = [(&wanted.owner, owner.0), (&wanted.group, owner.1)]
+        let removed = mode & !requested.mode.unwrap_or(mode);
+        let changes_owner = [(&requested.owner, owner.0), (&requested.group, owner.1)]
             .iter()
             .any(|(new, old)| new.as_ref().is_some_and(|(id, _)| id != old));
         // The only user of a private mount is the owner, whom the master always allows to write.
-        if self.is_shared() { removed != 0 || is_given_away } else { removed & 0o500 != 0 }
+        if self.is_shared() { removed != 0 || changes_owner } else { removed & 0o500 != 0 }
     }
 
     /// Holds the open files now, if their access depends on the permissions of this file or directory.
     pub(super) async fn hold_open_files(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let is_directory = locked(&self.nodes).known(number.0).is_some_and(|known| known.directory);
         let is_affected = is_directory || self.files.has_handles(number.0);
-        if !is_affected || self.acts_as_root() || !self.masters.are_latest() {
+        if !is_affected || self.acts_as_root() || !self.masters.support_all_features() {
             return Ok(());
         }
-        match self.answer(context, self.holds.hold_all()).await? {
+        match self.await_result(context, self.holds.hold_all()).await? {
             Err(error @ ClientError::Timeout(_)) => Err(errno(&error)),
             // A refusal must not keep a program from changing permissions.
             _ => Ok(()),
@@ -61,48 +62,49 @@ impl Kernel {
         &self,
         context: &RequestContext,
         status: &FileStatus,
-        wanted: AccessFlags,
+        requested: AccessFlags,
     ) -> Result<()> {
-        if wanted.contains(AccessFlags::W_OK) && is_in_snapshot(status.node) {
+        if requested.contains(AccessFlags::W_OK) && is_in_snapshot(status.node) {
             return Err(Errno::EROFS);
         }
-        let (identity, needs) = (self.cluster(context).await.identity(), wanted.bits() as u16 & 7);
+        let identity = self.cluster(context).await.identity();
+        let needs = requested.bits() as u16 & 7;
         let is_allowed = match identity.groups.is_empty() {
             // In a secure cluster, only the master knows a user's groups.
             true => status.permissions().could_allow(&identity.user, needs),
             false => status.permissions().allows(&identity.user, &identity.groups, needs),
         };
-        let is_denied = wanted.contains(AccessFlags::W_OK) && status.write_access.is_denied;
+        let is_denied = requested.contains(AccessFlags::W_OK) && status.write_access.is_denied;
         if is_allowed && !is_denied { Ok(()) } else { Err(Errno::EACCES) }
     }
 
     /// Handles `access`.
-    pub(super) async fn may(
+    pub(super) async fn test_access(
         &self,
         context: &RequestContext,
         number: INodeNo,
-        wanted: AccessFlags,
+        requested: AccessFlags,
     ) -> Result<()> {
         self.settle_attributes(context, number).await?;
         let status = self.status_of(context, number).await?;
-        self.check_access(context, &status, wanted).await?;
+        self.check_access(context, &status, requested).await?;
         if !self.cluster(context).await.identity().groups.is_empty() {
             return Ok(());
         }
         // The groups are unknown here, so probe with requests that need the permission.
-        let mut trials = Vec::new();
-        if wanted.contains(AccessFlags::R_OK) {
-            trials.push(match status.directory {
+        let mut probes = Vec::new();
+        if requested.contains(AccessFlags::R_OK) {
+            probes.push(match status.directory {
                 true => MasterRequest::List { path: self.path(number)?, after: None, limit: 1 },
                 false => MasterRequest::LocateFile { file: status.id, offset: 0, length: 0 },
             });
         }
-        if wanted.contains(AccessFlags::X_OK) && status.directory {
-            trials.push(MasterRequest::Stat { path: self.child((number, "-"))? });
+        if requested.contains(AccessFlags::X_OK) && status.directory {
+            probes.push(MasterRequest::Stat { path: self.child(EntryName { parent: number, name: "-" })? });
         }
-        for trial in trials {
+        for probe in probes {
             if let Err(ClientError::Master(MasterError::PermissionDenied { .. })) =
-                self.ask(context, trial).await?
+                self.master_request(context, probe).await?
             {
                 return Err(Errno::EACCES);
             }

@@ -12,7 +12,7 @@ use cairn_core_types::time::Time;
 use fuser::INodeNo;
 use tokio::sync::Notify;
 
-use super::Kernel;
+use super::FileSystem;
 use crate::files::Handle;
 use crate::locked;
 
@@ -43,12 +43,7 @@ impl Prefetching {
         Time(self.started.elapsed().as_nanos() as u64)
     }
 
-    async fn fetch(
-        self: Arc<Self>,
-        cluster: Cluster,
-        (directory, path): (u64, String),
-        after: Option<String>,
-    ) {
+    async fn fetch(self: Arc<Self>, cluster: Cluster, directory: u64, path: String, after: Option<String>) {
         let fetching = async {
             let located = locate_batch(&cluster, path, after).await?;
             let selected = locked(&self.prefetcher).select(located);
@@ -84,14 +79,14 @@ impl Prefetching {
     }
 }
 
-impl Kernel {
+impl FileSystem {
     /// Returns the content id and length of a small file that was just opened, and that no program here is writing.
     fn small_version(&self, handle: &Handle) -> Option<(FileId, u64)> {
         let number = handle.file.number;
         let is_clean = self.writes.state().accepted_if_clean(handle.target(0)).is_some();
         if !is_clean
             || handle.opened.elapsed() >= VERSION_TTL
-            || self.files.find(number, |other| other.how.writes).is_some()
+            || self.files.find(number, |other| other.open_mode.writes).is_some()
         {
             return None;
         }
@@ -103,7 +98,8 @@ impl Kernel {
 
     /// Reads a small file from memory, if it was prefetched or has just been written here.
     pub(super) fn read_cached(&self, handle: &Handle, offset: u64, size: usize) -> Option<Bytes> {
-        let (version, reader) = (self.small_version(handle)?, handle.file.cluster.identity());
+        let version = self.small_version(handle)?;
+        let reader = handle.file.cluster.identity();
         let now = self.prefetching.now();
         let prefetched = locked(&self.prefetching.prefetcher).read(now, &reader, version, (offset, size));
         prefetched.or_else(|| handle.file.reader.recall(offset, size))
@@ -115,14 +111,18 @@ impl Kernel {
         if let Some(bytes) = self.read_cached(handle, offset, size) {
             return Some(bytes);
         }
-        let (content, _) = self.small_version(handle).filter(|_| offset == 0 && self.masters.are_latest())?;
+        let (content, _) = self.small_version(handle)?;
+        if offset != 0 || !self.masters.support_all_features() {
+            return None;
+        }
         let (directory, name) = locked(&self.nodes).place(handle.file.number)?;
         let entries = locked(&self.nodes).known(directory)?.length;
-        let (shared, path) = (&self.prefetching, self.path(INodeNo(directory)).ok()?);
+        let shared = &self.prefetching;
+        let path = self.path(INodeNo(directory)).ok()?;
         let next = locked(&shared.prefetcher).on_miss(shared.now(), Miss { directory, entries, name: &name });
         let is_expected = matches!(next, Prefetch::Wait | Prefetch::Start { after: None });
         if let Prefetch::Start { after } = next {
-            tokio::spawn(shared.clone().fetch(handle.file.cluster.clone(), (directory, path), after));
+            tokio::spawn(shared.clone().fetch(handle.file.cluster.clone(), directory, path, after));
         }
         if is_expected
             && tokio::time::timeout(BATCH_TIMEOUT, shared.await_batch(directory)).await.is_ok()

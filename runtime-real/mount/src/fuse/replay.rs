@@ -19,9 +19,9 @@ use tokio::runtime::Handle;
 use super::dispatch::Dispatcher;
 use super::flush_interrupts::WithFlushInterrupts;
 use super::session::{config, read_ahead};
-use super::{Kernel, Unmounter};
+use super::{FileSystem, Unmounter};
 use crate::handover::isolation::Isolation;
-use crate::{Connection, MountOptions, Tell, locked, mount_table};
+use crate::{Connection, MountOptions, OnExit, locked, mount_table};
 
 const FUSE_INIT: u32 = 26;
 const FUSE_SETLKW: u32 = 33;
@@ -35,14 +35,11 @@ const BUFFER_BYTES: usize = 16 << 10;
 const READ_AHEAD: u32 = 128 << 10;
 
 /// Builds a request from its id, inode, caller and arguments.
-fn request(
-    opcode: u32,
-    (id, number): (u64, u64),
-    (uid, gid, thread): (u32, u32, u32),
-    body: &[u8],
-) -> Vec<u8> {
+fn request(opcode: u32, id: u64, number: u64, caller: [u32; 3], body: &[u8]) -> Vec<u8> {
+    let [uid, gid, thread] = caller;
     let start = [(IN_HEADER_BYTES + body.len()) as u32, opcode].map(u32::to_ne_bytes);
-    let (ids, caller) = ([id, number].map(u64::to_ne_bytes), [uid, gid, thread, 0].map(u32::to_ne_bytes));
+    let ids = [id, number].map(u64::to_ne_bytes);
+    let caller = [uid, gid, thread, 0].map(u32::to_ne_bytes);
     [start.as_flattened(), ids.as_flattened(), caller.as_flattened(), body].concat()
 }
 
@@ -50,7 +47,7 @@ fn request(
 fn init_request(Negotiated { version, flags, .. }: Negotiated) -> Vec<u8> {
     let mut body = [0; 16];
     body[..5].copy_from_slice(&[version.0, version.1, READ_AHEAD, flags as u32, (flags >> 32) as u32]);
-    request(FUSE_INIT, (2, 0), (0, 0, 0), body.map(u32::to_ne_bytes).as_flattened())
+    request(FUSE_INIT, 2, 0, [0; 3], body.map(u32::to_ne_bytes).as_flattened())
 }
 
 fn lock_request(wait: &LockWait) -> Vec<u8> {
@@ -59,11 +56,11 @@ fn lock_request(wait: &LockWait) -> Vec<u8> {
     let wide = [wait.handle, wait.owner, first, last].map(u64::to_ne_bytes);
     let narrow = [wait.kind as u32, wait.process, flags, 0].map(u32::to_ne_bytes);
     let body = [wide.as_flattened(), narrow.as_flattened()].concat();
-    request(FUSE_SETLKW, (wait.request, wait.number), wait.caller, &body)
+    request(FUSE_SETLKW, wait.request, wait.number, wait.caller.into(), &body)
 }
 
 /// Reads the outcome from `FUSE_INIT` and its reply. Fields that an older protocol lacks are zero.
-fn outcome(root: u64, request: &[u8], reply: &[u8]) -> Negotiated {
+fn parse_negotiation(root: u64, request: &[u8], reply: &[u8]) -> Negotiated {
     let word = |bytes: &[u8], at: usize| {
         bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |word| u32::from_ne_bytes(*word))
     };
@@ -79,19 +76,29 @@ fn receive(from: impl AsFd) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-impl Kernel {
-    /// Serves a mounted connection on its own thread, which passes the final result to `tell`.
+/// A FUSE connection that this process did not open.
+pub(crate) struct InheritedConnection {
+    pub(crate) connection: Connection,
+    /// What an earlier process negotiated. `None` if the kernel still awaits the reply to `FUSE_INIT`.
+    pub(crate) earlier: Option<Negotiated>,
+    pub(crate) lock_waits: Vec<LockWait>,
+}
+
+impl FileSystem {
+    /// Serves a mounted connection on its own thread, which passes the final result to `on_exit`.
     pub(crate) fn serve_connection(
         self: Arc<Self>,
-        (at, options): (&Path, &MountOptions),
-        (connection, earlier): (Connection, Option<Negotiated>),
-        lock_waits: &[LockWait],
+        at: &Path,
+        options: &MountOptions,
+        inherited: InheritedConnection,
         runtime: Handle,
-        tell: Tell,
+        on_exit: OnExit,
     ) -> io::Result<(Unmounter, Negotiated)> {
+        let InheritedConnection { connection, earlier, lock_waits } = inherited;
         let (socket, peer) =
             rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-        let (serving, connection) = (socket.as_raw_fd(), Arc::new(connection));
+        let serving = socket.as_raw_fd();
+        let connection = Arc::new(connection);
         let _ = self.calls.isolation.set(Isolation::new(serving, &connection)?);
         let device = connection.clone();
         let attach = move || {
@@ -107,11 +114,11 @@ impl Kernel {
 
         let init = earlier.map_or_else(|| receive(&*connection), |earlier| Ok(init_request(earlier)))?;
         write(&peer, &init)?;
-        let (served, config) =
-            (WithFlushInterrupts { dispatcher, flushes: self.flushes.clone() }, config(options));
+        let served = WithFlushInterrupts { dispatcher, flushes: self.flushes.clone() };
+        let config = config(options);
         let session = Session::from_fd(served, socket, config.acl, config)?;
         let reply = receive(&peer)?;
-        let negotiated = outcome(self.masters.root.0, &init, &reply);
+        let negotiated = parse_negotiation(self.masters.root.0, &init, &reply);
         match earlier {
             Some(earlier) if earlier == negotiated => {}
             Some(earlier) => {
@@ -131,7 +138,7 @@ impl Kernel {
         if lock_waits.is_empty() {
             attach();
         }
-        self.run_session(session, tell)?;
+        self.run_session(session, on_exit)?;
         std::thread::scope(|scope| {
             // Replies go to the socket until it is replaced, which closes it.
             let forwarding = scope.spawn(|| {

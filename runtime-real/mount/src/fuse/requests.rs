@@ -8,20 +8,18 @@ use cairn_core_mount::write_path::{FileCall, Reply, Target};
 use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::errno;
 
 /// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
 pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The result of a request to the cluster.
-pub(super) type Answer<T> = std::result::Result<T, ClientError>;
+pub(super) type ClientResult<T> = std::result::Result<T, ClientError>;
 
 /// A future to spawn. It is boxed so that the task code is not compiled once per future type.
-type Work<T> = Pin<Box<dyn Future<Output = Answer<T>> + Send>>;
+type Work<T> = Pin<Box<dyn Future<Output = ClientResult<T>> + Send>>;
 
-/// The users that a mount serves.
-pub(super) enum Serves {
+pub(super) enum ServedUsers {
     /// Every local user, each under their own identity.
     AllUsers,
     /// The user who mounted it, with the groups that they had at the time.
@@ -30,7 +28,7 @@ pub(super) enum Serves {
     Named,
 }
 
-impl Kernel {
+impl FileSystem {
     /// Returns a cluster handle with the identity of the calling process.
     pub(super) async fn cluster(&self, context: &RequestContext) -> Cluster {
         self.cluster_of(context.uid().zip(context.gid()), context.pid()).await
@@ -39,46 +37,46 @@ impl Kernel {
     /// Like `cluster`, given the caller's uid and gid, and its thread.
     pub(super) async fn cluster_of(&self, ids: Option<(u32, u32)>, thread: u32) -> Cluster {
         let cluster = &self.masters.cluster;
-        let (ids, besides) = match (&self.serves, ids) {
-            (Serves::AllUsers, Some(ids)) => (ids, &[][..]),
-            (Serves::Account(groups), Some(ids @ (1.., _))) => (ids, &groups[..]),
+        let (ids, account_groups) = match (&self.served_users, ids) {
+            (ServedUsers::AllUsers, Some(ids)) => (ids, &[][..]),
+            (ServedUsers::Account(groups), Some(ids @ (1.., _))) => (ids, &groups[..]),
             _ => return cluster.clone(),
         };
-        let mut identity = self.owners.identity(ids, thread, besides).await;
-        if !besides.is_empty() {
+        let mut identity = self.owners.identity(ids.0, ids.1, thread, account_groups).await;
+        if !account_groups.is_empty() {
             identity.user = cluster.identity().user;
         }
         cluster.with_identity(identity)
     }
 
     /// Waits for a request's result, and records whether the cluster was unreachable.
-    pub(super) async fn answer<T: Send>(
+    pub(super) async fn await_result<T: Send>(
         &self,
         context: &RequestContext,
-        work: impl Future<Output = Answer<T>> + Send,
-    ) -> Result<Answer<T>> {
-        let mut answer = Err(ClientError::Closed);
-        self.wait_for(context, pin!(async { answer = work.await })).await?;
-        self.waiting.record(answer.as_ref().err());
-        Ok(answer)
+        work: impl Future<Output = ClientResult<T>> + Send,
+    ) -> Result<ClientResult<T>> {
+        let mut result = Err(ClientError::Closed);
+        self.wait_for(context, pin!(async { result = work.await })).await?;
+        self.waiting.record(result.as_ref().err());
+        Ok(result)
     }
 
     /// Sends a request to the master under the caller's identity.
-    pub(super) async fn ask(
+    pub(super) async fn master_request(
         &self,
         context: &RequestContext,
         request: MasterRequest,
-    ) -> Result<Answer<MasterReply>> {
-        self.answer(context, self.cluster(context).await.master(request)).await
+    ) -> Result<ClientResult<MasterReply>> {
+        self.await_result(context, self.cluster(context).await.master(request)).await
     }
 
-    /// Like `ask`, for a request that returns a file's status.
+    /// Like `master_request`, for a request that returns a file's status.
     pub(super) async fn status(
         &self,
         context: &RequestContext,
         request: MasterRequest,
-    ) -> Result<Answer<FileStatus>> {
-        self.answer(context, self.cluster(context).await.file_status(request)).await
+    ) -> Result<ClientResult<FileStatus>> {
+        self.await_result(context, self.cluster(context).await.file_status(request)).await
     }
 
     /// Runs work to completion, even if the calling thread is killed.
@@ -86,9 +84,9 @@ impl Kernel {
         &self,
         context: &RequestContext,
         work: Work<T>,
-    ) -> Result<Answer<T>> {
+    ) -> Result<ClientResult<T>> {
         let task = tokio::spawn(work);
-        self.answer(context, async { task.await.unwrap_or(Err(ClientError::Closed)) }).await
+        self.await_result(context, async { task.await.unwrap_or(Err(ClientError::Closed)) }).await
     }
 
     /// Runs work on an open file to completion, and converts its error to an errno.
@@ -107,12 +105,12 @@ impl Kernel {
         target: Target,
         call: FileCall,
     ) -> Result<Reply> {
-        self.with_errno(self.answer(context, self.writes.call(target, call)).await?).await
+        self.with_errno(self.await_result(context, self.writes.call(target, call)).await?).await
     }
 
-    pub(super) async fn with_errno<T>(&self, result: Answer<T>) -> Result<T> {
+    pub(super) async fn with_errno<T>(&self, result: ClientResult<T>) -> Result<T> {
         let error = match result {
-            Ok(done) => return Ok(done),
+            Ok(value) => return Ok(value),
             Err(error) => error,
         };
         // A program that learns of a loss must find the data in the rescue directory.
@@ -135,6 +133,6 @@ impl Kernel {
 
     /// Returns the cluster's status.
     pub(super) async fn cluster_status(&self, context: &RequestContext) -> Result<ClusterStatus> {
-        self.answer(context, self.masters.cluster.status()).await?.map_err(|error| errno(&error))
+        self.await_result(context, self.masters.cluster.status()).await?.map_err(|error| errno(&error))
     }
 }

@@ -12,16 +12,16 @@ use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, FileHandle, INodeNo};
 use tokio::task::JoinSet;
 
-use super::Kernel;
+use super::FileSystem;
 use super::directories::OpenDirectory;
-use super::requests::Answer;
-use crate::files::{OpenMode, is_missing};
+use super::requests::ClientResult;
+use crate::files::{OpenMode, OpenRequest, is_missing};
 use crate::locked;
 
 /// How many files are reopened at a time.
 const CONCURRENT_OPENS: usize = 64;
 
-impl Kernel {
+impl FileSystem {
     /// Fails for a handle of a predecessor that crashed, that could not be reopened, or whose file has lost writes or locks.
     pub(super) fn check_handle(&self, handle: Option<FileHandle>) -> Result<()> {
         match handle {
@@ -33,7 +33,7 @@ impl Kernel {
     /// Looks up an inode that only a crashed predecessor knew, for calls that rely on cached attributes.
     pub(super) async fn adopt(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let is_unknown = locked(&self.nodes).lacks(number.0);
-        if is_unknown { self.look(context, number, None).await.map(drop) } else { Ok(()) }
+        if is_unknown { self.fetch_attributes(context, number, None).await.map(drop) } else { Ok(()) }
     }
 
     /// Returns the state for a successor. No call may be running.
@@ -41,7 +41,7 @@ impl Kernel {
         while self.files.has_released_handles() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let holders = self.holds.save(self.masters.are_latest()).await;
+        let holders = self.holds.save(self.masters.support_all_features()).await;
         // In this order: if the locks expire in between, the files are saved as lost.
         let (locks, locking_handles) = self.locks.save().await;
         let files = self.files.save();
@@ -66,7 +66,7 @@ impl Kernel {
         self: &Arc<Self>,
         saved: Option<SavedMount>,
         has_predecessor: bool,
-    ) -> Answer<Vec<LockWait>> {
+    ) -> ClientResult<Vec<LockWait>> {
         // No process uses a number per nanosecond, so no handle of a predecessor can be taken for a new one.
         let since_boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         self.files.start_handles_after(since_boot.tv_sec as u64 * 1_000_000_000 + since_boot.tv_nsec as u64);
@@ -95,7 +95,9 @@ impl Kernel {
             file.is_lost |= unlocked.contains(&FileId(file.number));
             by_inode.entry(file.number).or_default().push(file);
         }
-        let (mut waiting, mut opens, mut dropped) = (by_inode.into_iter(), JoinSet::new(), Vec::new());
+        let mut waiting = by_inode.into_iter();
+        let mut opens = JoinSet::new();
+        let mut dropped = Vec::new();
         loop {
             for (number, files) in waiting.by_ref().take(CONCURRENT_OPENS - opens.len()) {
                 opens.spawn(self.clone().reopen(number, files));
@@ -113,8 +115,13 @@ impl Kernel {
     }
 
     /// Reopens the handles of one inode. Returns those whose file is gone.
-    async fn reopen(self: Arc<Self>, number: u64, mut files: Vec<SavedFile>) -> Answer<Vec<(FileId, u64)>> {
-        let (id, mut dropped) = (FileId(number), Vec::new());
+    async fn reopen(
+        self: Arc<Self>,
+        number: u64,
+        mut files: Vec<SavedFile>,
+    ) -> ClientResult<Vec<(FileId, u64)>> {
+        let id = FileId(number);
+        let mut dropped = Vec::new();
         // A loss affects all handles that exist at the time, so the lost ones must come first.
         files.sort_by_key(|file| !file.is_lost);
         for SavedFile { identity, is_lost, handles, .. } in files {
@@ -133,8 +140,16 @@ impl Kernel {
                 Err(error) => return Err(error),
             };
             for saved in handles {
-                let how = OpenMode { reads: saved.reads, writes: saved.writes, is_direct: saved.is_direct };
-                self.files.open(saved.id, (saved.opener, cluster.clone()), (&status, epoch), how).await?;
+                let open_mode =
+                    OpenMode { reads: saved.reads, writes: saved.writes, is_direct: saved.is_direct };
+                let request = OpenRequest {
+                    id: saved.id,
+                    opener: saved.opener,
+                    cluster: cluster.clone(),
+                    epoch,
+                    open_mode,
+                };
+                self.files.open(request, &status).await?;
             }
             if is_lost {
                 tracing::warn!("{id} has lost writes or locks, so its descriptors fail");

@@ -10,10 +10,10 @@ use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use rustix::mount::{MountFlags, UnmountFlags};
 use tokio::runtime::Handle;
 
-use super::Kernel;
+use super::FileSystem;
 use super::dispatch::Dispatcher;
 use super::flush_interrupts::WithFlushInterrupts;
-use crate::{CommitMode, MountNamespace, MountOptions, SCHEME, Tell, locked, mount_table};
+use crate::{CommitMode, MountNamespace, MountOptions, OnExit, SCHEME, locked, mount_table};
 
 /// The kernel's read-ahead size for sequential reads.
 const READ_AHEAD_KIB: &str = "4096";
@@ -87,51 +87,56 @@ pub(crate) fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Resul
     Ok(device.into())
 }
 
-impl Kernel {
-    /// Mounts the file system and serves it on its own thread, which passes the final result to `tell`.
+impl FileSystem {
+    /// Mounts the file system and serves it on its own thread, which passes the final result to `on_exit`.
     pub(crate) fn mount(
         self: Arc<Self>,
         at: &Path,
         options: &MountOptions,
         runtime: Handle,
-        tell: Tell,
+        on_exit: OnExit,
     ) -> io::Result<Unmounter> {
-        let (config, namespace) = (config(options), &options.namespace);
+        let config = config(options);
+        let namespace = &options.namespace;
         let dispatcher = Dispatcher::new(self.clone(), runtime);
         let served = WithFlushInterrupts { dispatcher, flushes: self.flushes.clone() };
         // Resolve the path first: between mounting and serving, any access to it blocks.
-        let place = namespace.enter(|| at.canonicalize())??;
+        let mount_point = namespace.enter(|| at.canonicalize())??;
         let (session, unmounter) = if namespace.is_own() {
             let mut session = Session::new(served, at, &config)?;
             let unmounter = Unmounter::Session(Arc::new(Mutex::new(session.unmount_callable())));
             (session, unmounter)
         } else {
-            let device = mount_in_namespace(&place, options)?;
-            let unmounter = Unmounter::Namespace(namespace.clone(), place.clone());
+            let device = mount_in_namespace(&mount_point, options)?;
+            let unmounter = Unmounter::Namespace(namespace.clone(), mount_point.clone());
             let session = Session::from_fd(served, device, config.acl, config);
             (session.inspect_err(|_| drop(unmounter.unmount()))?, unmounter)
         };
         if let Ok(Ok(table)) = namespace.enter(mount_table) {
-            read_ahead(&table, &place);
+            read_ahead(&table, &mount_point);
         }
-        self.run_session(session, tell)?;
+        self.run_session(session, on_exit)?;
         Ok(unmounter)
     }
 
-    pub(super) fn run_session(&self, session: Session<WithFlushInterrupts>, tell: Tell) -> io::Result<()> {
+    pub(super) fn run_session(
+        &self,
+        session: Session<WithFlushInterrupts>,
+        on_exit: OnExit,
+    ) -> io::Result<()> {
         let _ = self.notifier.set(session.notifier());
         std::thread::Builder::new()
             .name("mount".to_owned())
-            .spawn(move || tell(session.run().map_err(|error| error.to_string())))?;
+            .spawn(move || on_exit(session.run().map_err(|error| error.to_string())))?;
         Ok(())
     }
 }
 
 /// Raises the read-ahead of a new mount above the default of 128 KiB, if this process is permitted to.
-pub(super) fn read_ahead(table: &[u8], place: &Path) {
+pub(super) fn read_ahead(table: &[u8], mount_point: &Path) {
     let escaped = |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
-    let place: String = place.to_string_lossy().chars().map(escaped).collect();
-    let is_here = |line: &&str| line.split(' ').nth(4) == Some(&place) && line.contains(SCHEME);
+    let mount_point: String = mount_point.to_string_lossy().chars().map(escaped).collect();
+    let is_here = |line: &&str| line.split(' ').nth(4) == Some(&mount_point) && line.contains(SCHEME);
     let mounts = String::from_utf8_lossy(table);
     if let Some(device) = mounts.lines().rev().find(is_here).and_then(|line| line.split(' ').nth(2)) {
         let _ = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB);

@@ -7,20 +7,20 @@ use cairn_core_types::message::FileSystemStatus;
 use fuser::asynchronous::{RequestContext, Result, StatfsResponse};
 use fuser::{Errno, FallocateFlags, FileHandle, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::{errno, io_errno};
 
 const CLUSTER_BLOCK: u32 = 64 * 1024;
 /// Quotas can be small.
 const QUOTA_BLOCK: u32 = 1024;
 
-impl Kernel {
+impl FileSystem {
     /// Returns the cluster's space and the quotas that apply to a file.
     async fn space(&self, context: &RequestContext, number: INodeNo) -> Result<FileSystemStatus> {
         // A file that is deleted, in a snapshot or not yet sent gets the figures of the mounted directory.
-        for number in [number, INodeNo(ROOT)].into_iter().filter(|_| self.masters.are_latest()) {
+        for number in [number, INodeNo(ROOT)].into_iter().filter(|_| self.masters.support_all_features()) {
             let request = MasterRequest::StatFileSystem { file: self.file(number) };
-            match self.answer(context, self.masters.cluster.master(request)).await? {
+            match self.await_result(context, self.masters.cluster.master(request)).await? {
                 Ok(MasterReply::FileSystem(status)) => return Ok(status),
                 Ok(other) => unreachable!("unexpected response to StatFileSystem: {other:?}"),
                 Err(ClientError::Master(_)) => {}
@@ -46,13 +46,14 @@ impl Kernel {
                 (CLUSTER_BLOCK, [space.cluster_bytes, space.cluster_free_bytes, space.cluster_free_bytes])
             }
         };
-        let mut told = StatfsResponse::default();
-        (told.bsize, told.frsize) = (block, block);
-        [told.blocks, told.bfree, told.bavail] = bytes.map(|bytes| bytes / u64::from(block));
+        let mut response = StatfsResponse::default();
+        (response.bsize, response.frsize) = (block, block);
+        [response.blocks, response.bfree, response.bavail] = bytes.map(|bytes| bytes / u64::from(block));
         if let Some(quota) = &space.inodes {
-            (told.files, told.ffree) = (quota.limit, quota.limit.saturating_sub(quota.used));
+            response.files = quota.limit;
+            response.ffree = quota.limit.saturating_sub(quota.used);
         }
-        Ok(told)
+        Ok(response)
     }
 
     /// Implements `fallocate`. Space cannot be reserved, because every write takes new space, but an
@@ -61,29 +62,35 @@ impl Kernel {
         &self,
         context: &RequestContext,
         handle: FileHandle,
-        (offset, length): (u64, u64),
+        offset: u64,
+        length: u64,
         mode: FallocateFlags,
     ) -> Result<()> {
         let keeps_size = mode.bits() & libc::FALLOC_FL_KEEP_SIZE != 0;
         let zeroes = match mode.bits() & !libc::FALLOC_FL_KEEP_SIZE {
             0 => false,
-            libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE if self.masters.are_latest() => true,
+            libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE
+                if self.masters.support_all_features() =>
+            {
+                true
+            }
             _ => return Err(Errno::EOPNOTSUPP),
         };
         let handle = self.handle(handle)?;
         let file = &handle.file;
-        let (number, end) = (file.number, offset.saturating_add(length));
-        if end > file.longest && !(zeroes && keeps_size) {
+        let number = file.number;
+        let end = offset.saturating_add(length);
+        if end > file.max_length && !(zeroes && keeps_size) {
             return Err(Errno::EFBIG);
         }
         self.check_fence()?;
-        let new = end.saturating_sub(self.known(number).map_or(0, |known| known.length).max(offset));
-        if new > 0 && !zeroes {
+        let new_bytes = end.saturating_sub(self.known(number).map_or(0, |known| known.length).max(offset));
+        if new_bytes > 0 && !zeroes {
             let space = self.space(context, INodeNo(number)).await?;
-            if space.bytes.is_some_and(|quota| new > quota.limit.saturating_sub(quota.used)) {
+            if space.bytes.is_some_and(|quota| new_bytes > quota.limit.saturating_sub(quota.used)) {
                 return Err(Errno::EDQUOT);
             }
-            if new * u64::from(file.replication) > space.cluster_free_bytes {
+            if new_bytes * u64::from(file.replication) > space.cluster_free_bytes {
                 return Err(Errno::ENOSPC);
             }
         }

@@ -10,7 +10,7 @@ use cairn_client::{ClientError, FileId, MasterError};
 use fuser::Errno;
 use fuser::asynchronous::RequestContext;
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::errno;
 use crate::locked;
 
@@ -21,14 +21,14 @@ const LOOKUP_WINDOW: Duration = Duration::from_secs(1);
 
 /// The threads that recently got `ESTALE`.
 #[derive(Default)]
-pub(super) struct Stale(Mutex<HashMap<Key, StaleAnswer>>);
+pub(super) struct StaleReplies(Mutex<HashMap<Key, StaleReply>>);
 
 /// A thread. Those of other PID namespaces all have the id 0, so they are told apart by their files.
 type Key = (u32, Option<FileId>);
 
-struct StaleAnswer {
+struct StaleReply {
     at: Instant,
-    of: Option<FileId>,
+    file: Option<FileId>,
     /// The thread's system call with its arguments, if this process may read it.
     call: Option<String>,
     /// For a missing name, the file that the retry is expected to find under it.
@@ -43,87 +43,93 @@ enum Lookup {
     MissedIn(FileId),
 }
 
-impl Stale {
+impl StaleReplies {
     /// Returns whether this is the thread's retry. If not, records that it is getting `ESTALE` now.
-    pub(super) fn is_again(&self, thread: u32, file: FileId) -> bool {
-        self.tries(thread, file, None, None)
+    pub(super) fn is_retry(&self, thread: u32, file: FileId) -> bool {
+        self.check_retry(thread, file, None, None)
     }
 
-    /// Like `is_again`, for a thread that is opening the file or following the link.
-    pub(super) fn opens_again(&self, thread: u32, file: FileId) -> bool {
-        self.tries(thread, file, Some(Lookup::Found(file)), None)
+    /// Like `is_retry`, for a thread that is opening the file or following the link.
+    pub(super) fn is_open_retry(&self, thread: u32, file: FileId) -> bool {
+        self.check_retry(thread, file, Some(Lookup::Found(file)), None)
     }
 
-    /// Like `is_again`, for a thread that is creating a name in the directory.
-    pub(super) fn creates_again(&self, thread: u32, directory: FileId) -> bool {
-        self.tries(thread, directory, Some(Lookup::MissedIn(directory)), None)
+    /// Like `is_retry`, for a thread that is creating a name in the directory.
+    pub(super) fn is_create_retry(&self, thread: u32, directory: FileId) -> bool {
+        self.check_retry(thread, directory, Some(Lookup::MissedIn(directory)), None)
     }
 
-    /// Like `is_again`, for a thread that has not found a name in the directory.
-    pub(super) fn misses_again(&self, thread: u32, directory: FileId, successor: FileId) -> bool {
-        self.tries(thread, directory, Some(Lookup::Found(directory)), Some(successor))
+    /// Like `is_retry`, for a thread that has not found a name in the directory.
+    pub(super) fn is_lookup_retry(&self, thread: u32, directory: FileId, successor: FileId) -> bool {
+        self.check_retry(thread, directory, Some(Lookup::Found(directory)), Some(successor))
     }
 
-    fn tries(&self, thread: u32, file: FileId, after: Option<Lookup>, successor: Option<FileId>) -> bool {
-        let (call, key) = (system_call(thread), (thread, (thread == 0).then_some(file)));
-        let mut all = locked(&self.0);
-        all.retain(|_, told| told.at.elapsed() < RETRY_WINDOW);
-        let is_again = all.get(&key).is_some_and(|told| {
-            let is_same_call = told.call.as_ref().zip(call.as_ref()).map(|(before, now)| before == now);
-            let is_fresh = told.lookup.is_some_and(|(lookup, at)| {
+    fn check_retry(
+        &self,
+        thread: u32,
+        file: FileId,
+        after: Option<Lookup>,
+        successor: Option<FileId>,
+    ) -> bool {
+        let call = system_call(thread);
+        let key = (thread, (thread == 0).then_some(file));
+        let mut replies = locked(&self.0);
+        replies.retain(|_, reply| reply.at.elapsed() < RETRY_WINDOW);
+        let is_retry = replies.get(&key).is_some_and(|reply| {
+            let is_same_call = reply.call.as_ref().zip(call.as_ref()).map(|(before, now)| before == now);
+            let is_fresh = reply.lookup.is_some_and(|(lookup, at)| {
                 Some(lookup) == after && (is_same_call.is_some() || at.elapsed() < LOOKUP_WINDOW)
             });
-            is_same_call != Some(false) && (told.of == Some(file) || is_fresh)
+            is_same_call != Some(false) && (reply.file == Some(file) || is_fresh)
         });
-        if !is_again {
-            all.insert(
+        if !is_retry {
+            replies.insert(
                 key,
-                StaleAnswer { at: Instant::now(), of: Some(file), call, successor, lookup: None },
+                StaleReply { at: Instant::now(), file: Some(file), call, successor, lookup: None },
             );
         }
-        is_again
+        is_retry
     }
 
     /// Applies a change if the thread may still be in the call that got `ESTALE`. Otherwise forgets that call, because the mount does not learn
     /// of every call's end, and a later one can have the same arguments.
-    fn update(&self, thread: u32, change: impl FnOnce(&mut StaleAnswer)) {
+    fn update(&self, thread: u32, change: impl FnOnce(&mut StaleReply)) {
         let key = (thread, None);
-        let Some(before) = locked(&self.0).get(&key).map(|told| told.call.clone()) else { return };
+        let Some(before) = locked(&self.0).get(&key).map(|reply| reply.call.clone()) else { return };
         if before.is_some_and(|before| system_call(thread).is_some_and(|now| now != before)) {
-            return self.is_over(thread);
+            return self.clear(thread);
         }
         locked(&self.0).entry(key).and_modify(change);
     }
 
-    /// Records that a thread's lookup has found a file.
-    pub(super) fn has_found(&self, thread: u32, file: FileId) {
+    pub(super) fn record_found(&self, thread: u32, file: FileId) {
         // A missing name ends a path walk. That is the only sign of a new call if this process may not read the thread's calls.
-        let has_ended =
-            |told: &StaleAnswer| told.call.is_none() && matches!(told.lookup, Some((Lookup::MissedIn(_), _)));
+        let has_ended = |reply: &StaleReply| {
+            reply.call.is_none() && matches!(reply.lookup, Some((Lookup::MissedIn(_), _)))
+        };
         if locked(&self.0).get(&(thread, None)).is_some_and(has_ended) {
-            return self.is_over(thread);
+            return self.clear(thread);
         }
-        self.update(thread, |told| {
-            told.of.take_if(|_| told.successor == Some(file));
-            told.lookup = Some((Lookup::Found(file), Instant::now()));
+        self.update(thread, |reply| {
+            reply.file.take_if(|_| reply.successor == Some(file));
+            reply.lookup = Some((Lookup::Found(file), Instant::now()));
         });
     }
 
-    /// Records that a thread's lookup has found nothing in a directory.
-    pub(super) fn has_missed(&self, thread: u32, directory: FileId) {
-        self.update(thread, |told| told.lookup = Some((Lookup::MissedIn(directory), Instant::now())));
+    pub(super) fn record_missing(&self, thread: u32, directory: FileId) {
+        self.update(thread, |reply| reply.lookup = Some((Lookup::MissedIn(directory), Instant::now())));
     }
 
     /// Records that a thread has read a link. That may end its call, or the walk may go on.
-    pub(super) fn has_followed(&self, thread: u32, link: FileId) {
-        self.update(thread, |told| {
-            told.of.take_if(|of| *of == link);
-            told.lookup = None;
+    pub(super) fn record_followed(&self, thread: u32, link: FileId) {
+        self.update(thread, |reply| {
+            reply.file.take_if(|file| *file == link);
+            reply.lookup = None;
         });
     }
 
     /// Records that the thread's call has finished, so that the next stale name starts afresh.
-    pub(super) fn is_over(&self, thread: u32) {
+    pub(super) fn clear(&self, thread: u32) {
         locked(&self.0).remove(&(thread, None));
     }
 }
@@ -156,14 +162,14 @@ pub(super) fn is_creating_a_name(thread: u32) -> bool {
 
 /// Returns whether the error says that the file with this id no longer exists.
 pub(super) fn is_gone(error: &ClientError, file: FileId) -> bool {
-    matches!(error, ClientError::Master(MasterError::NotFound(what)) if *what == file.to_string())
+    matches!(error, ClientError::Master(MasterError::NotFound(name)) if *name == file.to_string())
 }
 
-impl Kernel {
+impl FileSystem {
     /// Returns the errno for a rejected request that named these files by id.
-    pub(super) fn refusal(&self, context: &RequestContext, error: &ClientError, named: &[FileId]) -> Errno {
+    pub(super) fn errno_for(&self, context: &RequestContext, error: &ClientError, named: &[FileId]) -> Errno {
         match named.iter().find(|file| is_gone(error, **file)) {
-            Some(gone) if !self.stale.is_again(context.pid(), *gone) => Errno::ESTALE,
+            Some(gone) if !self.stale.is_retry(context.pid(), *gone) => Errno::ESTALE,
             // A request about names needs no chunkserver, unless it waits behind a write-back queue in a full cluster.
             _ if matches!(error, ClientError::Master(MasterError::NotEnoughServers { .. })) => Errno::ENOSPC,
             _ => errno(error),

@@ -12,7 +12,7 @@ use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Kernel;
+use super::FileSystem;
 use crate::{locked, process};
 
 /// The kernel reports only the first signal of a call, and not which one, so the thread is polled after that.
@@ -54,7 +54,7 @@ impl Waiting {
     }
 }
 
-impl Kernel {
+impl FileSystem {
     /// Waits for work that involves the cluster.
     pub(super) async fn wait_for(
         &self,
@@ -105,11 +105,11 @@ impl Kernel {
     /// if the masters do not respond.
     async fn until_masters_are_silent(&self) {
         // A killed program closes its files one after the other, and only the first should wait in full.
-        let patience = || match self.masters.cluster.silent_for(EXIT_GRACE) {
+        let limit = || match self.masters.cluster.silent_for(EXIT_GRACE) {
             Some(_) => SIGNAL_POLL_INTERVAL,
             None => EXIT_GRACE,
         };
-        while self.masters_respond(patience()).await {
+        while self.masters_respond(limit()).await {
             sleep(SIGNAL_POLL_INTERVAL).await;
         }
     }

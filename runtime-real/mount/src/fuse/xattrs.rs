@@ -7,7 +7,7 @@ use cairn_core_types::message::Xattr;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
-use super::Kernel;
+use super::FileSystem;
 use super::errno::is_in_snapshot;
 use super::stale::is_gone;
 use crate::files::is_missing;
@@ -17,7 +17,7 @@ fn stored_name(name: &OsStr) -> Option<String> {
     name.to_str().filter(|name| name.starts_with("user.")).map(str::to_owned)
 }
 
-impl Kernel {
+impl FileSystem {
     async fn xattrs(
         &self,
         context: &RequestContext,
@@ -25,10 +25,10 @@ impl Kernel {
         number: INodeNo,
     ) -> Result<Vec<Xattr>> {
         let file = self.file(number);
-        match self.answer(context, cluster.master(MasterRequest::Xattrs { file })).await? {
+        match self.await_result(context, cluster.master(MasterRequest::Xattrs { file })).await? {
             Ok(MasterReply::Xattrs { attributes }) => Ok(attributes),
             Ok(other) => unreachable!("unexpected response to Xattrs: {other:?}"),
-            Err(error) => Err(self.refusal(context, &error, &[file])),
+            Err(error) => Err(self.errno_for(context, &error, &[file])),
         }
     }
 
@@ -41,7 +41,10 @@ impl Kernel {
         // The kernel requests attributes of other namespaces before writes.
         let name = stored_name(name).ok_or(Errno::ENODATA)?;
         let all = self.xattrs(context, self.cluster(context).await, number).await?;
-        all.into_iter().find(|one| one.name == name).map(|one| one.value).ok_or(Errno::ENODATA)
+        all.into_iter()
+            .find(|attribute| attribute.name == name)
+            .map(|attribute| attribute.value)
+            .ok_or(Errno::ENODATA)
     }
 
     /// Listing needs no permission on Linux. The master sends names only with their values, so a mount that
@@ -56,7 +59,7 @@ impl Kernel {
             Err(Errno::EACCES) => Vec::new(),
             stored => stored?,
         };
-        let names = stored.into_iter().map(|one| OsString::from(one.name));
+        let names = stored.into_iter().map(|attribute| OsString::from(attribute.name));
         Ok(names.chain(self.acl_names(number)).collect())
     }
 
@@ -68,7 +71,8 @@ impl Kernel {
         value: Option<Vec<u8>>,
         exists: Option<bool>,
     ) -> Result<()> {
-        let (name, file) = (stored_name(name).ok_or(Errno::EOPNOTSUPP)?, self.file(number));
+        let name = stored_name(name).ok_or(Errno::EOPNOTSUPP)?;
+        let file = self.file(number);
         if is_in_snapshot(file) {
             return Err(Errno::EROFS);
         }
@@ -78,13 +82,13 @@ impl Kernel {
         if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
             return Err(Errno::ENOSPC);
         }
-        let set = self.ask(context, MasterRequest::SetXattr { file, name, value, exists }).await;
+        let set = self.master_request(context, MasterRequest::SetXattr { file, name, value, exists }).await;
         self.just_opened.forget(number.0);
         match set? {
             Ok(_) => Ok(()),
             Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),
             Err(ClientError::Master(MasterError::InvalidArgument(_))) => Err(Errno::ENOSPC),
-            Err(error) => Err(self.refusal(context, &error, &[file])),
+            Err(error) => Err(self.errno_for(context, &error, &[file])),
         }
     }
 }

@@ -62,7 +62,8 @@ impl Connection {
     /// Fails the calls that wait for a process to serve them. Closes are among them, so a saved state is
     /// outdated afterwards.
     pub fn fail_waiting_calls(&self) -> io::Result<()> {
-        let (clone, mut request) = (self.fresh_clone()?, vec![0; REQUEST_BYTES]);
+        let clone = self.fresh_clone()?;
+        let mut request = vec![0; REQUEST_BYTES];
         rustix::fs::fcntl_setfl(&clone, OFlags::NONBLOCK)?;
         (0..MAX_FAILED_CALLS).find(|_| rustix::io::read(&clone, &mut request[..]).is_err());
         Ok(())

@@ -29,7 +29,8 @@ impl Isolation {
     /// Runs `work` on an isolated thread. It must not use any descriptor except for sending notifications,
     /// which also rules out waking a task of the runtime.
     pub(crate) fn spawn(&self, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-        let (serving, spare) = (self.serving, self.spare.as_fd().as_raw_fd());
+        let serving = self.serving;
+        let spare = self.spare.as_fd().as_raw_fd();
         std::thread::Builder::new().name("isolated".to_owned()).spawn(move || {
             // SAFETY: no descriptor is passed to or from this thread, and it closes only its own copies. The
             // mount keeps both descriptors open for as long as it is served.
@@ -45,10 +46,10 @@ impl Isolation {
 
     /// Like `spawn`, and waits for the end. If there is no thread to be had, the calling one does the work.
     pub(crate) fn run(&self, work: impl FnOnce() + Send + 'static) {
-        let (give, take) = std::sync::mpsc::channel();
-        match self.spawn(move || take.recv().map_or((), |work: Box<dyn FnOnce() + Send>| work())) {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        match self.spawn(move || receiver.recv().map_or((), |work: Box<dyn FnOnce() + Send>| work())) {
             Ok(thread) => {
-                let _ = give.send(Box::new(work));
+                let _ = sender.send(Box::new(work));
                 let _ = thread.join();
             }
             Err(_) => work(),
@@ -58,17 +59,17 @@ impl Isolation {
 
 /// # Safety
 /// The calling thread must have its own descriptor table, and must not use the closed descriptors again.
-unsafe fn close_all_but(kept: RawFd) {
+unsafe fn close_all_but(retained: RawFd) {
     // SAFETY: see above.
     let close_range =
         |first: RawFd, last: RawFd| unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } == 0;
-    if (kept == 0 || close_range(0, kept - 1)) && close_range(kept + 1, RawFd::MAX) {
+    if (retained == 0 || close_range(0, retained - 1)) && close_range(retained + 1, RawFd::MAX) {
         return;
     }
     // Linux before 5.9.
     let listed = std::fs::read_dir("/proc/thread-self/fd").into_iter().flatten().flatten();
     let open: Vec<RawFd> = listed.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    for descriptor in open.into_iter().filter(|descriptor| *descriptor != kept) {
+    for descriptor in open.into_iter().filter(|descriptor| *descriptor != retained) {
         // SAFETY: see above.
         unsafe { libc::close(descriptor) };
     }

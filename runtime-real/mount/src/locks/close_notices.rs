@@ -19,7 +19,7 @@ use super::{KEEPALIVE_INTERVAL, Locks, Owner};
 use crate::locked;
 
 /// The first byte beyond the largest file offset.
-const PLACE: LockPlace = LockPlace { whole: false, from: 1 << 63, to: 1 << 63 };
+const NOTICE_RANGE: LockPlace = LockPlace { whole: false, from: 1 << 63, to: 1 << 63 };
 /// How long a notice waits for the release. A flush in the first half of this time needs no new notice.
 const LIFETIME: Duration = Duration::from_millis(600);
 /// The longest wait for one notice, which outlives its lifetime if its host is slow or has crashed.
@@ -43,7 +43,7 @@ impl HandleLocks {
 
 impl Locks {
     /// Records that an owner is about to lock through a handle. The caller must hold the file's turn.
-    pub(crate) fn note_use(&self, handle: u64, owner: Owner) {
+    pub(crate) fn record_use(&self, handle: u64, owner: Owner) {
         locked(&self.handles).entry((owner.file, handle)).or_default().owners.insert(owner);
     }
 
@@ -64,25 +64,28 @@ impl Locks {
             !used.owners.is_empty()
                 && used.notice.as_ref().is_none_or(|(since, _)| since.elapsed() >= LIFETIME / 2)
         });
-        let Some(holder) = self.writes.state().locks().guard(file).filter(|_| is_needed) else { return };
+        if !is_needed {
+            return;
+        }
+        let Some(holder) = self.writes.state().locks().guard(file) else { return };
         let owner = u64::MAX - self.notices.fetch_add(1, Ordering::Relaxed);
         let request = move |kind| MasterRequest::SetLock {
             holder,
             file,
-            lock: Lock { owner, process: 0, kind, place: PLACE },
+            lock: Lock { owner, process: 0, kind, place: NOTICE_RANGE },
         };
         let open = self.open_notices.clone().read_owned().await;
         // Without the notice, the locks still end a moment later.
         let _ = self.cluster.master(request(LockKind::Shared)).await;
-        let (keep, withdrawn) = oneshot::channel();
+        let (withdraw_on_drop, withdrawn) = oneshot::channel();
         if let Some(used) = locked(&self.handles).get_mut(&(file, handle)) {
-            used.notice = Some((Instant::now(), keep));
+            used.notice = Some((Instant::now(), withdraw_on_drop));
         }
         let locks = self.clone();
         tokio::spawn(async move {
             let _ = tokio::time::timeout(LIFETIME, withdrawn).await;
             // A release that has begun holds the turn.
-            drop(locks.turn(file).await);
+            drop(locks.lock_file(file).await);
             while locks.cluster.master(request(LockKind::Free)).await.is_err()
                 && locks.holder() == Some(holder)
             {
@@ -94,17 +97,17 @@ impl Locks {
 
     /// Like [`Locks::test`], but first waits for the outcome of closes that have already returned.
     pub(crate) async fn test_after_closes(&self, file: FileId, lock: Lock) -> Result<Lock> {
-        let probe = Lock { owner: 0, process: 0, kind: LockKind::Exclusive, place: PLACE };
-        let (began, mut first, mut pause) = (Instant::now(), None, POLL_INTERVAL.0);
+        let probe = Lock { owner: 0, process: 0, kind: LockKind::Exclusive, place: NOTICE_RANGE };
+        let began = Instant::now();
+        let mut first = None;
+        let mut pause = POLL_INTERVAL.0;
         loop {
             // In this order: a notice ends only after the locks that it announces.
             let notice = self.test(file, probe.clone()).await?;
             let conflict = self.test(file, lock.clone()).await?;
             // A holder that keeps closing duplicates of its descriptor keeps leaving new notices.
-            let patience =
-                if *first.get_or_insert(notice.owner) == notice.owner { MAX_WAIT } else { LIFETIME };
-            if conflict.kind == LockKind::Free || notice.kind == LockKind::Free || began.elapsed() >= patience
-            {
+            let limit = if *first.get_or_insert(notice.owner) == notice.owner { MAX_WAIT } else { LIFETIME };
+            if conflict.kind == LockKind::Free || notice.kind == LockKind::Free || began.elapsed() >= limit {
                 return Ok(conflict);
             }
             tokio::time::sleep(pause).await;

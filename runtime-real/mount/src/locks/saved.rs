@@ -30,7 +30,8 @@ impl Locks {
         saved: SavedLocks,
         handles: LockingHandles,
     ) -> Result<HashSet<FileId>> {
-        let (mut held, mut lost) = (cairn_core_mount::Locks::restore(saved, Time(0)), HashSet::new());
+        let mut held = cairn_core_mount::Locks::restore(saved, Time(0));
+        let mut lost = HashSet::new();
         // The ids of packs are never reused, so a holder that still exists has had its locks all along.
         if let Some((request, _)) = held.keep_alive_request() {
             match self.cluster.master(request).await {
@@ -41,7 +42,7 @@ impl Locks {
         }
         self.writes.step(|path| path.restore_locks(held.save()));
         for (file, handle, owners) in handles {
-            owners.into_iter().for_each(|owner| self.note_use(handle, owner));
+            owners.into_iter().for_each(|owner| self.record_use(handle, owner));
             locked(&self.handles).entry((file, handle)).or_default();
         }
         Ok(lost)

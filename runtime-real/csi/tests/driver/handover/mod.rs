@@ -18,8 +18,8 @@ use rustix::process::Signal;
 use node::{Node, Process, TestCluster, until};
 
 #[track_caller]
-fn errno_of<T: std::fmt::Debug>(done: io::Result<T>) -> Errno {
-    Errno::from_io_error(&done.unwrap_err()).unwrap()
+fn errno_of<T: std::fmt::Debug>(result: io::Result<T>) -> Errno {
+    Errno::from_io_error(&result.unwrap_err()).unwrap()
 }
 
 fn create(path: &Path) -> File {
@@ -42,12 +42,13 @@ fn is_locked(path: &Path) -> bool {
 
 /// Starts a thread that blocks on a lock, and waits until it does.
 fn blocked_on(path: &Path) -> JoinHandle<rustix::io::Result<()>> {
-    let (file, (tell, told)) = (create(path), std::sync::mpsc::channel());
+    let file = create(path);
+    let (sender, receiver) = std::sync::mpsc::channel();
     let waiter = thread::spawn(move || {
-        tell.send(rustix::thread::gettid().as_raw_pid()).unwrap();
+        sender.send(rustix::thread::gettid().as_raw_pid()).unwrap();
         flock(&file, FlockOperation::LockExclusive)
     });
-    await_call(told.recv().unwrap() as u32);
+    await_call(receiver.recv().unwrap() as u32);
     // Requests are read in order, so the mount has the lock request once it has answered a later one.
     rustix::fs::statfs(path).unwrap();
     waiter
@@ -73,7 +74,8 @@ struct Load {
 
 impl Load {
     fn start(mut step: impl FnMut(u64) + Send + 'static) -> Load {
-        let (steps, is_stopped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let steps = Arc::new(AtomicU64::new(0));
+        let is_stopped = Arc::new(AtomicBool::new(false));
         let (count, stop) = (steps.clone(), is_stopped.clone());
         let thread = thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
@@ -96,10 +98,13 @@ impl Load {
 
     /// Overwrites and truncates a file, and compares it with a model through the page cache and past it.
     fn writer(path: &Path) -> Load {
-        let (file, path, mut model) = (create(path), path.to_owned(), Vec::new());
+        let file = create(path);
+        let path = path.to_owned();
+        let mut model = Vec::new();
         Load::start(move |number| {
             let mixed = (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) as usize;
-            let (offset, length) = ((mixed >> 8) % 200_000, (mixed >> 32) % 20_000 + 1);
+            let offset = (mixed >> 8) % 200_000;
+            let length = (mixed >> 32) % 20_000 + 1;
             if number % 7 == 6 {
                 file.set_len(offset as u64).unwrap();
                 model.resize(offset, 0);
@@ -131,10 +136,10 @@ impl Load {
     }
 
     fn await_progress(&self) {
-        let goal = self.steps.load(Ordering::Relaxed) + 2;
+        let target = self.steps.load(Ordering::Relaxed) + 2;
         until("the load goes on", || {
             assert!(!self.thread.as_ref().unwrap().is_finished(), "the load has failed");
-            self.steps.load(Ordering::Relaxed) >= goal
+            self.steps.load(Ordering::Relaxed) >= target
         });
     }
 
@@ -163,7 +168,8 @@ fn assert_unaffected(cluster: &TestCluster, node: &mut Node, disturbances: &[fn(
     let waiter = blocked_on(&node.path("lock"));
     let range = create(&node.path("range"));
     fcntl_lock(&range, FlockOperation::NonBlockingLockExclusive).unwrap();
-    let (mut unsynced, mut unlinked) = (create(&node.path("unsynced")), create(&node.path("unlinked")));
+    let mut unsynced = create(&node.path("unsynced"));
+    let mut unlinked = create(&node.path("unlinked"));
     fs::remove_file(node.path("unlinked")).unwrap();
     let [from, to] = ["new", "current"].map(|name| node.path(name));
     let replacer = Load::start(move |number| {
@@ -312,8 +318,9 @@ fn unreadable_state_counts_as_a_crash() {
 #[ignore = "slow"]
 fn locks_outlive_a_handover_or_their_loss_is_reported() {
     let Some(cluster) = TestCluster::start() else { return };
-    let (mut prompt, mut late) = (cluster.node(false), cluster.node(false));
-    let mut kept = locked(&prompt.path("kept"));
+    let mut prompt = cluster.node(false);
+    let mut late = cluster.node(false);
+    let mut held = locked(&prompt.path("kept"));
     prompt.roll();
     // A child process has the files, because starting any program would wait for this process's.
     let script = "exec 3>lost 4>plain && flock 3 && echo locked && read _; echo a >&3 || echo failed; echo b >&4 && echo written";
@@ -322,22 +329,23 @@ fn locks_outlive_a_handover_or_their_loss_is_reported() {
     let mut holder = Process(
         holder.stdin(std::process::Stdio::piped()).stdout(std::process::Stdio::piped()).spawn().unwrap(),
     );
-    let mut said = holder.0.stdout.take().unwrap();
-    said.read_exact(&mut [0; "locked\n".len()]).unwrap();
+    let mut output = holder.0.stdout.take().unwrap();
+    output.read_exact(&mut [0; "locked\n".len()]).unwrap();
     assert!(is_locked(&prompt.path("lost")));
 
     late.roll_slowly(|_| until("the lock has expired", || !is_locked(&prompt.path("lost"))));
     drop(holder.0.stdin.take());
-    assert_eq!(io::read_to_string(said).unwrap(), "failed\nwritten\n");
+    assert_eq!(io::read_to_string(output).unwrap(), "failed\nwritten\n");
     // Its first holder stopped earlier than the other one, so only renewals by the successor have kept it.
     assert!(is_locked(&late.path("kept")));
-    kept.write_all(b"still locked").and_then(|()| kept.sync_all()).unwrap();
+    held.write_all(b"still locked").and_then(|()| held.sync_all()).unwrap();
 }
 
 #[test]
 fn readers_of_a_growing_file_block_neither_a_handover_nor_a_recovery() {
     let Some(cluster) = TestCluster::start() else { return };
-    let (mut node, other) = (cluster.node(false), cluster.node(false));
+    let mut node = cluster.node(false);
+    let other = cluster.node(false);
     let appender = Load::appender(&other.path("log"));
     let readers = [(); 3].map(|()| Load::reader(&node.path("log"), &[]));
     for _ in 0..3 {

@@ -15,17 +15,17 @@ use tempfile::TempDir;
 use tokio::runtime::{Handle, Runtime};
 use tonic::{Code, Status};
 
-use crate::{Calls, World, map, rig, shared};
+use crate::{Calls, Fixture, map, rig, shared};
 
 const DIRECTORY: &str = "/volume";
 /// Longer than a lock lasts without its holder.
 const LIMIT: Duration = Duration::from_secs(180);
 
 #[track_caller]
-pub(super) fn until(what: &str, mut is_true: impl FnMut() -> bool) {
+pub(super) fn until(description: &str, mut is_true: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_true() {
-        assert!(began.elapsed() < LIMIT, "timed out: {what}");
+        assert!(began.elapsed() < LIMIT, "timed out: {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -47,7 +47,7 @@ impl Drop for Process {
 }
 
 pub(super) struct TestCluster {
-    world: World,
+    fixture: Fixture,
     runtime: Runtime,
 }
 
@@ -56,26 +56,29 @@ impl TestCluster {
     pub(super) fn start() -> Option<TestCluster> {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let world = runtime.block_on(crate::node::world())?;
-        runtime.block_on(world.cluster.create_dir_all(DIRECTORY)).unwrap();
-        Some(TestCluster { world, runtime })
+        let fixture = runtime.block_on(crate::node::fixture_if_privileged())?;
+        runtime.block_on(fixture.cluster.create_dir_all(DIRECTORY)).unwrap();
+        Some(TestCluster { fixture, runtime })
     }
 
     /// Reads a file of the volume without any mount.
     pub(super) fn read(&self, name: &str) -> String {
-        let bytes = self.runtime.block_on(self.world.cluster.read(format!("{DIRECTORY}/{name}"))).unwrap();
+        let bytes = self.runtime.block_on(self.fixture.cluster.read(format!("{DIRECTORY}/{name}"))).unwrap();
         String::from_utf8(bytes.into()).unwrap()
     }
 
     pub(super) fn make_directories(&self, names: &[String]) {
         for name in names {
-            self.runtime.block_on(self.world.cluster.create_dir_all(format!("{DIRECTORY}/{name}"))).unwrap();
+            self.runtime
+                .block_on(self.fixture.cluster.create_dir_all(format!("{DIRECTORY}/{name}")))
+                .unwrap();
         }
     }
 
     pub(super) fn node(&self, delegations: bool) -> Node {
-        let (runtime, master, home) =
-            (self.runtime.handle().clone(), self.world.master(), TempDir::new().unwrap());
+        let runtime = self.runtime.handle().clone();
+        let master = self.fixture.master();
+        let home = TempDir::new().unwrap();
         let mut node = Node { runtime, master, delegations, plugin: None, keeper: None, home };
         fs::create_dir(node.staging()).unwrap();
         rig::watchdog::register_mount_point(&node.staging());
@@ -137,7 +140,8 @@ impl Node {
     }
 
     fn spawn_plugin(&self) -> Process {
-        let (home, master) = (self.home.path().to_str().unwrap(), &self.master);
+        let home = self.home.path().to_str().unwrap();
+        let master = &self.master;
         self.spawn(&[
             "node",
             "--node-id",
@@ -162,24 +166,24 @@ impl Node {
     }
 
     /// Starts a successor, lets `end` stop the plugin, and waits until the volume is served again.
-    fn succeed(&mut self, end: impl FnOnce(&mut Node, &Process)) {
+    fn start_successor(&mut self, end: impl FnOnce(&mut Node, &Process)) {
         let successor = self.expect("release plugin.lock", |node| node.spawn_plugin());
         self.expect("serves volume", |node| end(node, &successor));
         self.plugin = Some(successor);
     }
 
     pub(super) fn replace_plugin(&mut self, signal: Signal) {
-        self.succeed(|node, _| node.plugin.as_ref().unwrap().signal(signal));
+        self.start_successor(|node, _| node.plugin.as_ref().unwrap().signal(signal));
     }
 
     /// Replaces the plugin as a rollout does.
     pub(super) fn roll(&mut self) {
-        self.succeed(|node, _| node.stop_plugin());
+        self.start_successor(|node, _| node.stop_plugin());
     }
 
     /// Like `roll`, but runs `meanwhile` between the two plugins.
     pub(super) fn roll_slowly(&mut self, meanwhile: impl FnOnce(&Node)) {
-        self.succeed(|node, successor| {
+        self.start_successor(|node, successor| {
             successor.signal(Signal::STOP);
             node.stop_plugin();
             meanwhile(node);
@@ -189,7 +193,7 @@ impl Node {
 
     /// Kills the plugin and its mount process at once.
     pub(super) fn kill_container(&mut self) {
-        self.succeed(|node, _| node.kill_group());
+        self.start_successor(|node, _| node.kill_group());
     }
 
     fn kill_group(&self) {
@@ -258,7 +262,8 @@ impl Drop for Node {
     #[expect(clippy::print_stderr, reason = "the log explains a failure")]
     fn drop(&mut self) {
         self.kill_group();
-        (self.plugin, self.keeper) = (None, None);
+        self.plugin = None;
+        self.keeper = None;
         let _ = unmount(self.staging(), UnmountFlags::DETACH);
         if std::thread::panicking() {
             eprintln!("{}", self.log());

@@ -57,7 +57,7 @@ pub(super) fn in_condition(condition: &Condition, action: &str, can_list: bool) 
              put the prefix in the Resource"
         )),
         Test::Prefix(patterns) => patterns.iter().find_map(|pattern| {
-            let why = match &*pattern.example() {
+            let reason = match &*pattern.example() {
                 "" | "/" => None,
                 prefix if prefix.ends_with('*') => {
                     Some("ends with a literal *: use StringLike for a wildcard")
@@ -66,7 +66,7 @@ pub(super) fn in_condition(condition: &Condition, action: &str, can_list: bool) 
                 prefix if prefix.ends_with('.') => in_key(&format!("{prefix}x")),
                 prefix => in_key(prefix),
             };
-            Some(format!("a value of the Condition on s3:prefix {}", why?))
+            Some(format!("a value of the Condition on s3:prefix {}", reason?))
         }),
         _ => None,
     }
@@ -99,7 +99,7 @@ mod tests {
             ("StringLike", "StringEquals", "Condition"),
         ] {
             let text = VALID.replace(valid, mistyped);
-            assert!(mistake(&text).is_some_and(|why| why.contains(element)), "{text}");
+            assert!(mistake(&text).is_some_and(|reason| reason.contains(element)), "{text}");
             assert_eq!(mistake(&text.replace("Deny", "Allow")), None);
         }
     }

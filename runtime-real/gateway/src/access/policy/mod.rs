@@ -109,9 +109,12 @@ impl Statement {
     }
 
     fn applies(&self, query: &Query<'_>, resource: &str) -> bool {
-        let related = query.action.also_denied_by.iter().copied().filter(|_| self.effect == Effect::Deny);
+        let related = if self.effect == Effect::Deny { query.action.also_denied_by } else { &[] };
         self.names_user(query.user)
-            && [query.action.name].into_iter().chain(related).any(|name| self.actions.contains(name))
+            && [query.action.name]
+                .into_iter()
+                .chain(related.iter().copied())
+                .any(|name| self.actions.contains(name))
             && self.resources.iter().any(|pattern| pattern.matches(resource, query.user))
             && self.conditions.iter().all(|condition| condition.holds(query))
     }

@@ -76,7 +76,7 @@ impl Policy {
         };
         let parser = Parser { bucket, has_variables };
         let statements = (1..).zip(one_or_more(statements, "Statement")?).map(|(number, statement)| {
-            parser.statement(statement).map_err(|why| format!("statement {number}: {why}"))
+            parser.statement(statement).map_err(|reason| format!("statement {number}: {reason}"))
         });
         Ok(Policy { bucket: bucket.to_owned(), statements: statements.collect::<Parsed<_>>()? })
     }
@@ -108,14 +108,16 @@ impl Parser<'_> {
             let named = expand_action(&pattern)?;
             let can_list = named.iter().any(|(_, action)| action.effect == actions::Effect::Lists)
                 && resources.iter().any(|name| name.can_match(false));
-            mistake = mistake
-                .or_else(|| conditions.iter().find_map(|it| mistakes::in_condition(it, &pattern, can_list)));
+            mistake = mistake.or_else(|| {
+                conditions.iter().find_map(|condition| mistakes::in_condition(condition, &pattern, can_list))
+            });
             // Otherwise a Deny would be accepted and protect nothing.
             if !named
                 .iter()
                 .any(|(_, action)| resources.iter().any(|name| name.can_match(action.is_on_object())))
             {
-                let (bucket, rest) = (self.bucket, if named[0].1.is_on_object() { "/*" } else { "" });
+                let bucket = self.bucket;
+                let rest = if named[0].1.is_on_object() { "/*" } else { "" };
                 return Err(format!(
                     "the Action {pattern:?} does not apply to any Resource: add {RESOURCE_ARN}{bucket}{rest}"
                 ));
@@ -179,7 +181,7 @@ impl Parser<'_> {
             }
             "aws:sourceip" => {
                 check_operator(&["IpAddress", "NotIpAddress"])?;
-                let network = |value: &String| value.parse().map_err(|why| format!("{key}: {why}"));
+                let network = |value: &String| value.parse().map_err(|reason| format!("{key}: {reason}"));
                 Test::Address(values?.iter().map(network).collect::<Parsed<_>>()?)
             }
             "aws:securetransport" => {

@@ -227,8 +227,8 @@ fn unsupported_elements_are_rejected_by_name() {
         ("2012-10-17", "2024-01-01", "Version"),
         (r#""Effect""#, r#""Effect": "Deny", "Effect""#, "\"Effect\" appears twice"),
     ] {
-        let why = Policy::parse(&VALID.replace(valid, invalid), "bkt").unwrap_err();
-        assert!(why.contains(named), "{invalid}: {why}");
+        let reason = Policy::parse(&VALID.replace(valid, invalid), "bkt").unwrap_err();
+        assert!(reason.contains(named), "{invalid}: {reason}");
     }
     let literal_variable = VALID.replace("2012", "2008").replace("bkt/", "bkt/${aws:username}");
     assert!(Policy::parse(&literal_variable, "bkt").unwrap_err().contains("Version"));

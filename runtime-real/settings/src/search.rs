@@ -32,8 +32,8 @@ fn home() -> Option<PathBuf> {
 /// Returns Cairn's cache directory for this account.
 pub(super) fn cache() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let mut places = named.into_iter().chain(home().map(|home| home.join(".cache")));
-    places.find(|place| place.is_absolute()).map(|place| place.join("cairn"))
+    let mut directories = named.into_iter().chain(home().map(|home| home.join(".cache")));
+    directories.find(|directory| directory.is_absolute()).map(|directory| directory.join("cairn"))
 }
 
 impl SearchEnv {
@@ -68,8 +68,8 @@ impl SearchEnv {
     /// Returns the first existing file with this name in the search path.
     pub(super) fn find(&self, name: &str) -> Option<PathBuf> {
         // `exists` is false inside a directory that this user cannot enter, so such files are skipped.
-        let places = self.homes().chain([PathBuf::from("/etc")]);
-        places.map(|place| place.join(name)).find(|file| file.exists())
+        let directories = self.homes().chain([PathBuf::from("/etc")]);
+        directories.map(|directory| directory.join(name)).find(|file| file.exists())
     }
 }
 
@@ -80,16 +80,18 @@ mod tests {
     #[test]
     fn the_nearest_file_is_taken() {
         let all = tempfile::tempdir().unwrap();
-        let place = |name: &str| {
-            let place = all.path().join(name);
-            std::fs::create_dir_all(place.join("cairn")).unwrap();
-            std::fs::write(place.join(NAME), "").unwrap();
-            place
+        let directory = |name: &str| {
+            let directory = all.path().join(name);
+            std::fs::create_dir_all(directory.join("cairn")).unwrap();
+            std::fs::write(directory.join(NAME), "").unwrap();
+            directory
         };
-        let (configured, home) = (place("configured"), all.path().join("home"));
-        let usual = place("home/.config");
+        let configured = directory("configured");
+        let home = all.path().join("home");
+        let usual = directory("home/.config");
         let found = |named: &str, config_home: &Path, home: &Path| {
-            let (named, config_home) = (Some(named.into()), Some(config_home.into()));
+            let named = Some(named.into());
+            let config_home = Some(config_home.into());
             SearchEnv { named, config_home, home: Some(home.to_owned()) }.file()
         };
         assert_eq!(found("named.yaml", &configured, &home), Some("named.yaml".into()));
@@ -100,11 +102,11 @@ mod tests {
     }
 
     #[test]
-    fn relative_places_are_ignored() {
+    fn relative_directories_are_ignored() {
         // A relative path that exists, because tests run in this crate's directory.
         let here = Path::new("src");
-        let surroundings = SearchEnv { named: None, config_home: Some(here.into()), home: Some("".into()) };
+        let environment = SearchEnv { named: None, config_home: Some(here.into()), home: Some("".into()) };
         let system = Path::new("/etc").join(NAME);
-        assert_eq!(surroundings.file(), system.exists().then_some(system));
+        assert_eq!(environment.file(), system.exists().then_some(system));
     }
 }
