@@ -58,12 +58,11 @@ pub(crate) async fn serve(
         Some(observer) => {
             let routes = routes.merge(status::front(observer));
             routes.fallback(|headers| {
-                not_found(headers, "there are /, /status.json, /health, /live, /ready and /metrics\n")
+                not_found(headers, "not found; try /, /status.json, /health, /live, /ready or /metrics\n")
             })
         }
-        None => {
-            routes.fallback(|headers| not_found(headers, "there are /health, /live, /ready and /metrics\n"))
-        }
+        None => routes
+            .fallback(|headers| not_found(headers, "not found; try /health, /live, /ready or /metrics\n")),
     };
     let mut server = Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
@@ -212,9 +211,9 @@ mod tests {
             ("GET /live", "200", "ok\n"),
             ("HEAD /health", "200", "\r\n\r\n"),
             ("HEAD /metrics", "200", "\r\n\r\n"),
-            ("GET /", "404", "there are /health, /live, /ready and /metrics\n"),
+            ("GET /", "404", "not found; try /health, /live, /ready or /metrics\n"),
             ("POST /metrics", "405", "\r\n\r\n"),
-            ("GET //metrics", "404", "there are /health, /live, /ready and /metrics\n"),
+            ("GET //metrics", "404", "not found; try /health, /live, /ready or /metrics\n"),
             ("nonsense", "400", "\r\n\r\n"),
         ] {
             let response = send(request, None).await;
@@ -251,7 +250,7 @@ mod tests {
                 "GET /favicon.ico",
                 "404",
                 &[],
-                "there are /, /status.json, /health, /live, /ready and /metrics\n",
+                "not found; try /, /status.json, /health, /live, /ready or /metrics\n",
             ),
         ] {
             let response = send(request, Some(Arc::new(Observer::new(Default::default())))).await;

@@ -284,7 +284,11 @@ mod hint {
 
     pub(super) fn set(file: BorrowedFd<'_>) -> io::Result<()> {
         call(file, F_SET_RW_HINT, NONE)?;
-        if is_set(file)? { Ok(()) } else { Err(io::Error::other("the mark does not stay")) }
+        if is_set(file)? {
+            Ok(())
+        } else {
+            Err(io::Error::other("the file system does not keep the write hint"))
+        }
     }
 
     pub(super) fn clear(file: BorrowedFd<'_>) -> io::Result<()> {

@@ -87,7 +87,7 @@ impl OpenEdit {
         if status.owner == user.user && status.mode & 0o200 == 0 && user.user != "root" {
             // The master lets owners keep writing to a file that they made read-only, so the check on open
             // happens here.
-            let needs = "the right to write".into();
+            let needs = "write permission".into();
             return Err(ClientError::Master(MasterError::PermissionDenied { path: status.path, needs }));
         }
         File::open(cluster, status, storage.quorum).await

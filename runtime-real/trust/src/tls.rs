@@ -110,7 +110,7 @@ fn with_remedy(error: &io::Error) -> io::Error {
         }
         Some(rustls::Error::InvalidMessage(_)) => "it does not speak TLS; has it joined the secure cluster?",
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "it hung up on TLS; has it joined the secure cluster?"
+            "it closed the connection during the TLS handshake; has it joined the secure cluster?"
         }
         _ => return io::Error::new(error.kind(), format!("TLS handshake failed: {error}")),
     };
