@@ -224,8 +224,8 @@ impl Cluster {
 
     /// Each chunkserver that is not lost, with its current rack.
     pub(crate) fn server_racks(&self) -> Vec<(String, String)> {
-        let first = self.shape.servers.iter().map(|server| server.rack.clone());
-        let initial: Vec<String> = first.chain(lock(&self.shared).joined.iter().cloned()).collect();
+        let shape_racks = self.shape.servers.iter().map(|server| server.rack.clone());
+        let initial: Vec<String> = shape_racks.chain(lock(&self.shared).joined.iter().cloned()).collect();
         let servers =
             self.all_server_names().into_iter().zip(initial).filter(|(name, _)| !self.is_lost(name));
         let current = |(name, rack): (String, String)| {

@@ -9,14 +9,14 @@ use serde::Serialize;
 use crate::plan::Feature;
 
 /// Faults that need a single master.
-const OF_ONE_MASTER: &str = "checkpoint-rot log-rot";
+const ONE_MASTER_FAULTS: &str = "checkpoint-rot log-rot";
 
 /// Faults that need several masters.
-const OF_SEVERAL_MASTERS: &str =
+const SEVERAL_MASTERS_FAULTS: &str =
     "accept-backup blank-founder given-up master-rot old-disks stop stuck-copy unnamed-copy";
 
 /// All other faults: those of plans, of hosts, and of final phases.
-const OTHERS: &str = "add-server bad-link bad-sector block-data-port change-rack complaint crash-point cut \
+const GENERAL_FAULTS: &str = "add-server bad-link bad-sector block-data-port change-rack complaint crash-point cut \
     disk-errors drain drift failed-volume-sync flip full-disk garble intruder isolate jump kill \
     long-pause-client long-pause-master long-pause-server lose-server misdirect omits outage pause \
     pause-all-masters power-cut remove repeat-call repeats replay reset slow-disk slow-node split stall \
@@ -24,13 +24,16 @@ const OTHERS: &str = "add-server bad-link bad-sector block-data-port change-rack
     host-crash host-partition long-pause-host mount-stop shrinking slow-server stripe-losses";
 
 fn all_faults() -> BTreeSet<&'static str> {
-    [OF_ONE_MASTER, OF_SEVERAL_MASTERS, OTHERS].into_iter().flat_map(str::split_whitespace).collect()
+    [ONE_MASTER_FAULTS, SEVERAL_MASTERS_FAULTS, GENERAL_FAULTS]
+        .into_iter()
+        .flat_map(str::split_whitespace)
+        .collect()
 }
 
 fn is_possible(feature: Feature, fault: &str) -> bool {
     let excluded = match feature {
-        Feature::OneMaster => OF_SEVERAL_MASTERS,
-        Feature::ThreeMasters | Feature::FiveMasters => OF_ONE_MASTER,
+        Feature::OneMaster => SEVERAL_MASTERS_FAULTS,
+        Feature::ThreeMasters | Feature::FiveMasters => ONE_MASTER_FAULTS,
         _ => "",
     };
     excluded.split_whitespace().all(|other| other != fault)

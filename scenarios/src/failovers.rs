@@ -96,17 +96,18 @@ pub struct Gaps {
 /// # Errors
 /// A simulation ended early.
 pub fn measure(masters: usize, death: Death, deaths: u64, jobs: usize) -> Result<Gaps, String> {
-    let world = |seed: u64| -> Result<Vec<Span>, String> {
+    let run_world = |seed: u64| -> Result<Vec<Span>, String> {
         let shape = Shape { masters, ..Shape::default() };
         let count = FAILURES_PER_RUN.min(deaths - seed * FAILURES_PER_RUN);
         let options = cluster::options(&shape);
-        let outcome =
-            runtime_sim::run(seed, options, async move |world| gaps(&world, &shape, death, count).await);
+        let outcome = runtime_sim::run(seed, options, async move |run_world| {
+            gaps(&run_world, &shape, death, count).await
+        });
         let gaps = outcome.result.map_err(|failure| format!("world {seed}: {failure}"))?;
         gaps.map_err(|text| format!("world {seed}: {text}"))
     };
-    let worlds = parallel::each(0..deaths.div_ceil(FAILURES_PER_RUN), jobs, world);
-    let mut gaps = worlds.into_iter().collect::<Result<Vec<_>, String>>()?.concat();
+    let results = parallel::each(0..deaths.div_ceil(FAILURES_PER_RUN), jobs, run_world);
+    let mut gaps = results.into_iter().collect::<Result<Vec<_>, String>>()?.concat();
     gaps.sort_unstable();
     let at = |percentile: usize| gaps.get((gaps.len() * percentile / 100).min(gaps.len().saturating_sub(1)));
     let ms = |percentile| at(percentile).copied().unwrap_or_default().as_ms();

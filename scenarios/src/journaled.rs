@@ -55,9 +55,9 @@ fn logged_bytes(journal: &[u8], chunk: ChunkId) -> Vec<(u64, Vec<u8>)> {
     let Some(mut scan) = scan(journal) else { return pieces };
     while let Some((_, op, payload)) = scan.next_record() {
         // Variant, chunk, version, offset, length.
-        let number = |at: usize| payload[at..at + 8].try_into().map(u64::from_le_bytes).unwrap_or_default();
-        if op == 9 && number(4) == chunk.0 {
-            pieces.push((number(16), payload[32..].to_vec()));
+        let read_u64 = |at: usize| payload[at..at + 8].try_into().map(u64::from_le_bytes).unwrap_or_default();
+        if op == 9 && read_u64(4) == chunk.0 {
+            pieces.push((read_u64(16), payload[32..].to_vec()));
         }
     }
     pieces

@@ -147,8 +147,8 @@ impl Cluster {
             |master: &Master| (master.is_ready() && master.standing().leads).then(|| master.standing().term);
         let names = self.masters().into_iter();
         let rank = |name: String| Some((self.inspect_master(&name, term)??, name));
-        let leads = names.filter_map(rank).max_by_key(|(term, name)| (!self.is_abandoned(name), *term));
-        leads.map(|(_, name)| name)
+        let leader = names.filter_map(rank).max_by_key(|(term, name)| (!self.is_abandoned(name), *term));
+        leader.map(|(_, name)| name)
     }
 
     /// Inspects the leader between two inputs. Returns `None` while there is no leader.

@@ -26,9 +26,10 @@ pub(crate) fn ending(file: &[u8]) -> Option<Ending> {
     let valid_end = records.last().map_or(HEADER_BYTES as usize, |(_, end)| *end);
     let is_marked = records.last().map_or(valid_end == file.len(), |(at, _)| file[*at] == OP_BATCH);
     let rest = file.get(valid_end..)?;
-    let mut later = durable_ends(file, valid_end + 1).peekable();
-    let is_holed = later.peek().is_some() || length(rest).is_some_and(|length| length <= rest.len());
-    let was_durable = later.any(|durable_end| durable_end > valid_end as u64);
+    let mut later_durable_ends = durable_ends(file, valid_end + 1).peekable();
+    let is_holed = later_durable_ends.peek().is_some()
+        || record_length(rest).is_some_and(|record_length| record_length <= rest.len());
+    let was_durable = later_durable_ends.any(|durable_end| durable_end > valid_end as u64);
     (!was_durable).then_some(Ending { is_marked, is_holed })
 }
 
@@ -43,7 +44,7 @@ pub(crate) fn records(file: &[u8]) -> Vec<(usize, usize)> {
     let mut next = HEADER_BYTES as usize;
     std::iter::from_fn(|| {
         let at = next;
-        next = record(file, at)?;
+        next = record_end(file, at)?;
         Some((at, next))
     })
     .collect()
@@ -51,16 +52,16 @@ pub(crate) fn records(file: &[u8]) -> Vec<(usize, usize)> {
 
 /// Returns the durable ends declared by valid batch headers at any offset from `from` on.
 fn durable_ends(file: &[u8], from: usize) -> impl Iterator<Item = u64> {
-    (from..file.len()).filter(|at| begins_batch(&file[*at..]) && record(file, *at).is_some()).map(|at| {
+    (from..file.len()).filter(|at| begins_batch(&file[*at..]) && record_end(file, *at).is_some()).map(|at| {
         let bytes = file[at + BATCH_HEADERS[0].len()..].first_chunk().copied();
         u64::from_le_bytes(bytes.unwrap_or_default())
     })
 }
 
 /// Where the record at `at` ends, if there is a valid one.
-fn record(file: &[u8], at: usize) -> Option<usize> {
+fn record_end(file: &[u8], at: usize) -> Option<usize> {
     let rest = file.get(at..)?;
-    let (body, crc) = rest.get(..length(rest)?)?.split_last_chunk::<4>()?;
+    let (body, crc) = rest.get(..record_length(rest)?)?.split_last_chunk::<4>()?;
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&(at as u64).to_le_bytes());
     hasher.update(body);
@@ -69,7 +70,7 @@ fn record(file: &[u8], at: usize) -> Option<usize> {
 
 /// Returns the length that the record at the start of `rest` declares: 0 if its header is invalid, and `None`
 /// if the header is incomplete.
-fn length(rest: &[u8]) -> Option<usize> {
+fn record_length(rest: &[u8]) -> Option<usize> {
     let payload = u32::from_le_bytes(*rest.get(1..)?.first_chunk()?) as usize;
     let is_valid = payload <= MAX_RECORD && (rest[0] != OP_BATCH || begins_batch(rest));
     Some(if is_valid { payload + RECORD_OVERHEAD } else { 0 })

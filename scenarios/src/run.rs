@@ -53,7 +53,7 @@ pub fn run_watched(
 ) -> Report {
     memory::retain_between_runs();
     let options = runtime_sim::Options { trace, ..cluster::options(&plan.shape) };
-    let result = plan.clone();
+    let owned_plan = plan.clone();
     let violations = Violations::default();
     let violations_handle = violations.clone();
     let (injected, exemptions) = (Injected::default(), Exemptions::default());
@@ -62,11 +62,11 @@ pub fn run_watched(
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
         // Each run has its own thread, so the mutant need not be disabled afterwards.
         switch(defect);
-        let broken = violations_handle.clone();
-        broken
+        violations_handle
+            .clone()
             .none_during(execute_plan(
                 world,
-                result,
+                owned_plan,
                 violations_handle,
                 injected_handle,
                 exemptions_handle,
@@ -79,8 +79,8 @@ pub fn run_watched(
     let mut figures =
         Figures { inputs: outcome.inputs, simulated_ms: outcome.simulated.as_ms(), ..Figures::default() };
     match outcome.result {
-        Ok(result) => {
-            figures = Figures { inputs: figures.inputs, simulated_ms: figures.simulated_ms, ..result }
+        Ok(run_figures) => {
+            figures = Figures { inputs: figures.inputs, simulated_ms: figures.simulated_ms, ..run_figures }
         }
         Err(failure) if failure.limit => {
             all_violations.push(Violation { checker: bounds::NAME.into(), text: failure.message });
@@ -168,12 +168,12 @@ async fn execute_plan(
             world.spawn(user(world.clone(), account, steps.clone(), context))
         })
         .collect();
-    let followers = logs::follow(&cluster, &plan, &ledger);
-    let snapshots_taken = snapshots::follow(&cluster, &plan, &shared_names, &recorder);
-    let programs = locks::follow(&cluster, &plan, &violations);
-    let hosts = hosts::follow(&cluster, &plan, &violations);
-    let writer = writers::follow(&cluster, &plan, &violations);
-    let compactions = nemesis::compactor::follow(&cluster, &plan);
+    let followers = logs::start_followers(&cluster, &plan, &ledger);
+    let snapshots_taken = snapshots::start_snapshots(&cluster, &plan, &shared_names, &recorder);
+    let lock_programs = locks::start_programs(&cluster, &plan, &violations);
+    let hosts = hosts::start_workload(&cluster, &plan, &violations);
+    let writer_host = writers::start_workload(&cluster, &plan, &violations);
+    let compactions = nemesis::compactor::start_compactions(&cluster, &plan);
     let tasks: Vec<_> =
         plan.injections.iter().filter_map(|injection| start_task(&cluster, injection, &violations)).collect();
     if let Some(upgrade_ms) = plan.upgrade_ms {
@@ -192,7 +192,7 @@ async fn execute_plan(
         }
         has_phase
     };
-    let absent = begin_phase(Phase::Survivors).then(|| survivors::stop_minority(&cluster, &plan));
+    let stopped_nodes = begin_phase(Phase::Survivors).then(|| survivors::stop_minority(&cluster, &plan));
     nemesis::heal(&cluster);
     cluster.announce("healed".into());
     if unwitnessed.has_forked() {
@@ -210,12 +210,12 @@ async fn execute_plan(
     let mut all_models = Vec::new();
     for user in users {
         match user.await {
-            Ok((files, world_handle)) => {
-                figures.done += world_handle.done;
-                figures.refused += world_handle.refused;
-                figures.failed += world_handle.failed;
-                figures.unknown += world_handle.unknown;
-                all_models.push(files);
+            Ok((models, user_figures)) => {
+                figures.done += user_figures.done;
+                figures.refused += user_figures.refused;
+                figures.failed += user_figures.failed;
+                figures.unknown += user_figures.unknown;
+                all_models.push(models);
             }
             Err(error) => violations.add(progress::NAME, format!("a user's task ended: {error}")),
         }
@@ -228,21 +228,21 @@ async fn execute_plan(
     // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
     operator::restore_write_quorum(&cluster).await;
-    if let Some(absent) = absent {
+    if let Some(stopped_nodes) = stopped_nodes {
         let files = all_models.iter().flat_map(|(model, ..)| model.certain_files());
         let logs = ledger.paths().into_iter().filter(|path| !ledger.is_blank(path));
         let reads = files
             .map(|(path, _)| Operation::Get { path })
             .chain(logs.map(|path| Operation::ReadLog { path }));
-        survivors::check(&cluster, &absent, reads.collect(), &violations).await;
+        survivors::check(&cluster, &stopped_nodes, reads.collect(), &violations).await;
     }
     for task in tasks {
         task.await;
     }
     compactions.await;
     let snapshots_taken = snapshots_taken.await;
-    locks::check(&cluster, programs, &violations).await;
-    writers::check(writer.await).await;
+    locks::check(&cluster, lock_programs, &violations).await;
+    writers::check(writer_host.await).await;
     let mut hosts = hosts.await;
     figures.done += hosts::entries_seen(hosts.as_ref());
     hosts::check(&mut hosts, &violations).await;
@@ -264,11 +264,11 @@ async fn execute_plan(
             .for_each(|server| _ = world.intrude(server));
     }
     // In half of the runs the users' snapshots are retained, and are read again after the full outage.
-    let are_dropped = plan.seed.is_multiple_of(2);
-    if are_dropped {
+    let drops_all_snapshots = plan.seed.is_multiple_of(2);
+    if drops_all_snapshots {
         drop_snapshots(&cluster, &mut all_models, &violations).await;
     }
-    snapshots::check(&cluster, &plan, &snapshots_taken, are_dropped, &violations).await;
+    snapshots::check(&cluster, &plan, &snapshots_taken, drops_all_snapshots, &violations).await;
     if cluster.master(|master| master.catalog().has_classes()) == Some(true) {
         classes::link_into_fewer_replicas(&cluster).await;
         // Data that was in those snapshots follows its storage class only now.
@@ -306,12 +306,18 @@ async fn execute_plan(
     if plan.has_full_restart() && !violations.any() {
         // Everything acknowledged must also survive a simultaneous outage of all nodes.
         let unprivileged = cluster.start_unprivileged_client(permissions::unprivileged());
-        let drawn = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
+        let rng_and_trash = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
         let has_acls = plan.features().contains(&Feature::Acls);
         let (mut guarded, mut trashed) = (None, None);
         if begin_phase(Phase::Permissions) {
-            guarded =
-                permissions::prepare(&cluster.clients[0], &unprivileged, drawn, has_acls, &violations).await;
+            guarded = permissions::prepare(
+                &cluster.clients[0],
+                &unprivileged,
+                rng_and_trash,
+                has_acls,
+                &violations,
+            )
+            .await;
         }
         if begin_phase(Phase::SlowWriter) {
             slow_writer::check(&cluster, plan.seed, &violations).await;
@@ -324,7 +330,7 @@ async fn execute_plan(
             half_freed::watch(&cluster, &violations).await;
             trashed = trash::prepare(&cluster, &violations).await;
         }
-        let older = if has_one_master && begin_phase(Phase::OlderLog) {
+        let backup = if has_one_master && begin_phase(Phase::OlderLog) {
             older_log::prepare(&cluster, plan.seed)
         } else {
             None
@@ -333,7 +339,7 @@ async fn execute_plan(
         if !restart_whole_cluster(&cluster, plan.shape.is_relaxed()).await {
             violations.add(progress::NAME, "the cluster is not ready again after a full outage");
         }
-        let restarted = cluster.world.now();
+        let restarted_at = cluster.world.now();
         halts::check(&cluster, &violations);
         verify_files(&cluster, &mut all_models, &violations).await;
         hosts::check(&mut hosts, &violations).await;
@@ -342,7 +348,7 @@ async fn execute_plan(
             permissions::check(&cluster.clients[0], &unprivileged, &guarded, &violations).await;
         }
         if let Some(trashed) = trashed {
-            trash::check(&cluster, &unprivileged, &trashed, restarted, &violations).await;
+            trash::check(&cluster, &unprivileged, &trashed, restarted_at, &violations).await;
         }
         if !has_one_master {
             one_log::check(&cluster, &violations).await;
@@ -352,8 +358,8 @@ async fn execute_plan(
         if has_one_master && begin_phase(Phase::Drain) && drain::check(&cluster, plan.seed, &violations).await
         {
             verify_files(&cluster, &mut all_models, &violations).await;
-        } else if let Some(older) = older {
-            older_log::check(&cluster, &older, STARTUP_TIMEOUT, &violations).await;
+        } else if let Some(backup) = backup {
+            older_log::check(&cluster, &backup, STARTUP_TIMEOUT, &violations).await;
             verify_files(&cluster, &mut all_models, &violations).await;
         }
     } else if !violations.any() {
@@ -384,14 +390,14 @@ async fn execute_plan(
 /// Starts the workload that a scheduled action stands for, if that workload checks its own results.
 fn start_task(
     cluster: &Cluster,
-    action: &Injection,
+    injection: &Injection,
     violations: &Violations,
 ) -> Option<impl Future<Output = ()> + use<>> {
     let world = &cluster.world;
     let cluster = cluster.clone();
     let violations = violations.clone();
-    let until = world.now() + Span::from_ms(action.at_ms + action.for_ms);
-    let task = match action.fault {
+    let until = world.now() + Span::from_ms(injection.at_ms + injection.for_ms);
+    let task = match injection.fault {
         Fault::StaleReads => world.spawn(stale_reads::run(cluster, until, violations)),
         Fault::Reclaim => world.spawn(operator::reclaim_space(cluster, until)),
         Fault::SharedFile => world.spawn(shared_file::run(cluster, until, violations)),

@@ -124,7 +124,7 @@ impl Shape {
         let frame_bytes = 4096 << rng.below(3);
         let client = client(rng, frame_bytes);
         // On a fast network, responses arrive much sooner than disk operations complete.
-        let is_near = rng.chance(1, 4);
+        let has_fast_network = rng.chance(1, 4);
         let mut shape = Shape {
             servers: (0..servers as u64)
                 .map(|i| ServerShape::new(i % racks, 1 + rng.below(max_volumes) as u16))
@@ -135,8 +135,8 @@ impl Shape {
             chunkserver: chunkserver(rng, min_window(&client)),
             client,
             storages,
-            latency_us: if is_near { 20 + rng.below(80) } else { 50 + rng.below(1_000) },
-            jitter_us: rng.below(if is_near { 100 } else { 2_000 }),
+            latency_us: if has_fast_network { 20 + rng.below(80) } else { 50 + rng.below(1_000) },
+            jitter_us: rng.below(if has_fast_network { 100 } else { 2_000 }),
             drift_ppm: rng.below(500) as u32,
             disk_slow_factor: [1, 1, 8, 40][rng.below(4) as usize],
             ..Shape::default()
@@ -180,17 +180,17 @@ impl Shape {
 }
 
 fn storages(rng: &mut Rng, servers: u8, chunk_bytes: u64) -> Vec<Storage> {
-    let single = rng.chance(1, 6);
+    let allows_single_replica = rng.chance(1, 6);
     let relaxed = rng.chance(1, 4);
     (0..1 + rng.below(2))
         .map(|_| {
             let replication = match rng.below(8) {
-                0 if single => 1,
+                0 if allows_single_replica => 1,
                 0..=1 => 2,
                 2 => servers.min(4),
                 _ => 3,
             };
-            let quorum = if single && rng.chance(1, 2) {
+            let quorum = if allows_single_replica && rng.chance(1, 2) {
                 1
             } else if rng.chance(1, 4) && replication >= 2 {
                 2 + rng.below(u64::from(replication) - 1) as u8
@@ -258,7 +258,7 @@ fn chunkserver(rng: &mut Rng, min_window: u64) -> ChunkserverConfig {
 }
 
 fn client(rng: &mut Rng, frame_bytes: u32) -> ClientConfig {
-    let few = rng.chance(1, 2);
+    let has_tiny_cache = rng.chance(1, 2);
     ClientConfig {
         request_timeout_ms: 300 + rng.below(500),
         operation_deadline_ms: 4_000 + rng.below(4_000),
@@ -269,7 +269,7 @@ fn client(rng: &mut Rng, frame_bytes: u32) -> ClientConfig {
         frame_bytes,
         read_bytes: 4096 << rng.below(5),
         parallel_reads: 1 + rng.below(6) as u32,
-        cache_entries: 1 + rng.below(if few { 2 } else { 60 }) as u32,
+        cache_entries: 1 + rng.below(if has_tiny_cache { 2 } else { 60 }) as u32,
         keep_upload_ms: 500 + rng.below(1_000),
         settle_ms: [0, 0, 50, 300, 1_000][rng.below(5) as usize],
         durability: Durability::Sync,

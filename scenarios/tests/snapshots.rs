@@ -8,14 +8,14 @@ use super::*;
 fn trace_shows_the_messages_of_a_client() {
     let report = run(&Plan::tiny(1), None, TraceMode::Full);
     assert_eq!(report.violations, []);
-    let volatile =
+    let is_stable =
         |word: &&str| !["conn-", "request=", "writer-", "crc=", "read="].iter().any(|v| word.starts_with(v));
     let messages: Vec<String> = report
         .trace
         .lines()
         .filter(|line| line.contains("client0") && line.contains("<- ") && !line.contains("<- user"))
         .filter(|line| !line.contains("Cluster") && !line.contains("wake") && !line.contains("KeepUpload"))
-        .map(|line| line.split_whitespace().skip(1).filter(volatile).collect::<Vec<_>>().join(" "))
+        .map(|line| line.split_whitespace().skip(1).filter(is_stable).collect::<Vec<_>>().join(" "))
         .skip_while(|line| !line.contains("Mkdir"))
         .take_while(|line| !line.contains("lost"))
         .collect();

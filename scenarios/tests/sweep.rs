@@ -8,7 +8,7 @@ use scenarios::sweep::replay_command;
 
 use super::*;
 
-fn number(variable: &str) -> Option<u64> {
+fn number_from_env(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
@@ -19,7 +19,7 @@ fn share(profile: Profile, total: u64) -> u64 {
 }
 
 fn run_profile(profile: Profile, seeds: u64) {
-    if let Some(seed) = number("SEED") {
+    if let Some(seed) = number_from_env("SEED") {
         let run = Run::of(&Plan::draw(seed, profile), None);
         let violations: Vec<String> = run.report.violations.iter().map(ToString::to_string).collect();
         let (digest, replay) = (run.digest(), replay_command(seed, profile));
@@ -34,7 +34,7 @@ fn run_profile(profile: Profile, seeds: u64) {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let settings = Sweep {
         first: 1,
-        seeds: number("SEEDS").map_or(seeds, |total| share(profile, total)),
+        seeds: number_from_env("SEEDS").map_or(seeds, |total| share(profile, total)),
         jobs,
         profile,
     };

@@ -127,11 +127,11 @@ async fn check_once(cluster: &Cluster, suspect: Option<&str>) -> Result<(), (&'s
     }
     leaks::check(cluster).map_err(blame(leaks::NAME))?;
     replication::check(cluster).map_err(blame(replication::NAME))?;
-    status_accuracy::servers(cluster, &status).map_err(blame(health::NAME))?;
-    status_accuracy::masters(cluster, &status).map_err(blame(health::NAME))?;
+    status_accuracy::check_servers(cluster, &status).map_err(blame(health::NAME))?;
+    status_accuracy::check_masters(cluster, &status).map_err(blame(health::NAME))?;
     classes::check(cluster, &status).map_err(blame(classes::NAME))?;
     stripes::check(cluster, &status).map_err(blame(stripes::NAME))?;
     bounds::check(cluster).map_err(blame(bounds::NAME))?;
-    status_accuracy::findings(cluster, client).await.map_err(blame(health::NAME))?;
-    status_accuracy::names(client, &status).await.map_err(blame(health::NAME))
+    status_accuracy::check_findings(cluster, client).await.map_err(blame(health::NAME))?;
+    status_accuracy::check_names(client, &status).await.map_err(blame(health::NAME))
 }

@@ -12,7 +12,7 @@ use crate::workload::checker::health;
 use crate::workload::perform::{PAGE, list, master};
 
 /// Compares each server's reported status with its disks.
-pub fn servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
+pub fn check_servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     for name in cluster.server_names() {
         let Some(reported) = status.servers.iter().find(|s| *s.address.0 == *name) else {
             return Err(format!("{name} is not shown"));
@@ -32,7 +32,7 @@ pub fn servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
 }
 
 /// Compares the reported leader and live masters with the actual ones.
-pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
+pub fn check_masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let reported = |predicate: fn(&MasterStatus) -> bool| {
         let selected = status.masters.iter().filter(|master| predicate(master));
         selected.map(|master| master.address.0.to_string()).collect::<BTreeSet<String>>()
@@ -48,7 +48,7 @@ pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
 }
 
 /// Requests all reported problems. A healthy cluster has none.
-pub async fn findings(cluster: &Cluster, client: &ClientHandle) -> Result<(), String> {
+pub async fn check_findings(cluster: &Cluster, client: &ClientHandle) -> Result<(), String> {
     let problems = health::findings(client).await;
     if !problems.is_empty() {
         return Err(format!("`cairn fsck` lists {problems}"));
@@ -64,7 +64,7 @@ pub async fn findings(cluster: &Cluster, client: &ClientHandle) -> Result<(), St
 }
 
 /// Compares the numbers of files and directories with what listings show.
-pub async fn names(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
+pub async fn check_names(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
     let (mut files, mut directories) = (0, 0);
     let mut pending = vec![String::new()];
     while let Some(directory) = pending.pop() {

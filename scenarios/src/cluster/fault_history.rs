@@ -51,8 +51,8 @@ impl Cluster {
     /// Records that a node has given a new journal its final name.
     pub(crate) fn record_new_journal(&self, node: &str, path: &DiskPath) {
         let boot = self.world.boot(node);
-        let begun = (path.name.clone(), boot);
-        lock(&self.shared).faults.journal_boots.insert((node.to_owned(), path.volume), begun);
+        let journal_boot = (path.name.clone(), boot);
+        lock(&self.shared).faults.journal_boots.insert((node.to_owned(), path.volume), journal_boot);
     }
 
     /// Returns the boot in which a journal was created, if it is its volume's latest.

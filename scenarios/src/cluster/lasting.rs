@@ -54,8 +54,8 @@ impl Cluster {
 
     /// Resumes a node, unless it is in a long pause.
     pub(crate) fn end_short_pause(&self, node: &str) {
-        let is_free = lock(&self.shared).lasting.long_pauses.get(node).is_none_or(|count| *count == 0);
-        if is_free {
+        let may_resume = lock(&self.shared).lasting.long_pauses.get(node).is_none_or(|count| *count == 0);
+        if may_resume {
             self.world.resume(node);
         }
     }

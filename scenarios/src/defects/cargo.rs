@@ -16,7 +16,7 @@ use super::{Defect, changes, definition_errors};
 
 /// The name of the copy that contains the hand-written mutants, and the cargo arguments for the package that
 /// can enable them.
-const DEFECTS: &str = "source";
+const MUTANT_COPY: &str = "source";
 const PACKAGE: &[&str] = &["--package", "scenarios", "--features", "planted"];
 
 /// The cargo arguments for the unit tests of the state machines. Optimizing them would take longer than it saves.
@@ -71,7 +71,7 @@ pub fn try_named_tests(defects: &[Defect]) -> anyhow::Result<Vec<bool>> {
 pub fn test() -> anyhow::Error {
     match build(&[&["test", "--no-run"], PACKAGE].concat()) {
         Ok(_) => {
-            let error = cargo(DEFECTS, &[&["test"], PACKAGE].concat()).exec();
+            let error = cargo(MUTANT_COPY, &[&["test"], PACKAGE].concat()).exec();
             anyhow::Error::new(error).context("starting cargo")
         }
         Err(error) => error,
@@ -125,12 +125,12 @@ pub fn compile(
     } else {
         command.arg("--quiet");
     }
-    let mut running = command
+    let mut child = command
         .arg("--message-format=json")
         .stdout(Stdio::piped())
         .spawn()
         .context("starting cargo to build the copy")?;
-    let output = running.stdout.take().context("cargo has no output")?;
+    let output = child.stdout.take().context("cargo has no output")?;
     let mut built = Built::default();
     for line in BufReader::new(output).lines() {
         let line: Line = serde_json::from_str(&line?).unwrap_or_default();
@@ -141,7 +141,7 @@ pub fn compile(
             built.errors.push((responsible_mutant(&message, sources), message.rendered.unwrap_or_default()));
         }
     }
-    built.succeeded = running.wait()?.success();
+    built.succeeded = child.wait()?.success();
     Ok(built)
 }
 
@@ -154,7 +154,7 @@ fn build(arguments: &[&str]) -> anyhow::Result<Built> {
             definition_errors().join("\n")
         );
     };
-    let built = compile(DEFECTS, &sources, arguments)?;
+    let built = compile(MUTANT_COPY, &sources, arguments)?;
     let mut err = std::io::stderr().lock();
     for (number, text) in &built.errors {
         if let Some(defect) = number.map(Defect::numbered) {
@@ -163,7 +163,7 @@ fn build(arguments: &[&str]) -> anyhow::Result<Built> {
         write!(err, "{text}")?;
     }
     if !built.succeeded {
-        bail!("the copy in {} can't be built", directory().join(DEFECTS).display());
+        bail!("the copy in {} can't be built", directory().join(MUTANT_COPY).display());
     }
     Ok(built)
 }

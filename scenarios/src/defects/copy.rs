@@ -96,9 +96,9 @@ pub fn mutate_sources<'a>(
         } else {
             "cairn_core::planted::is"
         };
-        let own: Vec<Change<'_>> = indexes.iter().map(|i| changes[*i]).collect();
+        let file_changes: Vec<Change<'_>> = indexes.iter().map(|i| changes[*i]).collect();
         let result = match fs::read_to_string(workspace().join(file)) {
-            Ok(source) => mutate(&source, switch, &own),
+            Ok(source) => mutate(&source, switch, &file_changes),
             Err(error) => {
                 Err(vec![(0, format!("cannot read the file ({error}); name an existing source file"))])
             }
@@ -136,9 +136,9 @@ pub fn write(to: &Path, mutated: &BTreeMap<&str, MutatedSource>) -> io::Result<b
         if file == Path::new(ROOT) {
             bytes.extend_from_slice(b"pub mod planted;\n");
         }
-        differs |= write_if_new(&to.join(file), &bytes)?;
+        differs |= write_if_changed(&to.join(file), &bytes)?;
     }
-    differs |= write_if_new(&to.join(SWITCH.0), SWITCH.1.as_bytes())?;
+    differs |= write_if_changed(&to.join(SWITCH.0), SWITCH.1.as_bytes())?;
     files.insert(SWITCH.0.into());
     let mut existing = BTreeSet::new();
     list(to, Path::new(""), &mut existing)?;
@@ -149,7 +149,7 @@ pub fn write(to: &Path, mutated: &BTreeMap<&str, MutatedSource>) -> io::Result<b
     Ok(differs)
 }
 
-fn write_if_new(path: &Path, bytes: &[u8]) -> io::Result<bool> {
+fn write_if_changed(path: &Path, bytes: &[u8]) -> io::Result<bool> {
     if fs::read(path).is_ok_and(|existing| existing == bytes) {
         return Ok(false);
     }

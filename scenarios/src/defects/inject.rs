@@ -114,19 +114,20 @@ fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
             });
         }
         several => {
-            let indexes: Vec<String> = several.iter().map(|window| (window[0].0 + 1).to_string()).collect();
+            let line_numbers: Vec<String> =
+                several.iter().map(|window| (window[0].0 + 1).to_string()).collect();
             return Err(format!(
                 "its lines occur more than once (lines {}); add a context line",
-                indexes.join(", ")
+                line_numbers.join(", ")
             ));
         }
     };
     let is_same = |(a, b): &(&&str, &&str)| a == b;
-    let before = old.iter().zip(new).take_while(is_same).count();
-    let unmatched = old.len().min(new.len()) - before;
-    let after = old.iter().rev().zip(new.iter().rev()).take(unmatched).take_while(is_same).count();
-    let removed = before..old.len() - after;
-    let new = &new[before..new.len() - after];
+    let common_prefix = old.iter().zip(new).take_while(is_same).count();
+    let unmatched = old.len().min(new.len()) - common_prefix;
+    let common_suffix = old.iter().rev().zip(new.iter().rev()).take(unmatched).take_while(is_same).count();
+    let removed = common_prefix..old.len() - common_suffix;
+    let new = &new[common_prefix..new.len() - common_suffix];
     if removed.is_empty() && new.is_empty() {
         return Err("it changes nothing".into());
     }
@@ -171,10 +172,10 @@ fn indentation(line: &str) -> usize {
 
 /// Returns whether a function starts on this line.
 fn is_function(line: &str) -> bool {
-    let words = line.trim_start();
-    let visible =
-        words.strip_prefix("pub(").and_then(|rest| rest.split_once(") ")).map_or(words, |(_, rest)| rest);
-    visible.split_once("fn ").is_some_and(|(before, _)| {
+    let trimmed = line.trim_start();
+    let after_visibility =
+        trimmed.strip_prefix("pub(").and_then(|rest| rest.split_once(") ")).map_or(trimmed, |(_, rest)| rest);
+    after_visibility.split_once("fn ").is_some_and(|(before, _)| {
         before.split_whitespace().all(|word| matches!(word, "pub" | "const" | "async" | "unsafe"))
     })
 }

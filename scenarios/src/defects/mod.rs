@@ -115,8 +115,8 @@ pub fn definition_errors() -> Vec<String> {
         let hunk = hunks[error.change];
         format!("{}: {}: {}", hunk.at, hunk.file, error.reason)
     };
-    let names = Defect::all().filter(|defect| Defect::by_name(defect.name()) != Some(*defect));
-    let mut errors: Vec<String> = names
+    let duplicates = Defect::all().filter(|defect| Defect::by_name(defect.name()) != Some(*defect));
+    let mut errors: Vec<String> = duplicates
         .map(|defect| {
             format!("{}: another mutant is already named {}", defect.definition().at, defect.name())
         })

@@ -62,7 +62,7 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Definition<'a>>, St
             is_in_definition = false;
             continue;
         }
-        let Some(text) = definitions.last_mut().filter(|_| is_in_definition) else {
+        let Some(definition) = definitions.last_mut().filter(|_| is_in_definition) else {
             let Some((name, about)) = line.split_once(": ") else {
                 return malformed("a defect begins with `name: What is wrong with it.`");
             };
@@ -72,7 +72,7 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Definition<'a>>, St
         };
         let (sign, rest) = line.split_at_checked(1).unwrap_or((line, ""));
         let source = rest.trim();
-        match (sign, text.hunks.last_mut()) {
+        match (sign, definition.hunks.last_mut()) {
             (" " | "-" | "+", None) => return malformed("the path of a source must come before its lines"),
             (" ", Some(hunk)) => {
                 hunk.old.push(source);
@@ -80,10 +80,12 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Definition<'a>>, St
             }
             ("-", Some(hunk)) => hunk.old.push(source),
             ("+", Some(hunk)) => hunk.new.push(source),
-            (_, None) if let Some(profile) = line.strip_prefix("storm: ") => text.profile = Some(profile),
-            (_, None) if let Some(test) = line.strip_prefix("test: ") => text.test = Some(test),
+            (_, None) if let Some(profile) = line.strip_prefix("storm: ") => {
+                definition.profile = Some(profile)
+            }
+            (_, None) if let Some(test) = line.strip_prefix("test: ") => definition.test = Some(test),
             _ if line.ends_with(".rs") => {
-                text.hunks.push(Hunk { at, file: line, old: Vec::new(), new: Vec::new() })
+                definition.hunks.push(Hunk { at, file: line, old: Vec::new(), new: Vec::new() })
             }
             _ => {
                 return malformed(
@@ -92,8 +94,11 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Definition<'a>>, St
             }
         }
     }
-    match definitions.iter().find(|text| text.hunks.is_empty()) {
-        Some(text) => Err(format!("{}: {} changes nothing; name a source and its lines", text.at, text.name)),
+    match definitions.iter().find(|definition| definition.hunks.is_empty()) {
+        Some(definition) => Err(format!(
+            "{}: {} changes nothing; name a source and its lines",
+            definition.at, definition.name
+        )),
         None => Ok(definitions),
     }
 }

@@ -198,7 +198,9 @@ fn violations_of(run: &Run, new_ids: &[u32]) -> Vec<ShownViolation> {
         let at = trace_events.iter().position(
             |event| matches!(&event.what, What::Broken { text, checker } if (text, checker) == (&violation.text, &violation.checker)),
         );
-        let (number, statement, when) = invariant.map_or_else(Default::default, |p| (p.number.to_string(), p.sentence, p.when));
+        let (number, statement, when) = invariant.map_or_else(Default::default, |invariant| {
+            (invariant.number.to_string(), invariant.sentence, invariant.when)
+        });
         let id = at.map_or(-1, |at| i64::from(new_ids[at]));
         ShownViolation { checker: violation.checker.clone(), text: violation.text.clone(), number, statement, when, id }
     });
@@ -266,12 +268,12 @@ fn chunks(run: &Run, new_ids: &[u32]) -> Vec<Chunk> {
             });
             (server.clone(), states.collect())
         });
-        let master = run.timeline.entries.get(id).into_iter().flatten();
+        let entry_changes = run.timeline.entries.get(id).into_iter().flatten();
         Chunk {
             id: id.0,
             files: run.subjects.chunks.get(id).into_iter().flatten().copied().collect(),
             replicas: replicas.collect(),
-            master: master
+            master: entry_changes
                 .map(|change| (new_id(change.after), describe_entry(run, change.now.as_ref())))
                 .collect(),
         }
@@ -304,7 +306,7 @@ fn describe_entry(run: &Run, entry: Option<&super::timeline::Entry>) -> String {
 fn events(run: &Run, is_included: &[bool], new_ids: &[u32]) -> (Events, Vec<String>) {
     let mut out = Events::default();
     let mut templates: BTreeMap<String, u32> = BTreeMap::new();
-    let mut before = 0;
+    let mut previous_time = 0;
     for (at, trace_event) in run.record.trace_events.iter().enumerate().filter(|(at, _)| is_included[*at]) {
         let new_id = new_ids[at];
         let (kind, peer) = kind(&trace_event.what);
@@ -316,8 +318,8 @@ fn events(run: &Run, is_included: &[bool], new_ids: &[u32]) -> (Events, Vec<Stri
         let (template, numbers) = split_numbers(&text);
         let count = templates.len() as u32;
         let about = run.subjects.about[at];
-        out.after.push(trace_event.at.0 - before);
-        before = trace_event.at.0;
+        out.after.push(trace_event.at.0 - previous_time);
+        previous_time = trace_event.at.0;
         out.node.push(digit(trace_event.node.map_or(0, |node| node + 1)));
         out.kind.push(digit(kind));
         let cause = trace_event.cause.filter(|cause| is_included[*cause as usize]);
@@ -336,11 +338,11 @@ fn events(run: &Run, is_included: &[bool], new_ids: &[u32]) -> (Events, Vec<Stri
             out.calls.insert(new_id, new_ids[called as usize]);
         }
     }
-    let mut listed = vec![String::new(); templates.len()];
-    for (template, new_id) in templates {
-        listed[new_id as usize] = template;
+    let mut ordered_templates = vec![String::new(); templates.len()];
+    for (template, index) in templates {
+        ordered_templates[index as usize] = template;
     }
-    (out, listed)
+    (out, ordered_templates)
 }
 
 /// Encodes a number as one character, counted from `'0'`.
@@ -373,10 +375,10 @@ fn split_numbers(text: &str) -> (String, String) {
         rest = &rest[at..];
         let word = &rest[..rest.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(rest.len())];
         rest = &rest[word.len()..];
-        let checksum = word.len() >= 8
+        let is_checksum = word.len() >= 8
             && word.bytes().all(|b| b.is_ascii_hexdigit())
             && word.bytes().any(|b| b.is_ascii_digit());
-        if checksum {
+        if is_checksum {
             template.push('\u{1}');
             numbers.push(word);
             continue;
@@ -407,14 +409,14 @@ mod tests {
         assert_eq!(template, "Seal chunk=\u{1} v=\u{1} len=\u{1} crc=\u{1} on cs\u{1} é \u{1}");
         assert_eq!(numbers, "7 2 65536 0a1b2c3d 1 12");
         let mut parts = numbers.split(' ');
-        let again: String = template
+        let rebuilt: String = template
             .chars()
             .map(
-                |condition| {
-                    if condition == '\u{1}' { parts.next().unwrap().into() } else { condition.to_string() }
+                |character| {
+                    if character == '\u{1}' { parts.next().unwrap().into() } else { character.to_string() }
                 },
             )
             .collect();
-        assert_eq!(again, text);
+        assert_eq!(rebuilt, text);
     }
 }

@@ -250,15 +250,15 @@ impl<'a> Narrator<'a> {
             }
             // Removing a file that does not exist is not a failure.
             What::DiskEnded { result: Err(error), .. } if *error != DiskError::NotFound => {
-                let what = trace_event.cause.map(|cause| &self.record.trace_events[cause as usize]);
-                let what =
-                    what.map_or_else(String::new, |what| describe_event(self.record, self.subjects, what));
+                let cause = trace_event.cause.map(|cause| &self.record.trace_events[cause as usize]);
+                let operation =
+                    cause.map_or_else(String::new, |cause| describe_event(self.record, self.subjects, cause));
                 let name = self.name(trace_event.node).to_owned();
                 self.add_list_item(
                     id,
                     Tone::Fault,
                     "Disk operations fail: ",
-                    format!("{name} {what} ({error})"),
+                    format!("{name} {operation} ({error})"),
                     ".",
                 );
             }
@@ -311,28 +311,28 @@ impl<'a> Narrator<'a> {
         message: &Message,
         chunk: ChunkId,
     ) {
-        let (node_name, mut other) = (self.name(from), self.name(to).to_owned());
+        let (sender, mut receiver) = (self.name(from), self.name(to).to_owned());
         self.nodes.extend(from);
         self.nodes.extend(to);
         let end = self.record.trace_events.last().map_or(Time::ZERO, |last| last.at);
-        let late = end.since(self.record.trace_events[id as usize].at) < IN_FLIGHT_WINDOW;
-        if self.subjects.outcome[id as usize].is_none() && !late {
-            other += " (never arrives)";
+        let may_be_in_flight = end.since(self.record.trace_events[id as usize].at) < IN_FLIGHT_WINDOW;
+        if self.subjects.outcome[id as usize].is_none() && !may_be_in_flight {
+            receiver += " (never arrives)";
         }
         match message {
-            Message::Append(AppendMessage::Data { payload, .. }) if node_name.starts_with("client") => {
-                let stream = self.stream_of(id, node_name);
+            Message::Append(AppendMessage::Data { payload, .. }) if sender.starts_with("client") => {
+                let stream = self.stream_of(id, sender);
                 stream.records += 1;
                 stream.sent = stream.sent.max(payload.end());
             }
-            Message::Append(AppendMessage::Committed { end, .. }) if other.starts_with("client") => {
-                self.on_committed(id, node_name, self.name(to), *end, chunk);
+            Message::Append(AppendMessage::Committed { end, .. }) if receiver.starts_with("client") => {
+                self.on_committed(id, sender, self.name(to), *end, chunk);
             }
             Message::Append(AppendMessage::Failed { error, .. }) => {
                 self.step(
                     id,
                     Tone::Plain,
-                    format!("{node_name} tells {other} that writing failed: {error}."),
+                    format!("{sender} tells {receiver} that writing failed: {error}."),
                 );
             }
             Message::MasterReply { result: Ok(MasterReply::Sealed(sealed)), .. } => {
@@ -341,20 +341,20 @@ impl<'a> Narrator<'a> {
                     id,
                     Tone::Plain,
                     &format!("The master reports the chunk as sealed at {} bytes to ", sealed.length),
-                    other,
+                    receiver,
                     ".",
                 );
             }
             Message::MasterReply { result: Err(error), .. } => {
-                self.step(id, Tone::Plain, format!("The master rejects a request from {other}: {error}."));
+                self.step(id, Tone::Plain, format!("The master rejects a request from {receiver}: {error}."));
             }
-            Message::ToServer(order) => self.on_order(id, other, order),
+            Message::ToServer(order) => self.on_order(id, receiver, order),
             Message::Read(ReadMessage::Reply { result: Err(error), .. }) => {
                 self.add_list_item(
                     id,
                     Tone::Plain,
                     "Reads are rejected: ",
-                    format!("{node_name} to {other} ({error})"),
+                    format!("{sender} to {receiver} ({error})"),
                     ".",
                 );
             }
@@ -362,7 +362,7 @@ impl<'a> Narrator<'a> {
                 let range = payload.offset..payload.end();
                 if self.corrupted.iter().any(|(node, byte)| Some(*node) == from && range.contains(byte)) {
                     let text = format!(
-                        "{node_name} returns to {other} bytes {} to {}, in which a bit was flipped at rest.",
+                        "{sender} returns to {receiver} bytes {} to {}, in which a bit was flipped at rest.",
                         payload.offset,
                         payload.end()
                     );
@@ -372,7 +372,7 @@ impl<'a> Narrator<'a> {
                         id,
                         Tone::Plain,
                         "Reads succeed: ",
-                        format!("{node_name} to {other}"),
+                        format!("{sender} to {receiver}"),
                         ".",
                     );
                 }
@@ -381,8 +381,8 @@ impl<'a> Narrator<'a> {
         }
     }
 
-    fn on_order(&mut self, id: TraceEventId, other: String, order: &ToServer) {
-        let (verb, what) = match order {
+    fn on_order(&mut self, id: TraceEventId, receiver: String, order: &ToServer) {
+        let (verb, action) = match order {
             ToServer::Fence { version, .. } => {
                 ("asks", format!("to stop accepting writes under version {} and to vote (fence)", version.0))
             }
@@ -401,26 +401,26 @@ impl<'a> Narrator<'a> {
             }
             _ => return,
         };
-        self.add_list_item(id, Tone::Plain, &format!("The master {verb} "), other, &format!(" {what}."));
+        self.add_list_item(id, Tone::Plain, &format!("The master {verb} "), receiver, &format!(" {action}."));
     }
 
     /// Narrates an acknowledgement, and highlights it if no quorum holds the bytes.
-    fn on_committed(&mut self, id: TraceEventId, node_name: &str, other: &str, end: u64, chunk: ChunkId) {
+    fn on_committed(&mut self, id: TraceEventId, sender: &str, receiver: &str, end: u64, chunk: ChunkId) {
         if let Some(grant) = &self.grant {
-            let held = |replica: &super::timeline::Replica| match grant.durability {
+            let held_bytes = |replica: &super::timeline::Replica| match grant.durability {
                 Durability::Sync => replica.ready.min(replica.durable),
                 Durability::Async => replica.ready,
             };
             let members: Vec<&str> = grant.addresses.iter().map(|address| &*address.0).collect();
             let holders = self.timeline.holders(chunk, id);
             let holding =
-                holders.iter().filter(|(server, r)| members.contains(server) && held(r) >= end).count();
+                holders.iter().filter(|(server, r)| members.contains(server) && held_bytes(r) >= end).count();
             let needed = usize::from(grant.quorum);
             let holder_text = if holding == 0 { "none".to_owned() } else { format!("only {holding}") };
             if holding < needed && !self.has_missed_quorum && self.sealed.is_none() {
                 self.has_missed_quorum = true;
                 let text = format!(
-                    "{node_name} tells {other} that bytes up to {end} are committed, but {holder_text} of the \
+                    "{sender} tells {receiver} that bytes up to {end} are committed, but {holder_text} of the \
             replicas held them; the quorum is {needed}."
                 );
                 self.step(id, Tone::Odd, text);
@@ -428,7 +428,7 @@ impl<'a> Narrator<'a> {
                 return;
             }
         }
-        let stream = self.stream_of(id, other);
+        let stream = self.stream_of(id, receiver);
         stream.acknowledged = stream.acknowledged.max(end);
     }
 
@@ -449,7 +449,7 @@ impl<'a> Narrator<'a> {
     }
 
     /// Narrates a grant, unless it repeats the previous one.
-    fn on_granted(&mut self, id: TraceEventId, node_name: &str, grant: &Grant) {
+    fn on_granted(&mut self, id: TraceEventId, client: &str, grant: &Grant) {
         if self.grant.as_ref().is_some_and(|known| known.version == grant.version) {
             return;
         }
@@ -457,7 +457,7 @@ impl<'a> Narrator<'a> {
         let (first, rest) = servers.split_first().unwrap_or((&"nobody", &[]));
         let rest = if rest.is_empty() { String::new() } else { format!(", {}", rest.join(", ")) };
         let text = format!(
-            "The master lets {node_name} write {} under version {} on {first} (primary){rest}, \
+            "The master lets {client} write {} under version {} on {first} (primary){rest}, \
             with a write quorum of {} ({}).",
             grant.chunk, grant.version.0, grant.quorum, grant.durability
         );
@@ -466,18 +466,18 @@ impl<'a> Narrator<'a> {
     }
 
     fn on_received(&mut self, id: TraceEventId, trace_event: &TraceEvent, message: &Message) {
-        let node_name = self.name(trace_event.node).to_owned();
+        let receiver = self.name(trace_event.node).to_owned();
         let from = trace_event.cause.and_then(|cause| self.record.trace_events[cause as usize].node);
         let sender = self.name(from).to_owned();
         match message {
             Message::MasterReply {
                 result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
                 ..
-            } if node_name.starts_with("client") => {
-                self.on_granted(id, &node_name, grant);
+            } if receiver.starts_with("client") => {
+                self.on_granted(id, &receiver, grant);
             }
             Message::Append(AppendMessage::Open { .. }) => {
-                self.add_list_item(id, Tone::Plain, "A replica is opened on ", node_name, ".");
+                self.add_list_item(id, Tone::Plain, "A replica is opened on ", receiver, ".");
             }
             Message::Append(AppendMessage::Ready { ends, .. }) => {
                 if let (Some(node), Some(end)) = (from, ends.first()) {
@@ -485,7 +485,7 @@ impl<'a> Narrator<'a> {
                     *max = (*max).max(*end);
                 }
             }
-            Message::Append(AppendMessage::Committed { end, .. }) if node_name.starts_with("client") => {
+            Message::Append(AppendMessage::Committed { end, .. }) if receiver.starts_with("client") => {
                 self.acknowledged = self.acknowledged.max(*end);
             }
             Message::FromServer(FromServer::Vote { vote, .. }) => {

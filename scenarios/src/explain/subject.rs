@@ -77,12 +77,12 @@ impl Subjects {
     pub fn file_in(&self, text: &str) -> Option<FileNumber> {
         let is_path_end =
             |rest: &str| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '/' || c == '_');
-        let first = |path: &str| {
+        let first_position = |path: &str| {
             text.match_indices(path).map(|(at, _)| at).find(|at| is_path_end(&text[at + path.len()..]))
         };
         let matches = self.files.iter().enumerate().filter(|(_, path)| path.len() > 1);
-        let matches =
-            matches.filter_map(|(number, path)| Some((first(path)?, usize::MAX - path.len(), number)));
+        let matches = matches
+            .filter_map(|(number, path)| Some((first_position(path)?, usize::MAX - path.len(), number)));
         matches.min().map(|(_, _, number)| number as FileNumber)
     }
 

@@ -82,7 +82,7 @@ impl ChunkTimeline {
         let world_handle = world.clone();
         world.observe_chunkserver(move |_, name, server| {
             let mut timeline = lock(&timeline_handle);
-            let mut now = BTreeMap::new();
+            let mut current_replicas = BTreeMap::new();
             for view in server.replicas() {
                 let mut replica = Replica {
                     version: view.version.0,
@@ -106,9 +106,9 @@ impl ChunkTimeline {
                             .unwrap_or(0)
                     }
                 };
-                now.insert(view.chunk, replica);
+                current_replicas.insert(view.chunk, replica);
             }
-            timeline.record_server_state(last_event(&world_handle), name, &now);
+            timeline.record_server_state(last_event(&world_handle), name, &current_replicas);
         });
         timeline
     }
@@ -117,15 +117,20 @@ impl ChunkTimeline {
         Some(chunk_path(self.cluster?, chunk))
     }
 
-    fn record_server_state(&mut self, after: TraceEventId, name: &str, now: &BTreeMap<ChunkId, Replica>) {
+    fn record_server_state(
+        &mut self,
+        after: TraceEventId,
+        name: &str,
+        current_replicas: &BTreeMap<ChunkId, Replica>,
+    ) {
         for (chunk, servers) in &mut self.replicas {
             if let Some(changes) = servers.get_mut(name)
-                && !now.contains_key(chunk)
+                && !current_replicas.contains_key(chunk)
             {
                 record_change(changes, after, None);
             }
         }
-        for (chunk, replica) in now {
+        for (chunk, replica) in current_replicas {
             let servers = self.replicas.entry(*chunk).or_default();
             record_change(servers.entry(name.to_owned()).or_default(), after, Some(*replica));
         }

@@ -21,16 +21,16 @@ impl Explorer {
     pub(super) fn successors(&mut self, state: &State) -> Vec<Successor> {
         let mut successors = Vec::new();
         for step in self.ordinary_steps(state) {
-            let mut begun = state.clone();
-            let event = self.begin_step(&mut begun, &step);
-            if let Some((node, local)) = event
+            let mut next = state.clone();
+            let event = self.begin_step(&mut next, &step);
+            if let Some((node, input)) = event
                 && self.scope.prompt
             {
-                for disk_outcome in self.disk_outcomes(&begun, node, local) {
-                    successors.push(self.end_step(begun.clone(), step.clone(), event, disk_outcome));
+                for disk_outcome in self.disk_outcomes(&next, node, input) {
+                    successors.push(self.end_step(next.clone(), step.clone(), event, disk_outcome));
                 }
             }
-            successors.push(self.end_step(begun, step, event, DiskOutcome::Plain));
+            successors.push(self.end_step(next, step, event, DiskOutcome::Plain));
         }
         for step in self.fault_steps(state) {
             successors.push(self.take(state, step));
@@ -39,16 +39,16 @@ impl Explorer {
     }
 
     /// Returns the other possible outcomes of an input to a node with a prompt disk.
-    fn disk_outcomes(&mut self, state: &State, node: usize, local: InternedInput) -> Vec<DiskOutcome> {
+    fn disk_outcomes(&mut self, state: &State, node: usize, input: InternedInput) -> Vec<DiskOutcome> {
         let number = state.nodes[node];
         let mut disk_outcomes = Vec::new();
         if state.remaining.slow > 0 {
-            let operations = self.world.handle_input(number, local, 0).operations;
+            let operations = self.world.handle_input(number, input, 0).operations;
             disk_outcomes.extend((1..=operations).map(DiskOutcome::Slow));
         }
         for power in [false, true] {
             if self.may_die(state, node, power) {
-                let count = self.world.crashes_within(number, local, power).len();
+                let count = self.world.crashes_within(number, input, power).len();
                 disk_outcomes.extend((0..count).map(|variant| DiskOutcome::Dies { power, variant }));
             }
         }
@@ -75,12 +75,12 @@ impl Explorer {
                 next.close(conn, dialler);
                 Some((node, InternedInput::Lost { peer }))
             }
-            Step::Own { node, local: InternedInput::Act(act) } => self.act(next, node, act),
-            Step::Own { node, local } => {
-                if local == InternedInput::Tick {
+            Step::Own { node, input: InternedInput::Act(act) } => self.act(next, node, act),
+            Step::Own { node, input } => {
+                if input == InternedInput::Tick {
                     next.remaining.ticks -= 1;
                 }
-                Some((node, local))
+                Some((node, input))
             }
             Step::Reset { conn } => {
                 next.remaining.resets -= 1;
@@ -112,8 +112,8 @@ impl Explorer {
         disk_outcome: DiskOutcome,
     ) -> Successor {
         let mut fault = None;
-        if let Some((node, local)) = event {
-            fault = self.apply_local_input(&mut next, node, local, disk_outcome);
+        if let Some((node, input)) = event {
+            fault = self.apply_local_input(&mut next, node, input, disk_outcome);
         }
         match step {
             Step::Die { node, power, variant } => {
@@ -198,23 +198,23 @@ impl Explorer {
         &mut self,
         state: &mut State,
         node: usize,
-        local: InternedInput,
+        input: InternedInput,
         disk_outcome: DiskOutcome,
     ) -> Option<Arc<str>> {
         let number = state.nodes[node];
         match disk_outcome {
             DiskOutcome::Plain => {
-                let done = self.world.handle_input(number, local, 0);
+                let done = self.world.handle_input(number, input, 0);
                 self.apply_effects(state, node, done)
             }
             DiskOutcome::Slow(operation) => {
                 state.remaining.slow -= 1;
-                let done = self.world.handle_input(number, local, operation);
+                let done = self.world.handle_input(number, input, operation);
                 self.apply_effects(state, node, done)
             }
             DiskOutcome::Dies { power, variant } => {
                 self.spend_crash_budget(state, node, power);
-                let done = self.world.crashes_within(number, local, power)[variant].done.clone();
+                let done = self.world.crashes_within(number, input, power)[variant].done.clone();
                 let fault = self.apply_effects(state, node, done);
                 state.die(node);
                 fault
@@ -259,8 +259,8 @@ impl Explorer {
         if self.members.is_empty() || to <= self.servers() {
             state.push(conn, true, message);
         } else if !c.broken && c.from_open {
-            let local = InternedInput::Message { peer: self.world.dialled(node), message };
-            state.nodes[to] = self.world.handle_input(state.nodes[to], local, 0).node;
+            let input = InternedInput::Message { peer: self.world.dialled(node), message };
+            state.nodes[to] = self.world.handle_input(state.nodes[to], input, 0).node;
         }
     }
 

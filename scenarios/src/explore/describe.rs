@@ -35,9 +35,9 @@ impl Explorer {
                 let (at, other) = (c.receiver(*dialler), c.receiver(!*dialler));
                 format!("{} notices that its connection with {} broke", self.name(at), self.name(other))
             }
-            Step::Own { node, local } => {
+            Step::Own { node, input } => {
                 let name = self.name(*node);
-                match local {
+                match input {
                     InternedInput::Completed(op) => {
                         let node = self.world.node(state.nodes[*node]);
                         let request = node.in_flight().nth(*op as usize).map(ToString::to_string);

@@ -13,7 +13,7 @@ use cairn_core::disk::{DiskError, DiskOk, DiskRequest, DiskResult, Entry};
 use cairn_core::payload::Payload;
 
 /// The free space, in bytes, that every volume reports.
-const FREE: u64 = 1 << 40;
+const FREE_BYTES: u64 = 1 << 40;
 
 /// The target of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) struct Disk {
     files: BTreeMap<u32, File>,
     names: Names,
     durable: Names,
-    next: u32,
+    last_inode: u32,
 }
 
 /// The state that a sync captured when it was issued.
@@ -151,9 +151,9 @@ impl Disk {
             }
             DiskRequest::Write { path, offset, data, create } => {
                 if *create && self.id(&path.name).is_err() {
-                    self.next += 1;
-                    self.names.insert(path.name.clone(), Name::File(self.next));
-                    self.files.insert(self.next, File::default());
+                    self.last_inode += 1;
+                    self.names.insert(path.name.clone(), Name::File(self.last_inode));
+                    self.files.insert(self.last_inode, File::default());
                 }
                 let file = Arc::make_mut(&mut self.file(&path.name)?.cached);
                 let bytes = data.concat();
@@ -197,7 +197,7 @@ impl Disk {
                 }
             }
             DiskRequest::Space { .. } => {
-                return Ok(DiskOk::Space { total: FREE * 2, free: FREE, files: u64::MAX });
+                return Ok(DiskOk::Space { total: FREE_BYTES * 2, free: FREE_BYTES, files: u64::MAX });
             }
         }
         self.drop_unlinked_inodes();
@@ -280,8 +280,8 @@ impl Disk {
     /// Corrupts the first byte of a file. Returns false if the file is missing or empty.
     pub(super) fn corrupt(&mut self, name: &str) -> bool {
         let Ok(file) = self.file(name) else { return false };
-        for side in [&mut file.cached, &mut file.durable] {
-            if let Some(byte) = Arc::make_mut(side).first_mut() {
+        for contents in [&mut file.cached, &mut file.durable] {
+            if let Some(byte) = Arc::make_mut(contents).first_mut() {
                 *byte ^= 1;
             }
         }

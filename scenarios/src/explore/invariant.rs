@@ -49,8 +49,8 @@ impl Explorer {
         server: usize,
     ) -> Option<Arc<[u8]>> {
         let number = state.nodes[server];
-        if let Some(held) = cache.0.get(&number) {
-            return held.clone();
+        if let Some(bytes) = cache.0.get(&number) {
+            return bytes.clone();
         }
         let node = self.world.node(number);
         let worst_crash = if node.is_down() {
@@ -59,9 +59,9 @@ impl Explorer {
             node.worst_crash(self.scope.durability == Durability::Sync)
         };
         let (restarted, _) = worst_crash.restarted(self.world.factory, &self.world.names[server].0);
-        let held = self.voted_bytes(&restarted);
-        cache.0.insert(number, held.clone());
-        held
+        let bytes = self.voted_bytes(&restarted);
+        cache.0.insert(number, bytes.clone());
+        bytes
     }
 
     /// Returns the bytes that a recovered server would report in its vote.
@@ -90,11 +90,11 @@ impl Explorer {
         for (writer, end) in acked {
             let bytes = content(writer, end);
             let holds = |held: &[u8]| held.starts_with(&bytes);
-            let held = self.holders(cache, state, holds);
+            let holders = self.holders(cache, state, holds);
             let required = self.scope.quorum.saturating_sub(state.lost);
-            if held < required {
+            if holders < required {
                 let text = format!(
-                    "{end} bytes were acknowledged; {held} replicas hold them durably, {required} must"
+                    "{end} bytes were acknowledged; {holders} replicas hold them durably, {required} must"
                 );
                 return violation("acknowledged bytes are durable on W replicas (3)", text);
             }
@@ -117,13 +117,13 @@ impl Explorer {
     }
 
     fn check_seal(&self, cache: &mut DurableBytesCache, state: &State) -> Option<Violation> {
-        let first = state.sealed;
-        if first.is_some()
+        let first_seal = state.sealed;
+        if first_seal.is_some()
             && !self.world.node(state.nodes[MASTER]).is_down()
-            && self.logged_seal(state) != first
+            && self.logged_seal(state) != first_seal
         {
             let text = format!(
-                "it was first sealed as {first:?}, but the log now says {:?}",
+                "it was first sealed as {first_seal:?}, but the log now says {:?}",
                 self.logged_seal(state)
             );
             return violation("a chunk's seal never changes (4)", text);
@@ -131,15 +131,15 @@ impl Explorer {
         for number in &state.nodes[self.servers() + 1..] {
             let reported = self.world.node(*number).writer().and_then(|writer| writer.sealed());
             if let Some(reported) =
-                reported.filter(|reported| Some((reported.length as u32, reported.crc)) != first)
+                reported.filter(|reported| Some((reported.length as u32, reported.crc)) != first_seal)
             {
                 return violation(
                     "the seal reported to a writer matches the log (4)",
-                    format!("reported {reported:?}, logged {first:?}"),
+                    format!("reported {reported:?}, logged {first_seal:?}"),
                 );
             }
         }
-        let sealed = first.map(|(length, crc)| (u64::from(length), crc));
+        let sealed = first_seal.map(|(length, crc)| (u64::from(length), crc));
         if let Some(inconsistency) = self.inconsistent_replica(state, sealed) {
             return Some(inconsistency);
         }
@@ -159,10 +159,10 @@ impl Explorer {
         };
         let matches_seal =
             |held: &[u8]| held.get(..length as usize).is_some_and(|held| crc32fast::hash(held) == crc);
-        let held = self.holders(cache, state, matches_seal);
-        if held < required {
+        let holders = self.holders(cache, state, matches_seal);
+        if holders < required {
             let text =
-                format!("{length} bytes were sealed; {held} replicas hold them durably, {required} must");
+                format!("{length} bytes were sealed; {holders} replicas hold them durably, {required} must");
             return violation("sealed bytes are durable on min(W, 2) replicas (5)", text);
         }
         None

@@ -243,32 +243,32 @@ impl Node {
             NodeInput::Completed(at) => Chain::of(&self.pending[*at].request),
             _ => None,
         };
-        let count = self.pending.len();
+        let pending_count = self.pending.len();
         let mut reaction = self.apply_input(input);
-        while self.chain_continues(chain, count, &reaction) {
-            reaction = self.apply_input(NodeInput::Completed(count - 1));
+        while self.chain_continues(chain, pending_count, &reaction) {
+            reaction = self.apply_input(NodeInput::Completed(pending_count - 1));
         }
         reaction
     }
 
-    fn chain_continues(&self, chain: Option<Chain>, count: usize, reaction: &Reaction) -> bool {
+    fn chain_continues(&self, chain: Option<Chain>, pending_count: usize, reaction: &Reaction) -> bool {
         let is_silent = reaction.sends.is_empty() && reaction.closes.is_empty() && reaction.fault.is_none();
         let (Some(chain), Some(next)) = (chain, self.pending.last()) else { return false };
-        is_silent && self.pending.len() == count && chain.continues_with(&next.request)
+        is_silent && self.pending.len() == pending_count && chain.continues_with(&next.request)
     }
 
     /// Returns the crash points: the current node, and the node at each position within a chain that has
     /// started.
     fn crash_points(&self) -> Vec<Node> {
         let mut points = vec![self.clone()];
-        let count = self.pending.len();
-        for at in 0..count {
+        let pending_count = self.pending.len();
+        for at in 0..pending_count {
             let chain = Chain::of(&self.pending[at].request);
             let mut node = self.clone();
             let mut reaction = node.apply_input(NodeInput::Completed(at));
-            while node.chain_continues(chain, count, &reaction) {
+            while node.chain_continues(chain, pending_count, &reaction) {
                 points.push(node.clone());
-                reaction = node.apply_input(NodeInput::Completed(count - 1));
+                reaction = node.apply_input(NodeInput::Completed(pending_count - 1));
             }
         }
         points
@@ -309,27 +309,29 @@ impl Node {
         let writes: Vec<&Pending> =
             self.pending.iter().filter(|p| matches!(p.snapshot, Snapshot::Nothing)).collect();
         let mut crashes = Vec::new();
-        for done in 0..1_u32 << writes.len().min(4) {
+        for done_mask in 0..1_u32 << writes.len().min(4) {
             let mut disk = self.disk.clone();
-            let mut names = Vec::new();
+            let mut descriptions = Vec::new();
             for (i, pending) in writes.iter().enumerate() {
-                if done & 1 << i.min(3) != 0 && disk.perform(&pending.request, &pending.snapshot).is_ok() {
-                    names.push(format!("{} was done", pending.request));
+                if done_mask & 1 << i.min(3) != 0 && disk.perform(&pending.request, &pending.snapshot).is_ok()
+                {
+                    descriptions.push(format!("{} was done", pending.request));
                 }
             }
             if !power {
-                crashes.push((names.join(", "), self.crashed(disk, false)));
+                crashes.push((descriptions.join(", "), self.crashed(disk, false)));
                 continue;
             }
             let units = disk.unsynced();
             for kept_mask in 0..1_u32 << units.len().min(4) {
-                let mut cut = disk.clone();
+                let mut after_power_loss = disk.clone();
                 let surviving = units.iter().enumerate().filter(|(i, _)| kept_mask & 1 << (*i).min(3) != 0);
                 let surviving: Vec<_> = surviving.map(|(_, unit)| unit.clone()).collect();
-                cut.lose_power(&surviving);
+                after_power_loss.lose_power(&surviving);
                 let summary = format!("{} of {} unsynced files and names kept", surviving.len(), units.len());
-                let name = names.iter().cloned().chain([summary]).collect::<Vec<_>>().join(", ");
-                crashes.push((name, self.crashed(cut, true)));
+                let description =
+                    descriptions.iter().cloned().chain([summary]).collect::<Vec<_>>().join(", ");
+                crashes.push((description, self.crashed(after_power_loss, true)));
             }
         }
         crashes

@@ -32,11 +32,11 @@ impl Explorer {
         let mut explorer = Explorer { scope, world, members, chunk_files };
         let mut state = State::default();
         for node in 0..=servers {
-            let mut down = Node::new(Machine::Down);
+            let mut initial = Node::new(Machine::Down);
             if node != MASTER {
-                down = explorer.formatted(node);
+                initial = explorer.formatted(node);
             }
-            state.nodes.push(explorer.world.intern(down));
+            state.nodes.push(explorer.world.intern(initial));
         }
         for (number, script) in scope.writers.iter().enumerate() {
             let writer = Node::new(Machine::Writer(Writer::new(number as u8, *script)));
@@ -54,36 +54,39 @@ impl Explorer {
     /// Returns a server with its disk as it is after the first start.
     fn formatted(&self, node: usize) -> Node {
         let name = &self.world.names[node].0;
-        let (mut first, _) = Node::new(Machine::Down).restarted(self.world.factory, name);
+        let (mut started, _) = Node::new(Machine::Down).restarted(self.world.factory, name);
         let directory = cairn_core::disk::DiskPath::new(0, DIRECTORY);
-        let created = first.disk.perform(&DiskRequest::MakeDir(directory), &Snapshot::Nothing);
+        let created = started.disk.perform(&DiskRequest::MakeDir(directory), &Snapshot::Nothing);
         assert!(created.is_ok(), "creating a directory succeeds");
-        first.disk.make_durable();
-        first.worst_crash(false)
+        started.disk.make_durable();
+        started.worst_crash(false)
     }
 
     /// Creates the upload and obtains the grant.
     fn obtain_grant(&mut self, state: State) -> State {
-        let first = self.servers() + 1;
+        let first_writer = self.servers() + 1;
         let Scope { replication, quorum, durability, .. } = self.scope;
-        let first_request =
-            self.world.node(state.nodes[first]).writer().map(|w| w.begin(replication, quorum, durability));
+        let first_request = self
+            .world
+            .node(state.nodes[first_writer])
+            .writer()
+            .map(|w| w.begin(replication, quorum, durability));
         let (_, request) = first_request.expect("writers follow servers");
         let mut state = state;
-        let conn = state.dial(first, MASTER, false);
+        let conn = state.dial(first_writer, MASTER, false);
         let request = self.world.intern_message(request);
         state.push(conn, false, request);
         let mut state = self.drain(state);
-        let granted = self.world.node(state.nodes[first]).writer().cloned().expect("a writer");
-        let grant = granted.grant.clone().expect("the master granted the chunk");
+        let granted_writer = self.world.node(state.nodes[first_writer]).writer().cloned().expect("a writer");
+        let grant = granted_writer.grant.clone().expect("the master granted the chunk");
         let index_of = |address: &Address| self.world.names.iter().position(|name| name == address);
         self.members = grant.addresses.iter().filter_map(index_of).collect();
-        for node in first..state.nodes.len() {
+        for node in first_writer..state.nodes.len() {
             let mut writer = self.world.node(state.nodes[node]).writer().cloned().expect("a writer");
-            writer.adopt(&granted);
+            writer.adopt(&granted_writer);
             state.nodes[node] = self.world.intern(Node::new(Machine::Writer(writer)));
         }
-        for node in 0..first {
+        for node in 0..first_writer {
             let mut settled = Node::clone(self.world.node(state.nodes[node]));
             settled.disk.make_durable();
             state.nodes[node] = self.world.intern(settled);
@@ -94,8 +97,10 @@ impl Explorer {
     /// Completes all in-flight messages and operations, in order.
     fn drain(&mut self, mut state: State) -> State {
         for _ in 0..10_000 {
-            let acts = |step: &Step| matches!(step, Step::Own { local: InternedInput::Act(_), .. });
-            let Some(step) = self.ordinary_steps(&state).into_iter().find(|step| !acts(step)) else {
+            let is_writer_action =
+                |step: &Step| matches!(step, Step::Own { input: InternedInput::Act(_), .. });
+            let Some(step) = self.ordinary_steps(&state).into_iter().find(|step| !is_writer_action(step))
+            else {
                 return state;
             };
             let next = self.take(&state, step);

@@ -17,7 +17,7 @@ pub(super) enum Step {
     /// A side learns that its connection broke.
     Lost { conn: usize, dialler: bool },
     /// A node acts spontaneously, or one of its disk operations completes.
-    Own { node: usize, local: InternedInput },
+    Own { node: usize, input: InternedInput },
     /// A connection breaks.
     Reset { conn: usize },
     /// The network keeps a copy of a message for late delivery.
@@ -92,7 +92,7 @@ impl Explorer {
         let master_up = !self.world.node(state.nodes[MASTER]).is_down();
         for (at, number) in state.nodes.iter().enumerate() {
             let node = self.world.node(*number);
-            let own = |local| Step::Own { node: at, local };
+            let own = |input| Step::Own { node: at, input };
             steps.extend((0..node.in_flight().len()).map(|op| own(InternedInput::Completed(op as u32))));
             if let Some(writer) = node.writer() {
                 steps.extend(writer.acts().map(|act| own(InternedInput::Act(act))));
@@ -122,10 +122,10 @@ impl Explorer {
             }
         }
         for (at, number) in state.nodes.iter().enumerate() {
-            let down = self.world.node(*number).is_down();
-            let server = self.is_server(at);
-            if down {
-                let files = server.then(|| self.chunk_files.clone());
+            let is_down = self.world.node(*number).is_down();
+            let is_server = self.is_server(at);
+            if is_down {
+                let files = is_server.then(|| self.chunk_files.clone());
                 let restarts = self.world.restarts(*number, at, files.as_deref());
                 for (variant, restart) in restarts.iter().enumerate() {
                     let is_allowed = match restart.died {
@@ -145,7 +145,7 @@ impl Explorer {
                 }
             }
             if at == MASTER && remaining.ticks > 0 {
-                steps.push(Step::Own { node: at, local: InternedInput::Tick });
+                steps.push(Step::Own { node: at, input: InternedInput::Tick });
             }
         }
         steps

@@ -145,24 +145,24 @@ impl World {
 
     /// Returns the result of an input to a node. With a prompt disk, operation number `slow`, counted from 1,
     /// stays in flight.
-    pub(super) fn handle_input(&mut self, node: u32, local: InternedInput, slow: u8) -> StepResult {
-        if let Some(done) = self.tables.done.get(&(node, local, slow)) {
+    pub(super) fn handle_input(&mut self, node: u32, input: InternedInput, slow: u8) -> StepResult {
+        if let Some(done) = self.tables.done.get(&(node, input, slow)) {
             return done.clone();
         }
-        let input = self.resolve_input(local);
+        let node_input = self.resolve_input(input);
         let mut next = Node::clone(self.node(node));
         let (reaction, operations) = if self.prompt {
-            next.apply_input_and_disk_ops(input, slow)
+            next.apply_input_and_disk_ops(node_input, slow)
         } else {
-            (next.handle_input(input), 0)
+            (next.handle_input(node_input), 0)
         };
         let done = StepResult { operations, ..self.intern_result(next, reaction) };
-        self.tables.done.insert((node, local, slow), done.clone());
+        self.tables.done.insert((node, input, slow), done.clone());
         done
     }
 
-    fn resolve_input(&self, local: InternedInput) -> NodeInput {
-        match local {
+    fn resolve_input(&self, input: InternedInput) -> NodeInput {
+        match input {
             InternedInput::Message { peer, message } => {
                 NodeInput::Message(self.peer(peer), self.message(message).clone())
             }
@@ -175,18 +175,18 @@ impl World {
     }
 
     /// Returns the ways in which a node can crash while its prompt disk completes the operations of an input.
-    pub(super) fn crashes_within(&mut self, node: u32, local: InternedInput, power: bool) -> Arc<[Variant]> {
-        if let Some(crashes) = self.tables.crashes_within.get(&(node, local, power)) {
+    pub(super) fn crashes_within(&mut self, node: u32, input: InternedInput, power: bool) -> Arc<[Variant]> {
+        if let Some(crashes) = self.tables.crashes_within.get(&(node, input, power)) {
             return crashes.clone();
         }
         let mut variants = Vec::new();
-        for (name, remaining, reaction) in
-            Node::clone(self.node(node)).crashes_within(self.resolve_input(local), power)
+        for (name, crashed, reaction) in
+            Node::clone(self.node(node)).crashes_within(self.resolve_input(input), power)
         {
-            add_distinct(&mut variants, self.variant(&name, remaining, reaction));
+            add_distinct(&mut variants, self.variant(&name, crashed, reaction));
         }
         let variants: Arc<[Variant]> = variants.into();
-        self.tables.crashes_within.insert((node, local, power), variants.clone());
+        self.tables.crashes_within.insert((node, input, power), variants.clone());
         variants
     }
 
@@ -196,8 +196,8 @@ impl World {
             return crashes.clone();
         }
         let mut variants: Vec<Variant> = Vec::new();
-        for (name, remaining) in self.node(node).clone().crashes(power) {
-            add_distinct(&mut variants, self.variant(&name, remaining, Reaction::default()));
+        for (name, crashed) in self.node(node).clone().crashes(power) {
+            add_distinct(&mut variants, self.variant(&name, crashed, Reaction::default()));
         }
         let variants: Arc<[Variant]> = variants.into();
         self.tables.crashes.insert((node, power), variants.clone());
@@ -234,10 +234,10 @@ impl World {
             }
         }
         for power in [false, true] {
-            for (steps, remaining) in down.interrupted_restarts(factory, &name, power) {
+            for (steps, crashed) in down.interrupted_restarts(factory, &name, power) {
                 let how = if power { "the power fails" } else { "it is killed" };
                 let name = format!("and after {steps} disk operations {how} again");
-                let variant = self.variant(&name, remaining, Reaction::default());
+                let variant = self.variant(&name, crashed, Reaction::default());
                 add_distinct(&mut variants, Variant { died: Some(power), ..variant });
             }
         }

@@ -118,13 +118,13 @@ fn window(lines: &[&str], line: usize) -> Option<Vec<String>> {
 /// A built copy of the sources with generated mutants. Each is enabled by its position in the list, counted
 /// from 1.
 #[derive(Debug)]
-pub struct Copy {
+pub struct MutantBuild {
     /// The mutants that compile.
     pub mutants: Vec<GeneratedMutant>,
     built: Built,
 }
 
-impl Copy {
+impl MutantBuild {
     /// Inserts the first `count` mutants that compile, and builds `cairn-sim` and the state machines' tests.
     ///
     /// # Errors
@@ -133,7 +133,7 @@ impl Copy {
         mut mutants: Vec<GeneratedMutant>,
         count: usize,
         log: impl Fn(&str),
-    ) -> anyhow::Result<Copy> {
+    ) -> anyhow::Result<MutantBuild> {
         for _ in 0..ROUNDS {
             let texts: Vec<(Vec<&str>, Vec<&str>)> = mutants
                 .iter()
@@ -152,7 +152,7 @@ impl Copy {
                         continue;
                     }
                     if built.succeeded {
-                        return Ok(Copy { mutants, built });
+                        return Ok(MutantBuild { mutants, built });
                     }
                     let blamed = built.errors.iter().filter_map(|(number, _)| Some((*number)? as usize - 1));
                     let blamed: BTreeSet<usize> = blamed.collect();

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 
-use super::Copy;
+use super::MutantBuild;
 use crate::defects::copy::{REPORT_ENTRIES, workspace};
 use crate::profile::Profile;
 
@@ -29,7 +29,7 @@ pub(super) struct Run {
     pub(super) entered: BTreeSet<u32>,
 }
 
-pub(super) fn run(copy: &Copy, number: u32, profile: Profile, seed: u64) -> anyhow::Result<Run> {
+pub(super) fn run(copy: &MutantBuild, number: u32, profile: Profile, seed: u64) -> anyhow::Result<Run> {
     let simulator = copy.built.executables.iter().find(|(name, _)| name == SIMULATOR);
     let (_, program) = simulator.context("the simulator was not built")?;
     let output = command(program, number, MAX_RUN_SECONDS)
@@ -54,7 +54,7 @@ pub(super) struct UnitTests<'a>(Vec<(&'a Path, BTreeMap<u32, Vec<String>>)>);
 
 impl<'a> UnitTests<'a> {
     /// Runs all tests without a mutant, and records which mutated functions each executes.
-    pub(super) fn with_coverage(copy: &'a Copy) -> anyhow::Result<UnitTests<'a>> {
+    pub(super) fn with_coverage(copy: &'a MutantBuild) -> anyhow::Result<UnitTests<'a>> {
         let mut programs = Vec::new();
         for (name, program) in copy.built.executables.iter().filter(|(name, _)| name != SIMULATOR) {
             // With more than one thread, each test runs on a thread that has its name.
@@ -80,20 +80,20 @@ impl<'a> UnitTests<'a> {
     pub(super) fn first_failure(&self, number: u32) -> anyhow::Result<Option<String>> {
         for (program, tests) in &self.0 {
             let Some(tests) = tests.get(&number) else { continue };
-            let mut running = command(program, number, MAX_TEST_SECONDS)
+            let mut child = command(program, number, MAX_TEST_SECONDS)
                 .args(["--test-threads", "1", "--exact"])
                 .args(tests)
                 .stdout(Stdio::piped())
                 .stderr(Stdio::null())
                 .spawn()
                 .with_context(|| format!("starting {}", program.display()))?;
-            let output = BufReader::new(running.stdout.take().context("the tests have no output")?);
+            let output = BufReader::new(child.stdout.take().context("the tests have no output")?);
             let failed =
                 output.lines().map_while(Result::ok).find_map(|line| failed_test(&line).map(str::to_owned));
             if failed.is_some() {
-                running.kill()?;
+                child.kill()?;
             }
-            if !running.wait()?.success() {
+            if !child.wait()?.success() {
                 return Ok(Some(failed.unwrap_or_else(|| "a test does not finish".to_owned())));
             }
         }

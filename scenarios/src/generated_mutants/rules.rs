@@ -44,7 +44,7 @@ const NO_EFFECT: &[&str] = &["reached!(", "assert", "note(", "trace"];
 /// Returns all possible mutations of a source file, excluding its tests.
 pub(super) fn mutations(source: &str) -> Vec<Mutation> {
     let mut mutations = Vec::new();
-    let mut is_formatting = true;
+    let mut is_skipped = true;
     for (line, text) in source.lines().enumerate() {
         let text = text.trim();
         if text == "#[cfg(test)]" {
@@ -52,12 +52,12 @@ pub(super) fn mutations(source: &str) -> Vec<Mutation> {
         }
         if text.starts_with("fn ") || text.contains(" fn ") {
             // Formatting code is covered by other tests.
-            is_formatting = text.contains("fn fmt(");
+            is_skipped = text.contains("fn fmt(");
         }
-        if is_formatting
+        if is_skipped
             || text.starts_with("//")
             || text.starts_with('#')
-            || NO_EFFECT.iter().any(|idle| text.contains(idle))
+            || NO_EFFECT.iter().any(|marker| text.contains(marker))
         {
             continue;
         }
@@ -75,14 +75,14 @@ pub(super) fn mutations(source: &str) -> Vec<Mutation> {
 
 /// Replaces the first `old` in the line that is outside a string literal.
 fn replaced(line: &str, old: &str, new: &str) -> Option<String> {
-    let (at, _) = line.match_indices(old).find(|(at, _)| !is_in_text(line, *at))?;
+    let (at, _) = line.match_indices(old).find(|(at, _)| !is_in_string(line, *at))?;
     // The `+ 1` in `x + 10` is not an off-by-one candidate.
     let is_number = old.ends_with('1')
         && line[at + old.len()..].starts_with(|next: char| next.is_ascii_digit() || next == '_');
     (!is_number).then(|| format!("{}{new}{}", &line[..at], &line[at + old.len()..]))
 }
 
-fn is_in_text(line: &str, at: usize) -> bool {
+fn is_in_string(line: &str, at: usize) -> bool {
     line[..at].matches('"').count() % 2 == 1
 }
 
@@ -91,7 +91,7 @@ fn without_condition(line: &str) -> Option<String> {
     let (at, operator) =
         [" && ", " || "].iter().filter_map(|operator| Some((line.find(operator)?, operator))).min()?;
     let operand = &line[at + operator.len()..];
-    (!is_in_text(line, at)).then(|| format!("{}{}", &line[..at], &operand[end_of(operand)..]))
+    (!is_in_string(line, at)).then(|| format!("{}{}", &line[..at], &operand[end_of(operand)..]))
 }
 
 /// Returns the length of the operand at the start of the string.

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::programs::{Run, UnitTests, run};
-use super::{Copy, GeneratedMutant};
+use super::{GeneratedMutant, MutantBuild};
 use crate::defects::copy::REPORT_ENTRIES;
 use crate::parallel;
 use crate::profile::Profile;
@@ -56,7 +56,11 @@ impl MutantTestSettings {
     ///
     /// # Errors
     /// A test or run fails without any mutant, or cannot be started.
-    pub fn test_all(self, copy: &Copy, progress: impl Fn(&Verdict) + Sync) -> anyhow::Result<Vec<Verdict>> {
+    pub fn test_all(
+        self,
+        copy: &MutantBuild,
+        progress: impl Fn(&Verdict) + Sync,
+    ) -> anyhow::Result<Vec<Verdict>> {
         let tests = UnitTests::with_coverage(copy)?;
         let mut profiles: Vec<Profile> = copy.mutants.iter().map(|mutant| self.profile_of(mutant)).collect();
         profiles.sort_unstable();
@@ -73,16 +77,16 @@ impl MutantTestSettings {
             let test = tests.first_failure(*number)?;
             let mut verdict = Verdict { mistake: (*mutant).clone(), test, chaos: None, runs: 0, differed: 0 };
             let own_profile = self.profile_of(mutant);
-            let relevant = seeds.iter().zip(&unmutated).filter(|((profile, _), before)| {
-                *profile == own_profile && before.violated.is_none() && before.entered.contains(number)
+            let relevant = seeds.iter().zip(&unmutated).filter(|((profile, _), baseline)| {
+                *profile == own_profile && baseline.violated.is_none() && baseline.entered.contains(number)
             });
-            for (&(profile, seed), before) in relevant {
+            for (&(profile, seed), baseline) in relevant {
                 if verdict.is_caught() || verdict.differed == 0 && verdict.runs == MAX_UNCHANGED_RUNS {
                     break;
                 }
                 let Run { hash, violated, .. } = run(copy, *number, profile, seed)?;
                 verdict.runs += 1;
-                verdict.differed += u64::from(hash != before.hash);
+                verdict.differed += u64::from(hash != baseline.hash);
                 verdict.chaos = violated.map(|checker| (seed, checker));
             }
             progress(&verdict);

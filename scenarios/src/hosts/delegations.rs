@@ -87,9 +87,10 @@ impl Hosts {
     /// Acknowledges a loss at a random time, as an operator would.
     pub(super) async fn acknowledge_loss(&mut self, host: usize) {
         if self.hosts[host].changes.is_fenced && self.rng.chance(1, 4) {
-            let changes_again = self.hosts[host].mount.delegations(DelegationCall::Acknowledge).await.is_ok();
+            let is_acknowledged =
+                self.hosts[host].mount.delegations(DelegationCall::Acknowledge).await.is_ok();
             let changes = &mut self.hosts[host].changes;
-            changes.is_fenced = !changes_again;
+            changes.is_fenced = !is_acknowledged;
             changes.unsynced.clear();
         }
     }
@@ -102,9 +103,10 @@ impl Hosts {
     /// Lets programs that are unaware of a loss append to their files.
     async fn write_behind_loss(&mut self, host: usize) -> Result<(), String> {
         for file in std::mem::take(&mut self.hosts[host].changes.open_during_loss) {
-            if self.write_on(host, file).await? {
-                let before = self.hosts[host].changes.since_open.get(&file).cloned().unwrap_or_default();
-                self.oracle.on_synced(&before[..before.len().saturating_sub(1)])?;
+            if self.write_and_flush(host, file).await? {
+                let changes_since_open =
+                    self.hosts[host].changes.since_open.get(&file).cloned().unwrap_or_default();
+                self.oracle.on_synced(&changes_since_open[..changes_since_open.len().saturating_sub(1)])?;
             }
         }
         Ok(())
@@ -159,16 +161,19 @@ impl Hosts {
                 .filter(|_| master.is_ready() || master.standing().leader != 0)?;
             Some((status.length, status.modified_at()))
         };
-        let copies: Option<Vec<_>> =
+        let master_attributes: Option<Vec<_>> =
             self.cluster.masters().iter().map(|name| self.cluster.inspect_master(name, stored)).collect();
-        let copies = copies.unwrap_or_default().into_iter().flatten().collect::<Vec<_>>();
-        if copies.is_empty() || self.unsettled.contains(&file) || self.torn.contains(&file) {
+        let master_attributes =
+            master_attributes.unwrap_or_default().into_iter().flatten().collect::<Vec<_>>();
+        if master_attributes.is_empty() || self.unsettled.contains(&file) || self.torn.contains(&file) {
             return Ok(());
         }
         match self.hosts[host].mount.refresh_attributes(target.file.0, false).await {
-            Ok(attributes) if !copies.contains(&(attributes.length, attributes.modified)) => Err(format!(
-                "a sync of {file:?} succeeded with {attributes:?}, but the masters had {copies:?}"
-            )),
+            Ok(attributes) if !master_attributes.contains(&(attributes.length, attributes.modified)) => {
+                Err(format!(
+                    "a sync of {file:?} succeeded with {attributes:?}, but the masters had {master_attributes:?}"
+                ))
+            }
             _ => Ok(()),
         }
     }

@@ -23,12 +23,12 @@ pub(super) struct ExitedClients(Arc<Mutex<BTreeSet<String>>>);
 
 impl ExitedClients {
     pub(super) fn watch(world: &World) -> ExitedClients {
-        let ends = Arc::new(Mutex::new(BTreeSet::new()));
-        let ends_handle = ends.clone();
+        let exited = Arc::new(Mutex::new(BTreeSet::new()));
+        let exited_handle = exited.clone();
         world.observe_ends(move |name, _: &Client| {
-            lock(&ends_handle).insert(name.to_owned());
+            lock(&exited_handle).insert(name.to_owned());
         });
-        ExitedClients(ends)
+        ExitedClients(exited)
     }
 }
 
@@ -109,16 +109,16 @@ impl Hosts {
         let world = self.cluster.world.clone();
         let duration = Span::from_ms(OUTLASTS_DELEGATIONS_MS);
         // The host must stay healthy until the master has worked off its backlog.
-        let ends = world.now() + duration + Span::from_ms(500);
-        if !self.is_stall_due || ends > self.until || !self.update_delegation_state(host)? {
+        let stall_end = world.now() + duration + Span::from_ms(500);
+        if !self.is_stall_due || stall_end > self.until || !self.update_delegation_state(host)? {
             return Ok(());
         }
         self.is_stall_due = false;
-        self.disturbed_until = self.disturbed_until.max(Some(ends));
+        self.disturbed_until = self.disturbed_until.max(Some(stall_end));
         self.stall_masters(duration);
         // This conflicts with every delegation, and usually reaches the master before the next renewal.
         let _ = master(&self.cluster.clients[0], MasterRequest::ListTrash { after: None, limit: 1 }).await;
-        world.sleep(ends.since(world.now())).await;
+        world.sleep(stall_end.since(world.now())).await;
         Ok(())
     }
 

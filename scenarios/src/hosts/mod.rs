@@ -93,7 +93,7 @@ pub struct Hosts {
 }
 
 /// Starts the hosts of a plan. The future completes when their programs have ended.
-pub fn follow(
+pub fn start_workload(
     cluster: &Cluster,
     plan: &Plan,
     violations: &Violations,
@@ -153,9 +153,9 @@ pub fn follow(
 }
 
 /// Returns whether a scheduled action leaves every mount able to renew and return its delegations.
-fn is_harmless(action: &Fault) -> bool {
+fn is_harmless(fault: &Fault) -> bool {
     matches!(
-        action,
+        fault,
         Fault::Snapshot
             | Fault::KeepSnapshots { .. }
             | Fault::Compact { .. }
@@ -278,7 +278,7 @@ impl Hosts {
             for _ in 0..1 + self.rng.below(max_burst) {
                 if !self.oracle.has_too_many_unknowns() && world.now() < until && self.is_available(host)? {
                     calls += 1;
-                    self.turn(host).await.map_err(|text| format!("on host{host}, {text}"))?;
+                    self.take_turn(host).await.map_err(|text| format!("on host{host}, {text}"))?;
                 }
                 if self.unpacked.is_some() {
                     break;
@@ -349,7 +349,7 @@ impl Hosts {
         let (until, mut pending) = (world.now() + WITHIN, vec![ROOT_NODE]);
         while let Some(directory) = pending.pop() {
             match self.read_directory(directory).await? {
-                Ok(below) => pending.extend(below),
+                Ok(subdirectories) => pending.extend(subdirectories),
                 Err(error) if world.now() > until => {
                     return Err(format!("{:?} can't be read: {error}", directory.tag));
                 }
@@ -368,7 +368,7 @@ impl Hosts {
             Ok(entries) => entries,
             Err(error) => return Ok(Err(error)),
         };
-        let mut below = Vec::new();
+        let mut subdirectories = Vec::new();
         for entry in entries {
             let name = self.names.into_iter().find(|name| entry.path == *name).unwrap_or_default();
             let status = match self.find(0, directory, name).await? {
@@ -377,7 +377,7 @@ impl Hosts {
             };
             let (number, tag) = (status.node.0, Tag::of(&status));
             if status.directory {
-                below.push(Node { number, tag });
+                subdirectories.push(Node { number, tag });
                 continue;
             }
             self.handles += 1;
@@ -398,6 +398,6 @@ impl Hosts {
                 Err(error) => return Ok(Err(error)),
             }
         }
-        Ok(Ok(below))
+        Ok(Ok(subdirectories))
     }
 }

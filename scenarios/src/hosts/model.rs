@@ -106,7 +106,7 @@ impl Call {
 }
 
 impl File {
-    fn with(mut self, writes: &[Write]) -> File {
+    fn with_writes(mut self, writes: &[Write]) -> File {
         for (offset, bytes, at) in writes {
             let from = offset.map_or(self.bytes.len(), |offset| offset as usize);
             self.bytes.resize(self.bytes.len().max(from + bytes.len()), 0);
@@ -180,7 +180,7 @@ impl Tree {
             }
             Call::Move(from, to, retains_open_files) => {
                 let moved = *self.names.get(from)?;
-                if !self.is_reachable(to.0) || self.ancestors_of(to.0).any(|above| above == moved) {
+                if !self.is_reachable(to.0) || self.ancestors_of(to.0).any(|ancestor| ancestor == moved) {
                     return None;
                 }
                 if from != to
@@ -196,7 +196,7 @@ impl Tree {
                 let one = *self.names.get(first)?;
                 let other = *self.names.get(second)?;
                 let contains =
-                    |tag, entry: &DirectoryEntry| self.ancestors_of(entry.0).any(|above| above == tag);
+                    |tag, entry: &DirectoryEntry| self.ancestors_of(entry.0).any(|ancestor| ancestor == tag);
                 if contains(one, second) || contains(other, first) {
                     return None;
                 }
@@ -204,7 +204,7 @@ impl Tree {
             }
             Call::Store(tag, writes) => {
                 let file = self.files.get_mut(tag)?;
-                *file = std::mem::take(file).with(writes);
+                *file = std::mem::take(file).with_writes(writes);
             }
             Call::Resize(tag, length, at) => {
                 let file = self.files.get_mut(tag)?;
@@ -227,11 +227,11 @@ impl Tree {
                 return self.is_reachable(*directory).then(|| CallResult::Names(names.collect()));
             }
             Call::Look(tag, unsent) => {
-                let file = self.files.get(tag)?.clone().with(unsent);
+                let file = self.files.get(tag)?.clone().with_writes(unsent);
                 return Some(CallResult::Attributes(file.bytes.len() as u64, file.written));
             }
             Call::Read(tag, unsent) => {
-                return Some(CallResult::Bytes(self.files.get(tag)?.clone().with(unsent).bytes));
+                return Some(CallResult::Bytes(self.files.get(tag)?.clone().with_writes(unsent).bytes));
             }
         }
         Some(CallResult::Done)
@@ -262,9 +262,9 @@ impl Tree {
 
     /// Returns `tag` and its ancestors.
     fn ancestors_of(&self, tag: Tag) -> impl Iterator<Item = Tag> {
-        let above =
+        let parent_of =
             |tag: &Tag| self.names.iter().find(|(_, existing)| *existing == tag).map(|(entry, _)| entry.0);
-        std::iter::successors(Some(tag), above)
+        std::iter::successors(Some(tag), parent_of)
     }
 
     /// Returns whether `tag` is reachable by name.

@@ -140,10 +140,10 @@ impl TreeOracle {
 
     /// The master has committed queued changes of a host whose delegation it revoked during the call `revoked_at`.
     pub(super) fn on_replay(&mut self, host: usize, revoked_at: usize) {
-        let now = self.next();
+        let next_call = self.next();
         let is_match = |window: &&mut Window| window.host == host && window.calls.start <= revoked_at;
         if let Some(window) = self.windows.iter_mut().rfind(is_match) {
-            window.replays.insert(now);
+            window.replays.insert(next_call);
         }
     }
 
@@ -161,11 +161,11 @@ impl TreeOracle {
         }
     }
 
-    /// Recomputes all worlds, with every delay and loss that may have begun before the call `now`.
-    fn recompute(&mut self, now: usize) -> Result<(), String> {
-        let first = BTreeSet::from([World::default()]);
-        self.worlds =
-            (0..self.next()).try_fold(first, |worlds, number| self.apply_call(worlds, number, Some(now)))?;
+    /// Recomputes all worlds, with every delay and loss that may have begun before the call `delays_until`.
+    fn recompute(&mut self, delays_until: usize) -> Result<(), String> {
+        let initial = BTreeSet::from([World::default()]);
+        self.worlds = (0..self.next())
+            .try_fold(initial, |worlds, number| self.apply_call(worlds, number, Some(delays_until)))?;
         self.is_ahead = self.windows.iter().any(Window::is_open);
         match self.with_late_changes(self.worlds.clone(), self.next()).is_empty() {
             true => Err("changes that another host did not see were never replayed".to_owned()),
@@ -188,13 +188,13 @@ impl TreeOracle {
             let is_disturbed = window.is_open() || window.is_lost || !window.replays.is_empty();
             is_disturbed && delays_until.is_some_and(|until| number < until)
         };
-        let (mut after, mut expected) = (BTreeSet::new(), None);
+        let (mut next_worlds, mut expected) = (BTreeSet::new(), None);
         for mut world in self.with_late_changes(worlds, number) {
             let Some(result) = result else {
                 if call.is_change() {
                     world.unapplied.insert(number);
                 }
-                after.insert(world);
+                next_worlds.insert(world);
                 continue;
             };
             let is_queued = call.is_change() && *result == CallResult::Done;
@@ -203,26 +203,26 @@ impl TreeOracle {
                 if is_queued {
                     queue.push_back(number);
                 }
-                after.insert(world);
+                next_worlds.insert(world);
                 continue;
             }
             if let Some(window) = window.filter(|window| is_queued && may_delay(window)) {
-                let mut behind = world.clone();
-                behind.queued.insert(window, VecDeque::from([number]));
-                after.insert(behind);
+                let mut delayed = world.clone();
+                delayed.queued.insert(window, VecDeque::from([number]));
+                next_worlds.insert(delayed);
             }
             match world.tree.accept_result(call, result) {
-                Ok(()) => drop(after.insert(world)),
+                Ok(()) => drop(next_worlds.insert(world)),
                 Err(expected_result) => expected = Some(expected_result),
             }
         }
-        match after.is_empty() {
+        match next_worlds.is_empty() {
             true => Err(format!(
                 "{} returned {}",
                 brief(call),
                 describe_mismatch(result.as_ref(), expected.as_ref())
             )),
-            false => Ok(after),
+            false => Ok(next_worlds),
         }
     }
 
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     /// Host 0 has created `a` and `b` in its queue, and host 1 has seen neither.
-    fn revoked() -> TreeOracle {
+    fn revoked_oracle() -> TreeOracle {
         let mut oracle = TreeOracle::default();
         for (name, tag) in [("a", 1), ("b", 2)] {
             oracle
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn a_replay_must_keep_the_order_and_may_stop_only_after_a_loss() {
         let replayed = |is_lost, names: &[(&str, u16)]| {
-            let mut oracle = revoked();
+            let mut oracle = revoked_oracle();
             oracle.on_replay(0, 2);
             oracle
                 .on_queue_empty(0, is_lost)
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn queued_changes_may_be_hidden_from_other_hosts_only_by_a_revocation() {
-        assert!(revoked().on_queue_empty(0, false).is_err());
+        assert!(revoked_oracle().on_queue_empty(0, false).is_err());
     }
 
     #[test]

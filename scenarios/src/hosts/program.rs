@@ -120,7 +120,7 @@ fn is_log(tag: Tag) -> bool {
 
 impl Hosts {
     /// Makes one call, including the calls that the kernel makes for it.
-    pub(super) async fn turn(&mut self, host: usize) -> Result<(), String> {
+    pub(super) async fn take_turn(&mut self, host: usize) -> Result<(), String> {
         self.hosts[host].mount.catch_up();
         self.maintain_delegations(host).await?;
         self.abandon_stale(host).await;
@@ -221,7 +221,7 @@ impl Hosts {
     }
 
     /// Writes to a file if it is open, and sends the write. Returns whether that succeeded.
-    pub(super) async fn write_on(&mut self, host: usize, file: Tag) -> Result<bool, String> {
+    pub(super) async fn write_and_flush(&mut self, host: usize, file: Tag) -> Result<bool, String> {
         let handle = self.hosts[host].handles.iter().copied().find(|handle| handle.tag == file);
         let Some(handle) = handle else { return Ok(false) };
         Ok(self.write(host, handle).await? && self.flush(host, handle.node()).await?)
@@ -268,10 +268,10 @@ impl Hosts {
         let tag = node.tag;
         let Some(writes) = self.hosts[host].unsent_writes.remove(&tag) else { return Ok(true) };
         let mount = &self.hosts[host].mount;
-        let partial = self.hosts[host].mount.partial_batches();
+        let partial_batches_before = self.hosts[host].mount.partial_batches();
         let sent = mount.call(FileId(node.number).into(), FileCall::Flush).await;
         // After another host's truncation, the first attempt may have stored some of the writes.
-        if sent.is_err() && mount.partial_batches() > partial {
+        if sent.is_err() && mount.partial_batches() > partial_batches_before {
             self.torn.insert(tag);
         }
         self.record_change(host, node, Call::Store(tag, writes), sent.map(drop)).await

@@ -36,7 +36,7 @@ impl Operator {
     /// Works until `until`. `names` are those that the programs use.
     pub(super) async fn work(mut self, cluster: Cluster, hosts: Vec<String>, names: [&str; 3], until: Time) {
         let world = cluster.world.clone();
-        let losing = world.spawn(lose_replies(cluster.clone(), hosts, until));
+        let reply_losses = world.spawn(lose_replies(cluster.clone(), hosts, until));
         let mut path = MOUNTED.to_owned();
         while world.now() < until {
             let request = MasterRequest::SetQuota { path, limits: self.limits(), merge: false };
@@ -49,7 +49,7 @@ impl Operator {
             };
             world.sleep(Span::from_ms(self.rng.between(100, 5_000)).min(until.since(world.now()))).await;
         }
-        let _ = losing.await;
+        let _ = reply_losses.await;
     }
 
     fn limits(&mut self) -> QuotaLimits {

@@ -154,8 +154,8 @@ impl Revocations {
         faulty_until.entry(host.to_owned()).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }
 
-    pub(super) fn note_call(&self, next: usize) {
-        lock(&self.0).call = next;
+    pub(super) fn note_call(&self, call: usize) {
+        lock(&self.0).call = call;
     }
 
     pub(super) fn take_replays(&self) -> Vec<(String, usize)> {

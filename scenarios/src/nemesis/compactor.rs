@@ -26,7 +26,7 @@ pub(crate) fn run_in_background(cluster: &Cluster, duration: Span) -> impl Futur
 }
 
 /// Starts the plan's compactions, each at its time. The future completes when all have ended.
-pub(crate) fn follow(cluster: &Cluster, plan: &Plan) -> impl Future<Output = ()> + use<> {
+pub(crate) fn start_compactions(cluster: &Cluster, plan: &Plan) -> impl Future<Output = ()> + use<> {
     let mut tasks = Vec::new();
     for injection in &plan.injections {
         let Fault::Compact { dead_percent } = injection.fault else { continue };

@@ -189,10 +189,10 @@ pub(crate) type CueHit = (String, Option<ChunkId>);
 
 /// Observes messages and wakes the faults that wait for a cue.
 #[derive(Clone, Debug, Default)]
-pub struct CueWatcher(Arc<Mutex<Waiting>>);
+pub struct CueWatcher(Arc<Mutex<WatcherState>>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct WatcherState {
     next: u64,
     waits: BTreeMap<u64, Wait>,
     /// The nodes that received each chunk's data from a writer.
@@ -226,7 +226,7 @@ impl CueWatcher {
         let watcher = CueWatcher::default();
         let watcher_handle = watcher.clone();
         world.observe_messages(move |_, from, to, message| {
-            let Waiting { waits, written, sealed, runs, .. } = &mut *watcher_handle.lock();
+            let WatcherState { waits, written, sealed, runs, .. } = &mut *watcher_handle.lock();
             let is_new_run = matches!(message, Message::ToServer(ToServer::HeartbeatAck { position: Some(at), .. })
                 if runs.insert((at.run, at.began)));
             if let Some(Some(chunk)) = Cue::Data.match_message(message) {
@@ -265,15 +265,15 @@ impl CueWatcher {
     /// Waits for a cue, at the node `at` if one is given.
     pub(crate) async fn wait(&self, cue: Cue, at: Option<String>) -> CueHit {
         let guard = {
-            let mut waiting = self.lock();
-            waiting.next += 1;
-            let number = waiting.next;
-            waiting.waits.insert(number, Wait { cue, at, hit: None, waker: None });
+            let mut state = self.lock();
+            state.next += 1;
+            let number = state.next;
+            state.waits.insert(number, Wait { cue, at, hit: None, waker: None });
             WaitGuard(self, number)
         };
         poll_fn(|context| {
-            let mut waiting = self.lock();
-            let Some(wait) = waiting.waits.get_mut(&guard.1) else { return Poll::Pending };
+            let mut state = self.lock();
+            let Some(wait) = state.waits.get_mut(&guard.1) else { return Poll::Pending };
             match wait.hit.take() {
                 Some(hit) => Poll::Ready(hit),
                 None => {
@@ -285,7 +285,7 @@ impl CueWatcher {
         .await
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, WatcherState> {
         lock(&self.0)
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         _ => return None,
     };
-    set(cluster, &node, faults);
+    set_all_volumes(cluster, &node, faults);
     let restarts = match fault {
         // Read errors are transient, so the same process can retry.
         Fault::DiskErrors { write_per_million: 0, sync_per_million: 0, .. } => {
@@ -79,19 +79,19 @@ fn volume_away(cluster: &Cluster, node: String) -> Undo {
 }
 
 /// An error rate, per million, at which every read fails.
-const ALL: u32 = 1_000_000;
+const ALL_PER_MILLION: u32 = 1_000_000;
 
 /// Makes every read on one of a server's volumes fail, and restarts the server.
 pub(crate) fn hide_volume(cluster: &Cluster, node: &str, volume: u16) {
     cluster.record_disk_errors(node);
-    let unreadable = DiskFaults { read_errors_per_million: ALL, ..normal(cluster, node) };
+    let unreadable = DiskFaults { read_errors_per_million: ALL_PER_MILLION, ..normal(cluster, node) };
     set_volume(cluster, node, volume, unreadable);
     force_restart(cluster, node);
 }
 
 /// Returns whether every read on a volume currently fails.
 pub(crate) fn is_hidden(cluster: &Cluster, node: &str, volume: u16) -> bool {
-    cluster.world.disk_faults(node, volume).read_errors_per_million == ALL
+    cluster.world.disk_faults(node, volume).read_errors_per_million == ALL_PER_MILLION
 }
 
 /// Restarts a node, killing it first if it is still up.
@@ -118,7 +118,7 @@ pub(crate) fn hang_lists(cluster: &Cluster, node: &str, stuck_lists: bool) {
 }
 
 fn set_normal(cluster: &Cluster, node: &str) {
-    set(cluster, node, normal(cluster, node));
+    set_all_volumes(cluster, node, normal(cluster, node));
 }
 
 /// Ends a node's disk faults, and restarts it if `restarts` is set or one of its volumes is out of service.
@@ -136,7 +136,7 @@ pub(super) fn had_errors(cluster: &Cluster, node: &str) -> bool {
     cluster.disk_errors().contains(node)
 }
 
-fn set(cluster: &Cluster, node: &str, faults: DiskFaults) {
+fn set_all_volumes(cluster: &Cluster, node: &str, faults: DiskFaults) {
     for volume in 0..cluster.volumes(node) {
         set_volume(cluster, node, volume, faults);
     }

@@ -306,7 +306,7 @@ fn one() -> usize {
 }
 
 /// Collects a fault's targets, as shared or mutable references to match `$fault`.
-macro_rules! named {
+macro_rules! targets_of {
     ($fault:expr) => {
         match $fault {
             Fault::Reset { target, other }
@@ -385,12 +385,12 @@ impl Fault {
     }
 
     pub fn targets(&self) -> Vec<&Target> {
-        named!(self)
+        targets_of!(self)
     }
 
     /// Returns all targets, mutably.
     pub fn targets_mut(&mut self) -> Vec<&mut Target> {
-        named!(self)
+        targets_of!(self)
     }
 
     /// Returns whether a server may lose bytes that count towards a quorum. If `relaxed`, bytes in the page

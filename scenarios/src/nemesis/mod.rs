@@ -39,11 +39,11 @@ impl Fault {
         cluster.record_injection();
         let is_lost = |target: &&Target| cluster.is_lost(&cluster.resolve(target));
         let hits_lost_server = self.targets().iter().any(is_lost);
-        let damage = cluster.world.damage_injected().len();
+        let damage_count = cluster.world.damage_injected().len();
         let undo = self.start(cluster);
         let had_effect = match self {
             Fault::Flip { .. } | Fault::BadSector { .. } | Fault::Misdirect { .. } | Fault::Remove { .. } => {
-                cluster.world.damage_injected().len() > damage
+                cluster.world.damage_injected().len() > damage_count
             }
             Fault::VolumeAway { .. } | Fault::Drain { .. } => undo.is_some(),
             // These record themselves if they find something to send.

@@ -27,13 +27,13 @@ const OVERRULE_TIMEOUT: Span = Span::from_ms(4_000);
 pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::OldDisks { masters, servers, late_ms } => {
-            let copies = |names: Vec<String>| -> Disks {
+            let disk_images = |names: Vec<String>| -> Disks {
                 names.into_iter().map(|name| (name.clone(), DiskImage::of_master(cluster, &name))).collect()
             };
             let half = cluster.server_count() / 2;
             let servers = cluster.server_names().into_iter().take(if *servers { half } else { 0 }).collect();
             let (count, late_ms) = (*masters, *late_ms);
-            let (masters, servers) = (copies(cluster.masters()), copies(servers));
+            let (masters, servers) = (disk_images(cluster.masters()), disk_images(servers));
             on_end(move |cluster| roll_back_disks(cluster, masters, count, servers, late_ms))
         }
         Fault::GivenUp => abandon_masters(cluster),
@@ -74,15 +74,15 @@ fn roll_back_disks(cluster: &Cluster, mut masters: Disks, count: usize, servers:
         masters.retain(|(name, _)| *name != leader && world.state(name) != NodeState::Paused);
     } else {
         masters.iter().for_each(|(name, _)| world.kill(name));
-        let has_all = |(name, _): &(String, DiskImage)| cluster.committed_log.is_on(world, name);
-        let Some(intact) = masters.iter().position(has_all) else { return };
+        let has_committed_log = |(name, _): &(String, DiskImage)| cluster.committed_log.is_on(world, name);
+        let Some(intact) = masters.iter().position(has_committed_log) else { return };
         // The last master keeps its disk.
         let intact = masters.remove(intact);
         masters.push(intact);
     }
-    for (name, copy) in masters.iter().take(count).chain(&servers) {
+    for (name, image) in masters.iter().take(count).chain(&servers) {
         world.kill(name);
-        copy.restore(cluster);
+        image.restore(cluster);
     }
     let mut down: Vec<String> = masters.into_iter().map(|(name, _)| name).collect();
     if is_minority {

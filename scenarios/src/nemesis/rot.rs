@@ -12,11 +12,11 @@ use crate::cluster::{
 use crate::reread::{declared_durable_end, ending, records};
 
 /// The number of bytes that count as the end of a journal: roughly the last few batches.
-const JOURNAL_END: u64 = 300;
+const JOURNAL_TAIL_BYTES: u64 = 300;
 
 /// The bits of a record's op and length. A flip there makes the reader look for the next record in the wrong
 /// place.
-const HEAD_BITS: u64 = 40;
+const HEADER_BITS: u64 = 40;
 
 /// Matches chunk files, sidecars, and the journals that hold the acknowledged lengths of open chunks.
 fn may_rot(path: &str) -> bool {
@@ -30,7 +30,7 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::Flip { bits, youngest, journals: true, .. } => {
             for _ in 0..*bits {
-                rot_journal(cluster, &node, &mut rng, if *youngest { JOURNAL_END } else { u64::MAX });
+                rot_journal(cluster, &node, &mut rng, if *youngest { JOURNAL_TAIL_BYTES } else { u64::MAX });
             }
         }
         Fault::Flip { bits, youngest, .. } => {
@@ -74,9 +74,9 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         Fault::MasterRot { .. } => {
             world.kill(&node);
-            let mut others = world.files(&node, 0);
-            others.retain(|(path, length)| !is_log_segment(path) && *length > 0);
-            match rng.pick(&others) {
+            let mut other_files = world.files(&node, 0);
+            other_files.retain(|(path, length)| !is_log_segment(path) && *length > 0);
+            match rng.pick(&other_files) {
                 Some((path, length)) if rng.chance(1, 2) => {
                     world.flip_bit(&node, 0, path, rng.below(length * 8));
                 }
@@ -136,14 +136,14 @@ fn rot_log(cluster: &Cluster, master: &str, rng: &mut Rng) {
     }
 }
 
-/// A bit of a random journal flips, among its last `within` bytes.
-fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
+/// A bit of a random journal flips, among its last `tail_bytes` bytes.
+fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, tail_bytes: u64) {
     let world = &cluster.world;
     let journals = files_of(cluster, node, |path, _| is_journal(path));
     // Bytes that are not durable yet cannot be corrupted, so try several times.
     for _ in 0..8 {
         let Some((volume, path, length)) = rng.pick(&journals) else { return };
-        let range = length.saturating_sub(within)..*length;
+        let range = length.saturating_sub(tail_bytes)..*length;
         let bit = world.with_file(node, *volume, path, |journal| random_bit(journal, range, rng));
         if bit.is_some_and(|bit| world.flip_bit(node, *volume, path, bit)) {
             return record_if_torn(cluster, node, *volume, path);
@@ -156,7 +156,7 @@ fn random_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
     let headers: Vec<u64> =
         records(log).into_iter().map(|(at, _)| at as u64).filter(|at| range.contains(at)).collect();
     match rng.pick(&headers).copied() {
-        Some(head) if rng.chance(1, 2) => head * 8 + rng.below(HEAD_BITS),
+        Some(header) if rng.chance(1, 2) => header * 8 + rng.below(HEADER_BITS),
         _ => range.start * 8 + rng.below((range.end - range.start) * 8),
     }
 }

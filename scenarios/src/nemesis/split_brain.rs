@@ -56,18 +56,20 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64, violations: &Violations) {
 }
 
 async fn run_partition(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Result<(), String> {
-    let (world, near) = (&cluster.world, &cluster.clients[0]);
+    let (world, majority_client) = (&cluster.world, &cluster.clients[0]);
     let (mut majority, mut servers) = (cluster.masters(), cluster.server_names());
     let (storage, _) = classes::effective_storage(cluster);
     rng.shuffle(&mut majority);
     rng.shuffle(&mut servers);
     let minority = majority.split_off(majority.len() - 1 - rng.below(majority.len() as u64 / 2) as usize);
-    let far_servers = servers.split_off(rng.below(servers.len() as u64 + 1) as usize);
+    let minority_servers = servers.split_off(rng.below(servers.len() as u64 + 1) as usize);
     let accepted = &minority[0];
-    let far = world.start_client("minority-client", cluster.shape.client.clone(), root(), &minority);
-    let far_side = [&minority[..], &far_servers, &[far.name().to_owned()]].concat();
-    let near_side: Vec<String> = world.nodes().into_iter().filter(|node| !far_side.contains(node)).collect();
-    world.partition(&far_side, &near_side);
+    let minority_client =
+        world.start_client("minority-client", cluster.shape.client.clone(), root(), &minority);
+    let minority_side = [&minority[..], &minority_servers, &[minority_client.name().to_owned()]].concat();
+    let majority_side: Vec<String> =
+        world.nodes().into_iter().filter(|node| !minority_side.contains(node)).collect();
+    world.partition(&minority_side, &majority_side);
     world.sleep(Span::from_ms(3_000 + rng.below(3_000))).await;
 
     world.kill(accepted);
@@ -80,19 +82,20 @@ async fn run_partition(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Resul
     }
     cluster.injected.record("accept-backup");
     world.restart(accepted);
-    delete_everything(&far).await;
+    delete_everything(&minority_client).await;
     // An accepted master that does not serve adds none.
-    let (blanks, _) = cluster.add_blank_masters(&far, blanks, &near_side).await;
+    let (blanks, _) = cluster.add_blank_masters(&minority_client, blanks, &majority_side).await;
     world.sleep(Span::from_ms(rng.below(5_000))).await;
 
     // A change after the acceptance is what entitles the majority to win.
-    retry(cluster, near, &Operation::Mkdir { path: "/majority".to_owned(), parents: true }).await?;
+    retry(cluster, majority_client, &Operation::Mkdir { path: "/majority".to_owned(), parents: true })
+        .await?;
     let put = Operation::put(PATH, CONTENT, true, 65_536, cluster.shape.storage());
     let can_store = servers.len() >= usize::from(storage.replication);
     if can_store {
-        retry(cluster, near, &put).await?;
+        retry(cluster, majority_client, &put).await?;
     }
-    world.kill(far.name());
+    world.kill(minority_client.name());
     if rng.chance(1, 2) {
         for name in &majority {
             world.sleep(Span::from_ms(rng.below(3_000))).await;
@@ -121,9 +124,9 @@ async fn run_partition(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Resul
     }
     world.sleep(Span::from_ms(cluster.shape.master.block_report_ms)).await;
     if !can_store {
-        retry(cluster, near, &put).await?;
+        retry(cluster, majority_client, &put).await?;
     }
-    match retry(cluster, near, &Operation::Get { path: PATH.to_owned() }).await? {
+    match retry(cluster, majority_client, &Operation::Get { path: PATH.to_owned() }).await? {
         Outcome::Read { content: Some(CONTENT), .. } => Ok(()),
         other => Err(format!("the majority stored {PATH}, which now reads as {}", other.brief())),
     }

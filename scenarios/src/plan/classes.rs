@@ -28,16 +28,16 @@ pub(super) fn draw(
     }
     let global_changes = 1 + rng.below(4);
     // Every file must survive the servers that the run destroys, and fit on those that remain.
-    let min = if choices.loses_two_servers() { 3 } else { 2 };
+    let min_replicas = if choices.loses_two_servers() { 3 } else { 2 };
     let max = shape.servers.len() as u8 - u8::from(choices.incidents.contains(&Incident::ServerLoss));
     for number in 0..global_changes + 6 {
-        let replicas = (2 + rng.below(3) as u8).clamp(min, max);
+        let replicas = (2 + rng.below(3) as u8).clamp(min_replicas, max);
         let hot = rng.chance(1, 2);
         let mut path = None;
         let mut back = false;
         if number >= global_changes {
-            let user = home(rng.below(shape.users as u64) as usize);
-            path = Some(if rng.chance(1, 2) { user } else { format!("{user}/f{}", rng.below(8)) });
+            let user_home = home(rng.below(shape.users as u64) as usize);
+            path = Some(if rng.chance(1, 2) { user_home } else { format!("{user_home}/f{}", rng.below(8)) });
             back = rng.chance(1, 4);
         }
         let fault = Fault::SetClass { path, replicas, hot, cold: false, after_ms: None, back };

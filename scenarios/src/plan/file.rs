@@ -163,9 +163,11 @@ fn fold_lines(pretty: &str) -> String {
 fn share_lines(lines: &mut Vec<String>, inner: Vec<String>) {
     let depth = |line: &str| line.len() - line.trim_start().len();
     let first = lines.len() - 1;
-    let own = depth(&lines[lines.len() - 1]) + 2;
+    let inner_depth = depth(&lines[lines.len() - 1]) + 2;
     let is_whole = |line: &str| {
-        depth(line) == own && !line.ends_with(['{', '[']) && !line.trim_start().starts_with(['}', ']'])
+        depth(line) == inner_depth
+            && !line.ends_with(['{', '['])
+            && !line.trim_start().starts_with(['}', ']'])
     };
     for line in inner {
         let at = lines.len() - 1;

@@ -13,12 +13,13 @@ pub(super) fn fail_alone(rng: &mut Rng, profile: Profile, choices: &Choices) -> 
     match profile {
         Profile::Hosts => rng.chance(1, 3),
         Profile::All => {
-            let bring_faults = [Feature::Upgrade, Feature::NearlyFullDisks, Feature::SnapshotSchedules];
+            let features_with_faults =
+                [Feature::Upgrade, Feature::NearlyFullDisks, Feature::SnapshotSchedules];
             // The run must have time for a long stall, and no election may restart the holders' timeouts.
             let suits_stall = choices.masters == 1 && !choices.loses_two_servers();
             choices.has(Feature::WriteBackMounts)
                 && suits_stall
-                && !bring_faults.into_iter().any(|feature| choices.has(feature))
+                && !features_with_faults.into_iter().any(|feature| choices.has(feature))
                 && rng.chance(2, 5)
         }
         _ => false,

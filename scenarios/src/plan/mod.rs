@@ -208,15 +208,15 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, H
         shared::steps(rng, &sharing, &habits, shape.users + sharer)
     }));
     let writers = if choices.has(Feature::AppendLogs) { 1 + stream("logs").below(3) as usize } else { 0 };
-    let sessions = Habits { operations: habits.operations / 2, ..habits };
+    let append_habits = Habits { operations: habits.operations / 2, ..habits };
     users.extend(
         (0..writers)
-            .map(|writer| appending::steps(&mut stream(&format!("writer{writer}")), &sessions, writer)),
+            .map(|writer| appending::steps(&mut stream(&format!("writer{writer}")), &append_habits, writer)),
     );
     if !choices.is_bulky {
         volume::shorten_records(&mut stream("records"), &mut users);
     }
-    (users, sessions)
+    (users, append_habits)
 }
 
 impl Plan {

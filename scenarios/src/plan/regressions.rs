@@ -102,8 +102,8 @@ mod tests {
     fn variations_cover_most_regression_plans_and_differ() {
         let plans: Vec<Plan> = (0..1_000).map(draw).collect();
         assert!(plans.iter().all(|plan| plan.check() == Ok(()) && plan.is_survivable()));
-        let fixtures: BTreeSet<String> = plans.iter().map(|plan| format!("{:?}", plan.users)).collect();
-        assert!(fixtures.len() * 10 > FILES.len() * 9, "{} of {}", fixtures.len(), FILES.len());
+        let workloads: BTreeSet<String> = plans.iter().map(|plan| format!("{:?}", plan.users)).collect();
+        assert!(workloads.len() * 10 > FILES.len() * 9, "{} of {}", workloads.len(), FILES.len());
         let injections: BTreeSet<String> =
             plans.iter().map(|plan| format!("{:?}", plan.injections)).collect();
         assert!(injections.len() > 150, "{}", injections.len());

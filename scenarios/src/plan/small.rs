@@ -92,7 +92,7 @@ fn weighted<T: Copy>(rng: &mut Rng, table: &[(T, u64)]) -> T {
 fn draw_choices(rng: &mut Rng) -> Choices {
     use Feature::*;
     let features: BTreeSet<Feature> = (0..rng.between(1, 2)).map(|_| weighted(rng, &FEATURES)).collect();
-    let has_any = |some: &[Feature]| some.iter().any(|feature| features.contains(feature));
+    let has_any = |wanted: &[Feature]| wanted.iter().any(|feature| features.contains(feature));
     let masters = if has_any(&[FiveMasters]) {
         5
     } else if has_any(&[ThreeMasters, StaleReads]) {
@@ -226,17 +226,17 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec
         piece: shape.client.frame_bytes * 2,
         restores: keeps_trash(shape),
     };
-    let shares = choices.has(Snapshots) || choices.has(Quotas) || rng.chance(1, 6);
-    let has_other_work = shares
+    let shares_names = choices.has(Snapshots) || choices.has(Quotas) || rng.chance(1, 6);
+    let has_other_work = shares_names
         || has_hosts(choices)
-        || [AppendLogs, PosixWorkload, Acls, Compaction].into_iter().any(|it| choices.has(it));
+        || [AppendLogs, PosixWorkload, Acls, Compaction].into_iter().any(|feature| choices.has(feature));
     let operations = match (choices.has(ErasureCoding), has_other_work) {
         (true, _) => 16,
         (false, true) => 2,
         (false, false) => rng.between(6, 14),
     };
     let mut users = vec![steps(rng, &habits(operations), 0, 1)];
-    if shares {
+    if shares_names {
         let sharing =
             Sharing { pairs: 1, operations: 6, pause_ms: chaos_ms / 2, file_bytes: MAX_FILE_BYTES / 2 };
         users.extend([1, 2].map(|user| shared::steps(rng, &sharing, &habits(6), user)));

@@ -96,32 +96,34 @@ impl Plan {
     /// Returns whether redundancy covers everything that the faults can destroy, so that all invariants must
     /// hold.
     pub fn is_survivable(&self) -> bool {
-        let mut losing: Vec<&Target> = self
+        let mut victims: Vec<&Target> = self
             .injections
             .iter()
             // The target of a cue for masters is a master, whose log is on stable storage.
-            .filter(|s| !s.hits_cued_master())
-            .map(|s| &s.fault)
+            .filter(|injection| !injection.hits_cued_master())
+            .map(|injection| &injection.fault)
             .filter(|fault: &&Fault| fault.loses_data(self.shape.is_relaxed()))
             .map(Fault::target)
             .collect();
-        losing.sort();
-        losing.dedup();
+        victims.sort();
+        victims.dedup();
         let (masters, servers): (Vec<&Target>, Vec<&Target>) =
-            losing.into_iter().partition(|target| target.is_master());
+            victims.into_iter().partition(|target| target.is_master());
         // `Target::Master` may resolve to a different master each time.
         let masters_stay_available =
             !masters.contains(&&Target::Master) && masters.len() * 2 < self.shape.masters;
         // Another master must have what one disk lacks, and a second such fault might hit exactly that
         // master.
-        let replacing = self.injections.iter().filter(|s| s.fault.replaces_disks()).count();
-        let masters_stay_available =
-            masters_stay_available && (replacing == 0 || replacing == 1 && masters.is_empty());
-        let outage = |fault: &Fault| matches!(fault, Fault::Outage { power: true, .. });
-        let all_at_once = self.shape.is_relaxed() && self.injections.iter().any(|s| outage(&s.fault));
+        let disk_replacements =
+            self.injections.iter().filter(|injection| injection.fault.replaces_disks()).count();
+        let masters_stay_available = masters_stay_available
+            && (disk_replacements == 0 || disk_replacements == 1 && masters.is_empty());
+        let is_power_outage = |fault: &Fault| matches!(fault, Fault::Outage { power: true, .. });
+        let all_lose_power = self.shape.is_relaxed()
+            && self.injections.iter().any(|injection| is_power_outage(&injection.fault));
         servers.len() <= self.shape.max_victims()
             && masters_stay_available
-            && !all_at_once
+            && !all_lose_power
             && self.has_enough_replicas_and_servers()
     }
 

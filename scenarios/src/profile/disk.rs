@@ -63,9 +63,9 @@ impl Draw<'_> {
         };
         let append_timeout_ms = self.shape.client.append_timeout_ms;
         let stuck_sync = Fault::StuckSync { target: Target::Server(server_index), names: false };
-        let written = Some(Moment::at(server_index, Cue::Data, 0));
+        let data_cue = Some(Moment::at(server_index, Cue::Data, 0));
         vec![
-            Injection { cue: written, ..self.injection(0, append_timeout_ms * 3, stuck_sync) },
+            Injection { cue: data_cue, ..self.injection(0, append_timeout_ms * 3, stuck_sync) },
             Injection { cue, ..self.injection(append_timeout_ms / 2, duration_ms, errors) },
         ]
     }
@@ -89,18 +89,18 @@ impl Draw<'_> {
     }
 
     /// Returns a failure rate per million: at least one in five, and 100% a fifth of the time.
-    fn one_in_five(&mut self) -> u32 {
+    fn frequent_error_rate(&mut self) -> u32 {
         200_000 + self.rng.below(1_000_000).min(800_000) as u32
     }
 
     /// At least one sync in five fails. Half of the time journals are spared.
     pub(super) fn failing_syncs(&mut self, target: Target) -> Fault {
-        sync_errors(target, self.one_in_five(), self.rng.chance(1, 2))
+        sync_errors(target, self.frequent_error_rate(), self.rng.chance(1, 2))
     }
 
     /// At least one write in five fails, and possibly as many syncs.
     pub(super) fn failing_writes(&mut self, target: Target) -> Fault {
-        let write_per_million = self.one_in_five();
+        let write_per_million = self.frequent_error_rate();
         let sync_per_million = if self.rng.chance(1, 2) { write_per_million } else { 0 };
         let chunks_only = self.rng.chance(3, 4);
         Fault::DiskErrors { target, read_per_million: 0, write_per_million, sync_per_million, chunks_only }
@@ -129,15 +129,15 @@ impl Draw<'_> {
     fn unread_and_cached(&mut self) -> Vec<Injection> {
         let server_index = self.random_server_index();
         let target = Target::Server(server_index);
-        let due = self.shape.chunkserver.lazy_sync_ms;
-        let errors = failing_reads(target.clone(), self.one_in_five(), true);
+        let lazy_sync_ms = self.shape.chunkserver.lazy_sync_ms;
+        let errors = failing_reads(target.clone(), self.frequent_error_rate(), true);
         let cut_off = Fault::Cut { target, other: Target::Master, one_way: false };
         let cue = Some(Moment::at(server_index, Cue::Seal, self.rng.below(20_000)));
-        let unread_for = due / 2 + self.rng.below(due);
-        let apart_for = due + 200 + self.rng.below(1_500);
+        let read_errors_ms = lazy_sync_ms / 2 + self.rng.below(lazy_sync_ms);
+        let partition_ms = lazy_sync_ms + 200 + self.rng.below(1_500);
         vec![
-            Injection { cue, ..self.injection(0, unread_for, errors) },
-            Injection { cue, ..self.injection(0, apart_for, cut_off) },
+            Injection { cue, ..self.injection(0, read_errors_ms, errors) },
+            Injection { cue, ..self.injection(0, partition_ms, cut_off) },
         ]
     }
 
@@ -151,32 +151,32 @@ impl Draw<'_> {
             servers.filter(|(_, server)| server.volumes > 1).map(|(i, _)| i).collect();
         let Some(server_index) = self.rng.pick(&server_indexes).copied() else { return Vec::new() };
         let target = Target::Server(server_index);
-        let written = if self.shape.is_relaxed() { Cue::Seal } else { Cue::Data };
-        let trigger = *self.rng.pick(&[written, Cue::Data, Cue::Fence, Cue::Seal]).unwrap_or(&written);
+        let write_cue = if self.shape.is_relaxed() { Cue::Seal } else { Cue::Data };
+        let trigger = *self.rng.pick(&[write_cue, Cue::Data, Cue::Fence, Cue::Seal]).unwrap_or(&write_cue);
         let fault_at_us = self.rng.below(10_000);
-        let repaired = self.shape.client.append_timeout_ms + self.shape.master.repair_delay_ms;
-        let duration_ms = repaired + 500 + self.rng.below(4_000);
-        let again_us = (duration_ms + 1 + self.rng.below(1_500)) * 1_000;
+        let repair_ms = self.shape.client.append_timeout_ms + self.shape.master.repair_delay_ms;
+        let duration_ms = repair_ms + 500 + self.rng.below(4_000);
+        let restart_us = (duration_ms + 1 + self.rng.below(1_500)) * 1_000;
         let downtime_ms = 5 + self.rng.below(50);
         // With relaxed durability failed writes and syncs lose data, so only the victim's may fail.
         let may_lose = !self.shape.is_relaxed() || self.victim == Some(&target);
         let errors = if self.rng.chance(1, 2) {
-            Some(failing_reads(target.clone(), self.one_in_five(), true))
+            Some(failing_reads(target.clone(), self.frequent_error_rate(), true))
         } else if may_lose && self.rng.chance(1, 2) {
             Some(self.failing_writes(target.clone()))
         } else {
             None
         };
-        let starting = self.rng.below(50) * u64::from(self.shape.disk_slow_factor).min(4);
+        let startup_ms = self.rng.below(50) * u64::from(self.shape.disk_slow_factor).min(4);
         let cued = |after_us, for_ms, fault| {
             let cue = Some(Moment::at(server_index, trigger, fault_at_us + after_us));
             Injection { cue, ..self.injection(0, for_ms, fault) }
         };
         let mut injections = vec![
             cued(0, duration_ms, Fault::VolumeAway { target: target.clone() }),
-            cued(again_us, downtime_ms, Fault::Kill { target }),
+            cued(restart_us, downtime_ms, Fault::Kill { target }),
         ];
-        injections.extend(errors.map(|fault| cued(again_us, downtime_ms + 5 + starting, fault)));
+        injections.extend(errors.map(|fault| cued(restart_us, downtime_ms + 5 + startup_ms, fault)));
         injections
     }
 
@@ -199,9 +199,9 @@ impl Draw<'_> {
         let target = if self.rng.chance(1, 4) { Target::Master } else { self.server() };
         let mut injections = vec![self.injection(0, duration_ms, Fault::FullDisk { target: target.clone() })];
         if self.rng.chance(1, 2) {
-            let after = self.rng.below(duration_ms);
+            let after_ms = self.rng.below(duration_ms);
             let downtime_ms = 10 + self.rng.below(50);
-            injections.push(self.injection(after, downtime_ms, Fault::Kill { target }));
+            injections.push(self.injection(after_ms, downtime_ms, Fault::Kill { target }));
         }
         injections
     }
@@ -212,10 +212,10 @@ impl Draw<'_> {
         let volume = self.rng.below(4) as u16;
         let downtime_ms = 10 + self.rng.below(100);
         let wipe = Fault::Wipe { target: target.clone(), volume, power: false };
-        let registers = Some(Moment::at(server_index, Cue::Registered, 0));
+        let registration_cue = Some(Moment::at(server_index, Cue::Registered, 0));
         vec![
             self.injection(0, downtime_ms, wipe),
-            Injection { cue: registers, ..self.injection(0, duration_ms, Fault::FullDisk { target }) },
+            Injection { cue: registration_cue, ..self.injection(0, duration_ms, Fault::FullDisk { target }) },
         ]
     }
 }

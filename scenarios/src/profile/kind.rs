@@ -250,7 +250,7 @@ impl Draw<'_> {
 
     /// Returns how far back a repeated request lies. A third of the time it may be older than anything the
     /// master remembers of the client.
-    fn back(&mut self) -> usize {
+    fn requests_back(&mut self) -> usize {
         let max = if self.rng.chance(1, 3) { 512 } else { 64 };
         self.rng.below(max) as usize
     }
@@ -351,9 +351,9 @@ impl Draw<'_> {
                 let (target, other) = self.pair();
                 Fault::Zombie { target, other, after_ms: self.rng.below(400) }
             }
-            Kind::RepeatCall => Fault::RepeatCall { back: self.back(), count: 1 },
+            Kind::RepeatCall => Fault::RepeatCall { back: self.requests_back(), count: 1 },
             Kind::Backlog => {
-                let back = self.back();
+                let back = self.requests_back();
                 Fault::RepeatCall { back, count: 1 + self.rng.below(back as u64 + 1) as usize }
             }
             Kind::Repeats => {

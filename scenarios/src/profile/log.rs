@@ -6,7 +6,7 @@ use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Injection, Moment};
 
 /// An error rate, per million, at which every operation fails.
-const ALL: u32 = 1_000_000;
+const ALL_PER_MILLION: u32 = 1_000_000;
 
 impl Draw<'_> {
     /// The master loses power while a change is being logged, or after it has restarted from a failed sync.
@@ -23,16 +23,24 @@ impl Draw<'_> {
     /// from the page cache, and then loses power. This repeats, to hit every kind of write, including the
     /// start of a new segment.
     fn failed_syncs(&mut self) -> Vec<Injection> {
-        let mut after = 0;
+        let mut after_ms = 0;
         let mut injections = Vec::new();
         for _ in 0..2 + self.rng.below(5) {
-            let fails_for = 20 + self.rng.below(300);
-            let back = 50 + self.rng.below(500);
+            let failure_ms = 20 + self.rng.below(300);
+            let healthy_ms = 50 + self.rng.below(500);
             let downtime_ms = 10 + self.rng.below(50);
-            injections.push(self.injection(after, fails_for, sync_errors(Target::Master, ALL, false)));
-            after += fails_for + back;
-            injections.push(self.injection(after, downtime_ms, Fault::PowerCut { target: Target::Master }));
-            after += downtime_ms + self.rng.below(500);
+            injections.push(self.injection(
+                after_ms,
+                failure_ms,
+                sync_errors(Target::Master, ALL_PER_MILLION, false),
+            ));
+            after_ms += failure_ms + healthy_ms;
+            injections.push(self.injection(
+                after_ms,
+                downtime_ms,
+                Fault::PowerCut { target: Target::Master },
+            ));
+            after_ms += downtime_ms + self.rng.below(500);
         }
         injections
     }
@@ -46,10 +54,10 @@ impl Draw<'_> {
         let absence_ms = master.dead_after_ms + 500 + self.rng.below(1_000);
         let stuck_sync = Fault::StuckSync { target: Target::Master, names: false };
         let wipe = Fault::Wipe { target, volume: self.rng.below(4) as u16, power: false };
-        let fenced = |after_us| Some(Moment::at(voter, Cue::Fence, after_us));
+        let fence_cue = |after_us| Some(Moment::at(voter, Cue::Fence, after_us));
         vec![
-            Injection { cue: fenced(0), ..self.injection(0, absence_ms + voted_us / 1_000, stuck_sync) },
-            Injection { cue: fenced(voted_us), ..self.injection(0, absence_ms + 500, wipe) },
+            Injection { cue: fence_cue(0), ..self.injection(0, absence_ms + voted_us / 1_000, stuck_sync) },
+            Injection { cue: fence_cue(voted_us), ..self.injection(0, absence_ms + 500, wipe) },
         ]
     }
 }

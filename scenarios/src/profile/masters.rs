@@ -69,9 +69,9 @@ pub(super) fn kinds(rng: &mut Rng) -> Vec<Kind> {
     let mut kinds: Vec<Kind> =
         EACH.into_iter().filter(|_| rng.chance(numerator, denominator)).map(Kind::OfMasters).collect();
     kinds.push(Kind::OfMasters(MasterFault::Crash));
-    let few = 1 + kinds.len() as u64 / 4;
+    let max_others = 1 + kinds.len() as u64 / 4;
     let others: Vec<Kind> = Kind::EACH.into_iter().filter(|kind| !kind.needs_master_alone()).collect();
-    kinds.extend((0..rng.below(few + 1)).filter_map(|_| rng.pick(&others).copied()));
+    kinds.extend((0..rng.below(max_others + 1)).filter_map(|_| rng.pick(&others).copied()));
     kinds
 }
 
@@ -169,15 +169,15 @@ impl Draw<'_> {
 
     /// Several successive leaders crash.
     fn leader_after_leader(&mut self) -> Vec<Injection> {
-        let mut after = 0;
+        let mut after_ms = 0;
         let mut injections = Vec::new();
         for _ in 0..2 + self.rng.below(4) {
             let downtime_ms = 100 + self.rng.below(3_000);
             let power = self.rng.chance(1, 2);
             let target = Target::Master;
             let fault = if power { Fault::PowerCut { target } } else { Fault::Kill { target } };
-            injections.push(self.injection(after, downtime_ms, fault));
-            after += 500 + self.rng.below(2_500);
+            injections.push(self.injection(after_ms, downtime_ms, fault));
+            after_ms += 500 + self.rng.below(2_500);
         }
         injections
     }
@@ -235,42 +235,46 @@ impl Draw<'_> {
     /// A master receives Raft messages after the leadership has changed since they were sent. Half of the
     /// time it was paused meanwhile.
     fn stale_peer_messages(&mut self) -> Vec<Injection> {
-        let reader = self.random_master();
+        let receiver = self.random_master();
         let duration_ms = 1_500 + self.rng.below(5_000);
-        let mut injections = self.late_peer_messages(&reader, 0, duration_ms);
+        let mut injections = self.late_peer_messages(&receiver, 0, duration_ms);
         if self.rng.chance(1, 2) {
-            let after = self.rng.below(300);
-            injections.push(self.injection(after, duration_ms - after, Fault::Pause { target: reader }));
+            let after_ms = self.rng.below(300);
+            injections.push(self.injection(
+                after_ms,
+                duration_ms - after_ms,
+                Fault::Pause { target: receiver },
+            ));
         }
-        let meanwhile = if self.rng.chance(1, 2) { self.all_down() } else { self.leader_after_leader() };
-        let after = self.rng.below(500);
+        let crashes = if self.rng.chance(1, 2) { self.all_down() } else { self.leader_after_leader() };
+        let after_ms = self.rng.below(500);
         injections.extend(
-            meanwhile.into_iter().map(|injection| Injection { at_ms: injection.at_ms + after, ..injection }),
+            crashes.into_iter().map(|injection| Injection { at_ms: injection.at_ms + after_ms, ..injection }),
         );
         injections
     }
 
-    /// Delays the other masters' messages to `reader` until the end, after everything that they sent over
+    /// Delays the other masters' messages to `receiver` until the end, after everything that they sent over
     /// newer connections.
     pub(super) fn late_peer_messages(
         &mut self,
-        reader: &Target,
-        after: u64,
+        receiver: &Target,
+        start_ms: u64,
         duration_ms: u64,
     ) -> Vec<Injection> {
-        let writers = (0..self.shape.masters).map(Target::MasterAt).filter(|writer| writer != reader);
-        let late = |target| {
+        let senders = (0..self.shape.masters).map(Target::MasterAt).filter(|sender| sender != receiver);
+        let zombie = |target| {
             let after_ms = 50 + self.rng.below(400);
-            self.injection(after, duration_ms, Fault::Zombie { target, other: reader.clone(), after_ms })
+            self.injection(start_ms, duration_ms, Fault::Zombie { target, other: receiver.clone(), after_ms })
         };
-        writers.map(late).collect()
+        senders.map(zombie).collect()
     }
 
     /// A master loses its state, because its disk is replaced or corrupted. Only the highest-numbered masters
     /// are chosen, and never more than the Raft group can tolerate.
     fn lose_state(&mut self, master_fault: MasterFault) -> Injection {
-        let max = (self.shape.masters as u64 - 1) / 2;
-        let target = Target::MasterAt(self.shape.masters - 1 - self.rng.below(max) as usize);
+        let minority = (self.shape.masters as u64 - 1) / 2;
+        let target = Target::MasterAt(self.shape.masters - 1 - self.rng.below(minority) as usize);
         let downtime_ms = 10 + self.rng.below(2_000);
         let power = self.rng.chance(1, 2);
         let fault = match master_fault {

@@ -69,17 +69,18 @@ pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
         Scenario::Majority => draw.majority_rollback(false),
         Scenario::Host => draw.majority_rollback(true),
         Scenario::ShortRun => {
-            let old =
+            let rollback =
                 if draw.rng.chance(1, 2) { draw.minority_rollback() } else { draw.majority_rollback(false) };
-            let lost = draw.lose_next_leader(old[0].for_ms);
-            [old, vec![lost]].concat()
+            let leader_loss = draw.lose_next_leader(rollback[0].for_ms);
+            [rollback, vec![leader_loss]].concat()
         }
         Scenario::OldPeerMessages => {
-            let (old, reader) = (draw.minority_rollback(), draw.random_master());
-            let before = 100 + draw.rng.below(1_500);
+            let (rollback, reader) = (draw.minority_rollback(), draw.random_master());
+            let lead_ms = 100 + draw.rng.below(1_500);
             let after = 300 + draw.rng.below(4_000);
-            let peer_messages = draw.late_peer_messages(&reader, old[0].for_ms - before, before + after);
-            [old, peer_messages].concat()
+            let peer_messages =
+                draw.late_peer_messages(&reader, rollback[0].for_ms - lead_ms, lead_ms + after);
+            [rollback, peer_messages].concat()
         }
         Scenario::StuckCopy => draw.checkpoint_transfer(|target| Fault::StuckCopy { target }),
         Scenario::UnnamedCopy => draw.checkpoint_transfer(|target| Fault::UnnamedCopy { target }),
@@ -93,15 +94,17 @@ pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
             vec![draw.injection(0, downtime_ms, Fault::GivenUp)]
         }
         Scenario::BlankFounder => {
-            let alone = 2_000 + draw.rng.below(8_000);
-            vec![draw.injection(0, alone, Fault::BlankFounder)]
+            let alone_ms = 2_000 + draw.rng.below(8_000);
+            vec![draw.injection(0, alone_ms, Fault::BlankFounder)]
         }
         Scenario::FarBehind => {
             let away_ms = 8_000 + draw.rng.below(8_000);
-            let behind = Fault::Kill { target: draw.follower() };
+            let kill_follower = Fault::Kill { target: draw.follower() };
             let changes = 2_000 + draw.rng.below(2_000) as usize;
-            let mut injections =
-                vec![draw.injection(0, away_ms, behind), draw.injection(100, 1, Fault::Busy { changes })];
+            let mut injections = vec![
+                draw.injection(0, away_ms, kill_follower),
+                draw.injection(100, 1, Fault::Busy { changes }),
+            ];
             if draw.rng.chance(1, 2) {
                 let after = away_ms + draw.rng.below(1_000);
                 let duration_ms = 1_000 + draw.rng.below(4_000);
@@ -154,22 +157,22 @@ impl Draw<'_> {
     /// Changes acknowledged while another master hung are only on the leader's disk and on one that is rolled
     /// back. Then the leader hangs too.
     fn minority_rollback(&mut self) -> Vec<Injection> {
-        let age = 10_000 + self.rng.below(6_000);
+        let age_ms = 10_000 + self.rng.below(6_000);
         let count = if self.shape.masters > 3 { 1 + self.rng.below(2) as usize } else { 1 };
-        let old = Fault::OldDisks { masters: count, servers: false, late_ms: self.rng.below(1_000) };
-        let mut injections = vec![self.injection(0, age, old)];
+        let rollback = Fault::OldDisks { masters: count, servers: false, late_ms: self.rng.below(1_000) };
+        let mut injections = vec![self.injection(0, age_ms, rollback)];
         if self.rng.chance(2, 3) {
             // Two of five masters may hang.
             for i in 0..self.shape.masters / 2 {
-                let stuck_sync = Fault::Pause { target: Target::MasterAt(1 + i) };
-                injections.push(self.injection(1_000, age - 900, stuck_sync));
+                let pause = Fault::Pause { target: Target::MasterAt(1 + i) };
+                injections.push(self.injection(1_000, age_ms - 900, pause));
             }
         }
         if self.rng.chance(2, 3) {
-            let before = 20 + self.rng.below(60);
+            let lead_ms = 20 + self.rng.below(60);
             let duration_ms = 2_000 + self.rng.below(5_000);
             injections.push(self.injection(
-                age - before,
+                age_ms - lead_ms,
                 duration_ms,
                 Fault::Pause { target: Target::Master },
             ));
@@ -183,19 +186,19 @@ impl Draw<'_> {
             |other| Fault::Cut { target: Target::Master, other: Target::MasterAt(other), one_way: false };
         let mut injections: Vec<Injection> =
             (0..self.shape.masters).map(|other| self.injection(0, 3_000, cut(other))).collect();
-        let age = self.rng.between(3_500, 6_000);
+        let age_ms = self.rng.between(3_500, 6_000);
         let late_ms = self.rng.below(1_000);
         injections.push(self.injection(1, 1, Fault::Busy { changes: 2 }));
-        injections.push(self.injection(200, age, Fault::OldDisks { masters: 1, servers: false, late_ms }));
+        injections.push(self.injection(200, age_ms, Fault::OldDisks { masters: 1, servers: false, late_ms }));
         injections
     }
 
     /// A majority of the masters restart on outdated disks.
     fn majority_rollback(&mut self, servers: bool) -> Vec<Injection> {
-        let age = 10_000 + self.rng.below(6_000);
+        let age_ms = 10_000 + self.rng.below(6_000);
         let late_ms = if self.rng.chance(1, 4) { 0 } else { 1_000 + self.rng.below(9_000) };
-        let old = Fault::OldDisks { masters: self.shape.masters.div_ceil(2), servers, late_ms };
-        vec![self.injection(0, age, old)]
+        let rollback = Fault::OldDisks { masters: self.shape.masters.div_ceil(2), servers, late_ms };
+        vec![self.injection(0, age_ms, rollback)]
     }
 
     /// A master returns and receives a checkpoint from the first master. That one goes down, and the others

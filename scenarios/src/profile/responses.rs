@@ -17,15 +17,19 @@ impl Draw<'_> {
             return Vec::new();
         }
         let long_lived = 1 + self.rng.below(clients as u64 - 1) as usize;
-        let first = self.at_ms.next_multiple_of(MIN_NEW_CLIENT_INTERVAL_MS) - self.at_ms;
+        let first_ms = self.at_ms.next_multiple_of(MIN_NEW_CLIENT_INTERVAL_MS) - self.at_ms;
         let mut injections = Vec::new();
         for round in 0..6 + self.rng.below(4) {
-            let after = first + round * MIN_NEW_CLIENT_INTERVAL_MS;
+            let after_ms = first_ms + round * MIN_NEW_CLIENT_INTERVAL_MS;
             let downtime_ms = 5 + self.rng.below(300);
             let duration_ms = 500 + self.rng.below(1_500);
-            injections.push(self.injection(after, downtime_ms, Fault::Kill { target: Target::Client(0) }));
+            injections.push(self.injection(after_ms, downtime_ms, Fault::Kill { target: Target::Client(0) }));
             let (target, other) = (Target::Master, Target::Client(long_lived));
-            injections.push(self.injection(after, duration_ms, Fault::Cut { target, other, one_way: true }));
+            injections.push(self.injection(
+                after_ms,
+                duration_ms,
+                Fault::Cut { target, other, one_way: true },
+            ));
         }
         injections
     }
@@ -42,10 +46,10 @@ impl Draw<'_> {
     pub(super) fn complaints(&mut self) -> Vec<Injection> {
         let target = self.server();
         let count = 2 + self.rng.below(10);
-        let mut after = 0;
+        let mut after_ms = 0;
         let complaint = |_| {
-            after += self.rng.below(300);
-            self.injection(after, 1, Fault::Complaint { target: target.clone() })
+            after_ms += self.rng.below(300);
+            self.injection(after_ms, 1, Fault::Complaint { target: target.clone() })
         };
         (0..count).map(complaint).collect()
     }

@@ -9,12 +9,12 @@ impl Draw<'_> {
     /// A process crashes repeatedly, soon after each start.
     pub(super) fn crash_loop(&mut self) -> Vec<Injection> {
         let target = if self.rng.chance(1, 3) { Target::Master } else { self.server() };
-        let mut after = 0;
+        let mut after_ms = 0;
         (0..3 + self.rng.below(6))
             .map(|_| {
                 let downtime_ms = 10 + self.rng.below(60);
-                let injection = self.injection(after, downtime_ms, Fault::Kill { target: target.clone() });
-                after += downtime_ms + 10 + self.rng.below(250);
+                let injection = self.injection(after_ms, downtime_ms, Fault::Kill { target: target.clone() });
+                after_ms += downtime_ms + 10 + self.rng.below(250);
                 injection
             })
             .collect()
@@ -22,10 +22,10 @@ impl Draw<'_> {
 
     /// An operator restarts every server, one after the other.
     pub(super) fn rolling_restart(&mut self) -> Vec<Injection> {
-        let pause = 100 + self.rng.below(1_000);
+        let pause_ms = 100 + self.rng.below(1_000);
         let injection = |i| {
             let target = if i == 0 { Target::Master } else { Target::Server(i - 1) };
-            self.injection(pause * i as u64, 50 + pause / 2, Fault::Kill { target })
+            self.injection(pause_ms * i as u64, 50 + pause_ms / 2, Fault::Kill { target })
         };
         (0..=self.shape.servers.len()).map(injection).collect()
     }
@@ -36,15 +36,15 @@ impl Draw<'_> {
         nodes.push(Target::Master);
         nodes.retain(|_| self.rng.chance(3, 4));
         self.rng.shuffle(&mut nodes);
-        let mut ends: Vec<u64> = (0..nodes.len()).map(|_| 500 + self.rng.below(2_500)).collect();
-        self.rng.shuffle(&mut ends);
-        let mut after = 0;
+        let mut durations_ms: Vec<u64> = (0..nodes.len()).map(|_| 500 + self.rng.below(2_500)).collect();
+        self.rng.shuffle(&mut durations_ms);
+        let mut after_ms = 0;
         nodes
             .into_iter()
-            .zip(ends)
-            .map(|(target, end)| {
-                let injection = self.injection(after, end, Fault::Isolate { target });
-                after += self.rng.below(200);
+            .zip(durations_ms)
+            .map(|(target, duration_ms)| {
+                let injection = self.injection(after_ms, duration_ms, Fault::Isolate { target });
+                after_ms += self.rng.below(200);
                 injection
             })
             .collect()
@@ -84,24 +84,24 @@ impl Draw<'_> {
             }
             1 => {
                 let target = self.holder();
-                let again = Fault::Replay { target: target.clone(), back, records, linger_ms };
-                let registered = self.shape.chunkserver.reconnect_ms * 2 + self.rng.below(500);
+                let replay = Fault::Replay { target: target.clone(), back, records, linger_ms };
+                let registration_ms = self.shape.chunkserver.reconnect_ms * 2 + self.rng.below(500);
                 vec![
                     self.injection(0, downtime_ms, Fault::Kill { target }),
-                    self.injection(downtime_ms + registered, 1, again),
+                    self.injection(downtime_ms + registration_ms, 1, replay),
                 ]
             }
             _ => {
                 // After a full outage, no writer is left to have the open chunks fenced.
                 let outage = Fault::Outage { rack: None, power: !self.shape.is_relaxed() };
-                let written = Moment { what: Cue::Data, at: None, after_us: self.rng.below(400) };
+                let data_cue = Moment { what: Cue::Data, at: None, after_us: self.rng.below(400) };
                 let mut injections =
-                    vec![Injection { cue: Some(written), ..self.injection(0, downtime_ms, outage) }];
+                    vec![Injection { cue: Some(data_cue), ..self.injection(0, downtime_ms, outage) }];
                 for server in 0..self.shape.servers.len() {
-                    let again = Fault::Replay { target: Target::Cued, back: 0, records, linger_ms };
+                    let replay = Fault::Replay { target: Target::Cued, back: 0, records, linger_ms };
                     let after_us = self.rng.below(20_000);
                     let back = Moment::at(server, Cue::Registered, after_us);
-                    injections.push(Injection { cue: Some(back), ..self.injection(downtime_ms, 1, again) });
+                    injections.push(Injection { cue: Some(back), ..self.injection(downtime_ms, 1, replay) });
                 }
                 injections
             }
@@ -120,13 +120,16 @@ impl Draw<'_> {
         let operation = 1 + self.rng.below(3);
         let crash = Fault::CrashPoint { target: target.clone(), operation, power: false, naming: true };
         let cue = self.rng.chance(1, 2).then(|| Moment::at(server_index, Cue::Reclaim, 0));
-        let again = Moment::at(server_index, Cue::Registered, self.rng.below(20_000));
+        let registration_cue = Moment::at(server_index, Cue::Registered, self.rng.below(20_000));
         let downtime_ms = 10 + self.rng.below(50);
-        let later = 10 + self.rng.below(100);
+        let outage_ms = 10 + self.rng.below(100);
         let duration_ms = downtime_ms + self.rng.below(300);
         vec![
             Injection { cue, ..self.injection(0, duration_ms, crash) },
-            Injection { cue: Some(again), ..self.injection(downtime_ms, later, Fault::PowerCut { target }) },
+            Injection {
+                cue: Some(registration_cue),
+                ..self.injection(downtime_ms, outage_ms, Fault::PowerCut { target })
+            },
         ]
     }
 
@@ -135,37 +138,39 @@ impl Draw<'_> {
     /// loses its data. Alternatively, another server has just restarted when they are due, and its directory
     /// listings hang.
     pub(super) fn server_returns(&mut self) -> Vec<Injection> {
-        let away = Fault::Kill { target: self.server() };
-        let timeout = self.shape.master.dead_after_ms;
-        let absence_ms = timeout + self.shape.master.repair_delay_ms + 200 + self.rng.below(3_000);
-        let mut injections = vec![self.injection(0, absence_ms, away)];
+        let kill = Fault::Kill { target: self.server() };
+        let dead_after_ms = self.shape.master.dead_after_ms;
+        let absence_ms = dead_after_ms + self.shape.master.repair_delay_ms + 200 + self.rng.below(3_000);
+        let mut injections = vec![self.injection(0, absence_ms, kill)];
         if self.rng.chance(1, 3) {
             let target = self.server();
-            let after = absence_ms + self.rng.below(timeout);
+            let after_ms = absence_ms + self.rng.below(dead_after_ms);
             let downtime_ms = 5 + self.rng.below(50);
             let stuck_list = Fault::StuckList { target: target.clone() };
-            let lag_ms = timeout * 2 + self.rng.below(2_000);
-            injections.push(self.injection(after, lag_ms, stuck_list));
-            injections.push(self.injection(after + 1, downtime_ms, Fault::Kill { target }));
+            let lag_ms = dead_after_ms * 2 + self.rng.below(2_000);
+            injections.push(self.injection(after_ms, lag_ms, stuck_list));
+            injections.push(self.injection(after_ms + 1, downtime_ms, Fault::Kill { target }));
         } else if self.rng.chance(1, 2) {
             let cue = self.moment(&[Cue::Drop]);
-            let duration_ms = self.shape.master.block_report_ms + timeout + 500 + self.rng.below(3_000);
+            let duration_ms = self.shape.master.block_report_ms + dead_after_ms + 500 + self.rng.below(3_000);
             let stuck_sync = Fault::StuckSync { target: Target::Cued, names: false };
-            injections
-                .push(Injection { cue, ..self.injection(absence_ms + timeout, duration_ms, stuck_sync) });
+            injections.push(Injection {
+                cue,
+                ..self.injection(absence_ms + dead_after_ms, duration_ms, stuck_sync)
+            });
         } else if let Some(victim) = self.victim {
-            let at = absence_ms + timeout + self.rng.below(300);
+            let stuck_at_ms = absence_ms + dead_after_ms + self.rng.below(300);
             let duration_ms = 1_500 + self.rng.below(2_500);
             injections.push(self.injection(
-                at,
+                stuck_at_ms,
                 duration_ms,
                 Fault::StuckSync { target: Target::Master, names: false },
             ));
             let volume = self.rng.below(4) as u16;
-            let after = 300 + self.rng.below(duration_ms - 800);
+            let after_ms = 300 + self.rng.below(duration_ms - 800);
             let wipe = Fault::Wipe { target: victim.clone(), volume, power: self.rng.chance(1, 2) };
             let downtime_ms = 10 + self.rng.below(50);
-            injections.push(self.injection(at + after, downtime_ms, wipe));
+            injections.push(self.injection(stuck_at_ms + after_ms, downtime_ms, wipe));
         }
         injections
     }
@@ -173,19 +178,22 @@ impl Draw<'_> {
     /// Of three replicas, one receives nothing, one has its disk replaced, and one is isolated. The two
     /// reachable ones know nothing of what was committed.
     pub(super) fn blank_member(&mut self) -> Vec<Injection> {
-        let Some(Target::Server(at)) = self.victim.cloned() else { return Vec::new() };
+        let Some(Target::Server(server_index)) = self.victim.cloned() else { return Vec::new() };
         let duration_ms = 1_000 + self.rng.below(4_000);
-        let away = if self.rng.chance(1, 2) { Target::Primary } else { Target::Member(1) };
+        let isolated = if self.rng.chance(1, 2) { Target::Primary } else { Target::Member(1) };
         let stall = Fault::Stall { target: Target::Member(1), other: Target::Member(2) };
-        let opened = Moment { what: Cue::Grant, at: None, after_us: 0 };
-        let written = || Some(Moment::at(at, Cue::Data, 5_000));
+        let grant_cue = Moment { what: Cue::Grant, at: None, after_us: 0 };
+        let data_cue = || Some(Moment::at(server_index, Cue::Data, 5_000));
         let volume = self.rng.below(4) as u16;
-        let wipe = Fault::Wipe { target: Target::Server(at), volume, power: false };
+        let wipe = Fault::Wipe { target: Target::Server(server_index), volume, power: false };
         let downtime_ms = 10 + self.rng.below(100);
         vec![
-            Injection { cue: Some(opened), ..self.injection(0, duration_ms, stall) },
-            Injection { cue: written(), ..self.injection(0, duration_ms, Fault::Isolate { target: away }) },
-            Injection { cue: written(), ..self.injection(0, downtime_ms, wipe) },
+            Injection { cue: Some(grant_cue), ..self.injection(0, duration_ms, stall) },
+            Injection {
+                cue: data_cue(),
+                ..self.injection(0, duration_ms, Fault::Isolate { target: isolated })
+            },
+            Injection { cue: data_cue(), ..self.injection(0, downtime_ms, wipe) },
         ]
     }
 
@@ -193,28 +201,28 @@ impl Draw<'_> {
     /// or, in `async` mode, its power. It returns as a new incarnation before either of the others votes, so
     /// its vote no longer counts.
     pub(super) fn lost_vote(&mut self) -> Vec<Injection> {
-        let Some(Target::Server(at)) = self.victim.cloned() else { return Vec::new() };
+        let Some(Target::Server(server_index)) = self.victim.cloned() else { return Vec::new() };
         if self.rng.chance(1, 3) {
-            return self.late_decision(at);
+            return self.late_decision(server_index);
         }
         let append_timeout_ms = self.shape.client.append_timeout_ms;
         // A seal waits no longer than its timeout, and the next attempt starts without votes.
         let duration_ms = append_timeout_ms + 100 + self.rng.below(self.shape.master.seal_timeout_ms);
         let mut others = vec![Target::Primary, Target::Member(1), Target::Member(2)];
         others.remove(self.rng.below(3) as usize);
-        let written = || Some(Moment::at(at, Cue::Data, 0));
+        let data_cue = || Some(Moment::at(server_index, Cue::Data, 0));
         let mut injections: Vec<Injection> = others
             .into_iter()
             .map(|target| {
                 let cut_off = Fault::Cut { target, other: Target::Master, one_way: false };
-                Injection { cue: written(), ..self.injection(0, duration_ms, cut_off) }
+                Injection { cue: data_cue(), ..self.injection(0, duration_ms, cut_off) }
             })
             .collect();
-        let target = Target::Server(at);
-        let voted = 1_000 + self.rng.below(40_000);
+        let target = Target::Server(server_index);
+        let voted_us = 1_000 + self.rng.below(40_000);
         let downtime_ms = 5 + self.rng.below(40);
-        let mut injection = |us, for_ms, fault| {
-            let cue = Some(Moment::at(at, Cue::Fence, voted + us));
+        let mut injection = |after_us, for_ms, fault| {
+            let cue = Some(Moment::at(server_index, Cue::Fence, voted_us + after_us));
             injections.push(Injection { at_ms: self.at_ms + append_timeout_ms * 3 / 4, cue, for_ms, fault });
         };
         if self.shape.is_relaxed() && self.rng.chance(1, 2) {
@@ -259,25 +267,27 @@ impl Draw<'_> {
         let mut injections =
             vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, duration_ms, cut_off) }];
         for other in 1..3 {
-            let alone = Fault::Stall { target: target.clone(), other: Target::Member(other) };
+            let stall = Fault::Stall { target: target.clone(), other: Target::Member(other) };
             injections.push(Injection {
                 cue: cued(Cue::Data, written_us),
-                ..self.injection(0, duration_ms, alone)
+                ..self.injection(0, duration_ms, stall)
             });
         }
         let sealed_us = (1_000 + self.rng.below(10_000)) * u64::from(self.shape.disk_slow_factor);
-        let back = duration_ms.saturating_sub(100);
-        let hangs_for = master.dead_after_ms * 2 + 2_000;
+        let reconnect_ms = duration_ms.saturating_sub(100);
+        let hang_ms = master.dead_after_ms * 2 + 2_000;
         let stuck_sync = Fault::StuckSync { target: target.clone(), names: false };
         injections.push(Injection {
             cue: cued(Cue::Seal, sealed_us),
-            ..self.injection(back, hangs_for, stuck_sync)
+            ..self.injection(reconnect_ms, hang_ms, stuck_sync)
         });
         let operation = 1 + self.rng.below(8);
         let crash = Fault::CrashPoint { target, operation, power: true, naming: false };
         let downtime_ms = 10 + self.rng.below(100);
-        injections
-            .push(Injection { cue: cued(Cue::DropLast, 0), ..self.injection(back, downtime_ms, crash) });
+        injections.push(Injection {
+            cue: cued(Cue::DropLast, 0),
+            ..self.injection(reconnect_ms, downtime_ms, crash)
+        });
         injections
     }
 
@@ -324,39 +334,42 @@ impl Draw<'_> {
         let mut injections =
             vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, duration_ms, cut_off) }];
         let power = !self.shape.is_relaxed();
-        let fails = power && self.rng.chance(1, 3);
-        let unsynced = fails || self.rng.chance(1, 2);
+        let sync_fails = power && self.rng.chance(1, 3);
+        let unsynced = sync_fails || self.rng.chance(1, 2);
         if unsynced {
             let stuck_sync = Fault::StuckSync { target: target.clone(), names: false };
-            let hangs_for = duration_ms + if fails { 3_000 } else { self.rng.below(600) };
+            let hang_ms = duration_ms + if sync_fails { 3_000 } else { self.rng.below(600) };
             injections.push(Injection {
                 cue: cued(Cue::Data, written_us),
-                ..self.injection(0, hangs_for, stuck_sync)
+                ..self.injection(0, hang_ms, stuck_sync)
             });
         } else {
             for other in 1..3 {
-                let alone = Fault::Stall { target: target.clone(), other: Target::Member(other) };
+                let stall = Fault::Stall { target: target.clone(), other: Target::Member(other) };
                 injections.push(Injection {
                     cue: cued(Cue::Data, written_us),
-                    ..self.injection(0, duration_ms, alone)
+                    ..self.injection(0, duration_ms, stall)
                 });
             }
         }
-        let after = duration_ms.saturating_sub(100);
-        if fails {
+        let after_ms = duration_ms.saturating_sub(100);
+        if sync_fails {
             // The hung sync succeeds, the sync of later writes fails, and its retry succeeds.
             let errors = sync_errors(target, 500_000, true);
-            let fails_for = 5 + self.rng.below(100);
+            let failure_ms = 5 + self.rng.below(100);
             injections
-                .push(Injection { cue: cued(Cue::Seal, 0), ..self.injection(after, fails_for, errors) });
+                .push(Injection { cue: cued(Cue::Seal, 0), ..self.injection(after_ms, failure_ms, errors) });
             return injections;
         }
-        let late = unsynced && power && self.rng.chance(1, 2);
-        let crash = if late { Fault::PowerCut { target } } else { self.crash_point(target, 10, power) };
-        let crash_us = self.rng.below(if late { 600_000 } else { 500 });
+        let is_late_power_cut = unsynced && power && self.rng.chance(1, 2);
+        let crash =
+            if is_late_power_cut { Fault::PowerCut { target } } else { self.crash_point(target, 10, power) };
+        let crash_us = self.rng.below(if is_late_power_cut { 600_000 } else { 500 });
         let downtime_ms = 10 + self.rng.below(200);
-        injections
-            .push(Injection { cue: cued(Cue::Seal, crash_us), ..self.injection(after, downtime_ms, crash) });
+        injections.push(Injection {
+            cue: cued(Cue::Seal, crash_us),
+            ..self.injection(after_ms, downtime_ms, crash)
+        });
         injections
     }
 
@@ -365,15 +378,15 @@ impl Draw<'_> {
     pub(super) fn messages_from_previous_process(&mut self) -> Vec<Injection> {
         let target = self.server();
         let heartbeat_ms = self.shape.master.heartbeat_ms;
-        let timeout = self.shape.master.dead_after_ms;
-        let duration_ms = heartbeat_ms * 2 + self.rng.below(timeout - heartbeat_ms * 3);
+        let dead_after_ms = self.shape.master.dead_after_ms;
+        let duration_ms = heartbeat_ms * 2 + self.rng.below(dead_after_ms - heartbeat_ms * 3);
         let cut_off =
             Fault::Cut { target: target.clone(), other: Target::Master, one_way: self.rng.chance(1, 2) };
-        let after = duration_ms + self.rng.below(20);
+        let after_ms = duration_ms + self.rng.below(20);
         let downtime_ms = 1 + self.rng.below(30);
         vec![
             self.injection(0, duration_ms, cut_off),
-            self.injection(after, downtime_ms, Fault::Kill { target }),
+            self.injection(after_ms, downtime_ms, Fault::Kill { target }),
         ]
     }
 }

@@ -51,11 +51,11 @@ impl Draw<'_> {
         let failure_ms = 200 + self.rng.below(3_000);
         let mut injections =
             vec![self.injection(0, failure_ms, Fault::FailedVolumeSync { target: target.clone() })];
-        let after = failure_ms / 2 + self.rng.below(failure_ms);
+        let after_ms = failure_ms / 2 + self.rng.below(failure_ms);
         let downtime_ms = 10 + self.rng.below(300);
         let shutdown =
             if self.shape.is_relaxed() { Fault::Kill { target } } else { Fault::PowerCut { target } };
-        injections.push(self.injection(after, downtime_ms, shutdown));
+        injections.push(self.injection(after_ms, downtime_ms, shutdown));
         injections
     }
 
@@ -66,11 +66,11 @@ impl Draw<'_> {
         let duration_ms = 300 + self.rng.below(1_500);
         let mut injections = vec![self.injection(0, duration_ms, stuck_sync)];
         for _ in 0..1 + self.rng.below(3) {
-            let after = self.rng.below(600);
+            let after_ms = self.rng.below(600);
             let after_us = self.rng.below(400);
             let reset = Fault::Reset { target: self.client(), other: Target::Primary };
             let cue = Some(Moment { what: Cue::Data, at: None, after_us });
-            injections.push(Injection { cue, ..self.injection(after, 1, reset) });
+            injections.push(Injection { cue, ..self.injection(after_ms, 1, reset) });
         }
         injections
     }

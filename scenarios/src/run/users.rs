@@ -87,7 +87,7 @@ pub(super) async fn user(
         }
         let shared = shared::is_shared(&step.operation);
         progress.on_start(user, step.operation.brief(), world.now());
-        let shared_call = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
+        let recorded_call = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
         let min_length = ledger.begin(&step.operation);
         let purged_before = purged.count();
         let outcome = match &step.operation {
@@ -106,8 +106,8 @@ pub(super) async fn user(
         if keeps_trash && purged.count() == purged_before {
             open_files::check(&step.operation, &outcome, &violations);
         }
-        if let Some(shared_call) = shared_call {
-            recorder.answer(shared_call, &outcome);
+        if let Some(recorded_call) = recorded_call {
+            recorder.answer(recorded_call, &outcome);
         }
         match outcome {
             Outcome::Broken(text) => violations.add(checker.unwrap_or("no-wrong-bytes"), text),

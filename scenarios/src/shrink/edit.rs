@@ -25,17 +25,17 @@ pub(super) fn without_operations(plan: &Plan, range: Range<usize>) -> Plan {
     let mut plan = plan.clone();
     let mut i = 0;
     for steps in &mut plan.users {
-        let mut owed_ms = 0;
+        let mut removed_pause_ms = 0;
         steps.retain_mut(|step| {
             i += 1;
-            let stays = !range.contains(&(i - 1));
+            let is_retained = !range.contains(&(i - 1));
             // Carry removed pauses over, so that the remaining steps keep their timing as far as possible.
-            if stays {
-                step.pause_ms += std::mem::take(&mut owed_ms);
+            if is_retained {
+                step.pause_ms += std::mem::take(&mut removed_pause_ms);
             } else {
-                owed_ms += step.pause_ms;
+                removed_pause_ms += step.pause_ms;
             }
-            stays
+            is_retained
         });
     }
     plan
@@ -59,13 +59,13 @@ pub(super) fn without_user(plan: &Plan, user: usize) -> Plan {
     plan
 }
 
-/// Keeps the first `1/part` of the time and of each user's steps.
-pub(super) fn beginning(plan: &Plan, part: usize) -> Plan {
+/// Keeps the first `1/divisor` of the time and of each user's steps.
+pub(super) fn beginning(plan: &Plan, divisor: usize) -> Plan {
     let mut plan = plan.clone();
     for steps in &mut plan.users {
-        steps.truncate(steps.len().div_ceil(part));
+        steps.truncate(steps.len().div_ceil(divisor));
     }
-    plan.chaos_ms /= part as u64;
+    plan.chaos_ms /= divisor as u64;
     plan.injections.retain(|injection| injection.at_ms < plan.chaos_ms);
     plan
 }

@@ -69,10 +69,10 @@ pub struct Shrunk {
 const SAMPLING_BUDGET_DIVISOR: u64 = 4;
 
 /// A plan with more steps than this is unlikely to be minimal.
-const SMALL: usize = 10;
+const SMALL_PLAN_STEPS: usize = 10;
 
 /// A plan with at most this many steps is cheap enough to try in several worlds.
-const SHORT: usize = 60;
+const MAX_MEASURED_STEPS: usize = 60;
 
 /// The number of worlds in which a new best plan is tried, and the number of failures that counts as
 /// reliable.
@@ -126,7 +126,7 @@ pub fn shrink(
         let before = search.best.clone();
         search.remove_ranges("fewer faults", |plan| plan.injections.len(), edit::without_faults);
         search.remove_ranges("fewer operations", edit::operations, edit::without_operations);
-        if search.best.steps() > SMALL {
+        if search.best.steps() > SMALL_PLAN_STEPS {
             // The search is stuck in a local minimum, so try random samples.
             search.try_samples(plan, &mut rng);
             while search.cut_at_random(&mut rng) {}
@@ -134,7 +134,8 @@ pub fn shrink(
         search.simplify();
         if search.best == before && !search.is_out_of_budget() {
             // A failure that needs luck may just have been unlucky, so retry in more worlds.
-            is_minimal = before.steps() <= SMALL || search.world_multiplier >= MAX_WORLD_MULTIPLIER;
+            is_minimal =
+                before.steps() <= SMALL_PLAN_STEPS || search.world_multiplier >= MAX_WORLD_MULTIPLIER;
             search.world_multiplier *= 2;
         }
     }
@@ -196,8 +197,8 @@ impl Search<'_> {
             });
             let mut from = 0;
             while !self.is_out_of_budget()
-                && let left = self.limits.runs - self.oracle.runs
-                && let Some((i, plan)) = self.oracle.first_failing(&tried[from..], left, self.deadline)
+                && let runs_left = self.limits.runs - self.oracle.runs
+                && let Some((i, plan)) = self.oracle.first_failing(&tried[from..], runs_left, self.deadline)
             {
                 // Reject candidates that fail less reliably. A plan that gets flakier with each removal soon
                 // cannot be shrunk further.
@@ -216,7 +217,7 @@ impl Search<'_> {
     /// Returns in how many other worlds a plan fails, up to `RELIABLE_FAILURES`. Testing a long plan would take too
     /// long, so it is assumed to be as reliable as the best one.
     fn measure_reliability(&mut self, plan: &Plan) -> u64 {
-        if plan.steps() > SHORT {
+        if plan.steps() > MAX_MEASURED_STEPS {
             return self.reliability;
         }
         self.oracle.fails_in(plan, 1..1 + RELIABILITY_WORLDS).min(RELIABLE_FAILURES)
@@ -247,12 +248,12 @@ impl Search<'_> {
             let users = 0..plan.users.len();
             let mut cuts: Vec<Plan> = Vec::new();
             cuts.extend(
-                users.clone().map(|u| edit::without_faults(&edit::only_user(plan, u), 0..usize::MAX)),
+                users.clone().map(|user| edit::without_faults(&edit::only_user(plan, user), 0..usize::MAX)),
             );
             cuts.push(edit::without_faults(plan, 0..usize::MAX));
             cuts.extend([8, 4, 2].map(|part| edit::beginning(plan, part)));
-            cuts.extend(users.clone().map(|u| edit::only_user(plan, u)));
-            cuts.extend(users.map(|u| edit::without_user(plan, u)));
+            cuts.extend(users.clone().map(|user| edit::only_user(plan, user)));
+            cuts.extend(users.map(|user| edit::without_user(plan, user)));
             cuts.retain(|cut| cut.steps() < plan.steps());
             if self.adopt_first_failing(self.worlds(), "large cuts", &cuts).is_none() {
                 return;

@@ -15,7 +15,7 @@ use crate::run::run;
 use crate::violation::Violation;
 
 /// Maximum number of suspects to retain. One is enough to start investigating.
-const SUSPECTS: usize = 5;
+const MAX_SUSPECTS: usize = 5;
 
 #[derive(Debug)]
 pub(super) struct Oracle {
@@ -66,8 +66,8 @@ impl Oracle {
             finding
         });
         // Runs after the first failure depend on the number of jobs, so they are not counted.
-        for ((number, plan), findings) in candidates.iter().zip(findings) {
-            match findings {
+        for ((number, plan), finding) in candidates.iter().zip(findings) {
+            match finding {
                 Finding::Passes => self.runs += 1,
                 Finding::Fails => {
                     self.runs += 2;
@@ -75,7 +75,7 @@ impl Oracle {
                 }
                 Finding::FailsAnyway(violation) => {
                     self.runs += 2;
-                    if self.suspects.len() < SUSPECTS {
+                    if self.suspects.len() < MAX_SUSPECTS {
                         self.suspects.push((plan.clone(), violation));
                     }
                 }

@@ -18,7 +18,7 @@ const OPERATION_MS: u64 = 100;
 pub(super) fn sample(plan: &Plan, rng: &mut Rng) -> Plan {
     let mut small = plan.clone();
     small.seed = rng.u64() >> 16;
-    let longest_ms = keep_few(&mut small.users, rng);
+    let longest_ms = keep_few_operations(&mut small.users, rng);
     // Schedule the remaining faults during the remaining operations.
     if rng.chance(1, 2) {
         keep_adjacent_faults(&mut small.injections, longest_ms, rng);
@@ -37,7 +37,7 @@ pub(super) fn sample(plan: &Plan, rng: &mut Rng) -> Plan {
 
 /// Reduces the workload to a few steps of one or two users, and returns its approximate duration in
 /// milliseconds.
-fn keep_few(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
+fn keep_few_operations(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
     let busy: Vec<usize> = (0..users.len()).filter(|user| !users[*user].is_empty()).collect();
     let mut chosen = BTreeSet::new();
     for _ in 0..if rng.chance(1, 3) { 2 } else { 1 } {
@@ -57,19 +57,19 @@ fn keep_few(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
 fn pick_steps(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
     let mkdir_count =
         steps.iter().take_while(|step| matches!(step.operation, Operation::Mkdir { .. })).count();
-    let (start, rest) = steps.split_at(mkdir_count);
+    let (mkdirs, rest) = steps.split_at(mkdir_count);
     let mut rest = rest.to_vec();
     if rng.chance(1, 2)
         && let Some(mut step) = rng.pick(&rest).cloned()
     {
-        let named: Vec<String> = step.operation.paths_mut().into_iter().map(|path| path.clone()).collect();
-        rest.retain_mut(|other| other.operation.paths_mut().into_iter().any(|path| named.contains(path)));
+        let paths: Vec<String> = step.operation.paths_mut().into_iter().map(|path| path.clone()).collect();
+        rest.retain_mut(|other| other.operation.paths_mut().into_iter().any(|path| paths.contains(path)));
     }
     let count = (1 + rng.below(8) as usize).min(rest.len());
     let from = rng.below((rest.len() - count) as u64 + 1) as usize;
-    let mut few = start.to_vec();
-    few.extend_from_slice(&rest[from..from + count]);
-    few
+    let mut picked = mkdirs.to_vec();
+    picked.extend_from_slice(&rest[from..from + count]);
+    picked
 }
 
 /// Keeps a few random faults, each at a new random time.
@@ -102,14 +102,14 @@ fn keep_adjacent_faults(injections: &mut Vec<Injection>, longest_ms: u64, rng: &
 
 /// Returns the plan with a new seed and a uniformly random subset of its steps removed.
 pub(super) fn thinned(plan: &Plan, rng: &mut Rng) -> Plan {
-    let part = 2 + rng.below(7);
+    let one_in = 2 + rng.below(7);
     let (injections, operations) = (plan.injections.len(), edit::operations(plan));
     let mut thin = Plan { seed: rng.u64() >> 16, ..plan.clone() };
     // Iterate backwards, because a removal shifts the later indexes.
-    for i in (0..injections).rev().filter(|_| rng.chance(1, part)).collect::<Vec<_>>() {
+    for i in (0..injections).rev().filter(|_| rng.chance(1, one_in)).collect::<Vec<_>>() {
         thin = edit::without_faults(&thin, i..i + 1);
     }
-    for i in (0..operations).rev().filter(|_| rng.chance(1, part)).collect::<Vec<_>>() {
+    for i in (0..operations).rev().filter(|_| rng.chance(1, one_in)).collect::<Vec<_>>() {
         thin = edit::without_operations(&thin, i..i + 1);
     }
     thin

@@ -34,9 +34,9 @@ const EDITS: [(&str, Edit); 17] = [
     ("no clock drift", |p| edited(p, |p| p.shape.drift_ppm = 0)),
     ("no network jitter", |p| edited(p, |p| (p.shape.latency_us, p.shape.jitter_us) = (100, 0))),
     ("fast disks", |p| edited(p, |p| p.shape.disk_slow_factor = 1)),
-    ("flat directories", |p| edited(p, |p| paths(p, flat))),
-    ("half of all lengths", |p| edited(p, |p| lengths(p, |n| n / 2))),
-    ("whole writes", |p| edited(p, pieces)),
+    ("flat directories", |p| edited(p, |p| rewrite_paths(p, flatten_path))),
+    ("half of all lengths", |p| edited(p, |p| shorten_all_contents(p, |n| n / 2))),
+    ("whole writes", |p| edited(p, use_whole_writes)),
 ];
 
 fn edited(plan: &Plan, edit: impl Fn(&mut Plan)) -> Option<Plan> {
@@ -84,8 +84,8 @@ impl Search<'_> {
         let edits: [fn(&mut Step); 4] = [
             |s| s.pause_ms = 0,
             |s| s.pause_ms /= 2,
-            |s| length_of(&mut s.operation, |_| 9),
-            |s| length_of(&mut s.operation, |n| n / 2),
+            |s| shorten_content(&mut s.operation, |_| 9),
+            |s| shorten_content(&mut s.operation, |n| n / 2),
         ];
         let with = |edit: fn(&mut Step)| {
             edited(&self.best, |plan| plan.users.iter_mut().flatten().nth(i).into_iter().for_each(edit))
@@ -109,11 +109,11 @@ fn halve_times(plan: &mut Plan) {
 
 /// Gives all files the same storage options, derived from the first.
 fn unify_storage(plan: &mut Plan, make: impl Fn(&Storage) -> Storage) {
-    let Some(one) = plan.shape.storages.first().map(make) else { return };
-    plan.shape.storages = vec![one];
+    let Some(unified) = plan.shape.storages.first().map(make) else { return };
+    plan.shape.storages = vec![unified];
     for step in plan.users.iter_mut().flatten() {
         if let Operation::Put { storage, .. } | Operation::Abandon { storage, .. } = &mut step.operation {
-            *storage = one;
+            *storage = unified;
         }
     }
 }
@@ -139,7 +139,7 @@ fn move_last_user(plan: &Plan, to: usize) -> Plan {
     {
         plan.users[to] = steps;
         let (old, new) = (format!("/user{last}"), format!("/user{to}"));
-        paths(&mut plan, |path| match path.strip_prefix(old.as_str()) {
+        rewrite_paths(&mut plan, |path| match path.strip_prefix(old.as_str()) {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{new}{rest}"),
             _ => path.to_owned(),
         });
@@ -149,7 +149,7 @@ fn move_last_user(plan: &Plan, to: usize) -> Plan {
 }
 
 /// `/user1/d0/f3` becomes `/user1/f3`.
-fn flat(path: &str) -> String {
+fn flatten_path(path: &str) -> String {
     let mut parts = path.trim_start_matches('/').split('/');
     match (parts.next(), parts.next_back()) {
         (Some(home), Some(name)) => format!("/{home}/{name}"),
@@ -157,7 +157,7 @@ fn flat(path: &str) -> String {
     }
 }
 
-fn paths(plan: &mut Plan, change: impl Fn(&str) -> String) {
+fn rewrite_paths(plan: &mut Plan, change: impl Fn(&str) -> String) {
     for step in plan.users.iter_mut().flatten() {
         for path in step.operation.paths_mut() {
             *path = change(path);
@@ -165,18 +165,18 @@ fn paths(plan: &mut Plan, change: impl Fn(&str) -> String) {
     }
 }
 
-fn lengths(plan: &mut Plan, change: fn(u32) -> u32) {
-    plan.users.iter_mut().flatten().for_each(|step| length_of(&mut step.operation, change));
+fn shorten_all_contents(plan: &mut Plan, change: fn(u32) -> u32) {
+    plan.users.iter_mut().flatten().for_each(|step| shorten_content(&mut step.operation, change));
 }
 
 /// Changes a file's length, but never increases it.
-fn length_of(operation: &mut Operation, change: fn(u32) -> u32) {
+fn shorten_content(operation: &mut Operation, change: fn(u32) -> u32) {
     if let Operation::Put { content, .. } | Operation::Abandon { content, .. } = operation {
         content.length = content.length.min(change(content.length));
     }
 }
 
-fn pieces(plan: &mut Plan) {
+fn use_whole_writes(plan: &mut Plan) {
     let whole = plan.shape.client.frame_bytes * 2;
     for step in plan.users.iter_mut().flatten() {
         if let Operation::Put { piece, .. } | Operation::Abandon { piece, .. } = &mut step.operation {
@@ -209,12 +209,13 @@ mod tests {
     fn fault_targets_stay_valid_when_a_server_is_removed() {
         let plan = Plan::draw(2, Profile::All);
         for removed in 0..plan.shape.servers.len() {
-            let less = without_server(&plan, removed);
+            let smaller = without_server(&plan, removed);
             assert!(
-                less.injections
+                smaller
+                    .injections
                     .iter()
                     .flat_map(|s| s.fault.targets())
-                    .all(|t| !matches!(t, Target::Server(i) if *i >= less.shape.servers.len()))
+                    .all(|t| !matches!(t, Target::Server(i) if *i >= smaller.shape.servers.len()))
             );
         }
     }
@@ -228,7 +229,7 @@ mod tests {
         assert_eq!(moved.users.len(), plan.users.len() - 1);
         let Operation::Mkdir { path, .. } = &moved.users[0][0].operation else { panic!("{moved:?}") };
         assert_eq!(path, "/user0");
-        assert_eq!(flat("/user1/d0/d1/f3"), "/user1/f3");
-        assert_eq!(flat("/user1"), "/user1");
+        assert_eq!(flatten_path("/user1/d0/d1/f3"), "/user1/f3");
+        assert_eq!(flatten_path("/user1"), "/user1");
     }
 }

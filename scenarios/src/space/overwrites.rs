@@ -47,7 +47,7 @@ impl Scenario<'_> {
         }
         let pause = Span::from_ms(config.heartbeat_ms >> self.rng.between(1, 3));
         // The leader measures the garbage in passes, so it notices that much of it late.
-        let lag = 16 * self.chunk_bytes * config.heartbeat_ms / pause.as_ms() / 2;
+        let lag_bytes = 16 * self.chunk_bytes * config.heartbeat_ms / pause.as_ms() / 2;
         while remaining > 0 {
             let mut edits = Vec::new();
             for _ in 0..WRITES_PER_BATCH {
@@ -60,7 +60,7 @@ impl Scenario<'_> {
             }
             self.edit(status.node, edits).await?;
             let garbage = self.stored_bytes().saturating_sub(live);
-            if !has_faults && garbage > 2 * bound + lag {
+            if !has_faults && garbage > 2 * bound + lag_bytes {
                 return Err(format!("{garbage} bytes are garbage beside a writer, and the bound is {bound}"));
             }
             if has_faults && self.rng.chance(1, 80) {

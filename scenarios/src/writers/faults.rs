@@ -21,7 +21,7 @@ impl Host {
                 return;
             }
             let duration = Span::from_ms(rng.below(3 * timeout_ms)).min(self.until.since(world.now()));
-            let brief = Span(duration.0 / 4);
+            let short_duration = Span(duration.0 / 4);
             let index = rng.below(self.files.len() as u64) as usize;
             let (file, host) = (self.files[index], [self.client.name()]);
             match rng.below(9) {
@@ -37,11 +37,11 @@ impl Host {
                     others.iter().for_each(|other| world.reset_connections(other, host[0]));
                     world.heal(&host, &others);
                 }
-                4 => self.append_exclusively(index, brief).await,
+                4 => self.append_exclusively(index, short_duration).await,
                 5 | 6 => {
                     self.ledger(file, |ledger| ledger.was_revoked = true);
                     self.set_mode(file, 0o644).await;
-                    world.sleep(brief).await;
+                    world.sleep(short_duration).await;
                     self.set_mode(file, 0o666).await;
                 }
                 7 if self.constant_quota.is_none() => {

@@ -90,7 +90,7 @@ async fn prepare(operator: &ClientHandle, quota: Option<u64>) -> Option<(Vec<Fil
 }
 
 /// Starts the writers of a plan. The future completes when their faults have ended.
-pub(crate) fn follow(
+pub(crate) fn start_workload(
     cluster: &Cluster,
     plan: &Plan,
     violations: &Violations,
@@ -130,12 +130,12 @@ pub(crate) fn follow(
                 until,
                 violations,
             });
-            let renewing = Arc::downgrade(&host);
+            let weak_host = Arc::downgrade(&host);
             for _ in 0..PROGRAMS {
                 world.spawn(Program::new(host.clone(), Rng::new(rng.u64())).run(max_calls));
             }
             world.clone().spawn(async move {
-                while renewing.upgrade().map(|host| host.writes.step(WritePath::renew_locks)).is_some() {
+                while weak_host.upgrade().map(|host| host.writes.step(WritePath::renew_locks)).is_some() {
                     world.sleep(KEEPALIVE_INTERVAL).await;
                 }
             });

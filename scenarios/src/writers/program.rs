@@ -81,14 +81,14 @@ impl Program {
         match self.rng.below(40) {
             0..=21 => self.write(&file).await,
             22..=26 => {
-                if let Some(started) = self.recorded(&file, Action::Sync, |_| FileCall::Sync).await {
+                if let Some(started) = self.call_and_record(&file, Action::Sync, |_| FileCall::Sync).await {
                     self.host.verify(file.target.file, started, "after fsync").await;
                 }
             }
             27 => {
                 let records = if file.is_append { 0 } else { self.rng.below(MAX_RECORDS) };
                 let call = FileCall::Resize(Resize::To(records * RECORD_BYTES), UnixNs::EPOCH);
-                self.recorded(&file, Action::Truncate(records), |_| call).await;
+                self.call_and_record(&file, Action::Truncate(records), |_| call).await;
             }
             28..=31 => self.toggle_lock(&file).await,
             32..=34 => {
@@ -145,11 +145,12 @@ impl Program {
             _ => WriteKind::Whole,
         };
         let write = Write { offset: index.map(|index| index * RECORD_BYTES), modified: UnixNs::EPOCH, kind };
-        self.recorded(file, Action::Write(index), |number| FileCall::Write(write, record(number))).await;
+        self.call_and_record(file, Action::Write(index), |number| FileCall::Write(write, record(number)))
+            .await;
     }
 
     /// Makes a call and enters it in the ledger. Returns its start if it succeeds.
-    async fn recorded(
+    async fn call_and_record(
         &self,
         file: &Description,
         action: Action,

@@ -4,13 +4,13 @@ use super::*;
 
 #[test]
 fn a_flipped_bit_is_reported_never_served_and_repaired() {
-    let mut quiet = three_servers();
+    let mut shape = three_servers();
     // Disable the scrubber, so that only the reader can find the corruption.
-    quiet.chunkserver.scrub_bytes_per_second = 0;
-    run_scenario_on(31, quiet, true, async move |fixture| {
+    shape.chunkserver.scrub_bytes_per_second = 0;
+    run_scenario_on(31, shape, true, async move |fixture| {
         let file = content(1, CHUNK);
         fixture.put_and_converge("/f", file).await;
-        let corrupt = fixture.count(|message| {
+        let corrupt_replies = fixture.count(|message| {
             matches!(
                 message,
                 Message::Read(ReadMessage::Reply { result: Err(ChunkError::DataCorrupt { .. }), .. })
@@ -20,11 +20,11 @@ fn a_flipped_bit_is_reported_never_served_and_repaired() {
         assert!(fixture.world.flip_bit(&server, volume, &path, length * 4));
         for _ in 0..50 {
             fixture.expect("/f", file).await;
-            if corrupt() > 0 {
+            if corrupt_replies() > 0 {
                 break;
             }
         }
-        assert!(corrupt() > 0, "the bad replica was never read");
+        assert!(corrupt_replies() > 0, "the bad replica was never read");
         fixture.until("the damage is gone", || fixture.world.remaining_damage().is_empty()).await;
         fixture.expect("/f", file).await;
     });
@@ -97,7 +97,7 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
     busy.disk_slow_factor = 40;
     busy.master.block_report_ms = 20;
     run_scenario_on(37, busy, true, async move |fixture| {
-        let damaged = fixture.count(|message| match message {
+        let damage_reports = fixture.count(|message| match message {
             Message::FromServer(FromServer::ReplicaChanged(replica)) => {
                 replica.state == ReplicaState::Damaged
             }
@@ -109,7 +109,7 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
         let file = content(1, 300 * 8_192);
         let outcome = fixture.perform(&Operation::put("/f", file, false, 8_192, storage)).await;
         assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
-        assert_eq!(damaged(), 0, "healthy replicas were reported as damaged");
+        assert_eq!(damage_reports(), 0, "healthy replicas were reported as damaged");
         fixture.expect("/f", file).await;
     });
 }

@@ -12,7 +12,7 @@ const READ_TIMEOUT_MS: u64 = 5_000;
 const MAX_READ_TIME: Span = Span::from_ms(1_000);
 
 /// A secure cluster in one rack. A read sends many requests at once, and the master does not notice a hung chunkserver.
-fn secure(servers: usize, private: bool) -> Shape {
+fn secure_shape(servers: usize, private: bool) -> Shape {
     let mut shape = Shape { members: Some(MembersShape { private }), ..shape() };
     shape.servers = vec![ServerShape::new(0, 1); servers];
     shape.master.cold_least_bytes = 4_096;
@@ -58,15 +58,15 @@ async fn first_extent(fixture: &Fixture) -> ExtentPlan {
 
 /// Reads `/f`, and returns the outcome and how long that took.
 async fn timed_get(fixture: &Fixture, reader: &impl Caller) -> (Outcome, Span) {
-    let began = fixture.world.now();
+    let started = fixture.world.now();
     let outcome = perform(reader, &Operation::Get { path: "/f".into() }).await;
-    (outcome, fixture.world.now().since(began))
+    (outcome, fixture.world.now().since(started))
 }
 
-async fn expect_at_once(fixture: &Fixture, reader: &impl Caller, file: Content, description: &str) {
-    let (outcome, took) = timed_get(fixture, reader).await;
+async fn expect_fast_read(fixture: &Fixture, reader: &impl Caller, file: Content, description: &str) {
+    let (outcome, elapsed) = timed_get(fixture, reader).await;
     assert!(matches!(outcome, Outcome::Read { crc, .. } if crc == file.crc()), "{description}: {outcome:?}");
-    assert!(took < MAX_READ_TIME, "{description}: {} ms", took.as_ms());
+    assert!(elapsed < MAX_READ_TIME, "{description}: {} ms", elapsed.as_ms());
 }
 
 fn is_decode(message: &Message) -> bool {
@@ -102,7 +102,7 @@ fn inject(fixture: &Fixture, failure: Failure, server: &str) {
 fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
     let failures = [Failure::Dead, Failure::Hung, Failure::Unreachable, Failure::Corrupt];
     for (seed, (servers, data_shards)) in (0..24).zip([(5, 2), (7, 4), (10, 6)].into_iter().cycle()) {
-        run_scenario_on(seed, secure(servers, seed % 5 < 2), false, async move |fixture| {
+        run_scenario_on(seed, secure_shape(servers, seed % 5 < 2), false, async move |fixture| {
             let (file, mut holders) = store_stripe(&fixture, data_shards).await;
             // One data shard and any others, which fail in the same way in half of the runs.
             holders.swap(0, seed as usize % data_shards as usize);
@@ -113,9 +113,9 @@ fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
             let (decodes, clients) = (fixture.count(is_decode), &fixture.cluster.clients);
             let root = fixture.clone();
             let root = fixture.world.spawn(async move {
-                expect_at_once(&root, &root.cluster.clients[0], file, &format!("root, seed {seed}")).await;
+                expect_fast_read(&root, &root.cluster.clients[0], file, &format!("root, seed {seed}")).await;
             });
-            expect_at_once(&fixture, &AsUser(&clients[1]), file, &format!("user, seed {seed}")).await;
+            expect_fast_read(&fixture, &AsUser(&clients[1]), file, &format!("user, seed {seed}")).await;
             root.await.unwrap();
             assert!(decodes() > 0, "seed {seed}");
         });
@@ -125,7 +125,7 @@ fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
 #[test]
 fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
     for seed in 0..4 {
-        run_scenario_on(seed, secure(5, false), false, async move |fixture| {
+        run_scenario_on(seed, secure_shape(5, false), false, async move |fixture| {
             let (file, holders) = store_stripe(&fixture, 2).await;
             // Its replies trickle in, so that it has answered after most requests were sent.
             fixture.world.set_slowness(&holders[0], Span(200_000));
@@ -139,7 +139,7 @@ fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
                 world.pause(&holders[0]);
             });
             let decodes = fixture.count(is_decode);
-            expect_at_once(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
+            expect_fast_read(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
             assert!(decodes() > 8, "seed {seed}: {}", decodes());
         });
     }
@@ -147,18 +147,18 @@ fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
 
 #[test]
 fn user_reads_at_once_from_a_restarted_master_that_still_waits_for_a_dead_chunkserver() {
-    run_scenario_on(1, secure(7, true), false, async move |fixture| {
+    run_scenario_on(1, secure_shape(7, true), false, async move |fixture| {
         let (file, holders) = store_stripe(&fixture, 4).await;
         fixture.world.kill(&holders[0]);
         fixture.world.kill_and_restart(MASTER);
-        expect_at_once(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
+        expect_fast_read(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
     });
 }
 
 #[test]
 fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
     for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung, Failure::Corrupt]) {
-        let mut shape = secure(7, false);
+        let mut shape = secure_shape(7, false);
         shape.client.operation_deadline_ms = 3_000;
         run_scenario_on(seed, shape, false, async move |fixture| {
             let (_, holders) = store_stripe(&fixture, 4).await;
@@ -166,9 +166,9 @@ fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
             let clients = &fixture.cluster.clients;
             let reads =
                 [timed_get(&fixture, &AsUser(&clients[1])).await, timed_get(&fixture, &clients[0]).await];
-            for (outcome, took) in reads {
+            for (outcome, elapsed) in reads {
                 assert!(matches!(outcome, Outcome::Failed(_)), "{failure:?}: {outcome:?}");
-                assert!((3_000..4_000).contains(&took.as_ms()), "{failure:?}: {} ms", took.as_ms());
+                assert!((3_000..4_000).contains(&elapsed.as_ms()), "{failure:?}: {} ms", elapsed.as_ms());
             }
         });
     }
@@ -176,16 +176,19 @@ fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
 
 #[test]
 fn replicated_read_survives_two_hung_replicas_and_times_out_with_three() {
-    let mut shape = secure(3, false);
+    let mut shape = secure_shape(3, false);
     shape.client.operation_deadline_ms = 3_000;
     run_scenario_on(1, shape, false, async move |fixture| {
         let file = content(1, CHUNK);
         fixture.put_and_converge("/f", file).await;
         ["cs0", "cs1"].iter().for_each(|server| fixture.world.pause(server));
-        expect_at_once(&fixture, &fixture.cluster.clients[0], file, "two hung").await;
+        expect_fast_read(&fixture, &fixture.cluster.clients[0], file, "two hung").await;
         fixture.world.pause("cs2");
-        let (outcome, took) = timed_get(&fixture, &fixture.cluster.clients[1]).await;
-        assert!(matches!(outcome, Outcome::Failed(_)) && took.as_ms() < 4_000, "{outcome:?} after {took:?}");
+        let (outcome, elapsed) = timed_get(&fixture, &fixture.cluster.clients[1]).await;
+        assert!(
+            matches!(outcome, Outcome::Failed(_)) && elapsed.as_ms() < 4_000,
+            "{outcome:?} after {elapsed:?}"
+        );
     });
 }
 
@@ -193,7 +196,7 @@ fn replicated_read_survives_two_hung_replicas_and_times_out_with_three() {
 fn stale_reader_decodes_while_there_is_no_leader() {
     for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung]) {
         // Simulated clients have no certificates, and followers sign only where those are required. `cli::commands::degraded` covers that.
-        let shape = Shape { masters: 3, members: None, ..secure(7, false) };
+        let shape = Shape { masters: 3, members: None, ..secure_shape(7, false) };
         run_scenario_on(seed, shape, false, async move |fixture| {
             let (file, holders) = store_stripe(&fixture, 4).await;
             fixture.sleep_ms(2_500).await;
@@ -205,7 +208,7 @@ fn stale_reader_decodes_while_there_is_no_leader() {
             let reader = fixture.world.start_client("stale", config, root(), &masters);
             // The first request spends some time looking for a leader.
             master(&reader, MasterRequest::Stat { path: "/f".into() }).await.expect("a stale response");
-            expect_at_once(&fixture, &reader, file, &format!("{failure:?}")).await;
+            expect_fast_read(&fixture, &reader, file, &format!("{failure:?}")).await;
         });
     }
 }
@@ -213,12 +216,12 @@ fn stale_reader_decodes_while_there_is_no_leader() {
 #[test]
 fn forged_decode_requests_are_rejected() {
     // The intruder remembers only the latest requests, so the read must consist of few.
-    let mut shape = secure(7, false);
+    let mut shape = secure_shape(7, false);
     shape.client.read_bytes = 32_768;
     run_scenario_on(1, shape, false, async move |fixture| {
         let (file, holders) = store_stripe(&fixture, 4).await;
         inject(&fixture, Failure::Unreachable, &holders[3]);
-        expect_at_once(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
+        expect_fast_read(&fixture, &AsUser(&fixture.cluster.clients[1]), file, "user").await;
         let forged = Arc::new(AtomicU32::new(0));
         let forged_handle = forged.clone();
         fixture.world.observe_arrivals(move |_, _, _, message| {

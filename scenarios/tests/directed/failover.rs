@@ -64,8 +64,9 @@ fn a_dead_server_is_replaced_by_copies_elsewhere() {
         fixture.until_converged().await;
         let (lost, ..) = fixture.some_replica();
         fixture.world.kill_and_wipe(&lost, 0);
-        let is_at_target =
-            |m: &Master| m.catalog().chunks_after(None).all(|(id, c)| m.good_replicas(id) >= c.goal);
+        let is_at_target = |master: &Master| {
+            master.catalog().chunks_after(None).all(|(id, chunk)| master.good_replicas(id) >= chunk.goal)
+        };
         let is_replaced = || {
             fixture.cluster.master(is_at_target) == Some(true)
                 && !fixture.world.is_up(&lost)
@@ -108,10 +109,10 @@ fn reader_switches_replica_when_its_server_freezes() {
 
 #[test]
 fn writer_that_times_out_with_two_chunks_in_flight_fails_on_close() {
-    let mut patient = shape();
-    patient.client.append_timeout_ms = 2_000;
-    patient.client.operation_deadline_ms = 2_000;
-    run_scenario_on(17, patient, true, async move |fixture| {
+    let mut impatient = shape();
+    impatient.client.append_timeout_ms = 2_000;
+    impatient.client.operation_deadline_ms = 2_000;
+    run_scenario_on(17, impatient, true, async move |fixture| {
         let file = content(1, 2 * CHUNK);
         let handle = fixture.create("/f").await;
         fixture.write(handle, file, 0, CHUNK - 9_000).await;

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns a cluster that seals a file's tail soon after the last record.
-fn growing() -> Shape {
+fn log_shape() -> Shape {
     let mut shape = shape();
     shape.chunkserver.tail_idle_ms = 300;
     shape
@@ -20,21 +20,21 @@ async fn append(fixture: &Fixture, handle: HandleId, number: u32, expected: Opti
 /// Returns the 95th percentile latency of sequential appends. It ignores the outliers, because with only two
 /// fast disks left a latency spike of either is visible, which a third would hide.
 async fn p95_append_latency(fixture: &Fixture, handle: HandleId) -> Span {
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     for number in 0..300 {
-        let begun = fixture.world.now();
+        let started = fixture.world.now();
         append(fixture, handle, number, None).await.expect("a record");
-        times.push(fixture.world.now().since(begun));
+        latencies.push(fixture.world.now().since(started));
     }
-    times.sort_unstable();
-    times[times.len() * 95 / 100]
+    latencies.sort_unstable();
+    latencies[latencies.len() * 95 / 100]
 }
 
 #[test]
 fn one_very_slow_disk_of_three_does_not_delay_appends() {
-    let mut three = growing();
-    three.servers.truncate(3);
-    run_scenario_on(51, three, true, async move |fixture| {
+    let mut shape = log_shape();
+    shape.servers.truncate(3);
+    run_scenario_on(51, shape, true, async move |fixture| {
         let handle = fixture.open_log().await;
         let healthy = p95_append_latency(&fixture, handle).await;
         for server in fixture.cluster.server_names() {
@@ -50,7 +50,7 @@ fn one_very_slow_disk_of_three_does_not_delay_appends() {
 
 #[test]
 fn append_at_a_wrong_offset_is_rejected_with_the_length() {
-    run_scenario_on(52, growing(), true, async move |fixture| {
+    run_scenario_on(52, log_shape(), true, async move |fixture| {
         let handle = fixture.open_log().await;
         assert_eq!(append(&fixture, handle, 1, Some(0)).await, Ok(0));
         let refused = append(&fixture, handle, 2, Some(100)).await;
@@ -62,7 +62,7 @@ fn append_at_a_wrong_offset_is_rejected_with_the_length() {
 
 #[test]
 fn copy_of_a_log_has_all_acknowledged_records() {
-    run_scenario_on(53, growing(), true, async move |fixture| {
+    run_scenario_on(53, log_shape(), true, async move |fixture| {
         let handle = fixture.open_log().await;
         for number in 0..3 {
             append(&fixture, handle, number, None).await.expect("a record");
@@ -79,7 +79,7 @@ fn copy_of_a_log_has_all_acknowledged_records() {
 
 #[test]
 fn follower_promptly_reads_appends_after_a_seal() {
-    run_scenario_on(54, growing(), true, async move |fixture| {
+    run_scenario_on(54, log_shape(), true, async move |fixture| {
         let handle = fixture.open_log().await;
         append(&fixture, handle, 0, None).await.expect("a record");
         let client = &fixture.cluster.clients[1];
@@ -93,9 +93,9 @@ fn follower_promptly_reads_appends_after_a_seal() {
             poll_fn(|cx| Poll::Ready(next.as_mut().poll(cx).is_pending())).await;
             fixture.sleep_ms(3_000).await;
             append(&fixture, handle, number, None).await.expect("a record");
-            let begun = fixture.world.now();
+            let started = fixture.world.now();
             next.await.expect("what was appended");
-            assert!(fixture.world.now().since(begun) < Span::from_ms(1_500), "record {number}");
+            assert!(fixture.world.now().since(started) < Span::from_ms(1_500), "record {number}");
         }
         client.call(ClientRequest::Release { handle: reader }).await.expect("it is open");
         fixture.close(handle).await;
@@ -104,22 +104,22 @@ fn follower_promptly_reads_appends_after_a_seal() {
 
 #[test]
 fn log_continues_after_losing_the_replica_with_unacknowledged_data() {
-    run_scenario_on(55, growing(), true, async move |fixture| {
+    run_scenario_on(55, log_shape(), true, async move |fixture| {
         let handle = fixture.open_log().await;
         append(&fixture, handle, 0, None).await.expect("a record");
         let (world, cluster) = (&fixture.world, &fixture.cluster);
         let grant = cluster.last_grant().expect("the log has a chunk");
         let members: Vec<String> = grant.addresses.iter().map(|address| address.0.to_string()).collect();
-        let [first, others @ ..] = &members[..] else { panic!("{members:?}") };
+        let [primary, others @ ..] = &members[..] else { panic!("{members:?}") };
         others.iter().for_each(|other| world.kill(other));
         let mut unanswered = pin!(append(&fixture, handle, 1, None));
         poll_fn(|cx| Poll::Ready(unanswered.as_mut().poll(cx).is_pending())).await;
         // The first replica votes for all that it has, and is then lost. The others return with less.
         fixture.sleep_ms(1_500).await;
-        world.kill_and_wipe(first, 0);
+        world.kill_and_wipe(primary, 0);
         fixture.sleep_ms(1_500).await;
         others.iter().for_each(|other| world.restart(other));
-        world.restart(first);
+        world.restart(primary);
         let outcome = unanswered.await;
         assert!(matches!(outcome, Ok(256) | Err(ClientError::Timeout(_))), "{outcome:?}");
         let next = fixture.open_log().await;
@@ -132,11 +132,11 @@ fn log_continues_after_losing_the_replica_with_unacknowledged_data() {
 
 #[test]
 fn append_succeeds_in_a_secure_cluster_after_a_replica_is_replaced() {
-    let mut closed = Shape { members: Some(MembersShape { private: false }), ..shape() };
+    let mut secure = Shape { members: Some(MembersShape { private: false }), ..shape() };
     // Keep the file's tail from being sealed.
-    closed.chunkserver.tail_idle_ms = 60_000;
+    secure.chunkserver.tail_idle_ms = 60_000;
     for seed in 80..83 {
-        run_scenario_on(seed, closed.clone(), true, async move |fixture| {
+        run_scenario_on(seed, secure.clone(), true, async move |fixture| {
             let (world, cluster) = (&fixture.world, &fixture.cluster);
             let append = async |client: usize| {
                 let path = "/log".into();
@@ -168,15 +168,15 @@ fn log_that_was_opened_while_a_server_was_down_is_reported_and_regains_its_repli
     let mut shape = three_servers();
     shape.chunkserver.tail_idle_ms = 24 * 3_600_000;
     run_scenario_on(56, shape, true, async move |fixture| {
-        let away = fixture.status().await.servers[0].address.0.to_string();
-        fixture.world.kill(&away);
+        let stopped_server = fixture.status().await.servers[0].address.0.to_string();
+        fixture.world.kill(&stopped_server);
         fixture.sleep_ms(2 * fixture.cluster.shape.master.dead_after_ms).await;
         let handle = fixture.open_log().await;
         append(&fixture, handle, 0, None).await.expect("two replicas are a quorum");
         fixture.close(handle).await;
         let status = fixture.status().await;
         assert_eq!((status.open_chunks, status.under_replicated), (1, 1));
-        fixture.world.restart(&away);
+        fixture.world.restart(&stopped_server);
         fixture.until_converged().await;
     });
 }

@@ -90,9 +90,9 @@ fn writer_leaves_a_pack_that_lost_two_servers_and_its_files_regain_their_replica
             victims.iter().for_each(|server| {
                 if hangs { fixture.world.pause(server) } else { fixture.world.kill(server) }
             });
-            let failed = fixture.world.now();
+            let failed_at = fixture.world.now();
             store_in_pack(&fixture, "/second", 2).await;
-            assert!(fixture.world.now().since(failed).as_ms() < if hangs { 2_500 } else { 900 });
+            assert!(fixture.world.now().since(failed_at).as_ms() < if hangs { 2_500 } else { 900 });
             fixture.expect("/first", content(1, 100)).await;
             until_replicated(&fixture, chunk).await;
             victims.iter().for_each(|server| {

@@ -220,7 +220,7 @@ fn impostors_are_refused_with_a_reason() {
         // message of a dead process.
         for sequence in [1, 2] {
             let acked = sequence - 1;
-            let alive = FromServer::Heartbeat {
+            let heartbeat = FromServer::Heartbeat {
                 sequence,
                 acked,
                 volumes: volumes(1),
@@ -230,7 +230,7 @@ fn impostors_are_refused_with_a_reason() {
                 pace: None,
             };
             sleep_ms(&world, 50).await;
-            ScriptedPeer::send(&world, "cs1", dial(MASTER), alive).await;
+            ScriptedPeer::send(&world, "cs1", dial(MASTER), heartbeat).await;
         }
         register(&world, "stranger", 2, 1, Some(ClusterId(99))).await;
         sleep_ms(&world, 100).await;
@@ -305,10 +305,10 @@ fn master_on_an_outdated_log_refuses_to_serve_and_drops_nothing() {
     run_scenario_on(31, shape(), false, async move |fixture| {
         fixture.put_and_converge("/old", content(1, CHUNK)).await;
         fixture.world.kill(MASTER);
-        let yesterday = DiskImage::of(&fixture.cluster);
+        let old_image = DiskImage::of(&fixture.cluster);
         fixture.world.restart(MASTER);
         fixture.put_and_converge("/new", content(2, 2 * CHUNK)).await;
-        let today = start_on(&fixture, &yesterday);
+        let current_image = start_on(&fixture, &old_image);
         fixture.sleep_ms(20_000).await;
         let refused = fixture.perform(&Operation::Mkdir { path: "/lost".into(), parents: false }).await;
         let Outcome::Unknown(ClientError::Master(MasterError::Outdated(reason))) = refused else {
@@ -319,7 +319,7 @@ fn master_on_an_outdated_log_refuses_to_serve_and_drops_nothing() {
             let files = fixture.world.files(&server, 0);
             assert!(files.iter().all(|(path, _)| !path.starts_with("quarantine/")), "{files:?}");
         }
-        start_on(&fixture, &today);
+        start_on(&fixture, &current_image);
         fixture.sleep_ms(2_000).await;
         // The test itself rolled the log back for a while, and with it the applied index.
         fixture.expect_violations_only_from(&["versions", "log-agreement"]);

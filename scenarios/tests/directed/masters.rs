@@ -397,7 +397,7 @@ fn reader(fixture: &Fixture, masters: &[String]) -> ClientHandle {
     fixture.world.start_client("stranger", config, identity, masters)
 }
 
-async fn oldest_ms(reader: &ClientHandle) -> Option<u64> {
+async fn reported_age_ms(reader: &ClientHandle) -> Option<u64> {
     match reader.call(ClientRequest::Age).await {
         Ok(ClientResponse::Age(ms)) => ms,
         other => panic!("{other:?}"),
@@ -419,7 +419,7 @@ fn stale_read_meets_its_bound_or_reports_its_age() {
         for number in 0..120 {
             if number == 40 {
                 assert_eq!(
-                    oldest_ms(&reader).await,
+                    reported_age_ms(&reader).await,
                     None,
                     "seed {seed}: a connected follower is fresh enough"
                 );
@@ -433,11 +433,11 @@ fn stale_read_meets_its_bound_or_reports_its_age() {
             let Ok(MasterReply::Entries { entries, .. }) = master(&reader, list).await else {
                 panic!("seed {seed}")
             };
-            let age = Span::from_ms(oldest_ms(&reader).await.unwrap_or(STALE_MS));
+            let age = Span::from_ms(reported_age_ms(&reader).await.unwrap_or(STALE_MS));
             let due = created.iter().filter(|at| **at + age <= requested_at).count();
             assert!(entries.len() >= due, "seed {seed}: {} of {due} that are {age:?} old", entries.len());
         }
-        assert!(oldest_ms(&reader).await > Some(STALE_MS), "seed {seed}");
+        assert!(reported_age_ms(&reader).await > Some(STALE_MS), "seed {seed}");
         world.heal_all();
     });
 }
@@ -455,7 +455,7 @@ fn stale_reader_sees_its_own_writes() {
         // Only one master stays reachable, and it would be fresh enough for any other client.
         fixture.world.partition(&["stranger"], &[leader.as_str(), masters[1].as_str()]);
         let result = master(&reader, MasterRequest::Stat { path: "/own".into() }).await;
-        assert!(result.is_ok() || oldest_ms(&reader).await.is_some(), "{result:?}");
+        assert!(result.is_ok() || reported_age_ms(&reader).await.is_some(), "{result:?}");
         fixture.world.heal_all();
     });
 }
@@ -474,7 +474,7 @@ fn stale_reader_reads_files_while_a_majority_of_masters_is_down() {
         let read = perform(&reader, &Operation::Get { path: "/f".into() }).await;
         assert!(matches!(read, Outcome::Read { crc, .. } if crc == file.crc()), "seed {seed}: {read:?}");
         assert!(
-            (20_000..25_000).contains(&oldest_ms(&reader).await.expect("there is no leader")),
+            (20_000..25_000).contains(&reported_age_ms(&reader).await.expect("there is no leader")),
             "seed {seed}"
         );
         stopped.iter().for_each(|name| world.restart(name));

@@ -117,17 +117,17 @@ fn upload_of_a_crashed_client_is_reclaimed() {
 fn calls_retry_and_then_time_out_while_the_master_is_down() {
     run_scenario_on(27, shape(), false, async move |fixture| {
         fixture.world.kill(MASTER);
-        let before = fixture.world.now();
+        let started = fixture.world.now();
         let outcome = fixture.perform(&Operation::Mkdir { path: "/d".into(), parents: false }).await;
         assert!(
             matches!(outcome, Outcome::Unknown(ClientError::Timeout(_) | ClientError::Master(_))),
             "{outcome:?}"
         );
-        assert!(fixture.world.now().since(before) >= Span::from_ms(5_000));
+        assert!(fixture.world.now().since(started) >= Span::from_ms(5_000));
         fixture.world.restart(MASTER);
         fixture.sleep_ms(2_000).await;
-        let listed = fixture.request(MasterRequest::Stat { path: "/".into() }).await;
-        assert!(matches!(listed, MasterReply::Status(_)));
+        let reply = fixture.request(MasterRequest::Stat { path: "/".into() }).await;
+        assert!(matches!(reply, MasterReply::Status(_)));
     });
 }
 

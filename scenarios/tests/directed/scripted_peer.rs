@@ -94,8 +94,8 @@ impl ScriptedPeer {
     /// Makes a scripted peer send a message.
     pub(crate) async fn send(world: &World, name: &str, to: Peer, message: impl Into<Message>) {
         let outgoing = Outgoing { to, message: message.into() };
-        let report: Option<()> = world.call(name, outgoing).await;
-        report.expect("the scripted peer is running");
+        let reply: Option<()> = world.call(name, outgoing).await;
+        reply.expect("the scripted peer is running");
     }
 }
 

@@ -3,36 +3,38 @@
 use super::*;
 
 /// The number of times that each operation is measured.
-const TIMES: u32 = 120;
+const SAMPLES: u32 = 120;
 
 /// Returns the 99th percentile latencies of put, get and append.
 async fn measure_latencies(fixture: &Fixture, log: HandleId, round: u32) -> [Span; 3] {
-    let mut times = [Vec::new(), Vec::new(), Vec::new()];
-    for number in 0..TIMES {
+    let mut latencies = [Vec::new(), Vec::new(), Vec::new()];
+    for number in 0..SAMPLES {
         let path = format!("/f{}", number % 16);
         let operation =
-            Operation::put(&path, content(round * TIMES + number + 1, 4_096), true, 4_096, storage());
+            Operation::put(&path, content(round * SAMPLES + number + 1, 4_096), true, 4_096, storage());
         let record = content(number, 256).bytes(0, 256);
         let append = ClientRequest::Append { handle: log, record, expected: None };
         let mut clock = fixture.world.now();
-        for (times, step) in times.iter_mut().zip([Some(operation), Some(Operation::Get { path }), None]) {
+        for (latencies, step) in
+            latencies.iter_mut().zip([Some(operation), Some(Operation::Get { path }), None])
+        {
             match step {
                 Some(operation) => drop(fixture.perform(&operation).await),
                 None => drop(fixture.call(append.clone()).await),
             }
             let now = fixture.world.now();
-            times.push(now.since(clock));
+            latencies.push(now.since(clock));
             clock = now;
         }
     }
-    times.map(|mut times| {
-        times.sort_unstable();
-        times[times.len() * 99 / 100 - 1]
+    latencies.map(|mut latencies| {
+        latencies.sort_unstable();
+        latencies[latencies.len() * 99 / 100 - 1]
     })
 }
 
 /// Slows down one server after another, and compares the latencies with those of the healthy cluster.
-fn compare(seed: u64, slow: fn(&Fixture, &str, bool)) {
+fn compare_with_one_slow_server(seed: u64, set_slow: fn(&Fixture, &str, bool)) {
     let mut shape = shape();
     // Seal the log's tail soon after the last append.
     shape.chunkserver.tail_idle_ms = 1_000;
@@ -43,7 +45,7 @@ fn compare(seed: u64, slow: fn(&Fixture, &str, bool)) {
         let log = fixture.open_log().await;
         let healthy = measure_latencies(&fixture, log, 0).await;
         for (round, server) in (1..).zip(fixture.cluster.server_names()) {
-            slow(&fixture, &server, true);
+            set_slow(&fixture, &server, true);
             // Warm up for more than ten heartbeats, which take ten seconds in a real cluster.
             measure_latencies(&fixture, log, 10 + round).await;
             let slowed = measure_latencies(&fixture, log, round).await;
@@ -55,7 +57,7 @@ fn compare(seed: u64, slow: fn(&Fixture, &str, bool)) {
                     "{step} with {server} slow: {slowed:?}, all healthy: {healthy:?}"
                 );
             }
-            slow(&fixture, &server, false);
+            set_slow(&fixture, &server, false);
             fixture.sleep_ms(4_000).await;
         }
         fixture.close(log).await;
@@ -65,7 +67,7 @@ fn compare(seed: u64, slow: fn(&Fixture, &str, bool)) {
 #[test]
 #[ignore = "slow"]
 fn very_slow_disk_does_not_delay_operations() {
-    compare(71, |fixture, server, slow| {
+    compare_with_one_slow_server(71, |fixture, server, slow| {
         let faults = DiskFaults { slow_factor: if slow { 100 } else { 1 }, ..DiskFaults::default() };
         fixture.world.set_disk_faults(server, 0, faults);
     });
@@ -74,7 +76,7 @@ fn very_slow_disk_does_not_delay_operations() {
 #[test]
 #[ignore = "slow"]
 fn starved_server_process_does_not_delay_operations() {
-    compare(72, |fixture, server, slow| {
+    compare_with_one_slow_server(72, |fixture, server, slow| {
         fixture.world.set_slowness(server, Span::from_ms(if slow { 20 } else { 0 }));
     });
 }

@@ -5,7 +5,7 @@ use super::*;
 
 const SERVERS: usize = 5;
 /// Files with one replica each, so that some exist only on the accepted master's side.
-const SINGLES: u32 = 6;
+const SINGLE_REPLICA_FILES: u32 = 6;
 
 /// What is restarted when the partition heals.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -21,7 +21,7 @@ enum Restart {
 
 /// One variation of the mistake.
 #[derive(Clone, Copy, Debug)]
-struct Mistake {
+struct WrongAcceptance {
     masters: usize,
     /// Blank masters that are added to the accepted one.
     blanks: usize,
@@ -114,39 +114,39 @@ async fn restart_at_heal(fixture: &Fixture, restart: Restart, majority: &[String
 }
 
 /// The majority must keep running with all its data, and the accepted side must stop.
-fn expect_majority_to_win(seed: u64, mistake: Mistake) {
+fn expect_majority_to_win(seed: u64, mistake: WrongAcceptance) {
     run_scenario_on(seed, cluster_of(mistake.masters), false, async move |fixture| {
         let (world, cluster) = (&fixture.world, &fixture.cluster);
-        let (near, far) = (&cluster.clients[0], &cluster.clients[1]);
-        for number in 0..SINGLES {
-            put_single(near, &format!("/single-{number}"), number).await;
+        let (majority_client, minority_client) = (&cluster.clients[0], &cluster.clients[1]);
+        for number in 0..SINGLE_REPLICA_FILES {
+            put_single(majority_client, &format!("/single-{number}"), number).await;
         }
-        append(near, 0).await;
+        append(majority_client, 0).await;
         let mut majority = cluster.masters();
         majority.sort_by_key(|name| *name != cluster.leader());
         let cut_off = majority.split_off(mistake.masters / 2 + 1);
-        let mut far_side = [&cut_off[..], &cluster.server_names()[..mistake.servers]].concat();
-        far_side.push(far.name().to_owned());
-        let near_side = fixture.all_but(|node| far_side.iter().any(|name| name == node));
-        world.partition(&far_side, &near_side);
+        let mut minority_side = [&cut_off[..], &cluster.server_names()[..mistake.servers]].concat();
+        minority_side.push(minority_client.name().to_owned());
+        let majority_side = fixture.all_but(|node| minority_side.iter().any(|name| name == node));
+        world.partition(&minority_side, &majority_side);
         fixture.sleep_ms(3_000).await;
 
         if mistake.skew_ms > 0 {
             world.jump_clock(&cut_off[0], Span::from_ms(mistake.skew_ms));
         }
         accept_backup(&fixture, &cut_off[0]).await;
-        until_served(far, "/far").await;
-        let mut accepted = add_blanks(&fixture, mistake.blanks, &near_side).await;
+        until_served(minority_client, "/far").await;
+        let mut accepted = add_blanks(&fixture, mistake.blanks, &majority_side).await;
         accepted.push(cut_off[0].clone());
-        put_single(far, "/far/file", 100).await;
+        put_single(minority_client, "/far/file", 100).await;
         // With enough replicas of the log's open chunk, this side can seal it.
-        world.kill_and_restart(&far_side[cut_off.len()]);
-        append(far, 100).await;
-        for number in 0..SINGLES {
-            delete_permanently(far, format!("/single-{number}")).await;
+        world.kill_and_restart(&minority_side[cut_off.len()]);
+        append(minority_client, 100).await;
+        for number in 0..SINGLE_REPLICA_FILES {
+            delete_permanently(minority_client, format!("/single-{number}")).await;
         }
         fixture.sleep_ms(3_000).await;
-        until_served(near, "/near").await;
+        until_served(majority_client, "/near").await;
         fixture.sleep_ms(4_000).await;
 
         restart_at_heal(&fixture, mistake.restart, &majority, &accepted).await;
@@ -161,11 +161,11 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
             );
             fixture.sleep_ms(4_000).await;
             fixture.request(MasterRequest::Stat { path: "/near".into() }).await;
-            for number in 0..SINGLES {
+            for number in 0..SINGLE_REPLICA_FILES {
                 fixture.expect(&format!("/single-{number}"), content(number, 1_000)).await;
             }
             fixture.put("/after", content(200 + round, CHUNK)).await;
-            let appended = append(near, 200 + round).await;
+            let appended = append(majority_client, 200 + round).await;
             let is_placed = matches!(&appended, Outcome::Appended(placed) if placed[0].is_some());
             assert!(is_placed, "{mistake:?}: {appended:?}");
             for name in majority.iter().chain(&cut_off[1..]) {
@@ -178,21 +178,22 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
     });
 }
 
-const SIMPLE: Mistake = Mistake { masters: 3, blanks: 1, servers: 1, restart: Restart::Rolling, skew_ms: 0 };
+const SIMPLE: WrongAcceptance =
+    WrongAcceptance { masters: 3, blanks: 1, servers: 1, restart: Restart::Rolling, skew_ms: 0 };
 
 #[test]
 fn the_majority_wins_however_many_masters_were_added_to_the_accepted_one() {
     for (blanks, restart) in
         [(0, Restart::Everything), (1, Restart::Rolling), (2, Restart::Nothing), (2, Restart::Everything)]
     {
-        expect_majority_to_win(1, Mistake { blanks, restart, ..SIMPLE });
+        expect_majority_to_win(1, WrongAcceptance { blanks, restart, ..SIMPLE });
     }
 }
 
 #[test]
 fn a_master_that_was_cut_off_with_the_accepted_one_rejoins_the_majority_of_five() {
     for restart in [Restart::Rolling, Restart::Everything] {
-        expect_majority_to_win(2, Mistake { masters: 5, blanks: 2, servers: 2, restart, ..SIMPLE });
+        expect_majority_to_win(2, WrongAcceptance { masters: 5, blanks: 2, servers: 2, restart, ..SIMPLE });
     }
 }
 
@@ -222,7 +223,7 @@ fn the_majority_wins_when_more_chunkservers_followed_the_accepted_master() {
     for (servers, restart) in
         [(3, Restart::Nothing), (4, Restart::WithoutAcceptedSide), (SERVERS, Restart::Everything)]
     {
-        expect_majority_to_win(3, Mistake { servers, restart, ..SIMPLE });
+        expect_majority_to_win(3, WrongAcceptance { servers, restart, ..SIMPLE });
     }
 }
 
@@ -230,7 +231,7 @@ fn the_majority_wins_when_more_chunkservers_followed_the_accepted_master() {
 fn the_majority_wins_when_the_clock_of_the_accepted_master_is_ahead() {
     expect_majority_to_win(
         4,
-        Mistake { blanks: 0, restart: Restart::Everything, skew_ms: 300_000, ..SIMPLE },
+        WrongAcceptance { blanks: 0, restart: Restart::Everything, skew_ms: 300_000, ..SIMPLE },
     );
 }
 

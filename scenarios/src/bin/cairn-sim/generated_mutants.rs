@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use scenarios::generated_mutants::{Copy, MutantTestSettings, Verdict, draw};
+use scenarios::generated_mutants::{MutantBuild, MutantTestSettings, Verdict, draw};
 use scenarios::profile::Profile;
 
 use crate::shared;
@@ -54,7 +54,7 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
         return Ok(true);
     }
     let log = |text: &str| drop(writeln!(std::io::stderr(), "{text}"));
-    let copy = Copy::build(mutants, args.count, log)?;
+    let copy = MutantBuild::build(mutants, args.count, log)?;
     let settings = MutantTestSettings {
         first: args.first,
         seeds: args.seeds,

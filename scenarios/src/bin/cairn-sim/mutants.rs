@@ -105,8 +105,8 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
 /// Returns whether each mutant makes its named test fail. If `only` is empty, checks every mutant that names
 /// a test and then runs the simulator's tests.
 fn run_named_tests(only: Vec<Defect>) -> anyhow::Result<bool> {
-    let all_mutants: Vec<Defect> = Defect::all().filter(|defect| defect.test().is_some()).collect();
-    let defects = if only.is_empty() { &all_mutants } else { &only };
+    let mutants_with_tests: Vec<Defect> = Defect::all().filter(|defect| defect.test().is_some()).collect();
+    let defects = if only.is_empty() { &mutants_with_tests } else { &only };
     let caught = cargo::try_named_tests(defects)?;
     for (defect, is_caught) in defects.iter().zip(&caught) {
         let verdict = if *is_caught { "caught by" } else { "NOT CAUGHT by" };

@@ -47,7 +47,6 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
     }
     let file = args.selection.load()?;
     shared::ensure_mutant_build(file.defect())?;
-    let before = (file.plan.injections.len(), file.plan.steps() - file.plan.injections.len());
     let mut shrunk = with_progress_bar(&file, limits)?;
     shrunk.file.about = format!("{} shrunk from {}", shrunk.violation.checker, args.selection.to_arguments());
     let path = args.output.unwrap_or_else(|| {
@@ -55,7 +54,7 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
         format!("shrunk-{}{defect}.json", file.plan.seed).into()
     });
     shared::write_file(&path, &shrunk.file.to_json())?;
-    print(&shrunk, before, &path)?;
+    print(&shrunk, &file.plan, &path)?;
     Ok(true)
 }
 
@@ -107,7 +106,7 @@ fn shrink_mutants(args: &Arguments, limits: Limits) -> anyhow::Result<bool> {
     }
     shared::switch_to_mutant_build()?;
     let mut out = std::io::stdout();
-    let mut all_steps = Vec::new();
+    let mut step_counts = Vec::new();
     for defect in &defects {
         let name = defect.name();
         let verdict = find_detecting_seed(*defect, None, 1, args.seeds);
@@ -135,7 +134,7 @@ fn shrink_mutants(args: &Arguments, limits: Limits) -> anyhow::Result<bool> {
                         "; some candidates also fail without the mutant"
                     }
                 )?;
-                all_steps.push(plan.steps());
+                step_counts.push(plan.steps());
                 shrunk.file.about = format!("shrunk from --seed {} --profile {}", catch.seed, catch.profile);
                 shared::write_file(&directory.join(format!("{name}.json")), &shrunk.file.to_json())?;
                 save_suspect(&shrunk, &directory.join(format!("{name}.suspect")))?;
@@ -143,11 +142,11 @@ fn shrink_mutants(args: &Arguments, limits: Limits) -> anyhow::Result<bool> {
             Err(error) => writeln!(out, "{name:26} seed {} ({}): {error}", catch.seed, catch.profile)?,
         }
     }
-    all_steps.sort_unstable();
-    if let Some(median) = all_steps.get(all_steps.len() / 2) {
-        writeln!(out, "{} of {} shrunk, median {median} steps", all_steps.len(), defects.len())?;
+    step_counts.sort_unstable();
+    if let Some(median) = step_counts.get(step_counts.len() / 2) {
+        writeln!(out, "{} of {} shrunk, median {median} steps", step_counts.len(), defects.len())?;
     }
-    Ok(all_steps.len() == defects.len())
+    Ok(step_counts.len() == defects.len())
 }
 
 /// Saves the first candidate plan that also violated an invariant without the mutant.
@@ -159,15 +158,15 @@ fn save_suspect(shrunk: &Shrunk, path: &Path) -> anyhow::Result<()> {
     shared::write_file(path, &file.to_json())
 }
 
-fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result<()> {
+fn print(shrunk: &Shrunk, original: &Plan, path: &Path) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     let plan = &shrunk.file.plan;
     let operations = plan.steps() - plan.injections.len();
     writeln!(
         out,
         "reduced {} faults and {} operations to {} and {operations} ({} steps) in {} runs{}",
-        before.0,
-        before.1,
+        original.injections.len(),
+        original.steps() - original.injections.len(),
         plan.injections.len(),
         plan.steps(),
         shrunk.runs,
@@ -178,8 +177,10 @@ fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result
         }
     )?;
     for injection in &plan.injections {
-        let cue =
-            injection.cue.map(|m| format!(", {} µs after {:?}", m.after_us, m.what)).unwrap_or_default();
+        let cue = injection
+            .cue
+            .map(|moment| format!(", {} µs after {:?}", moment.after_us, moment.what))
+            .unwrap_or_default();
         writeln!(out, "  at {} ms{cue}: {:?} for {} ms", injection.at_ms, injection.fault, injection.for_ms)?;
     }
     for (user, steps) in plan.users.iter().enumerate() {

@@ -65,28 +65,28 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
     // Created first, so that a wrong path does not waste the sweep.
     let create =
         |path: &PathBuf| File::create(path).with_context(|| format!("cannot create {}", path.display()));
-    let report = args.junit.as_ref().map(create).transpose()?;
+    let junit_file = args.junit.as_ref().map(create).transpose()?;
     let interrupt = Interrupt::install().context("cannot handle signals")?;
     let summary = with_progress_bar(settings, || interrupt.is_received());
-    let interrupted = interruption(settings, &summary);
-    let mut error = interrupted.clone();
+    let interruption_message = interruption(settings, &summary);
+    let mut error = interruption_message.clone();
     if error.is_none() && args.require_marks {
         error = missed_marks(&summary);
     }
     // If one output fails, the other still gets the results.
-    let reported = report
+    let junit_result = junit_file
         .map_or(Ok(()), |file| junit::write(BufWriter::new(file), &summary, args.profile, error.as_deref()));
-    let printed = if args.json {
+    let print_result = if args.json {
         shared::print_json(&summary)
     } else {
         print_summary(&summary, args.profile, if args.marks { usize::MAX } else { RAREST_MARKS_SHOWN })
     };
-    reported.context("cannot write the JUnit report")?;
-    if let Some(message) = interrupted {
+    junit_result.context("cannot write the JUnit report")?;
+    if let Some(message) = interruption_message {
         drop(writeln!(std::io::stderr(), "cairn-sim: {message}"));
     }
     interrupt.raise_again()?;
-    printed?;
+    print_result?;
     error.map_or(Ok(summary.failing.is_empty()), |message| Err(anyhow::anyhow!(message)))
 }
 
@@ -127,11 +127,11 @@ fn with_progress_bar(settings: Sweep, is_stopped: impl Fn() -> bool + Sync) -> S
     let summary = sweep_until(settings, is_stopped, |report| {
         if !report.violations.is_empty() {
             failing.fetch_add(1, Ordering::Relaxed);
-            let first =
+            let checker =
                 report.violations.first().map_or("an invariant", |violation| violation.checker.as_str());
             // Without a terminal the progress bar discards lines, but a log should show failures while the
             // sweep is running.
-            bar.suspend(|| drop(writeln!(std::io::stderr(), "seed {} violated {first}", report.seed)));
+            bar.suspend(|| drop(writeln!(std::io::stderr(), "seed {} violated {checker}", report.seed)));
         }
         let failing = failing.load(Ordering::Relaxed);
         bar.set_message(format!("{failing} failing"));

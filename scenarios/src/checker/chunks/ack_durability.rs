@@ -108,18 +108,18 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     if grant.durability == Durability::Sync && !with_journals {
         return check(cluster, grant, end, true);
     }
-    let name = ChunkUuid::new(grant.cluster, grant.chunk).to_string();
+    let chunk_uuid = ChunkUuid::new(grant.cluster, grant.chunk).to_string();
     let now = cluster.world.now();
     // A file that is removed during a write is noticed only by the next write to it.
-    let lost = |damage: &Damage| match damage.kind {
+    let is_loss = |damage: &Damage| match damage.kind {
         DamageKind::Wipe => true,
-        DamageKind::HandEdit => damage.path.contains(&name),
+        DamageKind::HandEdit => damage.path.contains(&chunk_uuid),
         _ => false,
     };
     let injected = cluster.world.damage_injected();
-    let lost: Vec<String> = injected
+    let nodes_with_loss: Vec<String> = injected
         .iter()
-        .filter(|damage| lost(damage) && now.since(damage.at) < RECENT_LOSS_WINDOW)
+        .filter(|damage| is_loss(damage) && now.since(damage.at) < RECENT_LOSS_WINDOW)
         .map(|damage| damage.node.clone())
         .collect();
     // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past
@@ -128,10 +128,10 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
         .world
         .remaining_damage()
         .into_iter()
-        .filter(|damage| damage.path.contains(&name) || is_journal(&damage.path))
+        .filter(|damage| damage.path.contains(&chunk_uuid) || is_journal(&damage.path))
         .map(|damage| damage.node)
         .collect();
-    damaged.extend(lost);
+    damaged.extend(nodes_with_loss);
     let is_recent_journal_damage =
         |damage: &&Damage| is_journal(&damage.path) && now.since(damage.at) < RECENT_LOSS_WINDOW;
     damaged.extend(injected.iter().filter(is_recent_journal_damage).map(|damage| damage.node.clone()));

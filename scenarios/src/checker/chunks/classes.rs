@@ -67,8 +67,8 @@ struct ClassChange {
 
 /// Requests a storage class for a directory or file, and records the request.
 pub fn set_class(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
-    for (chunk, keeping) in cluster.catalog(snapshot_classes).unwrap_or_default() {
-        lock(&cluster.requested_classes.snapshot_classes).entry(chunk).or_insert(keeping);
+    for (key, keeping) in cluster.catalog(snapshot_classes).unwrap_or_default() {
+        lock(&cluster.requested_classes.snapshot_classes).entry(key).or_insert(keeping);
     }
     cluster.world.spawn(request_class(cluster, path, keeping, cold_after_ms));
 }
@@ -145,12 +145,12 @@ impl RequestedClasses {
         let is_superseded = |confirmed_at: Time| {
             relevant.iter().any(|later| later.confirmed_at.is_some() && later.requested_at > confirmed_at)
         };
-        let last = relevant
+        let latest_classes = relevant
             .iter()
             .filter(|change| !change.confirmed_at.is_some_and(is_superseded))
             .map(|change| change.keeping);
         let inherited = relevant.iter().all(|change| change.confirmed_at.is_none()).then_some(None);
-        last.chain(inherited).collect()
+        latest_classes.chain(inherited).collect()
     }
 
     /// Returns whether a class was changed so recently that replication targets may still be changing.
@@ -172,14 +172,14 @@ impl RequestedClasses {
 /// overrides the options that the writer requests.
 pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
     let requested = cluster.shape.storage();
-    let of_root = |catalog: &Catalog| {
+    let root_class = |catalog: &Catalog| {
         catalog
             .all_classes(&stored::root())
             .into_iter()
             .find(|setting| setting.from == "/")
             .map(|setting| setting.keeping)
     };
-    match cluster.catalog(of_root).flatten() {
+    match cluster.catalog(root_class).flatten() {
         None => (requested, StorageClass::Standard),
         Some(Keeping { class, replicas }) if replicas == requested.replication => (requested, class),
         Some(Keeping { class, replicas }) => {
@@ -296,12 +296,12 @@ impl Requirement {
                         0,
                     )
                 };
-                let (known, parts, bytes) = by_chunk.entry(part.chunk.chunk).or_insert_with(new);
-                if keeping.replicas > known.keeping.replicas {
-                    known.path = path.clone();
+                let (requirement, parts, bytes) = by_chunk.entry(part.chunk.chunk).or_insert_with(new);
+                if keeping.replicas > requirement.keeping.replicas {
+                    requirement.path = path.clone();
                 }
-                known.keeping.replicas = known.keeping.replicas.max(keeping.replicas);
-                known.keeping.class = known.keeping.class.max(keeping.class);
+                requirement.keeping.replicas = requirement.keeping.replicas.max(keeping.replicas);
+                requirement.keeping.class = requirement.keeping.class.max(keeping.class);
                 if is_first_name {
                     *parts += 1;
                     *bytes += part.length;
@@ -322,8 +322,9 @@ impl Requirement {
         let (replica_count, path) = (servers.len(), &self.path);
         let Keeping { class, replicas } = self.keeping;
         let is_encoded = self.is_encoded && class == StorageClass::Cold;
-        let max = if is_encoded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
-        if replica_count < max || replica_count > max && self.only_live_files {
+        let expected_replicas =
+            if is_encoded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
+        if replica_count < expected_replicas || replica_count > expected_replicas && self.only_live_files {
             return Err(format!("{path} must have {replicas} replicas, but its {chunk} has {replica_count}"));
         }
         let has_medium = |server: &str, volume: u16, medium| cluster.medium(server, volume) == medium;

@@ -29,7 +29,7 @@ struct State {
     committed: BTreeMap<(ChunkId, ChunkVersion), Committed>,
     sealed: BTreeMap<ChunkId, SealedChunk>,
     /// The chunks whose pack had ended when their seal was proposed.
-    of_ended_packs: BTreeSet<ChunkId>,
+    ended_pack_tails: BTreeSet<ChunkId>,
 }
 
 impl State {
@@ -64,8 +64,8 @@ impl State {
 
     fn compare(&self, chunk: ChunkId) {
         let Some(sealed) = self.sealed.get(&chunk) else { return };
-        let before = (chunk, ChunkVersion(0))..(chunk, sealed.version);
-        for ((_, version), Committed { end, server, since, .. }) in self.committed.range(before) {
+        let earlier_versions = (chunk, ChunkVersion(0))..(chunk, sealed.version);
+        for ((_, version), Committed { end, server, since, .. }) in self.committed.range(earlier_versions) {
             if *end > sealed.length && !self.may_have_torn_journal(*since) && !self.is_rest_unused(chunk) {
                 self.violations.add(
                     NAME,
@@ -87,7 +87,7 @@ impl State {
                 pages.flat_map(|(files, _)| files).any(|(_, damaged_chunk)| damaged_chunk == chunk)
             })
         };
-        self.of_ended_packs.contains(&chunk) && truncates_a_file() != Some(true)
+        self.ended_pack_tails.contains(&chunk) && truncates_a_file() != Some(true)
     }
 
     /// Returns whether undetectable journal corruption may have made a replica vote for less than it had
@@ -104,7 +104,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         violations: violations.clone(),
         committed: BTreeMap::new(),
         sealed: BTreeMap::new(),
-        of_ended_packs: BTreeSet::new(),
+        ended_pack_tails: BTreeSet::new(),
     };
     let state = std::sync::Arc::new(std::sync::Mutex::new(state));
     let state_handle = state.clone();
@@ -112,7 +112,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         for (chunk, _) in
             master.proposed_seals().filter(|(chunk, _)| master.catalog().is_tail_of_ended_pack(*chunk))
         {
-            lock(&state_handle).of_ended_packs.insert(chunk);
+            lock(&state_handle).ended_pack_tails.insert(chunk);
         }
     });
     let state_handle = state.clone();

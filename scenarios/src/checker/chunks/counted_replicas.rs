@@ -76,14 +76,14 @@ impl ServerReports {
 
     /// Returns whether the server has reported a good replica; with `only_in_session`, in its current session.
     fn has_good(&self, sealed: &SealedChunk, only_in_session: bool) -> bool {
-        let from = self.reports.range((sealed.chunk, VolumeId(0))..);
-        let mut own = from.take_while(|((chunk, _), _)| *chunk == sealed.chunk);
-        own.any(|(_, latest)| latest.is_good(sealed) && (latest.is_in_session || !only_in_session))
+        let reports = self.reports.range((sealed.chunk, VolumeId(0))..);
+        let mut chunk_reports = reports.take_while(|((chunk, _), _)| *chunk == sealed.chunk);
+        chunk_reports.any(|(_, latest)| latest.is_good(sealed) && (latest.is_in_session || !only_in_session))
     }
 
     fn retract(&mut self, chunk: ChunkId, is_retracted: impl Fn(&ReplicaReport) -> bool) {
-        let own = (chunk, VolumeId(0))..=(chunk, VolumeId(u64::MAX));
-        self.reports.extract_if(own, |_, latest| is_retracted(&latest.report)).for_each(drop);
+        let chunk_keys = (chunk, VolumeId(0))..=(chunk, VolumeId(u64::MAX));
+        self.reports.extract_if(chunk_keys, |_, latest| is_retracted(&latest.report)).for_each(drop);
     }
 
     /// Handles one part of a block report. Returns the chunks whose replicas it omits.
@@ -102,10 +102,11 @@ impl ServerReports {
         let covered_before = self.covered_up_to;
         let mut omitted_chunks = Vec::new();
         if covered_before.is_none_or(|before| before < covered_up_to) {
-            let last_of = |chunk| (chunk, VolumeId(u64::MAX));
-            let from = covered_before.map_or(Bound::Unbounded, |before| Bound::Excluded(last_of(before)));
-            let omitted =
-                self.reports.extract_if((from, Bound::Included(last_of(covered_up_to))), |key, latest| {
+            let last_key_of = |chunk| (chunk, VolumeId(u64::MAX));
+            let from = covered_before.map_or(Bound::Unbounded, |before| Bound::Excluded(last_key_of(before)));
+            let omitted = self
+                .reports
+                .extract_if((from, Bound::Included(last_key_of(covered_up_to))), |key, latest| {
                     !listed.contains(key) && latest.retractable_from <= number
                 });
             omitted_chunks.extend(omitted.map(|((chunk, _), _)| chunk));
@@ -225,18 +226,19 @@ impl State {
                 format!("{server} is told to drop {chunk}, which leaves its stripe on {holders:?}"),
             ));
         }
-        let others = self.servers_with_good_replica(&sealed, Some(server), true).len();
-        if others < usize::from(target) {
+        let other_replicas = self.servers_with_good_replica(&sealed, Some(server), true).len();
+        if other_replicas < usize::from(target) {
             let text = format!(
-                "{server} is told to drop {chunk}, but only {others} of {target} other replicas \
+                "{server} is told to drop {chunk}, but only {other_replicas} of {target} other replicas \
             were reported in current sessions"
             );
             return Some((NAME, text));
         }
         // Only a good replica counts for its rack. This one may be stale, or gone after an earlier order, even if
         // another volume of its server has a good one.
-        let dropped = self.reported.get(&server).and_then(|reported| reported.reports.get(&(chunk, volume)));
-        let is_good = dropped.is_some_and(|latest| latest.is_in_session && latest.is_good(&sealed));
+        let dropped_replica =
+            self.reported.get(&server).and_then(|reported| reported.reports.get(&(chunk, volume)));
+        let is_good = dropped_replica.is_some_and(|latest| latest.is_in_session && latest.is_good(&sealed));
         if !is_good || target == 1 && !shards.is_empty() {
             return None;
         }

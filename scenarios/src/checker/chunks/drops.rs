@@ -46,8 +46,8 @@ struct State {
 impl State {
     /// Returns the servers that may have lost replicas that `master` still counts.
     fn unreported_losses(&self, cluster: &Cluster, master: &str) -> BTreeSet<String> {
-        let registration = self.registrations_by_master.get(master).into_iter().flatten();
-        let lost = registration.filter(|(server, at)| lost_since(cluster, server, **at));
+        let registrations = self.registrations_by_master.get(master).into_iter().flatten();
+        let lost = registrations.filter(|(server, at)| lost_since(cluster, server, **at));
         lost.map(|(server, _)| server.clone()).collect()
     }
 }
@@ -106,13 +106,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         match message {
             Message::FromServer(FromServer::Register { process, .. }) => {
                 let at = state.registered_at.get(process).copied().unwrap_or(Time::ZERO);
-                let registration = state
+                let registered_since = state
                     .registrations_by_master
                     .entry(to.to_owned())
                     .or_default()
                     .entry(from.to_owned())
                     .or_default();
-                *registration = at.max(*registration);
+                *registered_since = at.max(*registered_since);
             }
             Message::ToServer(ToServer::Drop { chunk, volume, .. }) => {
                 let order = state.sent.remove(&(*chunk, *volume)).unwrap_or_default();
@@ -138,11 +138,11 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
         return Ok(());
     }
     // An unreferenced chunk loses all its replicas.
-    let Some(Some((sealed, target, id))) = sealed else { return Ok(()) };
+    let Some(Some((sealed, target, cluster_id))) = sealed else { return Ok(()) };
     if sealed.length == 0 {
         return Ok(());
     }
-    let path = chunk_path(id, chunk);
+    let path = chunk_path(cluster_id, chunk);
     let expected_checksum = Some((sealed.length, sealed.crc));
     let is_good = |server: &String| {
         cluster.disks(server).any(|volume| cluster.world.file_checksum(server, volume, &path) == expected_checksum)
@@ -154,7 +154,7 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     };
     let servers = cluster.all_server_names();
     let good = servers.iter().filter(|server| is_good(server)).count();
-    let target = order.target.map_or(target, |at_order| at_order.min(target));
+    let target = order.target.map_or(target, |target_at_order| target_at_order.min(target));
     if good >= usize::from(target) {
         return Ok(());
     }

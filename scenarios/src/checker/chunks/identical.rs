@@ -11,7 +11,7 @@ const NAME: &str = "identical";
 
 /// Compares the file of every replica that its server considers sealed with the seal in the log.
 pub fn check(cluster: &Cluster, violations: &Violations) {
-    let Some(id) = cluster.catalog(|catalog| catalog.cluster()) else { return };
+    let Some(cluster_id) = cluster.catalog(|catalog| catalog.cluster()) else { return };
     let remaining_damage = cluster.world.remaining_damage();
     for server in cluster.server_names() {
         let replicas = cluster
@@ -26,7 +26,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
         for (chunk, version, volume, is_moving) in replicas {
             let sealed = cluster.catalog(|catalog| catalog.sealed(chunk)).flatten();
             let Some(sealed) = sealed.filter(|s| s.version == version) else { continue };
-            let path = chunk_path(id, chunk);
+            let path = chunk_path(cluster_id, chunk);
             if cluster.exempts(
                 "damaged replica",
                 remaining_damage.iter().any(|damage| {

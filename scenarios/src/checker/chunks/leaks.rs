@@ -23,9 +23,11 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
     for server in cluster.server_names() {
         let volumes = 0..cluster.volumes(&server);
         for volume in volumes.clone() {
-            let unknown = |path: &str| chunk_of(path).filter(|chunk| !known.contains(chunk));
-            for (path, length) in cluster.world.files_where(&server, volume, |path| unknown(path).is_some()) {
-                if unknown(&path).is_some_and(|chunk| !is_stray(cluster, chunk)) {
+            let unknown_chunk = |path: &str| chunk_of(path).filter(|chunk| !known.contains(chunk));
+            for (path, length) in
+                cluster.world.files_where(&server, volume, |path| unknown_chunk(path).is_some())
+            {
+                if unknown_chunk(&path).is_some_and(|chunk| !is_stray(cluster, chunk)) {
                     return Err(format!(
                         "{server} volume {volume} keeps {path} of {length} bytes, unknown to the catalog"
                     ));

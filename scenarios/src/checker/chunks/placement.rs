@@ -26,21 +26,21 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let (mut avoiding_clients, mut tail_avoids_servers) = (BTreeSet::new(), false);
     // A server registers before it has formatted its disks, and cannot take a chunk until then.
-    let mut formatting: BTreeSet<String> = cluster.server_names().into_iter().collect();
+    let mut formatting_servers: BTreeSet<String> = cluster.server_names().into_iter().collect();
     cluster.world.observe_messages(move |_, from, to, message| match message {
         Message::FromServer(FromServer::Heartbeat { volumes, .. })
             if volumes.iter().any(|volume| volume.writable && volume.medium != Some(Medium::Ram)) =>
         {
-            formatting.remove(from);
+            formatting_servers.remove(from);
         }
         Message::MasterRequest { body: MasterRequest::OpenChunk { avoid, .. }, .. }
-            if !avoid.is_empty() || !formatting.is_empty() =>
+            if !avoid.is_empty() || !formatting_servers.is_empty() =>
         {
             avoiding_clients.insert(from.to_owned());
         }
         // A tail is shared by all appenders, so a server that one of them avoids is avoided for all.
         Message::MasterRequest { body: MasterRequest::OpenTail { avoid, .. }, .. } => {
-            tail_avoids_servers |= !avoid.is_empty() || !formatting.is_empty();
+            tail_avoids_servers |= !avoid.is_empty() || !formatting_servers.is_empty();
         }
         Message::MasterReply {
             result: Ok(reply @ (MasterReply::Grant(grant) | MasterReply::Tail { grant, .. })),
@@ -57,14 +57,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 fn watch_orders(cluster: &Cluster, violations: Violations) {
-    let registered: Arc<Mutex<PerNode<Registrations>>> = Arc::default();
-    let registered_handle = registered.clone();
+    let registrations: Arc<Mutex<PerNode<Registrations>>> = Arc::default();
+    let registrations_handle = registrations.clone();
     cluster.world.observe_arrivals(move |to, process, peer, message| {
         if is_master(to) {
-            let mut masters = lock(&registered_handle);
-            let registered = masters.of(to);
-            registered.reset_if_new_process(process);
-            registered.on_arrival(peer, message);
+            let mut masters = lock(&registrations_handle);
+            let registrations = masters.of(to);
+            registrations.reset_if_new_process(process);
+            registrations.on_arrival(peer, message);
         }
     });
     let cluster_handle = cluster.clone();
@@ -72,10 +72,10 @@ fn watch_orders(cluster: &Cluster, violations: Violations) {
         if !is_master(from) {
             return;
         }
-        let mut masters = lock(&registered);
-        let registered = masters.of(from);
-        registered.on_send(to, message);
-        let Some(target) = registered.server_at(to) else { return };
+        let mut masters = lock(&registrations);
+        let registrations = masters.of(from);
+        registrations.on_send(to, message);
+        let Some(target) = registrations.server_at(to) else { return };
         let Message::ToServer(ToServer::Copy { sealed, .. }) = message else { return };
         if let Some(Some(text)) =
             cluster_handle.inspect_master(from, |master: &Master| premature_move(master, sealed.chunk))
@@ -112,23 +112,23 @@ fn premature_move(master: &Master, chunk: ChunkId) -> Option<String> {
 /// Returns the placement violation of a copy that was just ordered, if any.
 fn rack_violation(copy_places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
     let replicas_in = |rack: &str| {
-        copy_places.taken.iter().filter(|(id, replica)| *id != target && *replica == rack).count()
+        copy_places.taken.iter().filter(|(id, replica_rack)| *id != target && *replica_rack == rack).count()
     };
-    let (_, own_rack) = copy_places.taken.iter().find(|(id, _)| *id == target)?;
-    if let Some(leaves) = copy_places.leaves {
+    let (_, target_rack) = copy_places.taken.iter().find(|(id, _)| *id == target)?;
+    if let Some(leaving_server) = copy_places.leaves {
         let racks = |without: ServerId| {
             let racks = copy_places.taken.iter().filter(|(id, _)| *id != without).map(|(_, rack)| *rack);
             racks.collect::<BTreeSet<&str>>().len()
         };
-        let (before, after) = (racks(target), racks(leaves));
-        return (after < before && leaves != target)
+        let (before, after) = (racks(target), racks(leaving_server));
+        return (after < before && leaving_server != target)
             .then(|| format!("it would then be in {after} racks instead of {before}"));
     }
-    let better = copy_places.free.iter().find(|(_, rack)| replicas_in(rack) < replicas_in(own_rack));
+    let better = copy_places.free.iter().find(|(_, rack)| replicas_in(rack) < replicas_in(target_rack));
     better.map(|(id, rack)| {
         format!(
-            "there are {} replicas in {own_rack}, {} in {rack}, where {id} is free",
-            replicas_in(own_rack),
+            "there are {} replicas in {target_rack}, {} in {rack}, where {id} is free",
+            replicas_in(target_rack),
             replicas_in(rack)
         )
     })
@@ -145,16 +145,18 @@ pub(super) fn empties_rack(
         // A replica in memory does not count for a durable chunk, so its rack has none already.
         return None;
     }
-    let own_rack = master.rack_of(target)?;
+    let target_rack = master.rack_of(target)?;
     let good = master.good_places(chunk);
     if good.len() < usize::from(master.good_replicas(chunk)) {
         // Another replica has just been ordered to be dropped, but still counted when this order was decided.
         return None;
     }
-    let others = |rack: &str| good.iter().filter(|(id, replica)| *id != target && *replica == rack).count();
-    let (_, crowded) = good.iter().find(|(id, rack)| *id != target && others(rack) > 1)?;
-    (others(own_rack) == 0)
-        .then(|| format!("it is alone in {own_rack}, {} are in {crowded}", others(crowded)))
+    let other_replicas_in =
+        |rack: &str| good.iter().filter(|(id, replica_rack)| *id != target && *replica_rack == rack).count();
+    let (_, crowded_rack) = good.iter().find(|(id, rack)| *id != target && other_replicas_in(rack) > 1)?;
+    (other_replicas_in(target_rack) == 0).then(|| {
+        format!("it is alone in {target_rack}, {} are in {crowded_rack}", other_replicas_in(crowded_rack))
+    })
 }
 
 /// Checks a grant. `avoids_servers` means that the client has asked to avoid some servers, or that some were not ready.

@@ -74,13 +74,13 @@ pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> 
     }
 }
 
-/// Counts, for each chunk, how many of `servers` have a good replica on a readable volume. With `durable`, a
+/// Counts, for each chunk, how many of `servers` have a good replica on a readable volume. With `must_be_durable`, a
 /// replica that is only in the page cache is an error.
 fn count_good_replicas(
     cluster: &Cluster,
     chunks: &BTreeMap<ChunkId, ExpectedChunk>,
     servers: &[String],
-    durable: bool,
+    must_be_durable: bool,
 ) -> Result<BTreeMap<ChunkId, u8>, String> {
     let mut good: BTreeMap<ChunkId, u8> = BTreeMap::new();
     for server in servers {
@@ -96,7 +96,7 @@ fn count_good_replicas(
                 && is_good(cluster, server, volume, &path, sealed)
             {
                 let durable_checksum = || cluster.world.durable_checksum(server, volume, &path, length);
-                if durable && durable_checksum() != Some((length, sealed.crc)) {
+                if must_be_durable && durable_checksum() != Some((length, sealed.crc)) {
                     return Err(format!("{server} has {chunk} in its page cache only"));
                 }
                 counted.insert(chunk);

@@ -22,7 +22,7 @@ use crate::violation::Violations;
 const NAME: &str = "seal-basis";
 
 /// A version of a chunk.
-type Version = (ChunkId, ChunkVersion);
+type VersionedChunk = (ChunkId, ChunkVersion);
 
 /// The length that each server voted for.
 type Votes = BTreeMap<ServerId, u64>;
@@ -30,13 +30,13 @@ type Votes = BTreeMap<ServerId, u64>;
 /// What the checker remembers across restarts and leader changes.
 #[derive(Debug, Default)]
 struct SealHistory {
-    grants: BTreeMap<Version, Grant>,
+    grants: BTreeMap<VersionedChunk, Grant>,
     /// The lengths held by servers that replace lost replicas.
-    replacements: BTreeMap<Version, Votes>,
+    replacements: BTreeMap<VersionedChunk, Votes>,
     /// The votes that were valid at each decision, of any master.
-    decisions: BTreeMap<Version, Vec<Votes>>,
+    decisions: BTreeMap<VersionedChunk, Vec<Votes>>,
     /// The chunks whose pack had ended when a master decided.
-    of_ended_packs: BTreeSet<ChunkId>,
+    ended_pack_tails: BTreeSet<ChunkId>,
     /// The shortest length that an operator has accepted for each chunk.
     accepted: BTreeMap<ChunkId, u64>,
 }
@@ -44,7 +44,7 @@ struct SealHistory {
 impl SealHistory {
     /// Checks a logged seal against the votes of its decision. A leader's proposal can be lost and a later leader
     /// can decide on another length, so one of the decisions must justify the seal.
-    fn check_seal(&self, chunk_version: Version, length: u64) -> Result<(), String> {
+    fn check_seal(&self, chunk_version: VersionedChunk, length: u64) -> Result<(), String> {
         let (Some(grant), Some(decisions)) =
             (self.grants.get(&chunk_version), self.decisions.get(&chunk_version))
         else {
@@ -56,14 +56,14 @@ impl SealHistory {
 
     fn check_votes(&self, grant: &Grant, votes: &Votes, length: u64) -> Result<(), String> {
         let (chunk, version) = (grant.chunk, grant.version);
-        let contained = votes.values().filter(|vote| **vote <= length).count();
+        let covered_votes = votes.values().filter(|vote| **vote <= length).count();
         let needed = votes_needed(grant);
         let replacements = self.replacements.get(&(chunk, version)).into_iter().flatten();
         let holders = votes.iter().chain(replacements).filter(|(_, held_length)| **held_length >= length);
         let holders = holders.map(|(server, _)| server).collect::<BTreeSet<_>>().len();
         let is_accepted = self.accepted.get(&chunk).is_some_and(|accepted| length >= *accepted);
         let required_holders = if is_accepted { 1 } else { usize::from(grant.quorum.min(2)) };
-        if contained < needed && !is_accepted && !self.of_ended_packs.contains(&chunk) {
+        if covered_votes < needed && !is_accepted && !self.ended_pack_tails.contains(&chunk) {
             return Err(format!(
                 "{chunk} {version} is sealed at {length} bytes, which must cover {needed} of {votes:?}"
             ));
@@ -82,9 +82,9 @@ impl SealHistory {
 struct MasterVotes {
     registered: Registrations,
     /// The lengths of the votes that are still valid.
-    votes: BTreeMap<Version, Votes>,
+    votes: BTreeMap<VersionedChunk, Votes>,
     /// The chunks that this master has decided to seal.
-    decided: BTreeSet<Version>,
+    decided: BTreeSet<VersionedChunk>,
 }
 
 impl MasterVotes {
@@ -127,13 +127,14 @@ impl MasterVotes {
     }
 
     /// Checks the master's decision to seal, and returns the violation, if any.
-    fn on_decided(&mut self, history: &mut SealHistory, chunk_version: Version) -> Option<String> {
+    fn on_decided(&mut self, history: &mut SealHistory, chunk_version: VersionedChunk) -> Option<String> {
         let (chunk, version) = chunk_version;
         let votes = self.votes.get(&chunk_version).cloned().unwrap_or_default();
         let (count, needed) = (votes.len(), votes_needed(history.grants.get(&chunk_version)?));
         self.decided.insert(chunk_version);
         history.decisions.entry(chunk_version).or_default().push(votes);
-        let needs_votes = !history.of_ended_packs.contains(&chunk) && !history.accepted.contains_key(&chunk);
+        let needs_votes =
+            !history.ended_pack_tails.contains(&chunk) && !history.accepted.contains_key(&chunk);
         (needs_votes && count < needed).then(|| {
             format!("{chunk} {version} is being sealed on {count} valid votes, but {needed} are needed")
         })
@@ -214,17 +215,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
     });
     let violations = violations.clone();
-    let mut proposals_by_master: PerNode<BTreeSet<Version>> = PerNode::default();
+    let mut proposals_by_master: PerNode<BTreeSet<VersionedChunk>> = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
         let earlier_proposals = proposals_by_master.of(name);
         if earlier_proposals.is_empty() && master.proposed_seals().next().is_none() {
             return;
         }
-        let proposals: BTreeSet<Version> = master.proposed_seals().collect();
+        let proposals: BTreeSet<VersionedChunk> = master.proposed_seals().collect();
         let (history, masters) = &mut *lock(&state);
         for chunk_version in proposals.difference(earlier_proposals) {
             if master.catalog().is_tail_of_ended_pack(chunk_version.0) {
-                history.of_ended_packs.insert(chunk_version.0);
+                history.ended_pack_tails.insert(chunk_version.0);
             }
             if let Some(text) = masters.of(name).on_decided(history, *chunk_version) {
                 violations.add(NAME, text);

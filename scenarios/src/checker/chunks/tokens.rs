@@ -68,8 +68,8 @@ struct State {
     /// Each issued token's access, its server, and when it was last issued.
     issued: BTreeMap<Token, (Access, Address, Time)>,
     /// Reads and opens that must be rejected, by server, peer and request, with the reason.
-    reads: BTreeMap<(String, Peer, u64), String>,
-    opens: BTreeMap<(String, Peer, ChunkId), String>,
+    unauthorized_reads: BTreeMap<(String, Peer, u64), String>,
+    unauthorized_opens: BTreeMap<(String, Peer, ChunkId), String>,
     /// Reads that were requested with a valid token.
     valid_reads: BTreeSet<(String, Peer, u64)>,
     /// Requests for locations by users other than root, by master, connection and number.
@@ -120,7 +120,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             Message::Read(ReadMessage::Reply { read, result }) => {
                 let read = (from.to_owned(), to.clone(), *read);
-                let required_rejection = state.reads.remove(&read);
+                let required_rejection = state.unauthorized_reads.remove(&read);
                 if let (true, Err(ChunkError::Busy(reason))) = (state.valid_reads.remove(&read), result)
                     && reason.contains("was asked for with")
                 {
@@ -139,7 +139,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 }
             }
             Message::Append(AppendMessage::Failed { chunk, .. }) => {
-                state.opens.remove(&(from.to_owned(), to.clone(), *chunk));
+                state.unauthorized_opens.remove(&(from.to_owned(), to.clone(), *chunk));
             }
             message => {
                 // Once the first token with a byte range has been issued, files of different users may share
@@ -163,7 +163,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 }
                 for (token, access, address) in issued_tokens(message, state.uses_ranges) {
                     // After a clock jump, whole key periods have elapsed at once.
-                    if !cluster_handle.clock_jumped(from, keys_began(now, period))
+                    if !cluster_handle.clock_jumped(from, oldest_key_time(now, period))
                         && let Err(reason) = state.keys.check(now, period, &token, &address)
                     {
                         violations_handle
@@ -220,7 +220,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && token.key().is_some_and(|key| state.keys.received.contains(&(to.to_owned(), process, key)))
             && state.keys.servers.get(to) == Some(&token.server())
             && state.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
-            && !cluster_handle.clock_jumped(to, keys_began(world.now(), period))
+            && !cluster_handle.clock_jumped(to, oldest_key_time(world.now(), period))
             // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
             && cluster_handle.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
             && !token.is_private()
@@ -243,10 +243,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 ),
                 _,
             ) => {
-                state.reads.insert((to.to_owned(), peer.clone(), *read), reason);
+                state.unauthorized_reads.insert((to.to_owned(), peer.clone(), *read), reason);
             }
             (_, Access::Write(grant)) => {
-                state.opens.insert((to.to_owned(), peer.clone(), grant.chunk), reason);
+                state.unauthorized_opens.insert((to.to_owned(), peer.clone(), grant.chunk), reason);
             }
             _ => {}
         }
@@ -255,10 +255,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.world.observe_chunkserver(move |_, name, _| {
         // A rejected open was answered while it was handled, so any that remains was accepted.
         let mut state = lock(&state);
-        if state.opens.is_empty() {
+        if state.unauthorized_opens.is_empty() {
             return;
         }
-        let served: Vec<_> = state.opens.extract_if(.., |(node, ..), _| node == name).collect();
+        let served: Vec<_> = state.unauthorized_opens.extract_if(.., |(node, ..), _| node == name).collect();
         for ((_, peer, chunk), reason) in served {
             violations_handle.add(NAME, format!("{name} opens {chunk} for {peer} {reason}"));
         }
@@ -266,7 +266,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 /// Returns a time before the master sent any key that is still in use.
-fn keys_began(now: Time, period: Span) -> Time {
+fn oldest_key_time(now: Time, period: Span) -> Time {
     Time(now.0.saturating_sub(4 * period.0))
 }
 
@@ -316,29 +316,23 @@ fn issued_tokens(message: &Message, uses_ranges: bool) -> Vec<(Token, Access, Ad
                 if let Some(decode) = &extent.decode {
                     let access = Access::Decode(Box::new(decode.ticket.clone()), bytes.clone());
                     let locations = decode.decoders.iter().map(|decoder| &decoder.place);
-                    issued_tokens.extend(
-                        locations.filter_map(|at| Some((at.token?, access.clone(), at.address.clone()))),
-                    );
+                    issued_tokens.extend(locations.filter_map(|location| {
+                        Some((location.token?, access.clone(), location.address.clone()))
+                    }));
                 }
                 // Use the file's range of the chunk, whatever range the token itself claims.
                 let access = match uses_ranges && !is_tail {
                     true => Access::Read(chunk, Some(extent.chunk.version), bytes),
                     false => Access::whole(chunk),
                 };
-                issued_tokens.extend(
-                    extent
-                        .replicas
-                        .iter()
-                        .filter_map(|at| Some((at.token?, access.clone(), at.address.clone()))),
-                );
+                issued_tokens.extend(extent.replicas.iter().filter_map(|location| {
+                    Some((location.token?, access.clone(), location.address.clone()))
+                }));
                 for shard in extent.group.iter().flat_map(|group| &group.members) {
                     let access = Access::whole(shard.chunk.chunk);
-                    issued_tokens.extend(
-                        shard
-                            .replicas
-                            .iter()
-                            .filter_map(|at| Some((at.token?, access.clone(), at.address.clone()))),
-                    );
+                    issued_tokens.extend(shard.replicas.iter().filter_map(|location| {
+                        Some((location.token?, access.clone(), location.address.clone()))
+                    }));
                 }
             }
             issued_tokens

@@ -44,9 +44,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
             ..
         } => {
-            let last = state.granted.entry(grant.chunk).or_insert(grant.version);
+            let latest_version = state.granted.entry(grant.chunk).or_insert(grant.version);
             // Responses can be reordered, so compare versions with the seal and not with each other.
-            *last = grant.version.max(*last);
+            *latest_version = grant.version.max(*latest_version);
             if let Some(sealed) = state.sealed.get(&grant.chunk)
                 && grant.version > sealed.version
             {
@@ -72,14 +72,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             if std::mem::replace(&mut term, term_of(master)).0 != term.0 {
                 applied = 0;
             }
-            let now = master.applied_index();
-            if now < applied {
+            let index = master.applied_index();
+            if index < applied {
                 violations_handle.add(
                     NAME,
-                    format!("the log went back from {applied} to {now}; ready before: {was_ready}"),
+                    format!("the log went back from {applied} to {index}; ready before: {was_ready}"),
                 );
             }
-            applied = now;
+            applied = index;
         }
         was_ready = ready;
     });

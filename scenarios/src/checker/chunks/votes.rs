@@ -129,10 +129,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
     world.observe_messages(move |now, from, _, message| {
         let state = &mut *lock(&state);
-        if let Some(old) =
+        if let Some(evicted_chunk) =
             grant_in(message).and_then(|grant| remember_grant(&mut state.grants, grant.chunk, grant))
         {
-            state.replicas.retain(|(chunk, _), _| *chunk != old);
+            state.replicas.retain(|(chunk, _), _| *chunk != evicted_chunk);
         }
         match message {
             Message::ToServer(
@@ -143,18 +143,18 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 state.finalized.insert(*chunk);
             }
             Message::Append(AppendMessage::Ready { chunk, version, ends }) => {
-                let Some(own) = ends.first() else { return };
+                let Some(ready_end) = ends.first() else { return };
                 let history = state.history(*chunk, from);
-                history.ready = history.ready.max(*own);
+                history.ready = history.ready.max(*ready_end);
                 let shorter_vote =
-                    history.vote.filter(|other| other.length < *own && other.version == *version);
+                    history.vote.filter(|other| other.length < *ready_end && other.version == *version);
                 if let Some(vote) = shorter_vote
                     && !history.lost_journal(&cluster, from)
                 {
                     violations.add(
                         NAME,
                         format!(
-                            "{from} is READY for {own} bytes of {chunk} {version}, but voted {}",
+                            "{from} is READY for {ready_end} bytes of {chunk} {version}, but voted {}",
                             vote.length
                         ),
                     );
@@ -239,8 +239,8 @@ fn retracted_votes(
         cluster.had_io_error(server, |error| may_affect(error.path(), chunk))
             || cluster.was_damaged(server, |damage| may_affect(&damage.path, chunk))
     };
-    let own = state.replicas.iter().filter(|((_, holder), _)| holder == server);
-    let retracted = own.filter_map(|((chunk, _), history)| {
+    let histories = state.replicas.iter().filter(|((_, holder), _)| holder == server);
+    let retracted = histories.filter_map(|((chunk, _), history)| {
         let vote = history.vote?;
         let is_shorter = match replicas.get(chunk) {
             Some(replica) => {

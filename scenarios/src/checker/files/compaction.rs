@@ -127,12 +127,12 @@ impl ChunkUsage {
     fn is_separable(&self) -> bool {
         let files = || self.files.iter().zip(&self.classes);
         let overlaps = |one: &Range<u64>, other: &Range<u64>| one.start < other.end && other.start < one.end;
-        let is_tied = |(bytes, class)| {
+        let overlaps_other_class = |(bytes, class)| {
             files().any(|(others, other_class)| other_class != class && overlaps(bytes, others))
         };
         self.classes.iter().any(|class| *class != self.classes[0])
             && self.snapshots.is_empty()
-            && !files().any(is_tied)
+            && !files().any(overlaps_other_class)
     }
 
     fn freed_by_deleting(&self, snapshot: usize) -> u64 {

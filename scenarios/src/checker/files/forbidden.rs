@@ -27,7 +27,7 @@ const NAME: &str = "forbidden";
 /// A directory and a file of the owner, and a file of the user.
 const DIRECTORY: &str = "/forbidden/owned";
 const FILE: &str = "/forbidden/owned/file";
-const OWN: &str = "/forbidden/own";
+const GUEST_FILE: &str = "/forbidden/own";
 /// Unused names, in the owner's directory and where the user may create files.
 const INSIDE: &str = "/forbidden/owned/new";
 const OUTSIDE: &str = "/forbidden/new";
@@ -38,15 +38,15 @@ const GROUP: &str = "visitors";
 
 /// The permissions of the owner's directory and file.
 #[derive(Clone, Debug)]
-struct Grant {
+struct GuestRights {
     directory: Rights,
     file: Rights,
     /// Whether the user holds the file open, as far as the permissions allow it.
     is_held: bool,
 }
 
-impl Grant {
-    fn draw(rng: &mut Rng) -> Grant {
+impl GuestRights {
+    fn draw(rng: &mut Rng) -> GuestRights {
         let mut draw_rights = || {
             let access = match rng.chance(1, 2) {
                 true => Acl::draw(rng, &["guest"], &[GROUP, "outsiders"]),
@@ -59,7 +59,7 @@ impl Grant {
         if directory.grants(&identity("guest"), WRITE | SEARCH) {
             directory.special = STICKY;
         }
-        Grant { directory, file, is_held: rng.chance(1, 2) }
+        GuestRights { directory, file, is_held: rng.chance(1, 2) }
     }
 
     fn directory_allows(&self, bits: u8) -> bool {
@@ -81,15 +81,16 @@ fn acting<'a, C>(client: &'a C, user: &str) -> Acting<'a, C> {
 
 pub(crate) async fn check(cluster: &Cluster, violations: &Violations) {
     let mut rng = cluster.world.rng(NAME);
-    let grant = Grant::draw(&mut rng);
+    let guest_rights = GuestRights::draw(&mut rng);
     let attempts = async {
-        Answer::Ok([try_all(cluster, &grant).await?, indirect::try_all(cluster, &mut rng).await?].concat())
+        Answer::Ok(
+            [try_all(cluster, &guest_rights).await?, indirect::try_all(cluster, &mut rng).await?].concat(),
+        )
     };
     match attempts.await {
         Ok(allowed) if allowed.is_empty() => {}
-        Ok(allowed) => {
-            violations.add(NAME, format!("another user is not denied {}, with {grant:?}", allowed.join("; ")))
-        }
+        Ok(allowed) => violations
+            .add(NAME, format!("another user is not denied {}, with {guest_rights:?}", allowed.join("; "))),
         Err(error) => violations.add(NAME, format!("a permitted request fails: {error}")),
     }
 }
@@ -112,18 +113,18 @@ async fn set_rights(root: &impl Caller, path: &str, rights: &Rights) -> Answer<F
 }
 
 /// Returns the forbidden requests that were not denied.
-async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
+async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> Answer<Vec<String>> {
     use MasterRequest as R;
     let root = &cluster.clients[0];
-    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     master(root, R::Mkdir { path: "/forbidden".into(), parents: false, mode: 0o1777 }).await?;
     master(owner, R::Mkdir { path: DIRECTORY.into(), parents: false, mode: 0o700 }).await?;
-    let own = put(cluster, user, OWN).await?;
+    let guest_file = put(cluster, guest, GUEST_FILE).await?;
     put(cluster, owner, FILE).await?;
     put(cluster, owner, INSIDE).await?;
-    let file = set_rights(root, FILE, &grant.file).await?;
-    let deleted = set_rights(root, INSIDE, &grant.file).await?;
-    set_rights(root, DIRECTORY, &grant.directory).await?;
+    let file = set_rights(root, FILE, &guest_rights.file).await?;
+    let deleted = set_rights(root, INSIDE, &guest_rights.file).await?;
+    set_rights(root, DIRECTORY, &guest_rights.directory).await?;
     master(root, R::CreateSnapshot { path: DIRECTORY.into(), name: SNAPSHOT.into() }).await?;
     master(owner, R::Delete { path: INSIDE.into(), recursive: false }).await?;
     let in_snapshot =
@@ -131,13 +132,14 @@ async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
     let keeps_trash = crate::plan::keeps_trash(&cluster.shape);
     // The owner's hold must give other users nothing.
     let lease = begin_lease(owner).await?;
-    let own_lease = begin_lease(user).await?;
+    let guest_lease = begin_lease(guest).await?;
     hold_files(owner, lease, Some(Hold { file: file.node, is_writable: true }), None).await?;
 
     let mut allowed = Vec::new();
-    for (is_writable, bits) in [(false, READ), (true, WRITE)].into_iter().filter(|_| grant.is_held) {
-        let refused = hold_files(user, own_lease, Some(Hold { file: file.node, is_writable }), None).await?;
-        if refused.is_empty() && !grant.allows(bits) {
+    for (is_writable, bits) in [(false, READ), (true, WRITE)].into_iter().filter(|_| guest_rights.is_held) {
+        let refused =
+            hold_files(guest, guest_lease, Some(Hold { file: file.node, is_writable }), None).await?;
+        if refused.is_empty() && !guest_rights.allows(bits) {
             allowed.push(format!("a hold with permission {bits}"));
         }
     }
@@ -147,26 +149,26 @@ async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
         R::EndPack { pack: lease },
         R::SetLock {
             holder: lease,
-            file: own.node,
-            lock: Owner { file: own.node, id: 1, whole: true }.free(),
+            file: guest_file.node,
+            lock: Owner { file: guest_file.node, id: 1, whole: true }.free(),
         },
     ];
     for entry in trash(owner).await?.into_iter().filter(|_| keeps_trash) {
         requests.push(R::Restore { entry: Some(entry.id), path: entry.path, to: Some(OUTSIDE.into()) });
         requests.push(R::PurgeTrash { entries: vec![entry.id] });
     }
-    allowed.extend(trash(user).await?.into_iter().map(|entry| format!("the trash entry {}", entry.path)));
-    if !grant.allows(READ) {
+    allowed.extend(trash(guest).await?.into_iter().map(|entry| format!("the trash entry {}", entry.path)));
+    if !guest_rights.allows(READ) {
         let copies = [in_snapshot.id].into_iter().chain(keeps_trash.then_some(deleted.id));
         requests.extend(copies.map(|file| R::LocateFile { file, offset: 0, length: 1 }));
-        let file_status = status(user, "Stat", R::Stat { path: FILE.into() }).await;
+        let file_status = status(guest, "Stat", R::Stat { path: FILE.into() }).await;
         if file_status.is_ok_and(|file_status| file_status.crc != 0) {
             allowed.push("the file's checksum".to_owned());
         }
     }
     requests.extend(root_only_requests(cluster));
     requests.extend(owner_only_requests(file.node));
-    requests.extend(ungranted_requests(grant, &file, own.node));
+    requests.extend(ungranted_requests(guest_rights, &file, guest_file.node));
     let data = Bytes::from_static(b"forbidden");
     let edits = [
         FileEdit::Append { data: data.clone() },
@@ -180,9 +182,9 @@ async fn try_all(cluster: &Cluster, grant: &Grant) -> Answer<Vec<String>> {
         pack_key: file.pack_key,
         edits: vec![edit],
     };
-    let edits = edits.into_iter().filter(|_| !grant.allows(WRITE)).map(edit);
+    let edits = edits.into_iter().filter(|_| !guest_rights.allows(WRITE)).map(edit);
     for request in requests.into_iter().map(ClientRequest::Master).chain(edits) {
-        let result = user.call(request.clone()).await;
+        let result = guest.call(request.clone()).await;
         if !is_denied(&result) {
             allowed.push(format!("{request:?} returns {result:?}"));
         }
@@ -205,7 +207,7 @@ fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
     use MasterRequest as R;
     let server = cluster.catalog(|catalog| catalog.places().next().map(|(id, _)| id)).flatten();
     let mut requests = vec![
-        R::Chown { path: OWN.into(), owner: Some("owner".into()), group: None },
+        R::Chown { path: GUEST_FILE.into(), owner: Some("owner".into()), group: None },
         R::SetQuota {
             path: DIRECTORY.into(),
             limits: QuotaLimits { bytes: Some(1), ..QuotaLimits::default() },
@@ -217,7 +219,7 @@ fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
         R::RecoverLog { path: FILE.into(), chunk: None, accept: Some(0) },
         R::LocateChunks { chunks: vec![ChunkId(1)] },
         R::ListScattered { from: None, rest_ms: 0 },
-        R::Chown { path: OWN.into(), owner: None, group: Some("outsiders".into()) },
+        R::Chown { path: GUEST_FILE.into(), owner: None, group: Some("outsiders".into()) },
         R::MakeNode {
             path: OUTSIDE.into(),
             mode: 0o600,
@@ -259,7 +261,7 @@ fn owner_only_requests(file: FileId) -> Vec<MasterRequest> {
         R::DeleteFiles { files: vec![FileToDelete { path: path(), only: None }] },
         R::Unlink { path: path(), directory: false, keep_ms: Some(0) },
         R::BeginUpload { path: path(), replace: true, mode: 0o644, options },
-        R::Concat { sources: vec![OWN.into()], to: path(), replace: true, mode: 0o644 },
+        R::Concat { sources: vec![GUEST_FILE.into()], to: path(), replace: true, mode: 0o644 },
         R::CreateSnapshot { path: directory(), name: "new".into() },
         R::RenameSnapshot { path: directory(), from: name(), to: "new".into() },
         R::RestoreSnapshot { path: directory(), name: name(), keep_as: "new".into() },
@@ -267,7 +269,7 @@ fn owner_only_requests(file: FileId) -> Vec<MasterRequest> {
         R::DeleteSnapshot { path: directory(), name: name() },
         R::DeleteWithSnapshots { path: directory(), recursive: true, dry_run: false },
     ];
-    requests.extend([(FILE, OWN), (OWN, FILE)].into_iter().flat_map(|(from, to)| {
+    requests.extend([(FILE, GUEST_FILE), (GUEST_FILE, FILE)].into_iter().flat_map(|(from, to)| {
         rename_requests(from, to).into_iter().chain([R::Exchange { first: from.into(), second: to.into() }])
     }));
     requests
@@ -290,14 +292,18 @@ fn rename_requests(from: &str, to: &str) -> [MasterRequest; 4] {
 }
 
 /// The requests that another grant would permit.
-fn ungranted_requests(grant: &Grant, status: &FileStatus, own: FileId) -> Vec<MasterRequest> {
+fn ungranted_requests(
+    guest_rights: &GuestRights,
+    status: &FileStatus,
+    guest_file: FileId,
+) -> Vec<MasterRequest> {
     use MasterRequest as R;
     let (file, options, mode, mut requests) = (status.node, StorageOptions::default(), 0o644, Vec::new());
-    if !grant.allows(READ) {
+    if !guest_rights.allows(READ) {
         for path in [FILE.to_owned(), format!("{DIRECTORY}/.snapshot/{SNAPSHOT}/file")] {
             requests.push(R::Locate { path: path.clone(), offset: 0, length: 1 });
             requests.push(R::Concat {
-                sources: vec![OWN.into(), path],
+                sources: vec![GUEST_FILE.into(), path],
                 to: OUTSIDE.into(),
                 replace: true,
                 mode,
@@ -309,7 +315,7 @@ fn ungranted_requests(grant: &Grant, status: &FileStatus, own: FileId) -> Vec<Ma
             R::Link { file, to: OUTSIDE.into() },
         ]);
     }
-    if !grant.allows(WRITE) {
+    if !guest_rights.allows(WRITE) {
         requests.extend([
             R::OpenTail { file: status.id, term: ExclusiveWriter::NONE, avoid: Vec::new() },
             R::TakeTail { file: status.id },
@@ -319,24 +325,24 @@ fn ungranted_requests(grant: &Grant, status: &FileStatus, own: FileId) -> Vec<Ma
             R::Link { file, to: OUTSIDE.into() },
         ]);
     }
-    if !grant.directory_allows(READ) {
+    if !guest_rights.directory_allows(READ) {
         requests.extend([
             R::List { path: DIRECTORY.into(), after: None, limit: 10 },
             R::List { path: format!("{DIRECTORY}/.snapshot/{SNAPSHOT}"), after: None, limit: 10 },
             R::DiffSnapshots { path: DIRECTORY.into(), from: SNAPSHOT.into(), to: None, after: None },
         ]);
     }
-    if !grant.directory_allows(SEARCH) {
+    if !guest_rights.directory_allows(SEARCH) {
         requests.extend([R::Stat { path: FILE.into() }, R::StatFile { file }, R::Xattrs { file }]);
     }
-    if !grant.directory_allows(WRITE | SEARCH) {
-        requests.extend(rename_requests(OWN, INSIDE));
+    if !guest_rights.directory_allows(WRITE | SEARCH) {
+        requests.extend(rename_requests(GUEST_FILE, INSIDE));
         requests.extend([
             R::Mkdir { path: format!("{INSIDE}/below"), parents: true, mode },
             R::CreateFile { path: INSIDE.into(), mode, options },
             R::MakeNode { path: INSIDE.into(), mode, kind: FileKind::Link, target: "a".into(), options },
             R::MakeUnnamed { directory: DIRECTORY.into(), mode, options },
-            R::Link { file: own, to: INSIDE.into() },
+            R::Link { file: guest_file, to: INSIDE.into() },
         ]);
     }
     requests

@@ -35,8 +35,8 @@ const DRIFT: u64 = 20;
 const SLACK: Span = Span::from_ms(5_000);
 const STEP: Span = Span::from_ms(200);
 
-const ALL: LockPlace = LockPlace { whole: false, from: 0, to: u64::MAX };
-const WHOLE: LockPlace = LockPlace { whole: true, from: 0, to: u64::MAX };
+const ALL_BYTES: LockPlace = LockPlace { whole: false, from: 0, to: u64::MAX };
+const WHOLE_FILE: LockPlace = LockPlace { whole: true, from: 0, to: u64::MAX };
 
 /// The running programs of a run.
 type Programs = Vec<Box<dyn Future<Output = ()> + Send + Unpin>>;
@@ -47,7 +47,7 @@ fn pack_lifetime_ms(cluster: &Cluster) -> u64 {
 }
 
 /// Starts the programs of a plan, each at its scheduled time.
-pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Programs {
+pub fn start_programs(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Programs {
     let pack_lifetime_ms = pack_lifetime_ms(cluster);
     let ledger =
         Arc::new(Mutex::new(Ledger::new(Span::from_ms(pack_lifetime_ms - pack_lifetime_ms / DRIFT))));
@@ -121,7 +121,7 @@ impl Program {
     }
 
     /// Acquires, converts or releases a lock, or writes.
-    async fn take_turn(&mut self, writes: bool) -> Result<(), String> {
+    async fn take_turn(&mut self, must_write: bool) -> Result<(), String> {
         let number = self.rng.below(FILES);
         let Some((file, replicas)) = self.open_file(number).await else { return Ok(()) };
         let Some(holder) = self.ensure_pack().await else { return Ok(()) };
@@ -129,17 +129,17 @@ impl Program {
         let process = self.number;
         let lock = |kind, range| Lock { owner, process, kind, place: range };
         match self.rng.below(8) {
-            _ if writes => self.write(holder, file, replicas).await,
+            _ if must_write => self.write(holder, file, replicas).await,
             0 => self.write(holder, file, replicas).await,
             1 | 2 => {
-                self.set(holder, file, lock(LockKind::Free, WHOLE)).await?;
-                self.set(holder, file, lock(LockKind::Free, ALL)).await
+                self.set_lock(holder, file, lock(LockKind::Free, WHOLE_FILE)).await?;
+                self.set_lock(holder, file, lock(LockKind::Free, ALL_BYTES)).await
             }
             _ => {
                 let kinds = [LockKind::Exclusive, LockKind::Exclusive, LockKind::Shared, LockKind::Free];
                 let kind = kinds[self.rng.below(4) as usize];
                 let range = self.random_range();
-                self.set(holder, file, lock(kind, range)).await
+                self.set_lock(holder, file, lock(kind, range)).await
             }
         }
     }
@@ -150,7 +150,7 @@ impl Program {
         let from = self.rng.below(BYTES as u64);
         let to = if self.rng.chance(1, 3) { from } else { from + self.rng.below(last - from + 1) };
         match self.rng.below(5) {
-            0 => WHOLE,
+            0 => WHOLE_FILE,
             _ => LockPlace { whole: false, from, to: if to == last { u64::MAX } else { to } },
         }
     }
@@ -181,22 +181,24 @@ impl Program {
         ledger
     }
 
-    async fn set(&mut self, holder: FileId, file: FileId, requested: Lock) -> Result<(), String> {
+    async fn set_lock(&mut self, holder: FileId, file: FileId, requested: Lock) -> Result<(), String> {
         let lock_request = LockRequest { at: self.now(), holder, file, lock: &requested };
         self.ledger().on_request(lock_request);
         let result =
             master(&self.client, MasterRequest::SetLock { holder, file, lock: requested.clone() }).await;
         match result {
             Ok(_) => self.ledger().on_granted(lock_request, self.now()),
-            Err(ClientError::Master(MasterError::Taken { .. })) => self.test(holder, file, &requested).await,
+            Err(ClientError::Master(MasterError::Taken { .. })) => {
+                self.test_lock(holder, file, &requested).await
+            }
             Err(error) => self.forget_holder(holder, &error),
         }
     }
 
     /// Checks which conflicting lock the master reports.
-    async fn test(&mut self, holder: FileId, file: FileId, requested: &Lock) -> Result<(), String> {
+    async fn test_lock(&mut self, holder: FileId, file: FileId, requested: &Lock) -> Result<(), String> {
         let lock_request = LockRequest { at: self.now(), holder, file, lock: requested };
-        let before = self.ledger().certain_conflicts(lock_request, self.now());
+        let conflicts_before = self.ledger().certain_conflicts(lock_request, self.now());
         let request = MasterRequest::TestLock { holder, file, lock: requested.clone() };
         let conflicting = match master(&self.client, request).await {
             Ok(MasterReply::Lock(conflicting)) => conflicting,
@@ -205,7 +207,7 @@ impl Program {
         };
         let ledger = self.ledger();
         let mut conflicts_now = ledger.certain_conflicts(lock_request, self.now());
-        conflicts_now.retain(|conflict| before.contains(conflict));
+        conflicts_now.retain(|conflict| conflicts_before.contains(conflict));
         match conflicts_now.first() {
             Some((other, ..)) if conflicting.kind == LockKind::Free => {
                 let (host, other) = (&self.host, ledger.host(*other));
@@ -300,15 +302,15 @@ pub async fn check(cluster: &Cluster, programs: Programs, violations: &Violation
     }
     let client = &cluster.clients[0];
     let until = cluster.world.now() + Span::from_ms(pack_lifetime_ms(cluster) * (DRIFT + 1) / DRIFT) + SLACK;
-    let mut last = "nothing can be locked".to_owned();
+    let mut last_error = "nothing can be locked".to_owned();
     while cluster.world.now() < until {
         match lock_all(client).await {
             Ok(()) => return,
-            Err(text) => last = text,
+            Err(text) => last_error = text,
         }
         cluster.world.sleep(STEP).await;
     }
-    violations.add(NAME, format!("all programs have ended, and {last}"));
+    violations.add(NAME, format!("all programs have ended, and {last_error}"));
 }
 
 async fn lock_all(client: &ClientHandle) -> Result<(), String> {
@@ -316,7 +318,7 @@ async fn lock_all(client: &ClientHandle) -> Result<(), String> {
     let mut result = Ok(());
     for number in 0..FILES {
         let Some((file, _)) = open_or_create(client, number).await else { continue };
-        for range in [ALL, WHOLE] {
+        for range in [ALL_BYTES, WHOLE_FILE] {
             let lock = Lock { owner: 1, process: u32::MAX, kind: LockKind::Exclusive, place: range };
             let response = master(client, MasterRequest::SetLock { holder, file, lock }).await;
             result = result.and(response.map(drop).map_err(|error| format!("{ROOT}/{number}: {error}")));

@@ -29,7 +29,7 @@ pub struct Followers {
 }
 
 /// Starts a follower, from offset 0, for each file that the plan appends to.
-pub fn follow(cluster: &Cluster, plan: &Plan, ledger: &Ledger) -> Followers {
+pub fn start_followers(cluster: &Cluster, plan: &Plan, ledger: &Ledger) -> Followers {
     let steps = plan.users.iter().flatten().filter(|step| is_log(&step.operation));
     let paths: BTreeSet<String> =
         steps.flat_map(|step| step.operation.paths()).map(ToOwned::to_owned).collect();

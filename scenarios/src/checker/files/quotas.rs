@@ -29,7 +29,7 @@ const RESOURCES: [&str; 2] = ["bytes", "inodes"];
 type Tails = BTreeMap<FileId, ChunkId>;
 
 /// What the checker knows about a limited directory.
-struct Limited {
+struct LimitedDirectory {
     limits: QuotaLimits,
     /// Bytes and inodes.
     used: [u64; 2],
@@ -58,7 +58,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
 #[derive(Default)]
 struct Replay {
     catalog: Catalog,
-    limited: BTreeMap<FileId, Limited>,
+    limited: BTreeMap<FileId, LimitedDirectory>,
 }
 
 impl Replay {
@@ -79,7 +79,7 @@ impl Replay {
             let is_live = |_: &_| catalog.stat_file(&root(), directory).is_ok();
             let Some(usage) = catalog.counters(directory).filter(is_live) else { continue };
             let used = [usage.bytes, usage.inodes()];
-            let new = || Limited { limits, used, tails: None, delegated: BTreeMap::new() };
+            let new = || LimitedDirectory { limits, used, tails: None, delegated: BTreeMap::new() };
             let mut limited =
                 before.remove(&directory).filter(|known| known.limits == limits).unwrap_or_else(new);
             limited.advance(catalog, directory, used, &command.change, &open_tails).map_err(|text| {
@@ -95,7 +95,7 @@ impl Replay {
 
     /// Returns whether a refusal quotes a real limit and the real usage, and needs more than is free.
     fn justifies(&self, refusal: &QuotaViolation) -> bool {
-        let matches_refusal = |Limited { limits, used, .. }: &Limited| {
+        let matches_refusal = |LimitedDirectory { limits, used, .. }: &LimitedDirectory| {
             [(limits.bytes, used[0]), (limits.inodes, used[1])].contains(&(Some(refusal.limit), refusal.used))
                 || limits.snapshots == Some(refusal.limit)
         };
@@ -105,7 +105,7 @@ impl Replay {
     }
 }
 
-impl Limited {
+impl LimitedDirectory {
     /// Checks the usage after a record. `open_tails` has the tails from before it.
     fn advance(
         &mut self,

@@ -25,7 +25,7 @@ const WITHIN: Span = Span::from_ms(45_000);
 const STEP: Span = Span::from_ms(1_000);
 /// Long enough for the master to evaluate the schedules twice.
 const TWO_EVALUATIONS: Span = Span::from_ms(22_000);
-const YEAR: u64 = 365 * 24;
+const YEAR_HOURS: u64 = 365 * 24;
 /// The number of hours to simulate. The master sees the start of all but the first.
 const HOURS: u64 = 3;
 const RETENTION: Schedule = Schedule { hourly: 2, daily: 1, weekly: 1 };
@@ -53,31 +53,31 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violation
 
 async fn simulate_hours(cluster: &Cluster) -> Result<(), String> {
     let client = &cluster.clients[0];
-    let old = list(client).await?;
+    let preexisting = list(client).await?;
     // Clear the schedule first: an identical one may exist, whose snapshots were deleted when the cluster was
     // full.
     set_schedule(client, Schedule::default()).await?;
     set_schedule(client, RETENTION).await?;
     for hour in 0..HOURS {
         set_clocks(cluster, hour as i64);
-        wait_for_retention(cluster, hour, &old).await?;
+        wait_for_retention(cluster, hour, &preexisting).await?;
     }
     let mut scheduled = list(client).await?;
-    scheduled.retain(|snapshot| snapshot.by_schedule && !is_among(snapshot, &old));
+    scheduled.retain(|snapshot| snapshot.by_schedule && !is_among(snapshot, &preexisting));
     if let Some(SnapshotStatus { path, name, period, .. }) = scheduled.pop() {
         let request = MasterRequest::DeleteSnapshot { path, name: name.clone() };
         master(client, request).await.map_err(|error| format!("{name} can't be deleted: {error}"))?;
         cluster.world.sleep(TWO_EVALUATIONS).await;
-        let now = list(client).await?;
-        if now.iter().any(|snapshot| snapshot.period == period && !is_among(snapshot, &old)) {
+        let current = list(client).await?;
+        if current.iter().any(|snapshot| snapshot.period == period && !is_among(snapshot, &preexisting)) {
             return Err(format!("{name} was deleted, but has been recreated"));
         }
-        scheduled.retain(|snapshot| is_among(snapshot, &now));
+        scheduled.retain(|snapshot| is_among(snapshot, &current));
     }
-    set_clocks(cluster, YEAR as i64);
+    set_clocks(cluster, YEAR_HOURS as i64);
     cluster.world.sleep(TWO_EVALUATIONS).await;
-    let now = list(client).await?;
-    match scheduled.iter().find(|snapshot| !is_among(snapshot, &now)) {
+    let current = list(client).await?;
+    match scheduled.iter().find(|snapshot| !is_among(snapshot, &current)) {
         Some(deleted) => Err(format!("{} was deleted after the clocks jumped a year ahead", deleted.name)),
         None => Ok(()),
     }
@@ -102,13 +102,17 @@ pub(super) async fn list(client: &ClientHandle) -> Result<Vec<SnapshotStatus>, S
     }
 }
 
-async fn wait_for_retention(cluster: &Cluster, hour: u64, old: &[SnapshotStatus]) -> Result<(), String> {
+async fn wait_for_retention(
+    cluster: &Cluster,
+    elapsed_hours: u64,
+    preexisting: &[SnapshotStatus],
+) -> Result<(), String> {
     let (world, until) = (&cluster.world, cluster.world.now() + WITHIN);
     loop {
         let snapshots = list(&cluster.clients[0]).await?;
         let leader = cluster.leader();
-        let now = world.wall_clock(&leader).at(world.clock(&leader)).0 + hour * HOUR_MS;
-        let result = check_retention(&snapshots, old, now, hour);
+        let now = world.wall_clock(&leader).at(world.clock(&leader)).0 + elapsed_hours * HOUR_MS;
+        let result = check_retention(&snapshots, preexisting, now, elapsed_hours);
         if result.is_ok() || world.now() > until {
             return result;
         }
@@ -117,12 +121,12 @@ async fn wait_for_retention(cluster: &Cluster, hour: u64, old: &[SnapshotStatus]
 }
 
 /// Checks that the snapshots of the current hour, day and week exist, and those of as many earlier hours as
-/// are retained. There may be additional `old` ones, which wrong clocks may have created.
+/// are retained. There may be additional `preexisting` ones, which wrong clocks may have created.
 fn check_retention(
     snapshots: &[SnapshotStatus],
-    old: &[SnapshotStatus],
+    preexisting: &[SnapshotStatus],
     now: u64,
-    hour: u64,
+    elapsed_hours: u64,
 ) -> Result<(), String> {
     // Weeks begin on Monday; 1970 began on a Thursday.
     for (kind, keep, period_ms, shift) in [
@@ -135,13 +139,13 @@ fn check_retention(
         let periods: BTreeSet<u64> =
             scheduled().map(|snapshot| (snapshot.at.0 + shift) / period_ms).collect();
         let last = (now + shift) / period_ms;
-        let first = last - if period_ms == HOUR_MS { hour.min(u64::from(keep) - 1) } else { 0 };
+        let first = last - if period_ms == HOUR_MS { elapsed_hours.min(u64::from(keep) - 1) } else { 0 };
         if (first..=last).any(|period| !periods.contains(&period))
-            || scheduled().filter(|snapshot| !is_among(snapshot, old)).count() > usize::from(keep)
+            || scheduled().filter(|snapshot| !is_among(snapshot, preexisting)).count() > usize::from(keep)
         {
             let names: Vec<&str> = scheduled().map(|snapshot| snapshot.name.as_str()).collect();
             return Err(format!(
-                "{hour} h after a schedule was set for {keep} {kind} snapshots there are {names:?}"
+                "{elapsed_hours} h after a schedule was set for {keep} {kind} snapshots there are {names:?}"
             ));
         }
     }

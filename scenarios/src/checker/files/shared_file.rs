@@ -202,17 +202,17 @@ impl User {
         let newcomer = self.newcomer.clone();
         let count = cluster.shape.master.remembered_clients;
         let world_handle = world.clone();
-        let mut unsent = Some((masters.clone(), host.clone()));
+        let mut pending_partition = Some((masters.clone(), host.clone()));
         // The task below heals the partition, so the observer must not act after that task has given up.
         let is_cut_off = Arc::new(AtomicBool::new(false));
-        let is_edit_sent = is_cut_off.clone();
+        let is_cut_off_handle = is_cut_off.clone();
         world.observe_messages(move |_, from, _, message| {
             let is_edit = matches!(message, Message::MasterRequest { body: MasterRequest::Edit { .. }, .. });
-            if let Some((masters, host)) =
-                unsent.take_if(|(_, host)| is_edit && host == from && Arc::strong_count(&is_edit_sent) > 1)
+            if let Some((masters, host)) = pending_partition
+                .take_if(|(_, host)| is_edit && host == from && Arc::strong_count(&is_cut_off_handle) > 1)
             {
                 world_handle.partition(&masters, &[host]);
-                is_edit_sent.store(true, Relaxed);
+                is_cut_off_handle.store(true, Relaxed);
             }
         });
         cluster.world.spawn(async move {

@@ -35,7 +35,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     let storage = Storage { chunk_bytes: CHUNK_BYTES, ..Storage::default() };
     let put = Operation::put(PATH, content, true, client.frame_bytes, storage);
     let writer =
-        Slowly { client: &cluster.clients[0], world: &cluster.world, pause: Span::from_ms(pause_ms) };
+        SlowWriter { client: &cluster.clients[0], world: &cluster.world, pause: Span::from_ms(pause_ms) };
     let outcome = perform(&writer, &put).await;
     if !matches!(outcome, Outcome::Stored { .. }) {
         let text = format!("a file that was written to every {pause_ms} ms: {}", outcome.brief());
@@ -44,13 +44,13 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
 }
 
 /// A caller that pauses before each write.
-struct Slowly<'a> {
+struct SlowWriter<'a> {
     client: &'a ClientHandle,
     world: &'a World,
     pause: Span,
 }
 
-impl Caller for Slowly<'_> {
+impl Caller for SlowWriter<'_> {
     async fn call(&self, request: ClientRequest) -> ClientResult {
         if matches!(request, ClientRequest::Write { .. }) {
             self.world.sleep(self.pause).await;

@@ -36,7 +36,7 @@ pub struct Snapshots(Arc<Mutex<Vec<SnapshotReads>>>);
 
 /// Creates the snapshots of a plan at their scheduled times, and reads the shared names in each. The
 /// result is ready once those reads have ended.
-pub fn follow(
+pub fn start_snapshots(
     cluster: &Cluster,
     plan: &Plan,
     names: &[String],

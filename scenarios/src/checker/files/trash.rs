@@ -29,7 +29,7 @@ const CONTENT: Content = Content { number: u32::MAX, length: 5_000 };
 const SLACK: Span = Span::from_ms(500);
 
 /// The size of the wall clock jump.
-const YEARS_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
+const TEN_YEARS_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
 /// How long the clock stays wrong, which is enough for the master to free expired entries.
 const WRONG_CLOCK_DURATION: Span = Span::from_ms(200);
 
@@ -58,7 +58,7 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     if !has_short_retention(cluster) {
         let leader = cluster.leader();
         let correct = world.wall_clock(&leader);
-        let wrong = WallClock { at_zero: UnixMs(correct.at_zero.0 + YEARS_MS) };
+        let wrong = WallClock { at_zero: UnixMs(correct.at_zero.0 + TEN_YEARS_MS) };
         for clock in [wrong, correct] {
             world.tell(&leader, MasterCall::Clock(clock));
             world.sleep(WRONG_CLOCK_DURATION).await;
@@ -82,19 +82,19 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
 }
 
 /// Checks the trash again after the retention period, if that is short. Otherwise purges the entry, after
-/// checking that another user cannot. `restarted` is when the cluster was ready again.
+/// checking that another user cannot. `restarted_at` is when the cluster was ready again.
 pub async fn check(
     cluster: &Cluster,
     other_user: &ClientHandle,
     trashed: &Trashed,
-    restarted: Time,
+    restarted_at: Time,
     violations: &Violations,
 ) {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
     let expires_soon = has_short_retention(cluster);
     // The whole cluster has just restarted, and a master frees nothing during its startup grace period.
     let grace = Span::from_ms(cluster.shape.master.startup_grace_ms);
-    let expired_at = trashed.expires_at(cluster).max(restarted + grace) + SLACK + SLACK;
+    let expired_at = trashed.expires_at(cluster).max(restarted_at + grace) + SLACK + SLACK;
     while expires_soon && world.now() < expired_at {
         world.sleep(SLACK).await;
     }
@@ -118,14 +118,14 @@ pub async fn check(
 
 /// Purges the checker's own trash entries.
 async fn purge_entries(client: &ClientHandle, other_user: &ClientHandle) -> Result<(), String> {
-    let entries: Vec<TrashId> = below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
+    let entries: Vec<TrashId> = entries_below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
     let purge = || MasterRequest::PurgeTrash { entries: entries.clone() };
     match master(other_user, purge()).await {
         Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {}
         other => return Err(format!("another user's purge of {DELETED} was not denied: {other:?}")),
     }
     master(client, purge()).await.map_err(|error| format!("cannot purge {DELETED}: {error}"))?;
-    match below(client, ROOT).await?.as_slice() {
+    match entries_below(client, ROOT).await?.as_slice() {
         [] => Ok(()),
         remaining => Err(format!("still in the trash after a purge: {remaining:?}")),
     }
@@ -154,12 +154,12 @@ async fn expect_success(client: &ClientHandle, operation: &Operation, violations
 
 /// Returns the paths of the checker's own trash entries.
 async fn own_entries(client: &ClientHandle, violations: &Violations) -> Option<Vec<String>> {
-    let entries = below(client, ROOT).await.map_err(|text| violations.add(NAME, text)).ok()?;
+    let entries = entries_below(client, ROOT).await.map_err(|text| violations.add(NAME, text)).ok()?;
     Some(entries.into_iter().map(|entry| entry.path).collect())
 }
 
 /// Returns the trash entries below a directory.
-pub(crate) async fn below(client: &ClientHandle, root: &str) -> Result<Vec<TrashEntry>, String> {
+pub(crate) async fn entries_below(client: &ClientHandle, root: &str) -> Result<Vec<TrashEntry>, String> {
     let entries = trash(client).await.map_err(|error| format!("the trash can't be listed: {error}"))?;
     Ok(entries.into_iter().filter(|entry| entry.path.starts_with(root)).collect())
 }

@@ -38,8 +38,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             return;
         }
         let catalog = master.catalog();
-        let (before, cursor) = std::mem::replace(last_checked, (index, catalog.recount_cursor()));
-        let has_loaded = before == 0 || index < before;
+        let (previous_index, cursor) = std::mem::replace(last_checked, (index, catalog.recount_cursor()));
+        let has_loaded = previous_index == 0 || index < previous_index;
         if index < next_index && !has_loaded && cursor == last_checked.1 {
             return;
         }

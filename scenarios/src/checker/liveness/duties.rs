@@ -76,14 +76,14 @@ impl fmt::Display for Duty {
 }
 
 /// Adds the duties that concern no particular chunk.
-pub(super) fn of_cluster(leader: Background<'_>, due_duties: &mut Duties) {
+pub(super) fn add_cluster_duties(leader: Background<'_>, due_duties: &mut Duties) {
     if leader.is_log_idle() && leader.has_expired_trash() {
         due_duties.push((Duty::FreeTrash, Allowance::NONE));
     }
 }
 
 /// Adds the duties of one chunk. `was_copied` means that this leader has ordered a copy of it before.
-pub(super) fn of_chunk(
+pub(super) fn add_chunk_duties(
     view: &View<'_>,
     id: ChunkId,
     was_copied: bool,

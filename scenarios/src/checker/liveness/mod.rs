@@ -34,13 +34,13 @@ use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 /// The checker name for work that is late.
-const LATE: &str = "liveness";
+const LIVENESS: &str = "liveness";
 /// The checker name for work that is early, out of turn or beyond a limit.
 const THROTTLES: &str = "throttles";
 
-/// To keep the checker cheap, it samples `SAMPLE` chunks and one stripe in every `SAMPLE_INTERVAL` steps. A
+/// To keep the checker cheap, it samples `SAMPLE_CHUNKS` chunks and one stripe in every `SAMPLE_INTERVAL` steps. A
 /// chunk that has a duty is then examined at every step.
-const SAMPLE: usize = 4;
+const SAMPLE_CHUNKS: usize = 4;
 const SAMPLE_INTERVAL: u64 = 4;
 /// The number of chunks that each step takes from the head of each of the master's work queues.
 const QUEUE_HEAD: usize = 2;
@@ -74,7 +74,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let leader = Background(master);
         let term = term.get_or_insert_with(|| Term::new(leader));
         violations.add_err(THROTTLES, term.check_orders(leader, &sent));
-        violations.add_err(LATE, term.check_step(leader));
+        violations.add_err(LIVENESS, term.check_step(leader));
     });
 }
 
@@ -130,18 +130,24 @@ impl Term {
             return Ok(());
         }
         let mut due_duties = Vec::new();
-        duties::of_cluster(leader, &mut due_duties);
+        duties::add_cluster_duties(leader, &mut due_duties);
         let chunks = self.chunks_to_examine(leader);
-        let searches = leader.0.catalog().has_cold()
+        let searches_encodings = leader.0.catalog().has_cold()
             && (self.steps.is_multiple_of(ENCODING_SEARCH_INTERVAL)
                 || self.timers.keys().any(|duty| matches!(duty, Duty::Encode { .. })));
-        if searches || !chunks.is_empty() {
+        if searches_encodings || !chunks.is_empty() {
             let view = View::new(leader);
             let may_move = moves::is_idle(&view, self.orders.bandwidth());
             for chunk in chunks {
-                duties::of_chunk(&view, chunk, self.orders.was_copied(chunk), may_move, &mut due_duties);
+                duties::add_chunk_duties(
+                    &view,
+                    chunk,
+                    self.orders.was_copied(chunk),
+                    may_move,
+                    &mut due_duties,
+                );
             }
-            if searches && may_move {
+            if searches_encodings && may_move {
                 due_duties.extend(stripes::encoding(&view));
             }
         }
@@ -163,8 +169,8 @@ impl Term {
         chunks.extend(leader.endangered().take(QUEUE_HEAD));
         chunks.extend(leader.over_replicated().take(QUEUE_HEAD));
         if is_sampling {
-            let sample: Vec<ChunkId> = leader.reported_after(self.chunk_cursor).take(SAMPLE).collect();
-            self.chunk_cursor = sample.get(SAMPLE - 1).copied().unwrap_or_default();
+            let sample: Vec<ChunkId> = leader.reported_after(self.chunk_cursor).take(SAMPLE_CHUNKS).collect();
+            self.chunk_cursor = sample.get(SAMPLE_CHUNKS - 1).copied().unwrap_or_default();
             chunks.extend(sample);
             let name = leader.0.catalog().stripes_after(self.stripe_cursor).next();
             self.stripe_cursor = name.unwrap_or_default();

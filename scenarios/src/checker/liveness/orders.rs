@@ -222,8 +222,8 @@ impl Orders {
                 && !leader.is_delayed(other.id)
                 && view.can_copy(other)
         };
-        let first = leader.endangered().take(PRIORITY_SAMPLE.min(config.repair_streams) as usize);
-        match first.filter_map(|id| ChunkView::of(leader, id)).find(is_passed_over) {
+        let most_endangered = leader.endangered().take(PRIORITY_SAMPLE.min(config.repair_streams) as usize);
+        match most_endangered.filter_map(|id| ChunkView::of(leader, id)).find(is_passed_over) {
             Some(other) => Err(format!("{} has fewer replicas and could be copied", other.id)),
             None => Ok(()),
         }

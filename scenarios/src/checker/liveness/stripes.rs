@@ -45,8 +45,8 @@ pub(super) fn reconstruction(view: &View<'_>, shard: &ChunkView) -> Option<(Duty
         return None;
     }
     // Dead shards and surplus replicas can raise the tolerance above what the number of shards suggests.
-    let copies: usize = shards.iter().map(|other| other.sources().count()).sum();
-    let is_urgent = encoded == stripe.data.len() && copies < stripe.data.len() + SAFE_TOLERANCE;
+    let shard_replicas: usize = shards.iter().map(|other| other.sources().count()).sum();
+    let is_urgent = encoded == stripe.data.len() && shard_replicas < stripe.data.len() + SAFE_TOLERANCE;
     let delay = ms(if is_urgent { 0 } else { view.config.cold_repair_delay_ms });
     let scan = Allowance::scan(catalog.stripe_codes().values().sum(), ASSESSED_PER_STEP);
     Some((Duty::Reconstruct { shard: shard.id, is_urgent }, scan.after(delay)))
@@ -79,6 +79,6 @@ pub(super) fn encoding(view: &View<'_>) -> Option<(Duty, Allowance)> {
         && candidates <= MAX_CANDIDATES
         && staying.all(|server| server.is_connected && view.has_room(server, 2 * longest));
     // A step may end a round early, or fall between two of the encoder's steps.
-    let round = Allowance::scan(2 * (chunks + PARTNER_SEARCH_COST * candidates), view.config.step_budget);
-    can_encode.then(|| (Duty::Encode { next_chunk: catalog.next_chunk() }, round))
+    let full_scan = Allowance::scan(2 * (chunks + PARTNER_SEARCH_COST * candidates), view.config.step_budget);
+    can_encode.then(|| (Duty::Encode { next_chunk: catalog.next_chunk() }, full_scan))
 }

@@ -32,7 +32,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world_handle = cluster.world.clone();
     let violations_handle = violations.clone();
     let promised_handle = promised.clone();
-    let mut peer_messages = 0_u64;
+    let mut acknowledgements = 0_u64;
     cluster.world.observe_sends(move |_, name, _, _, message| {
         let Message::Masters(peer_message) = message else { return };
         let Some(envelope) = Envelope::read(peer_message) else { return };
@@ -44,10 +44,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 (term, !durable_vote(&world_handle, name).is_some_and(covers_vote))
             }
             Promise::Records { term, index } => {
-                peer_messages += 1;
+                acknowledgements += 1;
                 (
                     term,
-                    peer_messages.is_multiple_of(SAMPLE_INTERVAL)
+                    acknowledgements.is_multiple_of(SAMPLE_INTERVAL)
                         && index > 0
                         && !has_record(&world_handle, name, index),
                 )
@@ -87,16 +87,16 @@ fn lost_disk(cluster: &Cluster, master: &str) -> bool {
 
 /// Returns whether a master has replaced its id `old`. The promises of an id do not bind its successor.
 fn has_new_id(world: &World, master: &str, old: u64) -> bool {
-    world.with_file(master, 0, VOTE_FILE, |bytes| number(bytes, 12)).flatten().is_some_and(|id| id != old)
+    world.with_file(master, 0, VOTE_FILE, |bytes| read_u64(bytes, 12)).flatten().is_some_and(|id| id != old)
 }
 
-fn number(bytes: &[u8], at: usize) -> Option<u64> {
+fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
 /// Returns the term and vote that would survive a power loss.
 fn durable_vote(world: &World, master: &str) -> Option<(u64, u64)> {
-    world.with_durable(master, 0, VOTE_FILE, |bytes| Some((number(bytes, 20)?, number(bytes, 28)?)))?
+    world.with_durable(master, 0, VOTE_FILE, |bytes| Some((read_u64(bytes, 20)?, read_u64(bytes, 28)?)))?
 }
 
 /// Returns whether a record, or a checkpoint that covers it, would survive a power loss.

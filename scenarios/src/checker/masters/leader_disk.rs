@@ -58,14 +58,14 @@ fn is_only_fault(cluster: &Cluster, leader: &str) -> bool {
 /// Returns whether a majority has a vote without `leader`. A master that lost its disk has none until it has
 /// rejoined.
 fn others_have_quorum(cluster: &Cluster, leader: &str) -> bool {
-    let votes = |name: &String| {
+    let is_other_voter = |name: &String| {
         let has_vote = |master: &Master| {
             let seats = || master.catalog().masters().values().filter(|seat| *seat.address.0 == **name);
             seats().next().is_some() && seats().all(|seat| seat.role == Role::Votes)
         };
         name != leader && cluster.inspect_master(name, has_vote) == Some(true)
     };
-    cluster.masters().into_iter().filter(votes).count() * 2 > cluster.shape.masters
+    cluster.masters().into_iter().filter(is_other_voter).count() * 2 > cluster.shape.masters
 }
 
 /// Returns the leader if a change does not succeed in time solely because of its disk.

@@ -110,19 +110,21 @@ fn compare(cluster: &Cluster, name: &str, state: AppliedState) -> Result<(), Str
         return Ok(());
     }
     let records = replayable(records, applied);
-    let (reached, replayed) = REPLAY.with_borrow_mut(|replay| {
+    let (replayed_index, replayed_digest) = REPLAY.with_borrow_mut(|replay| {
         replay.advance(records).map(|()| (replay.catalog.applied(), replay.catalog.digest()))
     })?;
     // A master with a checkpoint does not need the segments before it, so they may be corrupt.
-    if reached < applied && cluster.was_damaged(name, |damage| is_log_segment(&damage.path)) {
+    if replayed_index < applied && cluster.was_damaged(name, |damage| is_log_segment(&damage.path)) {
         return Ok(());
     }
-    if reached < applied {
-        return Err(format!("the master has applied {applied} records, its durable log has only {reached}"));
-    }
-    if replayed != digest {
+    if replayed_index < applied {
         return Err(format!(
-            "at index {applied} the master's state is {digest:016x}, the replayed log's {replayed:016x}"
+            "the master has applied {applied} records, its durable log has only {replayed_index}"
+        ));
+    }
+    if replayed_digest != digest {
+        return Err(format!(
+            "at index {applied} the master's state is {digest:016x}, the replayed log's {replayed_digest:016x}"
         ));
     }
     Ok(())

@@ -18,8 +18,8 @@ const NAME: &str = "master-recovery";
 
 /// One in this many inputs is followed by a check, if it applies a record or changes a name on the disk. Both
 /// grow with the checks of a run, because each replays the log.
-const AFTER_RECORD: u64 = 40;
-const AFTER_NAME_CHANGE: u64 = 6;
+const ONE_IN_AFTER_RECORD: u64 = 40;
+const ONE_IN_AFTER_NAME_CHANGE: u64 = 6;
 
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let changes_names = Arc::new(AtomicBool::new(false));
@@ -37,14 +37,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.world.observe(move |_, name, master: &Master| {
         let has_applied =
             std::mem::replace(applied.of(name), master.applied_index()) < master.applied_index();
-        let interval = match (changes_names.swap(false, Relaxed), has_applied) {
-            (true, _) => AFTER_NAME_CHANGE,
-            (false, true) => AFTER_RECORD,
+        let one_in = match (changes_names.swap(false, Relaxed), has_applied) {
+            (true, _) => ONE_IN_AFTER_NAME_CHANGE,
+            (false, true) => ONE_IN_AFTER_RECORD,
             (false, false) => return,
         };
         // What a starting master has read need not be durable yet.
         let has_started = master.is_ready() || master.standing().term > 0 && master.standing().leader != 0;
-        if has_started && master.applied_index() > 0 && rng.chance(1, interval * (1 + checks)) {
+        if has_started && master.applied_index() > 0 && rng.chance(1, one_in * (1 + checks)) {
             checks += 1;
             violations.add_err(NAME, check(&cluster_handle, name, master, &mut rng));
         }
@@ -62,14 +62,19 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
     let crash = Crash { power: rng.chance(3, 4), again: second_crash };
     let factory = world.master_factory(cluster.shape.master.clone(), false, Vec::new());
     let recovered = world.recovery_check(name, crash.clone(), rng, factory);
-    let (applied, next) = (master.applied_index(), &recovered.machine);
-    let last = next.applied_index().max(next.standing().end.1);
+    let (applied, restarted) = (master.applied_index(), &recovered.machine);
+    let last_index = restarted.applied_index().max(restarted.standing().end.1);
     let problem = match &recovered.halted {
         Some(reason) => format!("halt: {reason}"),
-        None if last < applied => {
-            format!("have {last} records, but has applied {applied}; its alarms: {:?}", recovered.alarms)
+        None if last_index < applied => {
+            format!(
+                "have {last_index} records, but has applied {applied}; its alarms: {:?}",
+                recovered.alarms
+            )
         }
-        None if next.applied_index() == applied && next.catalog().digest() != master.catalog().digest() => {
+        None if restarted.applied_index() == applied
+            && restarted.catalog().digest() != master.catalog().digest() =>
+        {
             // Damage can shorten a log, but must never change what its records say.
             return Err(format!(
                 "after {crash:?}, {name} would have a different catalog at record {applied}"

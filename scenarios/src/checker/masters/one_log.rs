@@ -29,7 +29,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let mut applied: PerNode<u64> = PerNode::default();
     // `--accept-backup` starts another history of the same cluster.
-    let mut first: BTreeMap<(ClusterId, Option<UnixMs>, u64), (u64, String)> = BTreeMap::new();
+    let mut first_digests: BTreeMap<(ClusterId, Option<UnixMs>, u64), (u64, String)> = BTreeMap::new();
     cluster.world.observe(move |_, name, master: &Master| {
         let index = master.applied_index();
         if std::mem::replace(applied.of(name), index) == index || !index.is_multiple_of(SAMPLE_INTERVAL) {
@@ -37,11 +37,15 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         let digest = master.catalog().digest();
         let position = (master.catalog().cluster(), master.catalog().adopted(), index);
-        let (known, other) = first.entry(position).or_insert_with(|| (digest, name.to_owned()));
-        if *known != digest {
+        let (first_digest, first_master) =
+            first_digests.entry(position).or_insert_with(|| (digest, name.to_owned()));
+        if *first_digest != digest {
             violations.add(
                 NAME,
-                format!("after record {index} the state of {name} is {digest:016x}, that of {other} was {known:016x}"),
+                format!(
+                    "after record {index} the state of {name} is {digest:016x}, \
+                     that of {first_master} was {first_digest:016x}"
+                ),
             );
         }
     });
@@ -54,7 +58,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         cluster.inspect_master(name, |master| (master.applied_index(), master.catalog().digest()))
     };
     let states = || masters.iter().map(state).collect::<Vec<_>>();
-    let all_agree = || states().windows(2).all(|two| two[0].is_some() && two[0] == two[1]);
+    let all_agree = || states().windows(2).all(|pair| pair[0].is_some() && pair[0] == pair[1]);
     if !cluster.world.eventually(WITHIN, all_agree).await {
         let seconds = WITHIN.as_ms() / 1000;
         return violations.add(NAME, format!("after {seconds} s {masters:?} have {:x?}", states()));

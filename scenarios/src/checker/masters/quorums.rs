@@ -49,7 +49,7 @@ struct State {
     ids: PerNode<u64>,
 }
 
-fn raise(times: &mut BTreeMap<u64, Time>, master: u64, at: Time) {
+fn keep_latest(times: &mut BTreeMap<u64, Time>, master: u64, at: Time) {
     let latest = times.entry(master).or_default();
     *latest = at.max(*latest);
 }
@@ -111,14 +111,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let standing = cluster.inspect_master(&name, Master::standing).filter(|standing| standing.leads);
         lock(&state).nodes.of(&name).last_led = standing.map(|standing| (standing.term, standing.end.1));
     }
-    let (shared, world) = (state.clone(), cluster.world.clone());
+    let (state_handle, world) = (state.clone(), cluster.world.clone());
     cluster.world.observe_arrivals(move |to, _, peer, message| {
         if let Some((bytes, sender, promise)) = raft_message(message) {
-            let State { nodes, sent, ids } = &mut *lock(&shared);
+            let State { nodes, sent, ids } = &mut *lock(&state_handle);
             let node = nodes.of(to);
             if let Some((sent_at, last_received)) = sent.get(bytes) {
-                raise(&mut node.last_received, sender, *sent_at);
-                last_received.get(ids.of(to)).inspect(|at| raise(&mut node.confirmed, sender, **at));
+                keep_latest(&mut node.last_received, sender, *sent_at);
+                last_received.get(ids.of(to)).inspect(|at| keep_latest(&mut node.confirmed, sender, **at));
             }
             match promise {
                 Some(Promise::Vote { term, .. }) => _ = node.votes.insert((term, sender)),
@@ -138,7 +138,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     | MasterRequest::LocateFile { .. }
             )
         {
-            lock(&shared).nodes.of(to).reads.entry((peer.clone(), *request)).or_insert(world.now());
+            lock(&state_handle).nodes.of(to).reads.entry((peer.clone(), *request)).or_insert(world.now());
         }
     });
     let state_handle = state.clone();

@@ -71,8 +71,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         let term = cluster_handle.inspect_master(from, term_of);
         // A master that an operator forced to continue alone has no term.
-        if let (Some((newest, arrival_term)), Some((history, term))) = (arrival_term, term)
-            && history == newest
+        if let (Some((arrival_history, arrival_term)), Some((history, term))) = (arrival_term, term)
+            && history == arrival_history
             && (1..arrival_term).contains(&term)
         {
             violations.add(

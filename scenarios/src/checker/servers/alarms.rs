@@ -35,15 +35,15 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut servers: PerNode<Server> = PerNode::default();
     cluster.changes.observe(move |_, node, machine| {
         let server = servers.of(node);
-        let journals = std::mem::replace(&mut server.damaged_journals, machine.damaged_journals());
-        if server.damaged_journals > journals && !journal_has_cause(&cluster_handle, node) {
+        let journals_before = std::mem::replace(&mut server.damaged_journals, machine.damaged_journals());
+        if server.damaged_journals > journals_before && !journal_has_cause(&cluster_handle, node) {
             violations.add(NAME, format!("{node} finds a journal corrupt, although no damage was injected"));
         }
         let failed = std::mem::replace(&mut server.failed, machine.failed_volumes().count());
-        let count = machine.damage_found();
+        let detections = machine.damage_found();
         let was_recovering = std::mem::replace(&mut server.is_recovering, !machine.has_recovered());
-        let last = std::mem::replace(&mut server.detections, count);
-        if last == count {
+        let detections_before = std::mem::replace(&mut server.detections, detections);
+        if detections_before == detections {
             // A replica that has been repaired may become corrupt again.
             if machine.has_recovered() {
                 let is_damaged = |chunk: &ChunkId| {
@@ -58,24 +58,24 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             .filter(|replica| replica.state == ReplicaState::Damaged)
             .map(|replica| replica.chunk)
             .collect();
-        let before = std::mem::replace(&mut server.damaged, damaged.clone());
+        let damaged_before = std::mem::replace(&mut server.damaged, damaged.clone());
         if !machine.has_recovered() {
             // The journal remembers known damage, even if its replay has repaired the bytes.
-            server.damaged.extend(&before);
+            server.damaged.extend(&damaged_before);
         }
         if failed < server.failed {
             // The replicas of the failed volume are no longer listed.
             return;
         }
         let (explained, unexplained): (Vec<ChunkId>, Vec<ChunkId>) = damaged
-            .difference(&before)
+            .difference(&damaged_before)
             .copied()
             .partition(|chunk| has_cause(&cluster_handle, node, machine, *chunk));
         // A replica that fell behind the others is marked as damaged too, but without an alarm. A new process
         // counts from zero.
-        let alarms = count.checked_sub(last).unwrap_or(count) as usize;
+        let alarms = detections.checked_sub(detections_before).unwrap_or(detections) as usize;
         // Recovery repeats the alarms of the previous process.
-        let repeated = if was_recovering { damaged.intersection(&before).count() } else { 0 };
+        let repeated = if was_recovering { damaged.intersection(&damaged_before).count() } else { 0 };
         // A corrupt journal also raises alarms for replicas that a better one on another volume hides.
         let may_hide = was_recovering && machine.damaged_journals() > 0;
         let hidden = machine

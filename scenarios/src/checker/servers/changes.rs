@@ -33,11 +33,11 @@ impl ServerChanges {
         changes
     }
 
-    /// Calls `watch` after each input that changed a chunkserver's [`StateSummary`], which defines the state that
+    /// Calls `observer` after each input that changed a chunkserver's [`StateSummary`], which defines the state that
     /// is covered.
-    pub(crate) fn observe(&self, watch: impl FnMut(Time, &str, &Chunkserver) + Send + 'static) {
+    pub(crate) fn observe(&self, observer: impl FnMut(Time, &str, &Chunkserver) + Send + 'static) {
         if let Some(observers) = self.0.upgrade() {
-            lock(&observers).push(Box::new(watch));
+            lock(&observers).push(Box::new(observer));
         }
     }
 }

@@ -69,7 +69,7 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
         if !cluster_handle.world.any_failed(name, is_sync) {
             return;
         }
-        let Some(id) = cluster_handle.last_grant().map(|grant| grant.cluster) else { return };
+        let Some(cluster_id) = cluster_handle.last_grant().map(|grant| grant.cluster) else { return };
         let before = std::mem::take(checked.of(name));
         for replica in
             server.replicas().filter(|r| r.state == ReplicaState::Sealed && r.is_durable && !r.is_moving)
@@ -79,7 +79,7 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
             if before.contains(&chunk) {
                 continue;
             }
-            let path = chunk_path(id, chunk);
+            let path = chunk_path(cluster_id, chunk);
             let is_lost = cluster_handle
                 .world
                 .any_failed(name, |error| is_sync(error) && [&*path, ""].contains(&error.path()))

@@ -51,13 +51,13 @@ async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations)
         return false;
     };
     let target = cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
-    let (Some(Some(target)), [server_name, other, ..]) = (target, &names[..]) else { return false };
+    let (Some(Some(target)), [draining_name, other, ..]) = (target, &names[..]) else { return false };
     if usize::from(target.max(storage.replication)) >= names.len() {
         // No other server could take its place.
         return false;
     }
     let world = &cluster.world;
-    let Some(server) = world.inspect(server_name, |machine: &Chunkserver| machine.server()) else {
+    let Some(server) = world.inspect(draining_name, |machine: &Chunkserver| machine.server()) else {
         return false;
     };
     let client = &cluster.clients[0];
@@ -70,20 +70,20 @@ async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations)
         // All other chunks of the server have been copied by then.
         let hidden_ms = 10_000 + rng.below(20_000);
         let late_ms = rng.below(cluster.shape.master.dead_after_ms);
-        if !(rng.chance(1, 2) && hide_chunk(cluster, server_name, hidden_ms, late_ms)) {
-            lose_replica(cluster, server_name, other, noticed_ms + 500 + rng.below(4_000));
+        if !(rng.chance(1, 2) && hide_chunk(cluster, draining_name, hidden_ms, late_ms)) {
+            lose_replica(cluster, draining_name, other, noticed_ms + 500 + rng.below(4_000));
         }
         // Until the master notices that a process is gone, it cannot know that its replicas may be gone too.
         world.sleep(Span::from_ms(noticed_ms)).await;
     }
-    let mut outcome = wait_until_drained(cluster, client, server_name, server, false).await;
+    let mut outcome = wait_until_drained(cluster, client, draining_name, server, false).await;
     if outcome == Ok(DrainOutcome::Drained) && rng.chance(1, 2) {
-        outcome = kill_with_other_holder(cluster, client, server_name, server).await;
+        outcome = kill_with_other_holder(cluster, client, draining_name, server).await;
     }
     if let Err(text) = outcome {
-        violations.add(NAME, format!("{server_name}: {text}"));
+        violations.add(NAME, format!("{draining_name}: {text}"));
     }
-    world.kill(server_name);
+    world.kill(draining_name);
     true
 }
 
@@ -118,12 +118,12 @@ fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
     });
 }
 
-/// Makes `other` lose a replica that `server_name` also has, and report that only after its listings have hung for
+/// Makes `other` lose a replica that `draining_name` also has, and report that only after its listings have hung for
 /// a while.
-fn lose_replica(cluster: &Cluster, server_name: &str, other: &str, late_ms: u64) {
-    let leaver_chunks = cluster.chunks_on(server_name);
+fn lose_replica(cluster: &Cluster, draining_name: &str, other: &str, late_ms: u64) {
+    let draining_chunks = cluster.chunks_on(draining_name);
     let files = cluster.chunk_files(other);
-    if let Some((volume, path, ..)) = files.iter().find(|(.., chunk)| leaver_chunks.contains(chunk)) {
+    if let Some((volume, path, ..)) = files.iter().find(|(.., chunk)| draining_chunks.contains(chunk)) {
         hang_lists_for(cluster, other, late_ms);
         cluster.world.kill(other);
         cluster.world.remove_file(other, *volume, path);
@@ -131,22 +131,22 @@ fn lose_replica(cluster: &Cluster, server_name: &str, other: &str, late_ms: u64)
     }
 }
 
-/// Makes a chunk of `server_name` temporarily missing: none of its holders can read the volume that it is on. All
-/// of them then restart with their disks, `server_name` last. Returns whether there is such a chunk whose holders
+/// Makes a chunk of `draining_name` temporarily missing: none of its holders can read the volume that it is on. All
+/// of them then restart with their disks, `draining_name` last. Returns whether there is such a chunk whose holders
 /// all have other volumes too.
-fn hide_chunk(cluster: &Cluster, server_name: &str, hidden_ms: u64, late_ms: u64) -> bool {
+fn hide_chunk(cluster: &Cluster, draining_name: &str, hidden_ms: u64, late_ms: u64) -> bool {
     let can_hide = |holders: &Vec<FileLocation>| {
-        holders.iter().any(|(server, ..)| server == server_name)
+        holders.iter().any(|(server, ..)| server == draining_name)
             && holders.iter().all(|(server, ..)| cluster.volumes(server) > 1)
     };
     let Some(holders) = cluster.chunk_locations().into_values().find(can_hide) else { return false };
     for (server, volume, _) in &holders {
         hide_volume(cluster, server, *volume);
     }
-    let (cluster, server_name) = (cluster.clone(), server_name.to_owned());
+    let (cluster, draining_name) = (cluster.clone(), draining_name.to_owned());
     cluster.world.clone().spawn(async move {
         cluster.world.sleep(Span::from_ms(hidden_ms)).await;
-        hang_lists_for(&cluster, &server_name, late_ms);
+        hang_lists_for(&cluster, &draining_name, late_ms);
         holders.iter().for_each(|(server, ..)| restore_disks(&cluster, server, true));
     });
     true
@@ -167,17 +167,17 @@ enum DrainOutcome {
 async fn kill_with_other_holder(
     cluster: &Cluster,
     client: &ClientHandle,
-    server_name: &str,
+    draining_name: &str,
     server: ServerId,
 ) -> Result<DrainOutcome, String> {
     let is_relied_on = |other: &String| {
-        other != server_name && replication::check_without(cluster, server_name, Some(other)).is_err()
+        other != draining_name && replication::check_without(cluster, draining_name, Some(other)).is_err()
     };
     let Some(other) = cluster.server_names().into_iter().find(is_relied_on) else {
         return Ok(DrainOutcome::Drained);
     };
     let (world, dead_after_ms) = (&cluster.world, cluster.shape.master.dead_after_ms);
-    world.kill(server_name);
+    world.kill(draining_name);
     world.kill(&other);
     // The master receives the last messages of both, and finds them dead at the same moment when it resumes.
     world.sleep(Span::from_ms(dead_after_ms / 2)).await;
@@ -188,7 +188,7 @@ async fn kill_with_other_holder(
         let servers = health::status(client).await?.servers;
         match servers.iter().find(|entry| entry.server == server) {
             // The end of `hide_chunk` may have restarted it.
-            Some(entry) if entry.live && !world.is_up(server_name) => world.sleep(POLL_INTERVAL).await,
+            Some(entry) if entry.live && !world.is_up(draining_name) => world.sleep(POLL_INTERVAL).await,
             Some(_) => break,
             None => {
                 return Err(format!(
@@ -197,16 +197,16 @@ async fn kill_with_other_holder(
             }
         }
     }
-    world.restart(server_name);
+    world.restart(draining_name);
     world.restart(&other);
     // The record that ends the drain of an absent server may have been in flight when the server was killed.
-    wait_until_drained(cluster, client, server_name, server, true).await
+    wait_until_drained(cluster, client, draining_name, server, true).await
 }
 
 async fn wait_until_drained(
     cluster: &Cluster,
     client: &ClientHandle,
-    server_name: &str,
+    draining_name: &str,
     server: ServerId,
     mut was_draining: bool,
 ) -> Result<DrainOutcome, String> {
@@ -223,7 +223,7 @@ async fn wait_until_drained(
             // The response is outdated if a stripe was dissolved while it was in flight.
             Some(0) if replication::targets(cluster).into_iter().any(has_risen) => {}
             Some(0) => {
-                return replication::check_without(cluster, server_name, None)
+                return replication::check_without(cluster, draining_name, None)
                     .map(|()| DrainOutcome::Drained);
             }
             Some(remaining) if remaining < fewest => (fewest, since) = (remaining, world.now()),
@@ -240,7 +240,7 @@ async fn wait_until_drained(
             cluster.master(|master| master.is_ready().then(|| master.catalog().is_draining(server)));
         if let Some(Some(is_draining)) = draining_state {
             if was_draining && !is_draining {
-                return replication::check_without(cluster, server_name, None)
+                return replication::check_without(cluster, draining_name, None)
                     .map(|()| DrainOutcome::Removed);
             }
             was_draining = is_draining;
@@ -262,9 +262,9 @@ fn check_log(cluster: &Cluster, violations: &Violations) {
     for (index, command) in commands {
         let applied = catalog.apply(&command);
         let Change::GrantChunk { members, .. } = &command.change else { continue };
-        let server_name =
+        let draining_server =
             members.iter().map(|member| member.server).find(|server| catalog.is_draining(*server));
-        if let (Some(Event::ChunkGranted(chunk)), Some(server)) = (applied.events.first(), server_name) {
+        if let (Some(Event::ChunkGranted(chunk)), Some(server)) = (applied.events.first(), draining_server) {
             let text = format!("record {index} grants {chunk} to {server}, which is draining");
             violations.add(NAME, text);
         }

@@ -78,12 +78,12 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
 }
 
 /// Returns how many files may stay, so that deleting the others must make room for a new one.
-fn max_kept(cluster: &Cluster, free_chunks: &FreeChunks) -> u64 {
+fn max_retained_files(cluster: &Cluster, free_chunks: &FreeChunks) -> u64 {
     // The files that stay may be under-replicated, and their missing replicas take the freed space first.
     // Fast writers overshoot the limit before the master learns of it, so a quarter of their files may exceed
     // half of the room.
     let replication = classes::effective_storage(cluster).0.replication;
-    let in_half =
+    let files_in_half_the_space =
         (free_chunks.values().flatten().sum::<u64>() / 2 / (FILE_CHUNKS * u64::from(replication))).max(1);
     // Racks can force a replica of every chunk onto a small disk. Enough servers must then be able to hold
     // them all, and the new file too.
@@ -91,7 +91,9 @@ fn max_kept(cluster: &Cluster, free_chunks: &FreeChunks) -> u64 {
         free_chunks.values().filter_map(|disks| disks.iter().min().copied()).collect();
     smallest.sort_unstable_by(|a, b| b.cmp(a));
     smallest.truncate(replication.into());
-    smallest.last().map_or(in_half, |room| in_half.min(room / FILE_CHUNKS - 1))
+    smallest
+        .last()
+        .map_or(files_in_half_the_space, |room| files_in_half_the_space.min(room / FILE_CHUNKS - 1))
 }
 
 /// Fills the disks, frees some space, and checks that the cluster can use it.
@@ -105,9 +107,9 @@ async fn fill(cluster: &Cluster, free_chunks: &FreeChunks) -> Result<(), String>
     if stored.len() == FILES as usize {
         return Err(format!("{FILES} files fit on disks that have no room for them"));
     }
-    let max_kept = max_kept(cluster, free_chunks);
-    let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < max_kept;
-    let (retained, deleted): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
+    let max_retained_files = max_retained_files(cluster, free_chunks);
+    let is_retained = |number: &u32| number % 4 == 3 && u64::from(number / 4) < max_retained_files;
+    let (retained, deleted): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(is_retained);
     delete_and_purge(cluster, &deleted).await?;
     put_when_space_allows(cluster, FILES).await?;
     for number in retained.iter().copied().chain([FILES]) {
@@ -131,7 +133,7 @@ async fn delete_and_purge(cluster: &Cluster, files: &[u32]) -> Result<(), String
             return Err(format!("{path} can't be deleted from full disks: {}", short(&deleted)));
         }
     }
-    let entries = trash::below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
+    let entries = trash::entries_below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
     // Some entries may have expired already.
     let _ = master(client, MasterRequest::PurgeTrash { entries }).await;
     Ok(())

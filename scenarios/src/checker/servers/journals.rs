@@ -21,10 +21,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
     let unnoticed: Arc<Mutex<BTreeSet<String>>> = Arc::default();
     // The journals that each process has read. Later corruption is for the next process to find.
-    let read: Arc<Mutex<BTreeSet<(String, DiskPath)>>> = Arc::default();
+    let read_journals: Arc<Mutex<BTreeSet<(String, DiskPath)>>> = Arc::default();
     let unnoticed_handle = unnoticed.clone();
     let cluster_handle = cluster.clone();
-    let read_handle = read.clone();
+    let read_journals_handle = read_journals.clone();
     world.observe_disks(move |_, node, request| match request {
         DiskRequest::Rename { to, .. } if is_journal(&to.name) => {
             cluster_handle.record_new_journal(node, to);
@@ -32,7 +32,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         DiskRequest::Read { path, offset: 0, .. } if is_journal(&path.name) => {
             let is_same_boot = cluster_handle.journal_boot(node, path.volume, &path.name)
                 == Some(cluster_handle.world.boot(node));
-            if lock(&read_handle).insert((node.to_owned(), path.clone()))
+            if lock(&read_journals_handle).insert((node.to_owned(), path.clone()))
                 && has_bit_rot(&cluster_handle, node, path, is_same_boot)
             {
                 lock(&unnoticed_handle).insert(node.to_owned());
@@ -41,17 +41,19 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         _ => {}
     });
     let unnoticed_handle = unnoticed.clone();
-    let (volumes, same) = (cluster.clone(), violations.clone());
-    let mut starts: BTreeMap<String, Startup> = BTreeMap::new();
+    let cluster_handle = cluster.clone();
+    let violations_handle = violations.clone();
+    let mut startups: BTreeMap<String, Startup> = BTreeMap::new();
     cluster.changes.observe(move |_, node, machine: &Chunkserver| {
         if is_new(machine) {
-            lock(&read).retain(|(reader, _)| reader != node);
+            lock(&read_journals).retain(|(reader, _)| reader != node);
             // The journal that the previous process had started to read may be gone.
             lock(&unnoticed_handle).remove(node);
         }
         if !machine.has_recovered() {
-            let start = starts.entry(node.to_owned()).or_default();
-            same.add_err(NAME, start.check_identity(node, volumes.volumes(node), machine));
+            let startup = startups.entry(node.to_owned()).or_default();
+            violations_handle
+                .add_err(NAME, startup.check_identity(node, cluster_handle.volumes(node), machine));
         }
         let mut unnoticed = lock(&unnoticed_handle);
         if !unnoticed.is_empty() && machine.damaged_journals() > 0 {

@@ -44,11 +44,11 @@ struct DetectedDamage {
 pub struct KnownDamage(Arc<Mutex<PerNode<DetectedDamage>>>);
 
 impl KnownDamage {
-    /// Returns a replica that the process `other` would consider good although the running one knows that it
+    /// Returns a replica that the process `restarted` would consider good although the running one knows that it
     /// is damaged.
-    pub(super) fn forgotten(&self, cluster: &Cluster, node: &str, other: &Chunkserver) -> Option<String> {
+    pub(super) fn forgotten(&self, cluster: &Cluster, node: &str, restarted: &Chunkserver) -> Option<String> {
         let state = lock(&self.0);
-        forgotten(cluster, node, &state.get(node)?.journaled, other)
+        forgotten(cluster, node, &state.get(node)?.journaled, restarted)
     }
 }
 

@@ -42,7 +42,7 @@ struct Server {
 #[derive(Default)]
 struct Journal {
     /// Whether the current process is giving the volume a new identity.
-    is_renaming: bool,
+    has_new_identity: bool,
     /// When the journal was last found corrupt, after which the absence of a chunk from it means nothing.
     found_damaged: Option<Time>,
 }
@@ -98,7 +98,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.changes.observe(move |_, node, machine| {
         if is_new(machine) {
             let mut state = lock(&state_handle);
-            state.of(node).volumes.values_mut().for_each(|volume| volume.is_renaming = false);
+            state.of(node).volumes.values_mut().for_each(|volume| volume.has_new_identity = false);
         }
     });
     let cluster_handle = cluster.clone();
@@ -164,9 +164,9 @@ impl Journal {
     /// process trusts the old journal.
     fn write(&mut self, at: Time, is_identity_file: bool) {
         if is_identity_file {
-            self.is_renaming = true;
-        } else if self.is_renaming {
-            self.is_renaming = false;
+            self.has_new_identity = true;
+        } else if self.has_new_identity {
+            self.has_new_identity = false;
             self.found_damaged = Some(at);
         }
     }

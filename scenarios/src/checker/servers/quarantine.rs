@@ -62,11 +62,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             if path.name.ends_with(".keep") {
                 violations.add(NAME, format!("{node} removes {}, which must be retained", path.name));
             }
-            let since = moved.remove(&(node.to_owned(), path.clone()));
+            let quarantined_at = moved.remove(&(node.to_owned(), path.clone()));
             let purge_orders = lock(&purge_orders);
             let is_ordered =
                 |at| purge_orders.get(node).is_some_and(|purge_orders| purge_orders.covers(at, &path.name));
-            if let Some(at) = since.filter(|at| {
+            if let Some(at) = quarantined_at.filter(|at| {
                 now.since(*at) < min_retention && !cluster_handle.clock_jumped(node, *at) && !is_ordered(*at)
             }) {
                 let ms = now.since(at).as_ms();

@@ -17,7 +17,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Time;
 use runtime_sim::{Again, Crash, Damage, DamageKind, RecoveryCheck};
 
-use self::cues::{Server, follow};
+use self::cues::{Server, watch_cues};
 use self::second_crash::{draw_second_crash, duplicated_chunk};
 use super::known_damage::KnownDamage;
 use crate::cluster::{Cluster, SIDECAR, chunk_of_any, chunk_path, is_journal, is_quarantined, lock};
@@ -39,7 +39,7 @@ pub fn frequency_factor(plan: &Plan) -> u64 {
 }
 
 pub fn watch(cluster: &Cluster, frequency_factor: u64, known_damage: KnownDamage, violations: &Violations) {
-    let state = follow(cluster, frequency_factor);
+    let state = watch_cues(cluster, frequency_factor);
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
     let mut rng = cluster.world.rng(NAME);
@@ -204,7 +204,7 @@ fn check(
     };
     // A replica that could not be moved away was reported once. A restart finds nothing of it, but a power
     // loss may bring part of it back.
-    let was_ordered_to_seal = |recovered: &ReplicaView| {
+    let was_reported_damaged = |recovered: &ReplicaView| {
         recovered.state == ReplicaState::Damaged
             && machine.replica(recovered.chunk).is_none()
             && knowledge.server.reported_damaged.contains(&recovered.chunk)
@@ -223,7 +223,7 @@ fn check(
         // being quarantined.
         let is_duplicate = running.is_none() && machine.has_pending_duplicate(recovered.chunk);
         let is_expected = is_duplicate
-            || was_ordered_to_seal(&recovered)
+            || was_reported_damaged(&recovered)
             || running.is_some_and(|running| {
                 !running.is_moving || is_damaged(&running) || is_torn(&running) || may_be_cleared
             });
@@ -261,7 +261,7 @@ fn check(
     let knows_damage = machine.damage_found() > 0
         || machine.damaged_journals() > 0
         || machine.replicas().any(|replica| is_damaged(&replica) || is_torn(&replica))
-        || recovery.machine.replicas().any(|recovered| was_ordered_to_seal(&recovered));
+        || recovery.machine.replicas().any(|recovered| was_reported_damaged(&recovered));
     let detections = recovery.machine.damage_found();
     let is_intact = known_damage.is_empty() && leftovers.is_empty();
     if detections > 0 && !knows_damage && is_intact && failed.is_empty() && !unsynced {
@@ -274,10 +274,10 @@ fn check(
 /// treats it as a remnant of that replica.
 fn is_resurrected(cluster: &Cluster, node: &str, machine: &Chunkserver, running: &ReplicaView) -> bool {
     let path = chunk_path(machine.cluster(), running.chunk);
-    let dropped = format!("quarantine/{}{SIDECAR}.", path.rsplit('/').next().unwrap_or_default());
+    let quarantine_prefix = format!("quarantine/{}{SIDECAR}.", path.rsplit('/').next().unwrap_or_default());
     let files = cluster.world.files(node, running.volume_index);
     matches!(running.state, ReplicaState::Open | ReplicaState::Fenced)
-        && files.iter().any(|(path, _)| path.starts_with(&dropped))
+        && files.iter().any(|(path, _)| path.starts_with(&quarantine_prefix))
 }
 
 /// Describes how the recovered replica `recovered` would break the acknowledgements of the replica `running`.

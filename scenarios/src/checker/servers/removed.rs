@@ -73,12 +73,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             // unchecked.
             let mut faults = (0..cluster_handle.volumes(node))
                 .map(|volume| cluster_handle.world.disk_faults(node, volume));
-            let counted_reports = u32::from(
+            let report_increment = u32::from(
                 !faults.any(|f| f.stuck_syncs || f.stuck_dir_syncs || f.read_errors_per_million > 0),
             );
             for removed in &mut server.removed {
                 removed.is_listed = false;
-                removed.reports += counted_reports;
+                removed.reports += report_increment;
             }
         }
     });
@@ -112,8 +112,8 @@ impl Server {
             }
         }
         self.examined = injected.len();
-        let exists_on = |volume, replica: &Removed| {
-            cluster.world.with_file(node, volume, &replica.path, |_| ()).is_some()
+        let exists_on = |volume, removed: &Removed| {
+            cluster.world.with_file(node, volume, &removed.path, |_| ()).is_some()
         };
         self.removed.retain(|removed| !(0..cluster.volumes(node)).any(|volume| exists_on(volume, removed)));
     }

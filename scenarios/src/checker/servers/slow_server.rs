@@ -21,7 +21,7 @@ const NAME: &str = "quick";
 const WITHIN: Span = Span::from_ms(5_000);
 const FILES: u32 = 8;
 /// The maximum slowdown factor of a disk.
-const SLOWEST: u32 = 400;
+const MAX_SLOW_FACTOR: u32 = 400;
 /// The time that a disk of normal speed needs to store data.
 const WRITE_AND_SYNC_MS: u64 = 2;
 /// The longest sync of a simulated disk of normal speed.
@@ -69,7 +69,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         .map(|server| &server.name)
         .filter(|name| !quorum_needs(name, &servers, replicas, needed))
         .collect();
-    let Some(&slow) = rng.pick(&dispensable) else { return };
+    let Some(&slow_server) = rng.pick(&dispensable) else { return };
     cluster.record_injection();
     cluster.injected.record("slow-server");
     let disks = servers
@@ -77,14 +77,14 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         .flat_map(|server| (0..cluster.volumes(&server.name)).map(|volume| (&server.name, volume)));
     let saved_faults: Vec<_> =
         disks.map(|(name, volume)| (name, volume, world.disk_faults(name, volume))).collect();
-    let slow_factor = 20 + rng.below(u64::from(SLOWEST) - 20) as u32;
+    let slow_factor = 20 + rng.below(u64::from(MAX_SLOW_FACTOR) - 20) as u32;
     // Some runs slow down every disk, which would be another fault.
     for &(name, volume, faults) in &saved_faults {
-        let slow_factor = if name == slow { slow_factor } else { 1 };
+        let slow_factor = if name == slow_server { slow_factor } else { 1 };
         world.set_disk_faults(name, volume, DiskFaults { slow_factor, ..faults });
     }
     // Flow control lets an upload get only half a window ahead of its slowest replica.
-    let is_paced = quorum_needs(slow, &servers, replicas, replicas);
+    let is_paced = quorum_needs(slow_server, &servers, replicas, replicas);
     let waits = storage.chunk_bytes / (cluster.shape.chunkserver.append_window_bytes / 2);
     let paced_ms = if is_paced { waits * u64::from(slow_factor) * WRITE_AND_SYNC_MS } else { 0 };
     // The master detects a slow disk only by writing to it. If the quorum is all replicas, that write waits.
@@ -95,19 +95,19 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         let path = format!("/quick-{number}");
         let put = Operation::Put { path: path.clone(), content, replace: true, piece: 65_536, storage };
         let started = world.now();
-        let stored = perform(&cluster.clients[0], &put).await;
+        let outcome = perform(&cluster.clients[0], &put).await;
         let elapsed = world.now().since(started);
         let late_ms = elapsed.as_ms().saturating_sub(WITHIN.as_ms() + paced_ms);
-        let has_failed = !matches!(stored, Outcome::Stored { .. });
+        let has_failed = !matches!(outcome, Outcome::Stored { .. });
         // The client's deadline may be shorter than that wait.
         let has_timed_out = has_failed && elapsed.as_ms() >= cluster.shape.client.operation_deadline_ms;
         let is_late = (late_ms > 0 || has_timed_out) && late_ms >= std::mem::take(&mut detection_ms);
         if has_failed && !has_timed_out || is_late {
             let text = format!(
-                "the disks of {slow} are {slow_factor} times slower than normal, and {path} took {} ms",
+                "the disks of {slow_server} are {slow_factor} times slower than normal, and {path} took {} ms",
                 elapsed.as_ms()
             );
-            violations.add(NAME, format!("{text}: {}", short(&stored)));
+            violations.add(NAME, format!("{text}: {}", short(&outcome)));
         }
     }
     for (name, volume, faults) in saved_faults {

@@ -64,8 +64,9 @@ pub(crate) async fn check(
         at_once: true,
         alone: false,
     };
-    let writes = [put(8), put(3), put(7), append, Operation::Get { path }, Operation::ReadLog { path: log }];
-    for operation in writes.iter().chain(&reads) {
+    let operations =
+        [put(8), put(3), put(7), append, Operation::Get { path }, Operation::ReadLog { path: log }];
+    for operation in operations.iter().chain(&reads) {
         let result = until_success(cluster, operation).await;
         violations.add_err(
             NAME,

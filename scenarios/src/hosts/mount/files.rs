@@ -171,14 +171,14 @@ impl Mount {
 
     /// Releases a handle. An error means that its locks may still be held.
     pub(in crate::hosts) async fn release(&mut self, target: Target) -> Answer<()> {
-        let freed = self.call(target, FileCall::Release).await;
+        let released = self.call(target, FileCall::Release).await;
         let number = target.file.0;
         if let Some(fetched) = self.nodes.known(number) {
             self.with_written(number, fetched);
         }
         self.nodes.closed(number);
         self.writes.step(|path| path.remove(target.file, target.handle));
-        freed.map(drop)
+        released.map(drop)
     }
 
     /// Acquires or releases an `flock`. Returns whether it succeeded without a conflict.

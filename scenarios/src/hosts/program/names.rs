@@ -21,7 +21,7 @@ impl Hosts {
     pub(super) async fn use_names(&mut self, host: usize) -> Result<(), String> {
         let (directory, name) = self.random_entry(host);
         if self.rng.chance(1, 6) {
-            return self.read_names(host, directory).await;
+            return self.list_with_attributes(host, directory).await;
         }
         let (mount_entry, model_entry) = (directory.entry(name), (directory.tag, name));
         let Ok(status) = self.find(host, directory, name).await? else {
@@ -31,9 +31,9 @@ impl Hosts {
         match self.rng.below(8) {
             0 | 1 => self.unlink(host, directory, name, status.directory).await,
             2 | 3 => {
-                let (other, new) = self.random_entry(host);
+                let (new_directory, new_name) = self.random_entry(host);
                 // The kernel looks up both names, and the mount first sends the buffered writes.
-                let lookup = self.find(host, other, new).await?;
+                let lookup = self.find(host, new_directory, new_name).await?;
                 if to_call_result(&lookup, |_| CallResult::Done).is_none()
                     || !self.flush(host, Node::of(&status)).await?
                 {
@@ -42,14 +42,14 @@ impl Hosts {
                 if self.hosts[host].mount.is_upgraded
                     && self.rng.chance(if lookup.is_ok() { 4 } else { 1 }, 10)
                 {
-                    return self.exchange(host, directory, name, other, new).await;
+                    return self.exchange(host, directory, name, new_directory, new_name).await;
                 }
                 let retains_open_files =
-                    self.retains_open_files && self.hosts[host].mount.is_open(other.entry(new));
-                let outcome = self.hosts[host].mount.rename(mount_entry, other.entry(new)).await;
+                    self.retains_open_files && self.hosts[host].mount.is_open(new_directory.entry(new_name));
+                let outcome = self.hosts[host].mount.rename(mount_entry, new_directory.entry(new_name)).await;
                 self.record_call(
                     host,
-                    Call::Move(model_entry, (other.tag, new), retains_open_files),
+                    Call::Move(model_entry, (new_directory.tag, new_name), retains_open_files),
                     to_call_result(&outcome, |()| CallResult::Done),
                 )
             }
@@ -82,15 +82,16 @@ impl Hosts {
     /// program.
     async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
         let other = (host + 1) % self.hosts.len();
-        let new = self.names[self.rng.below(3) as usize];
+        let new_name = self.names[self.rng.below(3) as usize];
         if !self.is_available(other)? || self.find(other, ROOT_NODE, name).await?.is_err() {
             return Ok(());
         }
-        if to_call_result(&self.find(other, ROOT_NODE, new).await?, |_| CallResult::Done).is_some() {
-            let outcome = self.hosts[other].mount.rename(ROOT_NODE.entry(name), ROOT_NODE.entry(new)).await;
+        if to_call_result(&self.find(other, ROOT_NODE, new_name).await?, |_| CallResult::Done).is_some() {
+            let outcome =
+                self.hosts[other].mount.rename(ROOT_NODE.entry(name), ROOT_NODE.entry(new_name)).await;
             self.record_call(
                 other,
-                Call::Move((TOP, name), (TOP, new), false),
+                Call::Move((TOP, name), (TOP, new_name), false),
                 to_call_result(&outcome, |()| CallResult::Done),
             )?;
         }
@@ -184,10 +185,10 @@ impl Hosts {
 
     /// Consumes the listing that was fetched last, and fetches this directory's. Stale entries must not roll
     /// back what the kernel knows about open files.
-    async fn read_names(&mut self, host: usize, directory: Node) -> Result<(), String> {
-        let (before, entries) = self.hosts[host].listing.take().unwrap_or_default();
+    async fn list_with_attributes(&mut self, host: usize, directory: Node) -> Result<(), String> {
+        let (listed_directory, entries) = self.hosts[host].listing.take().unwrap_or_default();
         for status in entries {
-            let attributes = self.hosts[host].mount.listed(before, &status);
+            let attributes = self.hosts[host].mount.listed(listed_directory, &status);
             let tag = Tag::of(&status);
             if self.is_fresh(host, tag) && self.hosts[host].handles.iter().any(|handle| handle.tag == tag) {
                 self.record_call(

@@ -27,11 +27,12 @@ impl Hosts {
         host: usize,
         directory: Node,
         name: &'static str,
-        other: Node,
-        new: &'static str,
+        other_directory: Node,
+        other_name: &'static str,
     ) -> Result<(), String> {
-        let outcome = self.hosts[host].mount.exchange(directory.entry(name), other.entry(new)).await;
-        let call = Call::Exchange((directory.tag, name), (other.tag, new));
+        let outcome =
+            self.hosts[host].mount.exchange(directory.entry(name), other_directory.entry(other_name)).await;
+        let call = Call::Exchange((directory.tag, name), (other_directory.tag, other_name));
         self.record_call(host, call, to_call_result(&outcome, |()| CallResult::Done))
     }
 }

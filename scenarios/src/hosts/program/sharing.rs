@@ -9,7 +9,7 @@ impl Hosts {
         };
         match self.rng.below(8) {
             0 if self.write_back[host] => self.change_under_delegation(host, handle).await,
-            1 | 2 => self.write_on(host, handle.tag).await.map(drop),
+            1 | 2 => self.write_and_flush(host, handle.tag).await.map(drop),
             _ => self.use_file(host, handle).await,
         }
     }
@@ -41,7 +41,7 @@ impl Hosts {
             self.unlink(host, ROOT_NODE, temporary, false).await?;
         }
         if self.rng.chance(1, 2) {
-            self.write_on(host, handle.tag).await?;
+            self.write_and_flush(host, handle.tag).await?;
         } else if self.has_open_handle(host, handle)? {
             self.touch(host, handle).await?;
         }

@@ -26,7 +26,7 @@ impl Hosts {
                 return Ok(());
             };
             for _ in 0..1 + self.rng.below(2) {
-                if self.write_on(host, handle.tag).await? && self.rng.chance(1, 4) {
+                if self.write_and_flush(host, handle.tag).await? && self.rng.chance(1, 4) {
                     self.sync(host, handle.target(), handle.tag).await?;
                 }
             }
@@ -58,7 +58,7 @@ impl Hosts {
             }
         }
         match log {
-            Some(log) if self.write_on(host, log.tag).await? => {
+            Some(log) if self.write_and_flush(host, log.tag).await? => {
                 self.check_attributes(host, log, false).await.map(drop)
             }
             _ => Ok(()),

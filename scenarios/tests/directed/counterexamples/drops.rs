@@ -11,7 +11,7 @@ fn rule_14_late_drop_order_spares_a_replica_with_a_newer_version() {
     }
 }
 
-fn run_scenario(defect: Option<Defect>, left: Option<ReplicaState>) {
+fn run_scenario(defect: Option<Defect>, expected_state: Option<ReplicaState>) {
     world(async move |world| {
         switch(defect);
         let isolated = IsolatedServers::start(world).await;
@@ -21,6 +21,6 @@ fn run_scenario(defect: Option<Defect>, left: Option<ReplicaState>) {
         let (version, volume) = (grant.version, grant.members[0].volume);
         let order = ToServer::Drop { chunk: grant.chunk, version, volume, reason: DropReason::Stale };
         isolated.order("cs0", order).await;
-        assert_eq!(isolated.state("cs0", grant.chunk), left);
+        assert_eq!(isolated.state("cs0", grant.chunk), expected_state);
     });
 }

@@ -110,12 +110,12 @@ impl ProtocolFixture {
 
     /// Returns the committed length and the last record that were acknowledged to the writer.
     pub(crate) fn committed(&self) -> (u64, u64) {
-        let result =
+        let commits =
             ScriptedPeer::received(&self.world, WRITER).into_iter().filter_map(|message| match message {
                 Message::Append(AppendMessage::Committed { end, record, .. }) => Some((end, record)),
                 _ => None,
             });
-        result.max().unwrap_or_default()
+        commits.max().unwrap_or_default()
     }
 
     /// Requests the seal without waiting for it.

@@ -45,10 +45,11 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> b
     }
     let rng = &mut Rng::stream(plan.seed, NAME);
     let mut files = store(cluster).await;
-    let second = [Activity::Nothing, Activity::Nothing, Activity::Deleting, Activity::RevertingToReplicas]
-        [rng.below(4) as usize];
+    let second_activity =
+        [Activity::Nothing, Activity::Nothing, Activity::Deleting, Activity::RevertingToReplicas]
+            [rng.below(4) as usize];
     let cue_watcher = CueWatcher::watch(&cluster.world);
-    for activity in [Activity::Encoding, second] {
+    for activity in [Activity::Encoding, second_activity] {
         convergence::check(cluster, violations).await;
         if violations.any() {
             return false;
@@ -114,7 +115,7 @@ async fn begin_activity(
             for number in files.extract_if(.., |_| rng.chance(1, 2)).collect::<Vec<u32>>() {
                 perform(client, &Operation::Delete { path: path(number), recursive: false }).await;
             }
-            let entries = trash::below(client, ROOT).await.unwrap_or_default();
+            let entries = trash::entries_below(client, ROOT).await.unwrap_or_default();
             let entries = entries.iter().map(|entry| entry.id).collect();
             // Some entries may have expired already.
             let _ = master(client, MasterRequest::PurgeTrash { entries }).await;

@@ -51,14 +51,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
     let violations = violations.clone();
     let mut applied = 0;
-    let mut before = BTreeMap::new();
+    let mut previous_stripes = BTreeMap::new();
     cluster.world.observe_master(move |_, master: &Master| {
         let catalog = master.catalog();
         if !catalog.has_cold() || catalog.applied() <= applied || catalog.adopted().is_some() {
             return;
         }
         applied = catalog.applied();
-        let dissolved = std::mem::replace(&mut before, all_stripes(catalog))
+        let dissolved = std::mem::replace(&mut previous_stripes, all_stripes(catalog))
             .into_iter()
             .filter(|(name, _)| catalog.group(*name).is_none());
         for (name, chunk) in dissolved
@@ -186,16 +186,18 @@ fn check_stripe(cluster: &Cluster, stripe: &Stripe, shards: &[&[FileLocation]]) 
     Ok(())
 }
 
-/// Computes parity shard `j` by Horner's rule, with doubling only, which is independent of the daemons'
+/// Computes parity shard `parity_index` by Horner's rule, with doubling only, which is independent of the daemons'
 /// implementation.
-fn compute_parity(data: &[Vec<u8>], j: usize) -> Vec<u8> {
-    let doubled: Vec<u8> = (0..=255)
-        .map(|byte| (0..j).fold(byte, |byte: u8, _| (byte << 1) ^ if byte > 127 { 0x1d } else { 0 }))
+fn compute_parity(data: &[Vec<u8>], parity_index: usize) -> Vec<u8> {
+    let scaled: Vec<u8> = (0..=255)
+        .map(|byte| {
+            (0..parity_index).fold(byte, |byte: u8, _| (byte << 1) ^ if byte > 127 { 0x1d } else { 0 })
+        })
         .collect();
     let mut parity = vec![0_u8; data.iter().map(Vec::len).max().unwrap_or(0)];
     for chunk in data.iter().rev() {
         for (at, byte) in parity.iter_mut().enumerate() {
-            *byte = doubled[usize::from(*byte)] ^ chunk.get(at).copied().unwrap_or(0);
+            *byte = scaled[usize::from(*byte)] ^ chunk.get(at).copied().unwrap_or(0);
         }
     }
     parity

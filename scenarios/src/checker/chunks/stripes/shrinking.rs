@@ -52,7 +52,7 @@ struct Shrinking<'a> {
     rng: Rng,
 }
 
-fn entries<'a>(status: &'a ClusterStatus, server: &'a str) -> impl Iterator<Item = &'a ServerStatus> {
+fn live_entries<'a>(status: &'a ClusterStatus, server: &'a str) -> impl Iterator<Item = &'a ServerStatus> {
     status.servers.iter().filter(move |entry| *entry.address.0 == *server && entry.live && entry.connected)
 }
 
@@ -60,9 +60,9 @@ impl Shrinking<'_> {
     async fn change(&mut self) -> Result<(), String> {
         let mut servers: Vec<String> = self.racks.keys().cloned().collect();
         self.rng.shuffle(&mut servers);
-        let replicas =
+        let max_goal =
             self.cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
-        let spare = servers.len().saturating_sub(MIN_SERVERS.max(replicas.flatten().unwrap_or(0).into()));
+        let spare = servers.len().saturating_sub(MIN_SERVERS.max(max_goal.flatten().unwrap_or(0).into()));
         match self.rng.below(4) {
             0 | 1 if spare > 0 => {
                 let count = spare.min(1 + self.rng.below(2) as usize);
@@ -117,7 +117,7 @@ impl Shrinking<'_> {
         }
         let is_noticed = |status: &ClusterStatus| match servers
             .iter()
-            .find(|server| entries(status, server).count() > 0)
+            .find(|server| live_entries(status, server).count() > 0)
         {
             Some(server) => Err(format!("{server} is shown as connected")),
             None => Ok(()),
@@ -129,14 +129,17 @@ impl Shrinking<'_> {
         let client = &self.cluster.clients[0];
         self.cluster.world.note(format_args!("{name} is drained, and is not replaced"));
         let status = health::status(client).await?;
-        let server = entries(&status, name).next().ok_or_else(|| format!("{name} is not connected"))?.server;
+        let server =
+            live_entries(&status, name).next().ok_or_else(|| format!("{name} is not connected"))?.server;
         let request = MasterRequest::Drain { server, draining: true };
         master(client, request).await.map_err(|error| format!("draining {name} failed: {error}"))?;
-        let is_released =
-            |status: &ClusterStatus| match entries(status, name).next().and_then(|entry| entry.needed_for) {
-                Some(0) => Ok(()),
-                needed_for => Err(format!("{name} is needed for {needed_for:?} chunks")),
-            };
+        let is_released = |status: &ClusterStatus| match live_entries(status, name)
+            .next()
+            .and_then(|entry| entry.needed_for)
+        {
+            Some(0) => Ok(()),
+            needed_for => Err(format!("{name} is needed for {needed_for:?} chunks")),
+        };
         self.poll_until("a drain does not finish", true, is_released).await?;
         self.racks.remove(name);
         self.has_guarantee(false)
@@ -156,7 +159,7 @@ impl Shrinking<'_> {
             let has_returned = |status: &ClusterStatus| {
                 // If the rack is unchanged, the status may still show the previous process.
                 let is_registered = world.inspect(server, Chunkserver::is_ready) == Some(true);
-                match is_registered && entries(status, server).any(|entry| entry.rack == rack) {
+                match is_registered && live_entries(status, server).any(|entry| entry.rack == rack) {
                     true => Ok(()),
                     false => Err(format!("{server} has not registered in {rack}")),
                 }
@@ -212,9 +215,10 @@ impl Shrinking<'_> {
         let protected_sets = self.cluster.catalog(read).ok_or("there is no leader")?;
         let has_racks = self.racks.values().collect::<BTreeSet<_>>().len() > 1;
         let disks = Disks::read(self.cluster, &self.racks);
-        for (name, servers, data) in protected_sets {
-            let actual = disks.tolerance(&data);
-            if actual.servers < servers || has_racks && servers > 0 && actual.racks == 0 {
+        for (name, guaranteed_servers, protected) in protected_sets {
+            let actual = disks.tolerance(&protected);
+            if actual.servers < guaranteed_servers || has_racks && guaranteed_servers > 0 && actual.racks == 0
+            {
                 return Err(format!("{name} has {actual:?} on the disks"));
             }
         }

@@ -29,13 +29,16 @@ pub(super) struct Protected {
 }
 
 pub(super) fn stripes(catalog: &Catalog) -> BTreeMap<ChunkId, Protected> {
-    let holds_data = |id: ChunkId| (id, catalog.chunk(id).is_some_and(|chunk| chunk.is_live_data()));
+    let with_data_flag = |id: ChunkId| (id, catalog.chunk(id).is_some_and(|chunk| chunk.is_live_data()));
     let stripes = all_stripes(catalog).into_iter();
     stripes
         .map(|(name, stripe)| {
             (
                 name,
-                Protected { chunks: stripe.members(name).map(holds_data).collect(), parity: stripe.parity },
+                Protected {
+                    chunks: stripe.members(name).map(with_data_flag).collect(),
+                    parity: stripe.parity,
+                },
             )
         })
         .collect()
@@ -59,19 +62,19 @@ impl<'a> Disks<'a> {
         Disks { racks, holders }
     }
 
-    pub(super) fn tolerance(&self, data: &Protected) -> FaultTolerance {
+    pub(super) fn tolerance(&self, protected: &Protected) -> FaultTolerance {
         FaultTolerance {
-            servers: self.failures_survived(data, |server| server),
-            racks: self.failures_survived(data, |server| &self.racks[server]),
+            servers: self.failures_survived(protected, |server| server),
+            racks: self.failures_survived(protected, |server| &self.racks[server]),
         }
     }
 
-    fn failures_survived(&self, data: &Protected, domain_of: impl Fn(&'a str) -> &'a str) -> u8 {
+    fn failures_survived(&self, protected: &Protected, domain_of: impl Fn(&'a str) -> &'a str) -> u8 {
         let domains_of = |chunk: &ChunkId| -> Vec<&str> {
             self.holders.get(chunk).into_iter().flatten().map(|server| domain_of(server)).collect()
         };
         let chunks: Vec<(Vec<&str>, bool)> =
-            data.chunks.iter().map(|(id, is_data)| (domains_of(id), *is_data)).collect();
+            protected.chunks.iter().map(|(id, is_data)| (domains_of(id), *is_data)).collect();
         let domains = Vec::from_iter(BTreeSet::from_iter(
             chunks.iter().flat_map(|(chunk_domains, _)| chunk_domains.iter().copied()),
         ));
@@ -79,25 +82,25 @@ impl<'a> Disks<'a> {
             let mut lost_chunks = chunks
                 .iter()
                 .filter(|(chunk_domains, _)| chunk_domains.iter().all(|domain| failed.contains(domain)));
-            lost_chunks.clone().count() > data.parity.into() && lost_chunks.any(|(_, is_data)| *is_data)
+            lost_chunks.clone().count() > protected.parity.into() && lost_chunks.any(|(_, is_data)| *is_data)
         };
         let is_survived = |count: &u8| !any_failure(&domains, *count, &mut Vec::new(), &loses_data);
         (1..=MAX_FAILURES).take_while(is_survived).count() as u8
     }
 }
 
-/// Whether `failed` and up to `more` of `domains` are fatal.
+/// Whether `failed` and up to `failures_left` of `domains` are fatal.
 fn any_failure<'a>(
     domains: &[&'a str],
-    more: u8,
+    failures_left: u8,
     failed: &mut Vec<&'a str>,
     is_fatal: &dyn Fn(&[&str]) -> bool,
 ) -> bool {
     is_fatal(failed)
-        || more > 0
+        || failures_left > 0
             && (0..domains.len()).any(|index| {
                 failed.push(domains[index]);
-                let has_fatal = any_failure(&domains[index + 1..], more - 1, failed, is_fatal);
+                let has_fatal = any_failure(&domains[index + 1..], failures_left - 1, failed, is_fatal);
                 failed.pop();
                 has_fatal
             })

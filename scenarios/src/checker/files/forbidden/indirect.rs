@@ -17,13 +17,13 @@ const SET_ID_BITS: u16 = 0o6000;
 
 /// Returns what was not denied.
 pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<String>> {
-    let user = &acting(&cluster.clients[0], "guest");
+    let guest = &acting(&cluster.clients[0], "guest");
     let mut allowed = Vec::new();
     if keeps_set_id_bits(cluster).await? {
         allowed.push("the set-ID bits after a write".to_owned());
     }
     for request in [above_protected_tree(cluster, rng).await?, after_revocation(cluster).await?].concat() {
-        let result = master(user, request.clone()).await.map(ClientResponse::Master);
+        let result = master(guest, request.clone()).await.map(ClientResponse::Master);
         if !is_denied(&result) {
             allowed.push(format!("{request:?}, which returns {result:?}"));
         }
@@ -34,10 +34,10 @@ pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<Stri
 /// Puts a directory that the user cannot empty somewhere below the user's own.
 async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<R>> {
     let root = &cluster.clients[0];
-    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     let parent = format!("{HOME}{}", "/open".repeat(rng.below(3) as usize));
     let protected = format!("{parent}/protected");
-    master(user, R::Mkdir { path: parent, parents: true, mode: 0o777 }).await?;
+    master(guest, R::Mkdir { path: parent, parents: true, mode: 0o777 }).await?;
     master(root, R::Mkdir { path: protected.clone(), parents: false, mode: 0o777 }).await?;
     let entry = format!("{protected}/entry");
     if rng.chance(1, 2) {
@@ -66,12 +66,12 @@ async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<R>
 /// Closes the shared directory after the user has begun to use it.
 async fn after_revocation(cluster: &Cluster) -> Answer<Vec<R>> {
     let root = &cluster.clients[0];
-    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     master(owner, R::Mkdir { path: SHARED.into(), parents: false, mode: 0o777 }).await?;
     let path = format!("{SHARED}/upload");
     let options = StorageOptions::default();
-    let begun = master(user, R::BeginUpload { path, replace: false, mode: 0o644, options }).await?;
-    let file = put(cluster, user, &format!("{SHARED}/file")).await?;
+    let begun = master(guest, R::BeginUpload { path, replace: false, mode: 0o644, options }).await?;
+    let file = put(cluster, guest, &format!("{SHARED}/file")).await?;
     master(owner, R::Chmod { path: SHARED.into(), mode: 0o700 }).await?;
     let mut requests = vec![
         R::LocateFile { file: file.id, offset: 0, length: 1 },
@@ -89,13 +89,13 @@ async fn after_revocation(cluster: &Cluster) -> Answer<Vec<R>> {
 /// Lets the user write to a program that runs with its owner's permissions.
 async fn keeps_set_id_bits(cluster: &Cluster) -> Answer<bool> {
     let (root, path) = (&cluster.clients[0], "/forbidden/program");
-    let (owner, user) = (&acting(root, "owner"), &acting(root, "guest"));
+    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     let program = put(cluster, owner, path).await?;
     master(owner, R::Chmod { path: path.into(), mode: SET_ID_BITS | 0o777 }).await?;
     let edits = vec![FileEdit::Write { offset: 0, data: Bytes::from_static(b"changed") }];
     let file = program.node;
     let storage = (program.replication, 0);
     let pack_key = program.pack_key;
-    user.call(ClientRequest::Edit { file, storage, pack_key, edits }).await?;
+    guest.call(ClientRequest::Edit { file, storage, pack_key, edits }).await?;
     Ok(status(owner, "StatFile", R::StatFile { file }).await?.mode & SET_ID_BITS != 0)
 }

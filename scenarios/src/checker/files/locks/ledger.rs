@@ -142,8 +142,9 @@ impl Ledger {
             });
             for ((_, owner), slots) in others {
                 let excludes = |slot: &usize| excludes(slots[*slot].0, lock.kind);
-                conflicts
-                    .extend(slots_of(&lock.place).filter(excludes).map(|at| (*id, *owner, at, slots[at].1)));
+                conflicts.extend(
+                    slots_of(&lock.place).filter(excludes).map(|slot| (*id, *owner, slot, slots[slot].1)),
+                );
             }
         }
         conflicts

@@ -24,7 +24,7 @@ const POSITION_PERSIST_INTERVAL: Span = Span::from_ms(12_000);
 /// Timeout for accepting a copy. The master does nothing else in that mode.
 const ACCEPT_TIMEOUT: Span = Span::from_ms(20_000);
 /// The first content and record number, well above those of the workload.
-const FIRST: u32 = 0x7000_0000;
+const FIRST_CONTENT_NUMBER: u32 = 0x7000_0000;
 /// The file that is being uploaded while the copy is made.
 const UPLOAD: &str = "/backup-upload";
 /// The directory of which the copy may have a snapshot.
@@ -38,7 +38,7 @@ struct User<'a> {
     rng: Rng,
     storage: Storage,
     /// The number of the next content or record.
-    next: u32,
+    next_number: u32,
     files: BTreeMap<String, Content>,
     logs: BTreeSet<String>,
     /// Deleted paths, whose chunks may be gone.
@@ -54,7 +54,7 @@ pub(super) async fn check(cluster: &Cluster, rng: Rng, ready_within: Span, viola
         cluster,
         rng,
         storage,
-        next: FIRST,
+        next_number: FIRST_CONTENT_NUMBER,
         files: BTreeMap::new(),
         logs: BTreeSet::new(),
         deleted: BTreeSet::new(),
@@ -71,16 +71,16 @@ impl User<'_> {
         let first_chunk = cluster.catalog(Catalog::next_chunk).unwrap_or(ChunkId(u64::MAX));
         let background = self.begin_upload_and_append();
         // An upload can finish within a few milliseconds.
-        let longest = if self.rng.chance(1, 2) { 100_000_000 } else { 10_000_000 };
-        world.sleep(Span(self.rng.below(longest))).await;
+        let longest_ns = if self.rng.chance(1, 2) { 100_000_000 } else { 10_000_000 };
+        world.sleep(Span(self.rng.below(longest_ns))).await;
         if self.rng.chance(1, 2) {
             self.snapshot_unrelated_directory().await;
         }
-        let mut before = BTreeMap::new();
+        let mut logs_at_backup = BTreeMap::new();
         for path in &self.logs {
-            before.insert(path.clone(), self.read_log(path).await?);
+            logs_at_backup.insert(path.clone(), self.read_log(path).await?);
         }
-        let copy = DiskImage::of(cluster);
+        let backup = DiskImage::of(cluster);
         let backed_up_files = self.files.clone();
         let logs = self.logs.clone();
         let uploading = cluster.catalog(|catalog| upload_chunks(catalog, first_chunk)).unwrap_or_default();
@@ -102,15 +102,15 @@ impl User<'_> {
         if is_noticed {
             world.sleep(POSITION_PERSIST_INTERVAL).await;
         }
-        let mut after = BTreeMap::new();
+        let mut logs_before_restore = BTreeMap::new();
         for path in logs.difference(&self.deleted) {
-            after.insert(path.clone(), self.read_log(path).await?);
+            logs_before_restore.insert(path.clone(), self.read_log(path).await?);
         }
 
         let nodes: Vec<String> = cluster.server_names().into_iter().chain([MASTER.to_owned()]).collect();
         nodes.iter().for_each(|node| world.kill(node));
         let stored = self.sealed_files();
-        copy.restore(cluster);
+        backup.restore(cluster);
         if is_noticed {
             nodes.iter().for_each(|node| world.restart(node));
             refuses_to_serve(cluster).await?;
@@ -132,11 +132,11 @@ impl User<'_> {
             return Err("the operator cannot finish the restore in time".to_owned());
         }
         for path in &logs {
-            self.check_log(path, &before[path], after.get(path)).await?;
+            self.check_log(path, &logs_at_backup[path], logs_before_restore.get(path)).await?;
         }
         // Wait until the copy's uploads, whose writers continued in the discarded history, have expired.
-        let master = &cluster.shape.master;
-        world.sleep(Span::from_ms(master.upload_expiry_ms + master.dead_after_ms + 2_000)).await;
+        let config = &cluster.shape.master;
+        world.sleep(Span::from_ms(config.upload_expiry_ms + config.dead_after_ms + 2_000)).await;
         self.check_strays(&stored, &uploading)
     }
 
@@ -177,8 +177,8 @@ impl User<'_> {
     }
 
     fn allocate_numbers(&mut self, count: u32) -> u32 {
-        self.next += count;
-        self.next - count
+        self.next_number += count;
+        self.next_number - count
     }
 
     fn put(&mut self, path: &str, chunks: u64) -> (Content, Operation) {
@@ -187,8 +187,8 @@ impl User<'_> {
         let retains_chunks = |number| {
             retains_compacted_chunks(number) && self.cluster.shape.master.undelete_ms > LONGEST_RUN_MS
         };
-        while compacts(self.next) && !retains_chunks(self.next) {
-            self.next += 1;
+        while compacts(self.next_number) && !retains_chunks(self.next_number) {
+            self.next_number += 1;
         }
         let content = Content { number: self.allocate_numbers(1), length };
         (content, Operation::put(path, content, false, self.cluster.shape.client.frame_bytes, self.storage))
@@ -207,7 +207,7 @@ impl User<'_> {
     async fn store(&mut self) {
         let client = &self.cluster.clients[0];
         if self.rng.chance(1, 2) {
-            let path = format!("/backup-file{}", self.next);
+            let path = format!("/backup-file{}", self.next_number);
             let (content, put) = self.put(&path, 3);
             if matches!(perform(client, &put).await, Outcome::Stored { .. }) {
                 self.files.insert(path, content);
@@ -277,12 +277,17 @@ impl User<'_> {
 
     /// Checks that a log contains everything that it had when the copy was made, nothing that it never had,
     /// and can be appended to. A log that was deleted since may have lost anything.
-    async fn check_log(&mut self, path: &str, before: &[u8], after: Option<&Vec<u8>>) -> Result<(), String> {
+    async fn check_log(
+        &mut self,
+        path: &str,
+        at_backup: &[u8],
+        before_restore: Option<&Vec<u8>>,
+    ) -> Result<(), String> {
         let mut bytes = Vec::new();
-        if let Some(after) = after {
+        if let Some(before_restore) = before_restore {
             bytes = self.read_log(path).await?;
-            if !bytes.starts_with(before) || !after.starts_with(&bytes) {
-                let lengths = (before.len(), bytes.len(), after.len());
+            if !bytes.starts_with(at_backup) || !before_restore.starts_with(&bytes) {
+                let lengths = (at_backup.len(), bytes.len(), before_restore.len());
                 return Err(format!(
                     "{path} has unexpected contents; lengths in the copy, now, and before the restore: \
             {lengths:?}"
@@ -294,7 +299,7 @@ impl User<'_> {
             Outcome::Appended(placed) if placed.iter().all(Option::is_some) => {}
             other => return Err(format!("cannot append to {path}: {}", other.brief())),
         }
-        match after {
+        match before_restore {
             Some(_) if !self.read_log(path).await?.starts_with(&bytes) => {
                 Err(format!("{path} was overwritten"))
             }

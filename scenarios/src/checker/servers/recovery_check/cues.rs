@@ -180,7 +180,7 @@ impl Copies {
 }
 
 /// Tracks the servers' orders, their messages and their disk operations.
-pub(super) fn follow(cluster: &Cluster, frequency_factor: u64) -> Arc<Mutex<State>> {
+pub(super) fn watch_cues(cluster: &Cluster, frequency_factor: u64) -> Arc<Mutex<State>> {
     let state = Arc::new(Mutex::new(State { frequency_factor, ..State::default() }));
     let state_handle = state.clone();
     cluster
@@ -260,7 +260,7 @@ fn one_in(cue: Cue, check_counts: &BTreeMap<Cue, u64>, frequency_factor: u64) ->
 
 impl Server {
     fn on_send(&mut self, message: &Message) {
-        let promise = match message {
+        let cue_and_chunk = match message {
             Message::FromServer(FromServer::Vote { chunk, version, vote, .. }) => {
                 if let Vote::Prefix { length, .. } = vote {
                     self.votes.insert(*chunk, (*version, *length));
@@ -284,7 +284,7 @@ impl Server {
             }
             _ => return,
         };
-        self.just_sent = Some(promise);
+        self.just_sent = Some(cue_and_chunk);
     }
 
     fn on_order(&mut self, order: &ToServer) {
@@ -379,8 +379,11 @@ mod tests {
         server.truncated.insert(chunk);
         let path = |name: String| DiskPath::new(0, &name);
         let mut rename = |subject: ChunkId| {
-            let own = format!("chunk-{}{SIDECAR}", ChunkUuid::new(ClusterId(1), subject));
-            server.on_rename(&path(format!("chunks/05/{own}")), &path(format!("quarantine/{own}.1")));
+            let file_name = format!("chunk-{}{SIDECAR}", ChunkUuid::new(ClusterId(1), subject));
+            server.on_rename(
+                &path(format!("chunks/05/{file_name}")),
+                &path(format!("quarantine/{file_name}.1")),
+            );
             server.moving.take().map(|(_, cue)| cue)
         };
         assert_eq!(rename(other), None);
