@@ -23,12 +23,12 @@ pub fn journal(mut input: &[u8]) {
         }
     }
     let records = replay.records();
-    let mut again = Replay::default();
+    let mut second_replay = Replay::default();
     for record in records.iter().chain(&records).cloned() {
-        again.apply(record);
+        second_replay.apply(record);
     }
     assert_eq!(
-        again.records(),
+        second_replay.records(),
         records,
         "replaying a snapshot twice must reproduce the state it was taken from"
     );

@@ -186,7 +186,7 @@ impl Chunkserver {
     /// Returns whether no journal has queued or in-flight records, so that every requested sync has
     /// completed.
     pub fn is_journaled(&self) -> bool {
-        self.store.journals.iter().all(Journal::is_quiet)
+        self.store.journals.iter().all(Journal::is_drained)
     }
 
     /// Returns the size of each in-memory table, so that tests can check that none grows without bound.

@@ -130,7 +130,7 @@ pub(super) struct ScanTarget<Dir> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outbox {
     effects: Vec<Effect<ChunkserverCallReply>>,
-    next_op: u64,
+    last_op: u64,
     in_flight: BTreeMap<OpId, Continuation>,
     /// The volume and start time of each in-flight journal sync.
     syncs: BTreeMap<OpId, (u16, Time)>,
@@ -154,7 +154,7 @@ impl Outbox {
     pub(super) fn sync_journal(&mut self, path: DiskPath, volume: u16, now: Time) {
         self.disk(DiskRequest::Sync(path), Continuation::JournalSynced { volume });
         let started_at = self.journal_writes.remove(&volume).unwrap_or(now);
-        self.syncs.insert(OpId(self.next_op), (volume, started_at));
+        self.syncs.insert(OpId(self.last_op), (volume, started_at));
     }
 
     /// Returns the volume and the duration if `op` was a journal sync.
@@ -163,8 +163,8 @@ impl Outbox {
     }
 
     pub(super) fn disk(&mut self, request: DiskRequest, continuation: Continuation) {
-        self.next_op += 1;
-        let op = OpId(self.next_op);
+        self.last_op += 1;
+        let op = OpId(self.last_op);
         self.in_flight.insert(op, continuation);
         self.effects.push(Effect::Disk { op, request });
     }

@@ -38,7 +38,7 @@ pub(super) struct Decodes {
     active: BTreeMap<u64, Decode>,
     queue: VecDeque<Decode>,
     /// The key in `active` of the request that waits for each shard read.
-    owners: BTreeMap<u64, u64>,
+    decode_key_by_read: BTreeMap<u64, u64>,
     peers: Peers,
     /// Bytes that were decoded since the start.
     decoded_bytes: u64,
@@ -64,7 +64,7 @@ impl Decodes {
         let (servers, locations) = self.peers.sizes();
         [
             ("degraded reads", self.len()),
-            ("shard reads", self.owners.len()),
+            ("shard reads", self.decode_key_by_read.len()),
             ("shard sources", servers),
             ("shard locations", locations),
         ]
@@ -72,7 +72,7 @@ impl Decodes {
 
     /// Whether the read with this number fetches a shard.
     pub(super) fn owns(&self, read: u64) -> bool {
-        self.owners.contains_key(&read)
+        self.decode_key_by_read.contains_key(&read)
     }
 
     /// When the next shard read becomes late.
@@ -83,7 +83,7 @@ impl Decodes {
     fn remove(&mut self, key: u64) -> Option<Decode> {
         let decode = self.active.remove(&key)?;
         for fetch in &decode.fetches {
-            self.owners.remove(&fetch.read);
+            self.decode_key_by_read.remove(&fetch.read);
         }
         Some(decode)
     }
@@ -114,14 +114,14 @@ impl Decodes {
         read: u64,
         result: Result<Payload, ChunkError>,
     ) {
-        let Some(key) = self.owners.get(&read).copied() else { return };
+        let Some(key) = self.decode_key_by_read.get(&read).copied() else { return };
         let Some(decode) = self.active.get_mut(&key) else {
             return invariant_violated!(env.cx.out, "shard read {read} outlived its degraded read");
         };
         let is_reply = |fetch: &Fetch| fetch.read == read && fetch.peer.as_ref() == from;
         let Some(index) = decode.fetches.iter().position(is_reply) else { return };
         let fetch = decode.fetches.swap_remove(index);
-        self.owners.remove(&read);
+        self.decode_key_by_read.remove(&read);
         self.peers.record_reply(env.cx.now, fetch.server);
         let chunk = decode.ticket.shards[fetch.shard].chunk;
         if decode.accept(fetch.shard, result) {
@@ -183,13 +183,13 @@ impl Decodes {
         reason: &str,
         has_failed: impl Fn(&Fetch, &Peers) -> bool,
     ) {
-        let Decodes { active, owners, peers, .. } = self;
+        let Decodes { active, decode_key_by_read, peers, .. } = self;
         let mut affected = Vec::new();
         for (key, decode) in active {
             let failed: Vec<Fetch> =
                 decode.fetches.extract_if(.., |fetch| has_failed(fetch, peers)).collect();
             for fetch in &failed {
-                owners.remove(&fetch.read);
+                decode_key_by_read.remove(&fetch.read);
                 peers.suspect(env.cx.now, fetch.server);
             }
             if !failed.is_empty() {
@@ -224,7 +224,7 @@ impl Decodes {
             return;
         };
         for fetch in &decode.fetches {
-            self.owners.remove(&fetch.read);
+            self.decode_key_by_read.remove(&fetch.read);
             if fetch.late_at.is_none() {
                 self.peers.suspect(env.cx.now, fetch.server);
             }
@@ -264,7 +264,7 @@ impl Decodes {
                     decode.accept(shard, Err(error));
                     continue;
                 }
-                self.owners.insert(read, key);
+                self.decode_key_by_read.insert(read, key);
                 decode.fetches.push(Fetch { read, shard, server, peer, started_at: env.cx.now, late_at });
             }
         }

@@ -102,7 +102,7 @@ impl Decode {
     pub(super) fn next_sources(
         &mut self,
         peers: &Peers,
-        own: ServerId,
+        own_server: ServerId,
         is_local: impl Fn(ChunkId) -> bool,
     ) -> Option<(usize, Vec<ShardSource>)> {
         if self.order.iter().filter(|shard| self.is_expected(**shard)).count() >= self.needed() {
@@ -111,11 +111,11 @@ impl Decode {
         let mut candidates = Vec::new();
         for shard in self.order.iter().copied().filter(|shard| !self.is_expected(*shard)) {
             let chunk = self.ticket.shards[shard].chunk;
-            let holder = if is_local(chunk) { Some(own) } else { peers.holder(chunk) };
+            let holder = if is_local(chunk) { Some(own_server) } else { peers.holder(chunk) };
             for (index, source) in self.ticket.shards[shard].sources.iter().enumerate() {
                 let server = self.ticket.server(source).0;
                 let is_guess = !self.ticket.is_located && holder != Some(server);
-                candidates.push(((peers.is_suspect(server), is_guess, server != own), shard, index));
+                candidates.push(((peers.is_suspect(server), is_guess, server != own_server), shard, index));
             }
         }
         let ((_, is_guess, _), shard, index) = candidates.into_iter().min_by_key(|(rank, ..)| *rank)?;

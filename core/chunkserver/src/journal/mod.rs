@@ -142,7 +142,7 @@ pub(super) struct Journal {
     pending: VecDeque<Pending>,
     in_flight: Option<InFlightBatch>,
     /// The write of the in-flight batch failed because the disk is full.
-    blocked: bool,
+    awaits_space: bool,
     /// Whether the file ends with an end marker, which states that everything before it is durable.
     has_end_marker: bool,
     /// A replacement file is being written, so no batch may start.
@@ -219,8 +219,8 @@ impl Journal {
     }
 
     /// Returns whether a batch is being written or synced.
-    fn is_syncing(&self) -> bool {
-        self.in_flight.is_some() && !self.blocked
+    fn has_active_batch(&self) -> bool {
+        self.in_flight.is_some() && !self.awaits_space
     }
 
     /// Returns whether the batch in flight will be synced, and none of its waiters resumes before that.
@@ -229,13 +229,13 @@ impl Journal {
     }
 
     /// Returns whether no record is queued or in flight.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         self.in_flight.is_none() && self.pending.is_empty()
     }
 
     /// Returns whether every record logged so far is durable.
     pub(super) fn is_durable(&self) -> bool {
-        self.is_quiet() && (self.durable_end == self.end || self.has_end_marker)
+        self.is_drained() && (self.durable_end == self.end || self.has_end_marker)
     }
 
     /// Makes a rewrite due, whatever the size of the file.
@@ -299,12 +299,12 @@ impl Journal {
     /// Records that the disk had no space for the batch. A retry at the same offset is safe because none of
     /// the batch has been acknowledged.
     fn on_no_space(&mut self) {
-        self.blocked = true;
+        self.awaits_space = true;
     }
 
     /// Returns the batch that failed for lack of space, to be retried.
     fn unblock(&mut self) -> Option<(u64, Bytes)> {
-        if !core::mem::take(&mut self.blocked) {
+        if !core::mem::take(&mut self.awaits_space) {
             return None;
         }
         self.in_flight.as_ref().map(|batch| (batch.start, batch.bytes.clone()))
@@ -374,7 +374,7 @@ impl Journal {
             Some(batch) => {
                 assert!(batch.start == self.end && !self.rewriting, "a batch is not at the journal's end")
             }
-            None => assert!(!self.blocked, "a journal without a batch waits for space"),
+            None => assert!(!self.awaits_space, "a journal without a batch waits for space"),
         }
     }
 }
@@ -415,7 +415,7 @@ pub(super) fn encode_journal_file(
 pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
     let new = names::journal_new(volume);
     let mut script = Script::default();
-    script.attempt(DiskRequest::Remove(new.clone()));
+    script.step_if_present(DiskRequest::Remove(new.clone()));
     let mut offset = 0;
     for piece in pieces {
         let length = piece.len() as u64;

@@ -87,8 +87,9 @@ impl Replay {
     pub(crate) fn apply(&mut self, record: Record) {
         match record {
             Record::Opened { grant, position, writer } => {
-                let known = self.replicas.get(&grant.chunk).is_some_and(|r| r.grant.version == grant.version);
-                if !known {
+                let has_same_version =
+                    self.replicas.get(&grant.chunk).is_some_and(|r| r.grant.version == grant.version);
+                if !has_same_version {
                     let replayed = Replayed {
                         grant,
                         position,

@@ -157,7 +157,7 @@ impl Journals {
                 reached!("chunkserver.journal_kept");
                 let mut cleanup = Script::default();
                 if successor.take().is_some() {
-                    cleanup.attempt(DiskRequest::Remove(names::journal_new(volume)));
+                    cleanup.step_if_present(DiskRequest::Remove(names::journal_new(volume)));
                 }
                 *script = cleanup;
                 cx.out.note(
@@ -174,7 +174,7 @@ impl Journals {
     /// only one of several concurrent syncs, and it must reach the one that has waiters.
     pub(crate) fn close_journal(&mut self, cx: &mut Context, volumes: &Volumes, volume: u16) {
         let journal = &mut self[volume];
-        if volumes[volume].is_ready() && journal.closing == Closing::Wanted && !journal.is_syncing() {
+        if volumes[volume].is_ready() && journal.closing == Closing::Wanted && !journal.has_active_batch() {
             journal.closing = Closing::Syncing;
             let path = names::journal(volume, journal.number);
             cx.out.disk(DiskRequest::Sync(path), Continuation::ShutdownSynced { volume });

@@ -14,7 +14,7 @@ use crate::event::Event;
 use crate::out::{Continuation, ScanTarget};
 use crate::replica::changes::Changes;
 use crate::store::Store;
-use crate::store::status::describe;
+use crate::store::status::replica_report;
 use crate::volume::names;
 use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::ChunkId;
@@ -28,7 +28,7 @@ use cairn_core_types::reached;
 struct Scan {
     id: u64,
     /// The change counter when the scan started. Replicas that changed later are not checked.
-    started: u64,
+    changes_at_start: u64,
     in_flight: u32,
     /// Volumes that could not be listed. Their replicas are reported unchecked.
     unlisted: BTreeSet<u16>,
@@ -42,8 +42,8 @@ struct Scan {
 
 impl Scan {
     /// Returns whether a change was made before the scan started.
-    fn is_before(&self, change: u64) -> bool {
-        change <= self.started
+    fn includes_change(&self, change: u64) -> bool {
+        change <= self.changes_at_start
     }
 }
 
@@ -65,7 +65,7 @@ impl Reports {
     }
 
     /// Returns whether exactly one report has been sent in this session.
-    fn has_first(&self) -> bool {
+    fn is_first_report(&self) -> bool {
         self.number == 1
     }
 
@@ -74,7 +74,7 @@ impl Reports {
     pub(crate) fn fingerprint<H: Hasher>(&self, changes: &Changes, state: &mut H) {
         (self.number, &self.scan, &self.complete_dirs).hash(state);
         if let Some(scan) = &self.scan {
-            changes.iter().for_each(|(chunk, at)| (chunk, scan.is_before(at)).hash(state));
+            changes.iter().for_each(|(chunk, at)| (chunk, scan.includes_change(at)).hash(state));
         }
     }
 
@@ -84,7 +84,7 @@ impl Reports {
             return;
         }
         let id = cx.next_key();
-        let mut scan = Scan { id, started: store.changes.count(), ..Scan::default() };
+        let mut scan = Scan { id, changes_at_start: store.changes.count(), ..Scan::default() };
         for volume in 0..cx.setup.volumes {
             if store.volumes[volume].is_ready() {
                 scan.in_flight += 1;
@@ -94,9 +94,9 @@ impl Reports {
                 scan.unlisted.insert(volume);
             }
         }
-        let empty = scan.in_flight == 0;
+        let has_nothing_to_list = scan.in_flight == 0;
         self.scan = Some(scan);
-        if empty {
+        if has_nothing_to_list {
             self.finish_report(cx, store);
         }
     }
@@ -175,9 +175,9 @@ impl Reports {
 
     fn finish_report(&mut self, cx: &mut Context, store: &mut Store) {
         let Some(scan) = self.scan.take() else { return };
-        let started = scan.started;
+        let changes_at_start = scan.changes_at_start;
         self.check_scanned_files(cx, store, scan);
-        store.changes.forget_until(started);
+        store.changes.forget_until(changes_at_start);
         if cx.session_id().is_none() {
             return;
         }
@@ -187,15 +187,15 @@ impl Reports {
             .replicas
             .iter()
             .filter(|(chunk, _)| !store.locks.is_leaving(**chunk))
-            .map(|(chunk, r)| describe(*chunk, r, store.volumes[r.volume].identity().volume))
+            .map(|(chunk, r)| replica_report(*chunk, r, store.volumes[r.volume].identity().volume))
             .collect();
-        let mut parts: Vec<Vec<ReplicaReport>> =
+        let mut pages: Vec<Vec<ReplicaReport>> =
             all.chunks(REPLICAS_PER_REPORT_PAGE).map(<[_]>::to_vec).collect();
-        if parts.is_empty() {
-            parts.push(Vec::new());
+        if pages.is_empty() {
+            pages.push(Vec::new());
         }
-        let count = parts.len();
-        for (i, replicas) in parts.into_iter().enumerate() {
+        let count = pages.len();
+        for (i, replicas) in pages.into_iter().enumerate() {
             cx.send_to_master(FromServer::BlockReport { report, replicas, last: i + 1 == count });
         }
         self.on_reported(cx);
@@ -206,7 +206,7 @@ impl Reports {
         let mut damaged = Vec::new();
         for (chunk, r) in store.replicas.iter() {
             let dir_key = (r.volume, chunk.0 as u8);
-            let changed = store.changes.last_of(*chunk).is_some_and(|at| !scan.is_before(at));
+            let changed = store.changes.last_of(*chunk).is_some_and(|at| !scan.includes_change(at));
             if scan.unchanged.contains(&dir_key) || scan.unlisted.contains(&r.volume) {
                 continue;
             }
@@ -246,7 +246,7 @@ impl Reports {
     /// Sends a heartbeat after the first block report of a session. The master's response names the run to
     /// persist.
     fn on_reported(&mut self, cx: &mut Context) {
-        if self.has_first() {
+        if self.is_first_report() {
             cx.emit(Event::HeartbeatDue);
         }
     }

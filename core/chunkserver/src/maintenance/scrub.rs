@@ -46,7 +46,7 @@ struct Check {
     offset: u64,
     checksums: Option<Arc<Vec<u32>>>,
     /// The master is waiting for the result, so the check is not throttled.
-    ordered: bool,
+    is_ordered: bool,
 }
 
 /// All scrubbers and running checks.
@@ -161,20 +161,20 @@ impl Scrubs {
         match self.checks.get_mut(&chunk) {
             Some(check) => {
                 reached!("scrub.ordered_meanwhile");
-                check.ordered = true;
+                check.is_ordered = true;
             }
             None => self.start_check(cx, store, chunk, true),
         }
     }
 
-    fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, ordered: bool) {
+    fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, is_ordered: bool) {
         let Some(replica) = store.replicas.require(cx, chunk) else { return };
         let Replica { generation, volume, .. } = *replica;
         let unsealed = replica.unsealed.is_some();
         // Bypass the checksum cache for a sealed replica, so that the sidecar on disk is verified too.
         let checksums = if unsealed { store.checksums_of(chunk) } else { None };
         let has_checksums = checksums.is_some();
-        self.checks.insert(chunk, Check { generation, volume, offset: 0, checksums, ordered });
+        self.checks.insert(chunk, Check { generation, volume, offset: 0, checksums, is_ordered });
         if has_checksums {
             self.check_step(cx, store, chunk);
         } else {
@@ -211,8 +211,8 @@ impl Scrubs {
         if store.replicas.get(&chunk).is_none_or(|r| r.generation != check.generation) {
             return self.end_check(cx, store, chunk, None);
         }
-        learn_identity(cx, store, chunk, &result);
-        match store.take_sidecar(chunk, result) {
+        adopt_readable_sidecar(cx, store, chunk, &result);
+        match store.cache_sidecar_checksums(chunk, result) {
             Ok(checksums) => {
                 if let Some(check) = self.checks.get_mut(&chunk) {
                     check.checksums = Some(checksums);
@@ -248,13 +248,13 @@ impl Scrubs {
         }
         self.bytes += expected;
         check.offset += expected;
-        let ordered = check.ordered;
+        let is_ordered = check.is_ordered;
         let volume = check.volume;
         let done = check.offset >= replica.length;
         if done {
             return self.end_check(cx, store, chunk, Some(Ok(())));
         }
-        if ordered {
+        if is_ordered {
             return self.check_step(cx, store, chunk);
         }
         self.throttle_scrubber(cx, volume, expected);
@@ -287,12 +287,12 @@ impl Scrubs {
             Some(Err(error)) if !store.locks.is_locked(chunk) => {
                 store.mark_damaged(cx, chunk, &error.to_string())
             }
-            Some(Ok(())) if reinstate_if_damaged(cx, store, chunk) && !check.ordered => {
+            Some(Ok(())) if reinstate_if_damaged(cx, store, chunk) && !check.is_ordered => {
                 store.report_replica_state(cx, chunk)
             }
             _ => {}
         }
-        if check.ordered {
+        if check.is_ordered {
             store.report_replica_state(cx, chunk);
         }
     }
@@ -306,7 +306,7 @@ impl Hash for Scrubs {
 }
 
 /// Fills in a replica's version, length and checksum from a sidecar that was unreadable at startup.
-fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &DiskResult) {
+fn adopt_readable_sidecar(cx: &Context, store: &mut Store, chunk: ChunkId, result: &DiskResult) {
     let Ok(DiskOk::Data(payload)) = result else { return };
     let Ok(sidecar) = Sidecar::decode(&payload.bytes) else { return };
     let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.is_unknown()) else { return };

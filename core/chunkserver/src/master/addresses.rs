@@ -109,7 +109,7 @@ impl MasterAddresses {
         let bytes = encode(self.number, &self.written);
         let mut script = Script::default();
         // A crash may have left a longer temporary file.
-        script.attempt(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
+        script.step_if_present(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
         script.replace(volume, FILE_NEW, FILE, bytes);
         self.writing = Some(script);
         self.step_address_write(cx, None);

@@ -33,7 +33,7 @@ pub(crate) struct Guard {
     /// The keys by number, each with its expiry time.
     keys: BTreeMap<u64, (Secret, Time)>,
     /// Whether the master requires tokens. `None` until it has sent keys.
-    is_closed: Option<bool>,
+    master_requires_tokens: Option<bool>,
     /// Whether the current master understands rejection reports.
     master_accepts_reports: bool,
     /// Authenticated connections. `token_holders` holds the unauthenticated ones that presented a valid token.
@@ -95,7 +95,7 @@ impl Guard {
             let until = self.keys.get(&number).map_or(until, |(_, expiry)| until.max(*expiry));
             self.keys.insert(number, (secret, until));
         }
-        self.is_closed = Some(closed);
+        self.master_requires_tokens = Some(closed);
         self.master_accepts_reports = true;
     }
 
@@ -158,8 +158,8 @@ impl Guard {
 
     fn requires_tokens(&self, cx: &Context) -> bool {
         // A server with a certificate requires tokens until the master says whether the cluster is secure.
-        let is_closed = self.is_closed.unwrap_or(cx.setup.certified.is_some());
-        cx.setup.closed || is_closed
+        let master_requires_tokens = self.master_requires_tokens.unwrap_or(cx.setup.certified.is_some());
+        cx.setup.closed || master_requires_tokens
     }
 
     fn check_token(&mut self, cx: &mut Context, from: &Peer, access: Access) -> Result<(), ChunkError> {
@@ -227,15 +227,15 @@ impl Guard {
     fn report_rejection(&mut self, cx: &mut Context, rejection: Rejection) {
         let others = self.unreported.take().map_or(0, |(_, others)| others);
         let (started_at, reported) = self.interval;
-        let is_new = cx.now >= started_at + REPORT_INTERVAL;
-        if (reported >= MAX_REPORTS_PER_INTERVAL && !is_new)
+        let is_new_interval = cx.now >= started_at + REPORT_INTERVAL;
+        if (reported >= MAX_REPORTS_PER_INTERVAL && !is_new_interval)
             || !self.master_accepts_reports
             || cx.session_id().is_none()
         {
             self.unreported = Some((rejection, others + 1));
             return;
         }
-        self.interval = if is_new { (cx.now, 1) } else { (started_at, reported + 1) };
+        self.interval = if is_new_interval { (cx.now, 1) } else { (started_at, reported + 1) };
         let Rejection { peer, chunk, reason } = rejection;
         cx.send_to_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
     }

@@ -62,9 +62,9 @@ impl LastKnownLeader {
 
     /// Loads the file found on a volume at startup, if it is the most recent so far.
     pub(crate) fn load(&mut self, bytes: &[u8]) {
-        let age = |position: LogPosition| (position.began, position.index);
+        let recency = |position: LogPosition| (position.began, position.index);
         let Some((position, lineage)) = decode(bytes) else { return };
-        if self.position.is_none_or(|known| age(known) < age(position)) {
+        if self.position.is_none_or(|known| recency(known) < recency(position)) {
             self.position = Some(position);
             self.lineage = lineage;
         }

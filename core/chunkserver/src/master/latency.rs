@@ -24,10 +24,10 @@ impl Samples {
 
     /// Returns the median, or 0 without samples.
     fn median(&self) -> u64 {
-        let known = self.count.min(MAX_SAMPLES);
+        let sample_count = self.count.min(MAX_SAMPLES);
         let mut values = self.values;
-        values[..known].sort_unstable();
-        values[known.saturating_sub(1) / 2]
+        values[..sample_count].sort_unstable();
+        values[sample_count.saturating_sub(1) / 2]
     }
 }
 
@@ -37,12 +37,12 @@ pub(crate) struct Latencies {
     round_trips: Samples,
     /// How late the last heartbeat was sent. This counts toward its round trip, because a starved process may
     /// still receive a response quickly.
-    late: Span,
+    heartbeat_lateness: Span,
     syncs: Samples,
     /// The number and total duration of the syncs since the last heartbeat.
     recent_syncs: (u32, Span),
     /// The number of consecutive heartbeats without a sync.
-    idle: usize,
+    heartbeats_without_sync: usize,
     /// The volume with the slowest recent journal sync, and the duration of that sync.
     slowest: (u16, Span),
 }
@@ -58,26 +58,30 @@ impl Latencies {
     }
 
     /// Records the round trip of a heartbeat.
-    pub(crate) fn answered(&mut self, after: Span) {
-        self.round_trips.record(self.late + after);
+    pub(crate) fn record_round_trip(&mut self, after: Span) {
+        self.round_trips.record(self.heartbeat_lateness + after);
     }
 
-    /// Returns the measurements for a heartbeat that is sent `late` after it was due, while an earlier one
+    /// Returns the measurements for a heartbeat that is sent `heartbeat_lateness` after it was due, while an earlier one
     /// has been unacknowledged for `oldest_unacknowledged`.
-    pub(crate) fn measure_for_heartbeat(&mut self, late: Span, oldest_unacknowledged: Span) -> Pace {
-        self.late = late;
+    pub(crate) fn measure_for_heartbeat(
+        &mut self,
+        heartbeat_lateness: Span,
+        oldest_unacknowledged: Span,
+    ) -> Pace {
+        self.heartbeat_lateness = heartbeat_lateness;
         if oldest_unacknowledged > Span::ZERO {
             self.round_trips.record(oldest_unacknowledged);
         }
         let (count, sum) = core::mem::take(&mut self.recent_syncs);
         match u64::from(count) {
-            0 => self.idle += 1,
+            0 => self.heartbeats_without_sync += 1,
             count => {
-                self.idle = 0;
+                self.heartbeats_without_sync = 0;
                 self.syncs.record(Span(sum.0 / count));
             }
         }
-        if self.idle >= MAX_SAMPLES {
+        if self.heartbeats_without_sync >= MAX_SAMPLES {
             // Otherwise a slow server that gets no writes would count as slow forever.
             self.syncs = Samples::default();
         }
@@ -88,7 +92,7 @@ impl Latencies {
     /// slow servers, so only a probe sync can show that it has recovered.
     pub(crate) fn volume_to_probe(&self, min: Span) -> Option<u16> {
         let (volume, duration) = self.slowest;
-        (self.idle > 0 && duration >= min).then_some(volume)
+        (self.heartbeats_without_sync > 0 && duration >= min).then_some(volume)
     }
 
     pub(super) fn pace(&self) -> Pace {
@@ -110,18 +114,18 @@ mod tests {
     #[test]
     fn outliers_are_ignored_and_old_samples_expire() {
         let mut latencies = Latencies::default();
-        let mut beats = Vec::new();
+        let mut paces = Vec::new();
         for (answer, sync) in [(1, 4), (1, 4), (900, 700), (1, 4), (1, 0), (1, 0)] {
             (sync > 0).then(|| latencies.record_sync(0, Span::from_ms(sync)));
             let Pace { answer_us, sync_us } = latencies.measure_for_heartbeat(Span::ZERO, Span::ZERO);
-            beats.push((answer_us / 1_000, sync_us / 1_000));
-            latencies.answered(Span::from_ms(answer));
+            paces.push((answer_us / 1_000, sync_us / 1_000));
+            latencies.record_round_trip(Span::from_ms(answer));
         }
-        assert_eq!(beats, [(0, 4), (1, 4), (1, 4), (1, 4), (1, 4), (1, 4)]);
+        assert_eq!(paces, [(0, 4), (1, 4), (1, 4), (1, 4), (1, 4), (1, 4)]);
         // From here on every heartbeat is late, and there are no writes.
         for _ in 0..3 {
             latencies.measure_for_heartbeat(Span::from_ms(100), Span::ZERO);
-            latencies.answered(Span::from_ms(1));
+            latencies.record_round_trip(Span::from_ms(1));
         }
         assert_eq!(
             latencies.measure_for_heartbeat(Span::ZERO, Span::ZERO),

@@ -93,8 +93,8 @@ pub(crate) struct Session {
     /// The current master. `None` before the first registration.
     master: Option<Address>,
     candidate: Option<CandidateMaster>,
-    heartbeat: Span,
-    block_report: Span,
+    heartbeat_interval: Span,
+    report_interval: Span,
     next_heartbeat: Time,
     next_report: Time,
     next_probe: Time,
@@ -103,7 +103,7 @@ pub(crate) struct Session {
     sent: VecDeque<(u64, Time)>,
     last_received: Time,
     /// The send time of the latest message that the master responded to.
-    answered: Time,
+    last_acked_sent_at: Time,
     /// Why the master declined the latest registration, if it did.
     declined: Option<String>,
     /// The number of rejected registrations since the last successful one.
@@ -216,18 +216,18 @@ impl Session {
         let now = cx.now;
         match self.phase {
             Phase::Idle(at) if at <= now => self.register(cx, store),
-            Phase::Registering(at) if at + register_timeout(cx) <= now => self.hang_up(cx, guard),
+            Phase::Registering(at) if at + register_timeout(cx) <= now => self.disconnect(cx, guard),
             Phase::Open(_) => {
-                let timeout = Span(self.heartbeat.0.saturating_mul(MAX_MISSED_HEARTBEATS));
+                let timeout = Span(self.heartbeat_interval.0.saturating_mul(MAX_MISSED_HEARTBEATS));
                 if now.since(self.last_received) > timeout {
                     reached!("session.master_silent");
-                    return self.hang_up(cx, guard);
+                    return self.disconnect(cx, guard);
                 }
                 if self.next_heartbeat <= now {
                     cx.emit(Event::HeartbeatDue);
                 }
                 if self.next_report <= now {
-                    self.next_report = now + self.block_report;
+                    self.next_report = now + self.report_interval;
                     cx.emit(Event::ReportDue);
                 }
                 cx.emit(Event::FailoverCheckDue);
@@ -326,7 +326,7 @@ impl Session {
     }
 
     /// Closes the connection and tries the next master after a delay.
-    fn hang_up(&mut self, cx: &mut Context, guard: &mut Guard) {
+    fn disconnect(&mut self, cx: &mut Context, guard: &mut Guard) {
         if let Some(peer) = self.master_peer() {
             close_master(cx, guard, peer);
         }
@@ -344,7 +344,7 @@ impl Session {
         // Another master may be the leader, so the delay is divided among all of them. It is shorter at
         // first, because an election is quick.
         let others = self.masters.len().saturating_sub(1) as u64;
-        let is_fast_retry = others > 0 && cx.now < self.answered + timeout(cx, FAST_RETRY_PERCENT);
+        let is_fast_retry = others > 0 && cx.now < self.last_acked_sent_at + timeout(cx, FAST_RETRY_PERCENT);
         let round = ms(cx.setup.config.reconnect_ms).0 / if is_fast_retry { 2 } else { 1 };
         let pause = Span(round / (others + 1));
         let jitter = Span(cx.rng.below(pause.0 / 2 + 1));
@@ -428,7 +428,7 @@ impl Session {
                     self.probe_other_masters(cx, store, guard);
                 }
             }
-            ToServer::Keys { keys, closed } => guard.on_keys(keys, closed, self.answered),
+            ToServer::Keys { keys, closed } => guard.on_keys(keys, closed, self.last_acked_sent_at),
             order => cx.emit(Event::Order(Box::new(order))),
         }
     }
@@ -461,7 +461,7 @@ impl Session {
             cx.out.note(Level::Alarm, format!("not taking orders from the master at {master}: {reason}"));
         }
         self.declined = Some(reason);
-        self.hang_up(cx, guard);
+        self.disconnect(cx, guard);
     }
 
     fn on_registered(&mut self, cx: &mut Context, guard: &mut Guard, registration: Registration) {
@@ -476,7 +476,7 @@ impl Session {
             // come.
             Phase::Open(earlier) if session > earlier && cluster == cx.cluster => {
                 reached!("session.registered_twice");
-                self.answered
+                self.last_acked_sent_at
             }
             _ => return,
         };
@@ -491,11 +491,11 @@ impl Session {
         cx.cluster = cluster;
         let now = cx.now;
         self.set_phase(cx, Phase::Open(session));
-        self.heartbeat = ms(heartbeat_ms.max(1));
-        self.block_report = ms(block_report_ms.max(1));
-        self.next_report = now + self.block_report;
+        self.heartbeat_interval = ms(heartbeat_ms.max(1));
+        self.report_interval = ms(block_report_ms.max(1));
+        self.next_report = now + self.report_interval;
         self.last_received = now;
-        self.answered = registration_sent;
+        self.last_acked_sent_at = registration_sent;
         self.sent.clear();
         self.declined = None;
         self.rejections = 0;
@@ -509,9 +509,9 @@ impl Session {
         store.volumes.poll_space(cx);
         store.volumes.adopt_volumes(cx);
         let acked = self.sent.front().map_or(self.sequence, |(unanswered, _)| unanswered - 1);
-        let late = if self.sequence == 0 { Span::ZERO } else { now.since(self.next_heartbeat) };
+        let heartbeat_lateness = if self.sequence == 0 { Span::ZERO } else { now.since(self.next_heartbeat) };
         self.sequence += 1;
-        self.next_heartbeat = now + until_next(self.heartbeat, self.sequence);
+        self.next_heartbeat = now + heartbeat_delay(self.heartbeat_interval, self.sequence);
         self.sent.push_back((self.sequence, now));
         if self.sent.len() > 64 {
             self.sent.pop_front();
@@ -521,11 +521,13 @@ impl Session {
         let traffic = Some(cx.counters.traffic);
         let written = self.last_leader.written_run(&store.volumes);
         let oldest_unacknowledged = self.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
-        let pace = Some(self.latencies.measure_for_heartbeat(late, oldest_unacknowledged));
+        let pace = Some(self.latencies.measure_for_heartbeat(heartbeat_lateness, oldest_unacknowledged));
         cx.send_to_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
-        let min = Span(self.heartbeat.0 / 1_000 * MIN_SLOW_SYNC_PERMILLE);
-        if let Some(volume) =
-            self.latencies.volume_to_probe(min).filter(|volume| store.volumes[*volume].is_ready())
+        let slow_sync_threshold = Span(self.heartbeat_interval.0 / 1_000 * MIN_SLOW_SYNC_PERMILLE);
+        if let Some(volume) = self
+            .latencies
+            .volume_to_probe(slow_sync_threshold)
+            .filter(|volume| store.volumes[*volume].is_ready())
         {
             // Measure the volume's sync time with a no-op record. No chunk has id 0.
             store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::None, true);
@@ -535,8 +537,8 @@ impl Session {
     fn on_heartbeat_ack(&mut self, cx: &mut Context, sequence: u64, lease_ms: u64) {
         while let Some((number, sent)) = self.sent.pop_front_if(|(number, _)| *number <= sequence) {
             if number == sequence {
-                self.latencies.answered(cx.now.since(sent));
-                self.answered = sent;
+                self.latencies.record_round_trip(cx.now.since(sent));
+                self.last_acked_sent_at = sent;
                 let until = sent + Span(ms(lease_ms).0 / 10 * LEASE_TENTHS);
                 cx.extend_lease(until);
             }
@@ -546,8 +548,8 @@ impl Session {
 
 /// Returns the delay after heartbeat `number`. Consecutive delays always differ, so that periodic stalls of
 /// the process cannot stay in phase with the heartbeats and go undetected.
-fn until_next(heartbeat: Span, number: u64) -> Span {
-    let longest = heartbeat.min(MAX_HEARTBEAT_INTERVAL).0;
+fn heartbeat_delay(heartbeat_interval: Span, number: u64) -> Span {
+    let longest = heartbeat_interval.min(MAX_HEARTBEAT_INTERVAL).0;
     Span(longest - longest / 100 * (number * 7 % 25))
 }
 

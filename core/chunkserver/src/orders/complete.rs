@@ -75,7 +75,7 @@ impl JobKind for Completing {
                     }
                 }
                 drive_pull(env, self.job.chunk, pull);
-                if pull.is_over() {
+                if pull.has_ended_in_failure() {
                     reached!("complete.given_up");
                     return self.subject.vote_current_prefix(env, self.job.volume);
                 }

@@ -108,7 +108,7 @@ impl JobKind for Copying {
                 if pull.is_done() {
                     self.checksums = pull.extend_checksums(Vec::new());
                     self.verify_and_sync(env)
-                } else if pull.is_over() {
+                } else if pull.has_ended_in_failure() {
                     self.copy_failed(env, "no source could be read".into())
                 } else {
                     Some(Suspended)
@@ -157,7 +157,7 @@ impl JobKind for Copying {
         }
     }
 
-    fn is_releasing(&self) -> bool {
+    fn awaits_old_journal(&self) -> bool {
         matches!(self.phase, Phase::ForgettingOld)
     }
 }
@@ -224,7 +224,7 @@ impl Copying {
         job.volume = index;
         let chunk = sealed.chunk;
         let path = names::staged_data(index, env.cx.cluster, chunk);
-        job.script.attempt(DiskRequest::Remove(path.clone()));
+        job.script.step_if_present(DiskRequest::Remove(path.clone()));
         job.script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
         let mut copy = Copying {
             job,
@@ -491,8 +491,8 @@ impl Copying {
         }
         report_copy(env, &self.sealed, Some(error));
         let mut script = Script::default();
-        script.attempt(DiskRequest::Remove(names::staged_data(volume, env.cx.cluster, chunk)));
-        script.attempt(DiskRequest::Remove(names::staged_meta(volume, env.cx.cluster, chunk)));
+        script.step_if_present(DiskRequest::Remove(names::staged_data(volume, env.cx.cluster, chunk)));
+        script.step_if_present(DiskRequest::Remove(names::staged_meta(volume, env.cx.cluster, chunk)));
         self.job.script = script;
         self.phase = Phase::Cleaning;
         self.run_script(env, None)

@@ -34,7 +34,7 @@ pub(super) struct Fencing {
     durability: Durability,
     phase: Phase,
     /// The length that the writer knows to be committed. The job waits for it until `catch_up_until`.
-    awaits: u64,
+    awaited_length: u64,
     catch_up_until: Time,
 }
 
@@ -97,7 +97,7 @@ impl Fencing {
         mut job: Job,
         subject: VoteSubject,
         durability: Durability,
-        awaits: u64,
+        awaited_length: u64,
     ) -> Option<Fencing> {
         let VoteSubject { chunk, incarnation, .. } = subject;
         let Some(volume) = volume_of_incarnation(env, incarnation, durability) else {
@@ -106,8 +106,14 @@ impl Fencing {
         };
         job.volume = volume;
         let catch_up_until = env.cx.now + CATCH_UP_TIMEOUT;
-        let mut fence =
-            Fencing { job, subject, durability, phase: Phase::AwaitingStreamIdle, awaits, catch_up_until };
+        let mut fence = Fencing {
+            job,
+            subject,
+            durability,
+            phase: Phase::AwaitingStreamIdle,
+            awaited_length,
+            catch_up_until,
+        };
         if !env.store.replicas.contains_key(&chunk) {
             fence.fence_absent(env)?;
         } else if let Some(vote) = subject.immediate_vote(env, volume) {
@@ -128,7 +134,7 @@ impl Fencing {
             let length = replica.length;
             let may_receive_more =
                 replica.stream().is_some_and(|stream| !stream.stopped && stream.gate.is_none());
-            if length < self.awaits && may_receive_more && env.cx.now < self.catch_up_until {
+            if length < self.awaited_length && may_receive_more && env.cx.now < self.catch_up_until {
                 reached!("fence.follows");
                 self.phase = Phase::CatchingUp;
                 return Some(Suspended);

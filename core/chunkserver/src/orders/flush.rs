@@ -45,18 +45,18 @@ pub(super) struct Flushing {
     /// Block checksums, from the provisional sidecar.
     checksums: Vec<u32>,
     /// Whether every byte was read, verified and rewritten.
-    verified: bool,
+    is_rewritten: bool,
     phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
 enum Phase {
     /// Reading the provisional sidecar.
-    Reading,
+    ReadingSidecar,
     /// Reading a piece of a chunk file whose earlier sync may have failed.
-    ReadingAgain { offset: u64 },
+    ReadingData { offset: u64 },
     /// Rewriting that piece, which ends at `offset`.
-    WritingAgain { offset: u64 },
+    RewritingData { offset: u64 },
     /// Syncing the chunk file.
     Syncing,
     /// Installing the final sidecar.
@@ -67,14 +67,14 @@ impl JobKind for Flushing {
     fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Suspended> {
         let JobEvent::Disk { result } = event else { return Some(Suspended) };
         match self.phase {
-            Phase::Reading => self.flush_data(env, result),
-            Phase::ReadingAgain { offset } => self.verify_and_rewrite(env, offset, result),
-            Phase::WritingAgain { offset } => match result {
+            Phase::ReadingSidecar => self.on_sidecar_read(env, result),
+            Phase::ReadingData { offset } => self.verify_and_rewrite(env, offset, result),
+            Phase::RewritingData { offset } => match result {
                 Ok(_) => self.read_for_rewrite(env, offset),
                 Err(error) => postpone_flush(env, &self.job, &error.to_string()),
             },
             Phase::Syncing => match result {
-                Ok(_) => self.flush_sidecar(env),
+                Ok(_) => self.replace_sidecar(env),
                 Err(error) => {
                     // Pages that never reached the disk may now be marked clean, and no read can detect that.
                     reached!("flush.sync_failed");
@@ -127,8 +127,8 @@ impl Jobs {
                 job,
                 sealed,
                 checksums: Vec::new(),
-                verified: false,
-                phase: Phase::Reading,
+                is_rewritten: false,
+                phase: Phase::ReadingSidecar,
             }))
         });
     }
@@ -136,7 +136,7 @@ impl Jobs {
 
 impl Flushing {
     /// Takes the checksums from the provisional sidecar, then syncs the bytes.
-    fn flush_data(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Suspended> {
+    fn on_sidecar_read(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Suspended> {
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
@@ -158,7 +158,7 @@ impl Flushing {
         if inherited || replica.is_some_and(|r| r.state() == ReplicaState::Damaged) {
             return self.read_for_rewrite(env, 0);
         }
-        self.flush_sync(env)
+        self.sync_data(env)
     }
 
     /// Reads the next piece of a replica that must be rewritten. After the last piece, truncates and syncs
@@ -168,16 +168,16 @@ impl Flushing {
         let length = env.store.replicas.require(env.cx, chunk)?.length;
         let path = names::data(volume, env.cx.cluster, chunk);
         if offset < length {
-            self.phase = Phase::ReadingAgain { offset };
+            self.phase = Phase::ReadingData { offset };
             let length = SCAN_READ_BYTES.min((length - offset) as u32);
             return self.job.start_disk_op(env, DiskRequest::Read { path, offset, length });
         }
-        if self.verified {
-            return self.flush_sync(env);
+        if self.is_rewritten {
+            return self.sync_data(env);
         }
         // The truncation may have been lost like any other write.
-        self.verified = true;
-        self.phase = Phase::WritingAgain { offset };
+        self.is_rewritten = true;
+        self.phase = Phase::RewritingData { offset };
         self.job.start_disk_op(env, DiskRequest::Truncate { path, length })
     }
 
@@ -203,19 +203,19 @@ impl Flushing {
             );
             return end_flush(env, &self.job, false);
         }
-        self.phase = Phase::WritingAgain { offset: offset + expected };
+        self.phase = Phase::RewritingData { offset: offset + expected };
         let path = names::data(volume, env.cx.cluster, chunk);
         let data = alloc::vec![payload.bytes];
         self.job.start_disk_op(env, DiskRequest::Write { path, offset, data, create: false })
     }
 
-    fn flush_sync(&mut self, env: &mut JobContext) -> Option<Suspended> {
+    fn sync_data(&mut self, env: &mut JobContext) -> Option<Suspended> {
         self.phase = Phase::Syncing;
         let Job { chunk, volume, .. } = self.job;
         self.job.start_disk_op(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))
     }
 
-    fn flush_sidecar(&mut self, env: &mut JobContext) -> Option<Suspended> {
+    fn replace_sidecar(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let Flushing { job: Job { chunk, volume, ref mut script, .. }, sealed, .. } = *self;
         let cluster = env.cx.cluster;
         let blocks = core::mem::take(&mut self.checksums);
@@ -245,7 +245,7 @@ impl Flushing {
                 env.cx.counters.flushed += 1;
                 // Some file systems omit a name from a directory listing while it is being replaced.
                 env.store.changes.touch(chunk);
-                if self.verified && damaged {
+                if self.is_rewritten && damaged {
                     reached!("flush.written_again");
                     env.store.reinstate(env.cx, chunk);
                     env.store.report_replica_state(env.cx, chunk);

@@ -201,7 +201,7 @@ pub(super) trait JobKind {
 
     /// Returns whether the job is waiting for the journal of the replica's current volume, which may differ
     /// from the job's.
-    fn is_releasing(&self) -> bool {
+    fn awaits_old_journal(&self) -> bool {
         false
     }
 }

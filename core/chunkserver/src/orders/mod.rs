@@ -83,8 +83,8 @@ impl Jobs {
 
     /// Returns the chunks whose wait for committed data has timed out.
     fn expired_catch_ups(&self, now: Time) -> Vec<ChunkId> {
-        let is_over = |task: &&Task| task.catch_up_deadline().is_some_and(|until| until <= now);
-        self.iter().filter(is_over).map(|task| task.job().chunk).collect()
+        let has_expired = |task: &&Task| task.catch_up_deadline().is_some_and(|until| until <= now);
+        self.iter().filter(has_expired).map(|task| task.job().chunk).collect()
     }
 
     /// Whether a job is replacing or moving the files of the chunk's replica.
@@ -123,7 +123,8 @@ impl Jobs {
         }
         let is_duplicate = self.get(chunk).is_some_and(|task| task.job().order == order);
         let kind = core::mem::discriminant(&order);
-        let replaces = self.get(chunk).is_some_and(|task| core::mem::discriminant(&task.job().order) == kind);
+        let supersedes_running =
+            self.get(chunk).is_some_and(|task| core::mem::discriminant(&task.job().order) == kind);
         let waiting = self.waiting.entry(chunk).or_default();
         if is_duplicate || waiting.contains(&order) {
             return;
@@ -142,7 +143,7 @@ impl Jobs {
         if waiting.len() < MAX_QUEUED_ORDERS {
             waiting.push_back(order);
             self.update_lock(&mut env.store.locks, chunk);
-            if replaces {
+            if supersedes_running {
                 self.abandon_refused_pull(env, chunk);
             }
         } else if let ToServer::Drop { chunk, version, .. } = order {
@@ -242,7 +243,7 @@ impl Jobs {
 
     /// Restarts the chunk's order if its job depends on the failed `volume`.
     pub(super) fn abort_job_on(&mut self, env: &mut JobContext, chunk: ChunkId, volume: u16) {
-        let depends_on_volume = |task: &&Task| task.job().volume == volume || task.is_releasing();
+        let depends_on_volume = |task: &&Task| task.job().volume == volume || task.awaits_old_journal();
         if let Some(task) = self.get(chunk).filter(depends_on_volume) {
             self.start_order(env, chunk, task.job().order.clone());
         }

@@ -134,7 +134,7 @@ impl Pull {
     }
 
     /// Returns whether the pull has failed and no in-flight write can still touch the file.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn has_ended_in_failure(&self) -> bool {
         self.has_failed() && self.pending_writes == 0
     }
 
@@ -158,8 +158,8 @@ impl Pull {
                 Some(range) => range,
                 None if self.next < self.end => {
                     // End reads on block boundaries, so that their checksums are block checksums.
-                    let stop = (self.next / self.step + 1) * self.step;
-                    let range = (self.next, stop.min(self.end) - self.next);
+                    let step_end = (self.next / self.step + 1) * self.step;
+                    let range = (self.next, step_end.min(self.end) - self.next);
                     self.next += range.1;
                     range
                 }

@@ -69,7 +69,11 @@ impl JobKind for Restoring {
                 }
                 drive_pull(env, self.job.chunk, &mut self.pull);
                 // After a failed fetch, the file may be intact nevertheless.
-                if self.pull.is_done() || self.pull.is_over() { self.read_next(env) } else { Some(Suspended) }
+                if self.pull.is_done() || self.pull.has_ended_in_failure() {
+                    self.read_next(env)
+                } else {
+                    Some(Suspended)
+                }
             }
             (Phase::Reading, JobEvent::Disk { result }) => self.on_read(env, result),
             (Phase::Logging, JobEvent::Journaled) => {

@@ -67,7 +67,7 @@ impl JobKind for Sealing {
             return None;
         }
         match (self.phase, event) {
-            (Phase::AwaitingStreamIdle, _) => self.sync_sealed(env),
+            (Phase::AwaitingStreamIdle, _) => self.sync_data(env),
             (Phase::ReadingTruncatedBlock, JobEvent::Disk { result }) => match read_payload(result) {
                 Ok(payload) if payload.len() == sealed.length % BLOCK_BYTES => {
                     self.write_sidecar(env, Some(payload.crc()))
@@ -133,7 +133,7 @@ impl Sealing {
         Some(seal)
     }
 
-    fn sync_sealed(&mut self, env: &mut JobContext) -> Option<Suspended> {
+    fn sync_data(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let chunk = self.job.chunk;
         let volume = self.job.volume;
         let length = self.sealed.length;
@@ -161,10 +161,10 @@ impl Sealing {
     fn run_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Suspended> {
         let chunk = self.job.chunk;
         let volume = self.job.volume;
-        let syncs = self.phase == Phase::Syncing;
+        let is_syncing = self.phase == Phase::Syncing;
         match self.job.run_script(env, result) {
             Ok(false) => Some(Suspended),
-            Ok(true) if syncs => self.seal_synced(env),
+            Ok(true) if is_syncing => self.on_data_synced(env),
             Ok(true) if self.logged => {
                 self.phase = Phase::Logging;
                 let records = alloc::vec![Record::Sealed { sealed: self.sealed }];
@@ -179,7 +179,7 @@ impl Sealing {
             {
                 seal_file_gone(env, chunk)
             }
-            Err(error) if syncs && !self.lazy && env.store.replicas.is_async(chunk) => {
+            Err(error) if is_syncing && !self.lazy && env.store.replicas.is_async(chunk) => {
                 reached!("seal.sync_failed");
                 seal_failed(env, chunk, &format!("its bytes can't be synced: {error}"))
             }
@@ -204,7 +204,7 @@ impl Sealing {
     }
 
     /// Continues after any required sync by comparing the replica with the sealed length.
-    fn seal_synced(&mut self, env: &mut JobContext) -> Option<Suspended> {
+    fn on_data_synced(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let chunk = self.job.chunk;
         let volume = self.job.volume;
         let sealed = self.sealed;

@@ -95,7 +95,9 @@ pub(crate) fn on_created(
         CreateStep::CreateFile => {
             stream.file_exists = true;
             stream.entry_is_durable = !sync;
-            if !stream.entry_is_durable && (stream.has_large() || cx.setup.config.small_write_bytes == 0) {
+            if !stream.entry_is_durable
+                && (stream.has_large_record() || cx.setup.config.small_write_bytes == 0)
+            {
                 sync_directory_entry(cx, store, id);
             }
             start_writes(cx, store, chunk);

@@ -85,11 +85,11 @@ fn propagate_ready(env: &mut ReadContext, chunk: ChunkId) {
     let mut end = ends[quorum - 1];
     // Pacing: while all replicas are healthy, the writer's window advances only as far as the slowest one can
     // follow, so that none is overrun. After a downstream failure, only the quorum counts.
-    let paced = ends[ends.len() - 1].saturating_add(window / 2);
+    let pacing_limit = ends[ends.len() - 1].saturating_add(window / 2);
     let is_tail = stream.gate.is_some();
-    if !stream.downstream_failed && paced < end && !is_tail {
+    if !stream.downstream_failed && pacing_limit < end && !is_tail {
         let last_paced_record =
-            stream.uncommitted.iter().take_while(|(_, record_end)| *record_end <= paced).last();
+            stream.uncommitted.iter().take_while(|(_, record_end)| *record_end <= pacing_limit).last();
         end = last_paced_record.map_or(stream.committed, |(_, record_end)| *record_end);
     }
     let everywhere = ends[ends.len() - 1].min(end.max(stream.committed));

@@ -67,7 +67,7 @@ impl Quarantine {
     /// itself, however long that was held up.
     pub(super) fn schedule_purge(&mut self, cx: &Context, store: &mut Store, request: &DiskRequest) {
         if let DiskRequest::Rename { to, .. } = request
-            && names::is_purged(to)
+            && names::is_purgeable(to)
         {
             let data = names::quarantined_chunk(to).filter(|(_, meta)| !meta);
             let bytes = data.and_then(|(chunk, _)| Some(store.replicas.get(&chunk)?.length)).unwrap_or(0);
@@ -114,7 +114,7 @@ impl Quarantine {
             due.push(purge);
         }
         for Purge { path, bytes, .. } in due {
-            if !names::is_purged(&path) {
+            if !names::is_purgeable(&path) {
                 invariant_violated!(cx.out, "{path:?} is queued for purging, but must be kept");
                 continue;
             }
@@ -136,10 +136,10 @@ impl Quarantine {
             // of the drop, and while files are being moved, the `Forget` is not even logged yet. If a new
             // replica has arrived since, it has its own sidecar, and may have a damage record that must stay.
             let is_moving = |chunk: ChunkId| store.locks.is_locked(chunk);
-            let needed = |chunk: ChunkId| {
+            let is_sidecar_needed = |chunk: ChunkId| {
                 is_moving(chunk) || !(journal.is_durable() || store.replicas.contains_key(&chunk))
             };
-            let sidecar = file.filter(|(chunk, meta)| *meta && needed(*chunk));
+            let sidecar = file.filter(|(chunk, meta)| *meta && is_sidecar_needed(*chunk));
             if let Some((chunk, _)) = sidecar {
                 reached!("quarantine.sidecar_needed");
                 let is_gone = !is_moving(chunk) && !store.has_duplicate(path.volume, chunk);
@@ -198,8 +198,8 @@ fn move_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16, with
     let mut script = Script::default();
     for (from, file) in [sidecar].into_iter().chain(data) {
         let to = names::quarantined(volume, &file, number, false);
-        script.attempt(DiskRequest::Rename { from, to });
-        script.attempt(DiskRequest::SyncDir(names::dir(volume, chunk)));
+        script.step_if_present(DiskRequest::Rename { from, to });
+        script.step_if_present(DiskRequest::SyncDir(names::dir(volume, chunk)));
     }
     script.step(DiskRequest::SyncDir(DiskPath::new(volume, "quarantine")));
     script

@@ -140,7 +140,7 @@ impl Reads {
         if !store.replicas.has_generation(chunk, read.generation) {
             return self.fail_as_changed(cx, key);
         }
-        match store.take_sidecar(chunk, result) {
+        match store.cache_sidecar_checksums(chunk, result) {
             Ok(checksums) => self.start_block_reads(cx, store, key, checksums),
             Err(error) => self.read_failed(cx, store, key, &error),
         }

@@ -217,7 +217,7 @@ impl Recovery {
             if sealed {
                 reached!("recovery.sealed_since");
             } else {
-                self.broken.insert(*chunk, "the journal is damaged".into());
+                self.damage_reasons.insert(*chunk, "the journal is damaged".into());
                 damaged.insert(*chunk, replayed.grant.version);
             }
         }

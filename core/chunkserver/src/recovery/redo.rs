@@ -31,7 +31,7 @@ pub(super) struct Redo {
     written: Vec<ChunkId>,
     in_flight: Option<ChunkId>,
     /// The volume is being synced.
-    syncs: bool,
+    is_syncing: bool,
     end: Option<ScanEnd>,
 }
 
@@ -44,17 +44,17 @@ impl Recovery {
         let is_gone = found.is_none_or(|found| !found.meta && found.data.is_none());
         // A damaged sealed replica is rewritten too. It stays marked as damaged until the scrubber has
         // verified it.
-        let is_given_up = replayed.sealed.is_none() && self.replay.damaged.contains_key(&chunk);
-        if is_given_up || (is_gone && self.dropped.contains(&chunk)) {
+        let is_known_damaged = replayed.sealed.is_none() && self.replay.damaged.contains_key(&chunk);
+        if is_known_damaged || (is_gone && self.dropped.contains(&chunk)) {
             return false;
         }
         let Some(found) = found.filter(|found| is_sealed(found, Some(replayed))) else { return true };
         // A sidecar with a different length was synced after the data, so no redo is needed.
-        let agrees = |sidecar: &Sidecar| {
+        let matches_journal = |sidecar: &Sidecar| {
             let sealed = sidecar.sealed;
             sealed.length == replayed.length && whole_crc(&replayed.crcs, replayed.length) == Some(sealed.crc)
         };
-        found.sidecar.as_ref().map_or(replayed.sealed.is_some(), agrees)
+        found.sidecar.as_ref().map_or(replayed.sealed.is_some(), matches_journal)
     }
 
     /// Returns the sidecar of a sealed replica: the one on disk, or else one built from the journal.
@@ -145,8 +145,8 @@ impl Recovery {
                 chunk,
             );
         }
-        if !self.redo.written.is_empty() && !self.redo.syncs {
-            self.redo.syncs = true;
+        if !self.redo.written.is_empty() && !self.redo.is_syncing {
+            self.redo.is_syncing = true;
             return start_disk_op(env.cx, volume, 0, DiskRequest::SyncAll { volume });
         }
         let cluster = env.store.volumes[volume].identity().cluster;
@@ -169,12 +169,13 @@ impl Recovery {
         self.renew_journal(env, volume, &end);
     }
 
-    pub(super) fn on_redone(&mut self, env: &mut RecoveryContext, volume: u16, result: DiskResult) {
-        let checked = if self.redo.syncs { result.map(drop) } else { self.script.check(&result) };
+    pub(super) fn on_redo_step(&mut self, env: &mut RecoveryContext, volume: u16, result: DiskResult) {
+        let checked = if self.redo.is_syncing { result.map(drop) } else { self.script.check(&result) };
         if let Err(error) = checked {
             reached!("recovery.not_redone");
             self.script = Script::default();
-            let failed = if self.redo.syncs { core::mem::take(&mut self.redo.written) } else { Vec::new() };
+            let failed =
+                if self.redo.is_syncing { core::mem::take(&mut self.redo.written) } else { Vec::new() };
             for chunk in failed.into_iter().chain(self.redo.in_flight.take()) {
                 self.on_redo_failed(env.cx, volume, chunk, &error);
             }

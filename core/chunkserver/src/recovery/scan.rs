@@ -131,7 +131,7 @@ pub(crate) struct Recovery {
     /// Chunks that another volume has too. Their data must be verified before one replica is given up.
     pub(super) duplicated: BTreeSet<ChunkId>,
     /// Replicas that do not hold their acknowledged data, each with the reason.
-    pub(super) broken: BTreeMap<ChunkId, String>,
+    pub(super) damage_reasons: BTreeMap<ChunkId, String>,
     /// Replicas that could not be checked or restored because of a disk error.
     pub(super) unreadable_chunks: BTreeSet<ChunkId>,
 }
@@ -208,7 +208,7 @@ impl Recovery {
                 for entry in entries_or_none(result)? {
                     reached!("recovery.staging_left");
                     let path = DiskPath::new(volume, &format!("staging/{}", entry.name));
-                    self.script.attempt(DiskRequest::Remove(path));
+                    self.script.step_if_present(DiskRequest::Remove(path));
                 }
                 self.phase = Phase::Quarantine;
                 start_disk_op(env.cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "quarantine")));
@@ -239,7 +239,7 @@ impl Recovery {
                 self.start_reads(env, volume);
             }
             Phase::Journal => self.on_journal_read(env, volume, result)?,
-            Phase::Redoing => self.on_redone(env, volume, result),
+            Phase::Redoing => self.on_redo_step(env, volume, result),
             Phase::Verifying => self.on_verification_read(env, volume, result)?,
             Phase::Space => {
                 env.store.volumes.on_space(env.cx, volume, Ok(result?));
@@ -456,7 +456,7 @@ impl Recovery {
     }
 
     /// Starts the repairs once everything has been read. The new journal is installed first.
-    pub(super) fn start_repairs(&mut self, env: &mut RecoveryContext, volume: u16) {
+    pub(super) fn install_journal(&mut self, env: &mut RecoveryContext, volume: u16) {
         self.phase = Phase::Installing;
         self.run_script(env, volume);
     }
@@ -466,7 +466,7 @@ impl Recovery {
         self.phase = Phase::Repairs;
         for number in core::mem::take(&mut self.stale_journals) {
             reached!("recovery.stale_journal");
-            self.script.attempt(DiskRequest::Remove(names::journal(volume, number)));
+            self.script.step_if_present(DiskRequest::Remove(names::journal(volume, number)));
         }
         self.plan_truncations(env.store, volume);
         self.quarantine_orphans(env.store, volume);
@@ -501,13 +501,14 @@ impl Recovery {
     /// Puts a read-only volume into service with its durable, intact sealed replicas. The others are not
     /// reported to the master.
     pub(super) fn serve_sealed(&mut self, cx: &mut Context, store: &mut Store, volume: u16, reason: &str) {
-        let marked = core::mem::take(&mut self.replay).damaged;
+        let damage_records = core::mem::take(&mut self.replay).damaged;
         let unverified = core::mem::take(&mut self.unverified);
         self.files.retain(|chunk, found| {
             let Some(sealed) = found.sidecar.as_ref().map(|sidecar| sidecar.sealed) else { return false };
-            let is_whole = found.data.is_some_and(|data| data >= sealed.length);
-            let is_marked = marked.get(chunk).is_some_and(|version| *version <= sealed.version);
-            is_whole && !is_marked && !unverified.contains(chunk)
+            let has_full_length = found.data.is_some_and(|data| data >= sealed.length);
+            let has_damage_record =
+                damage_records.get(chunk).is_some_and(|version| *version <= sealed.version);
+            has_full_length && !has_damage_record && !unverified.contains(chunk)
         });
         store.volumes[volume].set_ready();
         cx.fail_volume(volume, "it is not writable", &DiskError::ReadOnly(reason.into()));

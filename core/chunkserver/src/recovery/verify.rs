@@ -71,18 +71,18 @@ impl Recovery {
         loop {
             let Some(chunk) = self.next_to_verify(self.verification.map(|verification| verification.chunk))
             else {
-                return self.start_repairs(env, volume);
+                return self.install_journal(env, volume);
             };
             self.verification = Some(Verification { chunk, offset: 0 });
             let file_length = self.files.entry(chunk).or_default().data.unwrap_or(0);
-            if self.broken.contains_key(&chunk) {
+            if self.damage_reasons.contains_key(&chunk) {
                 continue;
             }
             let Some((length, _)) = self.expected_contents(chunk) else { continue };
             if file_length < length {
                 reached!("recovery.short_replica");
                 let reason = format!("its file has {file_length} bytes, but {length} were acknowledged");
-                self.broken.insert(chunk, reason);
+                self.damage_reasons.insert(chunk, reason);
             } else if length > 0 {
                 return self.read_for_verification(
                     env.cx,
@@ -139,7 +139,7 @@ impl Recovery {
         self.verification = Some(next);
         match reason {
             Some(reason) => {
-                self.broken.insert(chunk, reason);
+                self.damage_reasons.insert(chunk, reason);
                 self.verify_next(env, volume);
             }
             None if offset + expected >= length => self.verify_next(env, volume),
@@ -155,7 +155,7 @@ impl Recovery {
             let replayed = self.replay.replicas.get(chunk);
             let sealed = is_sealed(found, replayed);
             // Keep every byte of a damaged replica for investigation.
-            let damaged = self.broken.contains_key(chunk) || self.replay.damaged.contains_key(chunk);
+            let damaged = self.damage_reasons.contains_key(chunk) || self.replay.damaged.contains_key(chunk);
             let length = match (sealed, &found.sidecar, replayed) {
                 // Truncate even if the journal has no record of the surplus: unacknowledged bytes are never
                 // journaled.
@@ -174,7 +174,7 @@ impl Recovery {
                     reached!("recovery.cut_to_seal");
                     self.script.step(DiskRequest::SyncDir(names::dir(volume, *chunk)));
                 }
-                self.script.attempt(DiskRequest::Truncate { path: path.clone(), length });
+                self.script.step_if_present(DiskRequest::Truncate { path: path.clone(), length });
                 // Ignore errors: this sync may report a failed volume sync of an earlier process, and the
                 // next startup repeats a lost truncation.
                 self.script.best_effort(DiskRequest::Sync(path));
@@ -202,7 +202,8 @@ impl Recovery {
             self.script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
             let name = names::file_name(cluster, chunk);
             let to = names::quarantined(volume, &name, number, self.journal_was_damaged);
-            self.script.attempt(DiskRequest::Rename { from: names::data(volume, cluster, chunk), to });
+            self.script
+                .step_if_present(DiskRequest::Rename { from: names::data(volume, cluster, chunk), to });
         }
     }
 
@@ -220,10 +221,10 @@ impl Recovery {
             let had_journal = unsealed.is_some();
             let replica = match unsealed {
                 Some(unsealed) if !is_sealed(&found, Some(&unsealed)) => {
-                    let broken = self.broken.get(&chunk);
+                    let damage_reason = self.damage_reasons.get(&chunk);
                     // The damage may have been recorded under the sealed version.
                     let was_recorded = damage_record.is_some_and(|version| version >= unsealed.grant.version);
-                    if !was_recorded && let Some(reason) = broken {
+                    if !was_recorded && let Some(reason) = damage_reason {
                         let text = format!("volume {volume}: {chunk} has lost acknowledged data: {reason}");
                         // Data that is still in the journal is not lost: a later startup writes it back once
                         // there is space.
@@ -231,7 +232,7 @@ impl Recovery {
                         env.cx.out.note(if is_lost { Level::Alarm } else { Level::Warn }, text);
                         env.cx.counters.damage_found += u64::from(is_lost);
                     }
-                    let damaged = broken.is_some() || was_recorded;
+                    let damaged = damage_reason.is_some() || was_recorded;
                     let mut replica = fenced_by_restart(env.store, volume, unsealed, found.meta);
                     if damaged {
                         replica.mark_damaged();
@@ -241,13 +242,13 @@ impl Recovery {
                     replica
                 }
                 unsealed => {
-                    let reason = self.broken.get(&chunk).map(String::as_str);
+                    let reason = self.damage_reasons.get(&chunk).map(String::as_str);
                     let mut replica = recovered_sealed(
                         env.cx,
                         env.store,
                         volume,
                         chunk,
-                        Evidence { found: &found, damage_record, broken: reason },
+                        Evidence { found: &found, damage_record, damage_reason: reason },
                     );
                     // A failed read proves nothing, so the scrubber or the next startup verifies the data again.
                     let is_unverified = reason.is_some() && self.unreadable_chunks.contains(&chunk);
@@ -321,7 +322,7 @@ struct Evidence<'a> {
     /// The version in the journal's damage record.
     damage_record: Option<ChunkVersion>,
     /// Why the verification of its data failed.
-    broken: Option<&'a str>,
+    damage_reason: Option<&'a str>,
 }
 
 fn recovered_sealed(
@@ -331,7 +332,7 @@ fn recovered_sealed(
     chunk: ChunkId,
     evidence: Evidence,
 ) -> Replica {
-    let Evidence { found, damage_record, broken } = evidence;
+    let Evidence { found, damage_record, damage_reason } = evidence;
     let unknown = SealedChunk { chunk, version: ChunkVersion(0), length: 0, crc: 0 };
     let sealed = found.sidecar.as_ref().map_or(unknown, |s| s.sealed);
     let generation = store.replicas.next_generation();
@@ -342,24 +343,25 @@ fn recovered_sealed(
     let mut replica = Replica::sealed(volume, generation, &sealed, stored);
     replica.damage_is_transient = is_transient;
     // The file may be longer, because its truncation may have been lost.
-    let fits = found.data.is_some_and(|data| data >= sealed.length);
+    let has_full_length = found.data.is_some_and(|data| data >= sealed.length);
     // A mark with version 0 records only that the sidecar was unreadable.
     let is_unchecked = found.unreadable && damage_record.is_none_or(|version| version == unknown.version);
-    replica.may_be_intact = is_unchecked || (found.sidecar.is_some() && fits && broken.is_none());
-    if stored == Stored::Recovered && (broken.is_some() || !fits) {
+    replica.may_be_intact =
+        is_unchecked || (found.sidecar.is_some() && has_full_length && damage_reason.is_none());
+    if stored == Stored::Recovered && (damage_reason.is_some() || !has_full_length) {
         // This is the accepted risk of `async` durability, so it raises no alarm.
         reached!("recovery.unsynced_seal_lost");
-        let reason = broken.unwrap_or("its file is gone");
+        let reason = damage_reason.unwrap_or("its file is gone");
         let text = format!("volume {volume}: {chunk} was not synced when the power failed: {reason}");
         cx.out.note(Level::Warn, text);
         replica.mark_damaged();
     } else if found.sidecar.is_none()
-        || !fits
-        || broken.is_some()
+        || !has_full_length
+        || damage_reason.is_some()
         || damage_record.is_some_and(|v| v <= sealed.version)
     {
         reached!("recovery.sealed_damaged");
-        let reason = broken.map_or(String::new(), |reason| format!(": {reason}"));
+        let reason = damage_reason.map_or(String::new(), |reason| format!(": {reason}"));
         let text = format!("volume {volume}: {chunk} {} is damaged{reason}", sealed.version);
         cx.out.note(Level::Alarm, text);
         cx.counters.damage_found += 1;

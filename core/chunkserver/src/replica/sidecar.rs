@@ -28,7 +28,7 @@ const PROVISIONAL: u32 = 2;
 /// The format version of a journaled sidecar.
 const JOURNALED: u32 = 3;
 /// The decoding limit in bytes. It suffices for the largest chunk, which has 16,384 blocks.
-const LIMIT: usize = 256 * 1024;
+const MAX_BODY_BYTES: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sidecar {
@@ -88,7 +88,7 @@ impl Sidecar {
     pub(crate) fn stage(&self, script: &mut Script, volume: u16, sync: bool) -> DiskPath {
         let path = names::staged_meta(volume, self.cluster, self.sealed.chunk);
         let data = alloc::vec![Bytes::from(self.encode())];
-        script.attempt(DiskRequest::Remove(path.clone()));
+        script.step_if_present(DiskRequest::Remove(path.clone()));
         script.step(DiskRequest::Write { path: path.clone(), offset: 0, data, create: true });
         if sync {
             script.step(DiskRequest::Sync(path.clone()));
@@ -115,7 +115,7 @@ impl Sidecar {
             (PROVISIONAL | JOURNALED, None) => return Err(SidecarError::Damaged),
             _ => return Err(SidecarError::Version(version)),
         };
-        let sidecar = codec::decode::<Sidecar, LIMIT>(body).map_err(|_| SidecarError::Damaged)?;
+        let sidecar = codec::decode::<Sidecar, MAX_BODY_BYTES>(body).map_err(|_| SidecarError::Damaged)?;
         let sidecar = Sidecar { unsynced, journaled: version == JOURNALED, ..sidecar };
         let computed_crc = whole_crc(&sidecar.blocks, sidecar.sealed.length);
         if computed_crc == Some(sidecar.sealed.crc) { Ok(sidecar) } else { Err(SidecarError::Damaged) }

@@ -148,7 +148,7 @@ impl Store {
     }
 
     /// Verifies that a sidecar matches the replica, and caches its block checksums.
-    pub(super) fn take_sidecar(
+    pub(super) fn cache_sidecar_checksums(
         &mut self,
         chunk: ChunkId,
         result: DiskResult,

@@ -19,7 +19,7 @@ impl Store {
         let Some(free) = self.volumes[index].usable_bytes() else {
             return 0;
         };
-        let used_bytes = self.volumes[index].written().saturating_add(self.locks.copying_to(index));
+        let unmeasured_bytes = self.volumes[index].written().saturating_add(self.locks.copying_to(index));
         let granted_bytes: u64 = self
             .replicas
             .open()
@@ -31,7 +31,7 @@ impl Store {
             })
             .sum();
         free.saturating_sub(granted_bytes)
-            .saturating_sub(used_bytes)
+            .saturating_sub(unmeasured_bytes)
             .saturating_sub(cx.setup.config.reserve_bytes)
     }
 
@@ -69,7 +69,7 @@ impl Store {
                 return;
             }
             let volume = self.volumes[replica.volume].identity().volume;
-            let report = describe(chunk, replica, volume);
+            let report = replica_report(chunk, replica, volume);
             cx.send_to_master(FromServer::ReplicaChanged(report));
         }
     }
@@ -101,7 +101,7 @@ impl Store {
 }
 
 /// Builds the report entry for a replica.
-pub(crate) fn describe(chunk: ChunkId, replica: &Replica, volume: VolumeId) -> ReplicaReport {
+pub(crate) fn replica_report(chunk: ChunkId, replica: &Replica, volume: VolumeId) -> ReplicaReport {
     let sealed = replica.unsealed.is_none();
     ReplicaReport {
         chunk,

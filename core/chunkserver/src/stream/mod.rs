@@ -84,7 +84,7 @@ pub(super) struct StagedRecord {
 }
 
 impl Stream {
-    pub(super) fn new(upstream: Peer, downstream: Option<Peer>, replicas: usize) -> Stream {
+    pub(super) fn new(upstream: Peer, downstream: Option<Peer>, replica_count: usize) -> Stream {
         Stream {
             upstream,
             downstream,
@@ -102,7 +102,7 @@ impl Stream {
             queue: VecDeque::new(),
             ops_in_flight: 0,
             syncing: false,
-            ready_lengths: vec![0; replicas],
+            ready_lengths: vec![0; replica_count],
             committed: 0,
             committed_record: 0,
             ready_everywhere: 0,
@@ -170,7 +170,7 @@ impl Stream {
     }
 
     /// Returns whether a queued record is too large to journal.
-    pub(super) fn has_large(&self) -> bool {
+    pub(super) fn has_large_record(&self) -> bool {
         self.queue.iter().any(|staged| staged.journal_copy.is_none())
     }
 

@@ -12,7 +12,7 @@ fn with_sealed() -> Server {
 }
 
 fn in_flight(s: &Server) -> [usize; 2] {
-    [s.table("reads"), s.table("readers")]
+    [s.table_size("reads"), s.table_size("readers")]
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn only_the_blocks_that_overlap_the_range_are_read() {
     ] {
         let before = s.metric("chunkserver_read_bytes_total");
         s.read(2, V2, range.clone());
-        assert_eq!(s.started(), blocks.as_slice());
+        assert_eq!(s.take_disk_ops(), blocks.as_slice());
         assert_eq!(s.metric("chunkserver_read_bytes_total") - before, range.end - range.start);
         let reply = ReadMessage::Reply { read: 1, result: Ok(payload(range)) };
         assert!(s.take_messages() == [(conn(2), reply.into())]);
@@ -46,7 +46,7 @@ fn read_of_several_parts_is_answered_when_all_have_arrived() {
     s.hold_only(&["read"]);
     s.read(2, V1, 5..step + 5);
     let parts = [format!("read data5 0..{step}"), format!("read data5 {step}..{}", step + 9)];
-    assert_eq!(s.started(), parts);
+    assert_eq!(s.take_disk_ops(), parts);
     s.complete(&parts[1]);
     assert_eq!(s.sent(), NONE);
     s.complete(&parts[0]);
@@ -143,8 +143,8 @@ fn corrupt_or_missing_block_is_reported_with_its_offset_and_only_once_to_the_mas
         assert_eq!(s.sent(), [corrupt, "replica 5 Damaged v2", corrupt]);
         s.read(2, V2, 7..9);
         assert_eq!(s.sent(), ["c2 reply 1: DataCorrupt at 7"]);
-        assert_eq!(s.started(), ["log Damaged", "sync journal"]);
-        assert_eq!((s.machine.damage_found(), s.table("block checksums")), (1, 0));
+        assert_eq!(s.take_disk_ops(), ["log Damaged", "sync journal"]);
+        assert_eq!((s.machine.damage_found(), s.table_size("block checksums")), (1, 0));
         assert_eq!(s.metric("chunkserver_read_bytes_total"), 65_536);
     }
 }
@@ -156,18 +156,18 @@ fn read_error_damages_only_a_sealed_replica_that_no_job_is_changing() {
         s.seal(5, &pattern(3));
     }
     let rows: [(Step, Step, &[&str]); 6] = [
-        (|_| (), |s| s.fail_held("read", io()), &["c2 reply 1: Disk"]),
+        (|_| (), |s| s.fail_held("read", io_error()), &["c2 reply 1: Disk"]),
         (
             |_| (),
             |s| s.disk.edit("chunks/05/").clear(),
             &["c2 reply 1: DataCorrupt at 0", "replica 5 Damaged v1"],
         ),
-        (start_seal, |s| s.fail_held("read", io()), &["c2 reply 1: Busy"]),
+        (start_seal, |s| s.fail_held("read", io_error()), &["c2 reply 1: Busy"]),
         (start_seal, |s| s.disk.edit("chunks/05/").clear(), &["c2 reply 1: Busy"]),
         (start_seal, |_| (), &["c2 reply 1 0..3"]),
         (
             |s| s.seal(5, &pattern(3)),
-            |s| s.fail_held("read", io()),
+            |s| s.fail_held("read", io_error()),
             &["c2 reply 1: Disk", "replica 5 Damaged v2"],
         ),
     ];
@@ -179,7 +179,7 @@ fn read_error_damages_only_a_sealed_replica_that_no_job_is_changing() {
         s.clear();
         s.read(2, V1, 0..3);
         during(&mut s);
-        if s.table("reads") > 0 {
+        if s.table_size("reads") > 0 {
             s.complete("read");
         }
         assert_eq!(s.sent(), expected, "row {row}");
@@ -206,7 +206,7 @@ fn evicted_checksums_are_read_from_the_sidecar_once() {
     let mut s = with_sealed();
     s.machine.store.checksum_cache.forget(CHUNK);
     (0..2).for_each(|_| s.read(2, V2, 0..1));
-    assert_eq!(s.started(), ["read meta5", "read data5 0..65536", "read data5 0..65536"]);
+    assert_eq!(s.take_disk_ops(), ["read meta5", "read data5 0..65536", "read data5 0..65536"]);
     assert_eq!(s.sent(), ["c2 reply 1 0..1"; 2]);
 }
 
@@ -235,7 +235,7 @@ fn unusable_sidecar_fails_the_read() {
         s.clear();
         s.release();
         assert_eq!(s.sent(), expected, "row {row}");
-        assert_eq!(s.table("block checksums"), 0);
+        assert_eq!(s.table_size("block checksums"), 0);
     }
 }
 
@@ -243,10 +243,13 @@ fn unusable_sidecar_fails_the_read() {
 fn too_many_reads_of_one_connection_are_refused() {
     let mut world = World::with(|config| config.reads_per_connection = 2);
     world.store(&[0], 5, b"bytes");
-    world.nodes[0].stuck = Some("Read {");
+    world.nodes[0].hanging_op = Some("Read {");
     for read in 1..=3 {
         let (chunk, version) = (ChunkId(5), V2);
-        world.client(0, ReadMessage::Request { read, chunk, version, offset: 0, length: 5, token: None });
+        world.queue_from_client(
+            0,
+            ReadMessage::Request { read, chunk, version, offset: 0, length: 5, token: None },
+        );
     }
     world.run();
     let busy = world.to_client.iter().any(|m| {

@@ -17,8 +17,9 @@ fn tombstones_expire_by_volume_and_session_and_become_durable_by_version() {
     assert_eq!(tombstones.len(), 3);
     tombstones.expire(0, Some(SessionId(2)));
     assert!(tombstones.mark_durable(ChunkId(2), V2) && !tombstones.mark_durable(ChunkId(3), V1));
-    let left: Vec<_> = tombstones.iter().map(|(chunk, tombstone)| (chunk.0, tombstone.is_durable)).collect();
-    assert_eq!(left, [(2, true), (3, false)]);
+    let remaining: Vec<_> =
+        tombstones.iter().map(|(chunk, tombstone)| (chunk.0, tombstone.is_durable)).collect();
+    assert_eq!(remaining, [(2, true), (3, false)]);
 }
 
 #[test]
@@ -50,9 +51,9 @@ fn reads_are_whole_blocks_and_each_block_needs_its_checksum() {
         [BLOCK_BYTES, BLOCK_BYTES, 2 * BLOCK_BYTES, MIB]
     );
     let (end, second) = (2 * BLOCK_BYTES + 9, BLOCK_BYTES);
-    let (table, read) = (payload(0..end).crcs, payload(second..end));
-    assert_eq!(first_bad_block(&read, end - second, &table), None);
-    assert_eq!(first_bad_block(&read, end - second, &table[..2]), Some(2 * BLOCK_BYTES));
-    assert_eq!(first_bad_block(&read, end - second + 1, &table), Some(2 * BLOCK_BYTES));
-    assert_eq!(first_bad_block(&read, end - second, &[table[0], 0, 0]), Some(second));
+    let (checksums, read) = (payload(0..end).crcs, payload(second..end));
+    assert_eq!(first_bad_block(&read, end - second, &checksums), None);
+    assert_eq!(first_bad_block(&read, end - second, &checksums[..2]), Some(2 * BLOCK_BYTES));
+    assert_eq!(first_bad_block(&read, end - second + 1, &checksums), Some(2 * BLOCK_BYTES));
+    assert_eq!(first_bad_block(&read, end - second, &[checksums[0], 0, 0]), Some(second));
 }

@@ -226,7 +226,7 @@ impl Server {
     fn respond_as_leader(&mut self, leader: &Peer, message: &FromServer) {
         let response = match message {
             FromServer::Register { .. } => self.registered(),
-            FromServer::Heartbeat { sequence, .. } => acknowledged(*sequence, None),
+            FromServer::Heartbeat { sequence, .. } => heartbeat_ack(*sequence, None),
             _ => return,
         };
         self.inputs.push_back(Input::Message { from: leader.clone(), message: response.into() });
@@ -302,7 +302,7 @@ impl Server {
 
     /// Takes a volume out of service through a failed measurement of its space.
     pub(super) fn fail_volume(&mut self, volume: usize) {
-        self.fail_next(["space 0", "space 1"][volume], io());
+        self.fail_next(["space 0", "space 1"][volume], io_error());
         let registered = self.registered();
         self.order(registered);
     }
@@ -431,7 +431,7 @@ impl Server {
     }
 
     /// Consumes and returns only the disk operations, except listings and measurements.
-    pub(super) fn started(&mut self) -> Vec<String> {
+    pub(super) fn take_disk_ops(&mut self) -> Vec<String> {
         self.events.extract_if(.., |event| event.is_operation()).map(|event| event.text).collect()
     }
 
@@ -457,7 +457,7 @@ impl Server {
         metric.expect(&name).value as u64
     }
 
-    pub(super) fn table(&self, name: &str) -> usize {
+    pub(super) fn table_size(&self, name: &str) -> usize {
         self.machine.table_sizes().into_iter().find(|(table, _)| *table == name).expect("a table").1
     }
 

@@ -29,10 +29,10 @@ pub(super) struct Node {
     pub(super) alarms: Vec<String>,
     pub(super) halted: Option<String>,
     /// Disk operations that match this pattern are never executed and never complete.
-    pub(super) stuck: Option<&'static str>,
+    pub(super) hanging_op: Option<&'static str>,
     /// Disk operations that match one of these patterns are executed at once, but complete only when the test
     /// says so.
-    pub(super) late: &'static [&'static str],
+    pub(super) delayed_ops: &'static [&'static str],
     delayed_results: VecDeque<Input<ChunkserverCall>>,
     /// The disk operations that came with a hint.
     pub(super) hinted: Vec<(DiskHint, DiskRequest)>,
@@ -55,7 +55,7 @@ pub(super) struct World {
     pub(super) to_master: Vec<(usize, FromServer)>,
     pub(super) to_client: Vec<Message>,
     /// Whether the master acknowledges heartbeats.
-    pub(super) lease: bool,
+    pub(super) grants_leases: bool,
 }
 
 /// Returns the client's connection to a server. Connections between servers are numbered from 100.
@@ -132,8 +132,8 @@ impl World {
                 process: 1,
                 alarms: Vec::new(),
                 halted: None,
-                stuck: None,
-                late: &[],
+                hanging_op: None,
+                delayed_ops: &[],
                 delayed_results: VecDeque::new(),
                 hinted: Vec::new(),
             })
@@ -151,7 +151,7 @@ impl World {
             certified: None,
             to_master: Vec::new(),
             to_client: Vec::new(),
-            lease: true,
+            grants_leases: true,
         };
         for node in 0..3 {
             world.queue.push_back((node, Input::Wake));
@@ -191,14 +191,14 @@ impl World {
             Effect::Disk { op, request } => {
                 let hint = self.nodes[node].machine.disk_hint(op);
                 self.nodes[node].hinted.extend((hint != DiskHint::None).then(|| (hint, request.clone())));
-                let Node { stuck, late, .. } = self.nodes[node];
+                let Node { hanging_op, delayed_ops, .. } = self.nodes[node];
                 let matches = |part: &&str| format!("{request:?}").contains(*part);
-                if stuck.iter().any(matches) {
+                if hanging_op.iter().any(matches) {
                     return;
                 }
                 let result = self.nodes[node].disk.perform(&request);
                 let completion = Input::DiskDone { op, result };
-                if late.iter().any(matches) {
+                if delayed_ops.iter().any(matches) {
                     self.nodes[node].delayed_results.push_back(completion);
                 } else {
                     self.queue.push_back((node, completion));
@@ -249,8 +249,8 @@ impl World {
                     ToServer::Registered { cluster: CLUSTER, session, heartbeat_ms, block_report_ms },
                 );
             }
-            FromServer::Heartbeat { sequence, .. } if self.lease => {
-                self.order(node, acknowledged(*sequence, None));
+            FromServer::Heartbeat { sequence, .. } if self.grants_leases => {
+                self.order(node, heartbeat_ack(*sequence, None));
             }
             _ => {}
         }
@@ -270,14 +270,14 @@ impl World {
     }
 
     /// Queues a message from the client.
-    pub(super) fn client(&mut self, node: usize, message: impl Into<Message>) {
+    pub(super) fn queue_from_client(&mut self, node: usize, message: impl Into<Message>) {
         let from = Peer::Conn(client_conn(node));
         self.queue.push_back((node, Input::Message { from, message: message.into() }));
     }
 
     /// Delivers a message from the client and runs until idle.
     pub(super) fn send_as_client(&mut self, node: usize, message: impl Into<Message>) {
-        self.client(node, message);
+        self.queue_from_client(node, message);
         self.run();
     }
 
@@ -315,8 +315,8 @@ impl World {
 
     /// Restarts a server and completes only its first `steps` disk operations. Returns false if it performs
     /// fewer than that.
-    pub(super) fn restart_by_steps(&mut self, node: usize, power: bool, steps: usize) -> bool {
-        self.restart_late(node, power, &[""]);
+    pub(super) fn restart_by_steps(&mut self, node: usize, loses_power: bool, steps: usize) -> bool {
+        self.restart_with_delays(node, loses_power, &[""]);
         (0..steps).all(|_| {
             let is_in_flight = self.has_delayed_results(node);
             if is_in_flight {
@@ -332,7 +332,7 @@ impl World {
     }
 
     /// Authenticates the client's connection to a server.
-    pub(super) fn prove(&mut self, node: usize) {
+    pub(super) fn authenticate_client(&mut self, node: usize) {
         let by = cairn_core_types::access::Proof {
             role: cairn_core_types::access::Role::User,
             name: "ann".into(),
@@ -361,21 +361,26 @@ impl World {
         }
     }
 
-    /// Kills and restarts a server's process. With `power`, the machine loses power too.
-    pub(super) fn restart(&mut self, node: usize, power: bool) {
-        self.restart_late(node, power, &[]);
+    /// Kills and restarts a server's process.
+    pub(super) fn restart(&mut self, node: usize, loses_power: bool) {
+        self.restart_with_delays(node, loses_power, &[]);
     }
 
-    /// Restarts a server, and delays the completion of disk operations that match one of `late`.
-    pub(super) fn restart_late(&mut self, node: usize, power: bool, late: &'static [&'static str]) {
+    /// Restarts a server, and delays the completion of disk operations that match one of `delayed_ops`.
+    pub(super) fn restart_with_delays(
+        &mut self,
+        node: usize,
+        loses_power: bool,
+        delayed_ops: &'static [&'static str],
+    ) {
         self.queue.retain(|(to, _)| *to != node);
         self.conns.retain(|(from, to), _| *from != node && *to != node);
         let state = &mut self.nodes[node];
         state.process += 1;
-        state.stuck = None;
-        state.late = late;
+        state.hanging_op = None;
+        state.delayed_ops = delayed_ops;
         state.delayed_results.clear();
-        if power {
+        if loses_power {
             state.boot += 1;
             state.disk.crash();
         }

@@ -34,7 +34,7 @@ impl World {
     }
 
     /// Grants a chunk and opens it.
-    pub(super) fn begin(&mut self, chunk: u64, durability: Durability) -> Grant {
+    pub(super) fn open_chunk(&mut self, chunk: u64, durability: Durability) -> Grant {
         let grant = self.grant(chunk, durability);
         self.open(&grant);
         grant
@@ -42,7 +42,7 @@ impl World {
 
     /// Opens a chunk and appends `bytes` as one record.
     pub(super) fn write(&mut self, chunk: u64, bytes: &[u8]) -> Grant {
-        let grant = self.begin(chunk, Durability::Sync);
+        let grant = self.open_chunk(chunk, Durability::Sync);
         self.append(chunk, 1, 0, bytes);
         grant
     }
@@ -242,7 +242,7 @@ pub(super) fn fence(grant: &Grant, node: usize, awaits: u64) -> ToServer {
 }
 
 /// Returns the master's response to a heartbeat.
-pub(super) fn acknowledged(sequence: u64, position: Option<LogPosition>) -> ToServer {
+pub(super) fn heartbeat_ack(sequence: u64, position: Option<LogPosition>) -> ToServer {
     ToServer::HeartbeatAck {
         sequence,
         lease_ms: 5_000,
@@ -254,7 +254,7 @@ pub(super) fn acknowledged(sequence: u64, position: Option<LogPosition>) -> ToSe
 }
 
 /// Returns a heartbeat response that only lists the masters.
-pub(super) fn list_of_masters(masters: &[&str], probe: bool) -> ToServer {
+pub(super) fn ack_with_masters(masters: &[&str], probe: bool) -> ToServer {
     let masters = addresses(masters);
     ToServer::HeartbeatAck { sequence: 0, lease_ms: 0, position: None, masters, lineage: None, probe }
 }
@@ -285,6 +285,6 @@ pub(super) fn data_reads_of_5(world: &World, volume: u16) -> &'static str {
 }
 
 /// Returns a transient disk error.
-pub(super) fn io() -> DiskError {
+pub(super) fn io_error() -> DiskError {
     DiskError::Io("for a while".into())
 }

@@ -93,7 +93,7 @@ pub(crate) fn quarantined(volume: u16, file: &str, number: u64, keep: bool) -> D
 }
 
 /// Returns whether a path is in the quarantine and subject to purging.
-pub(crate) fn is_purged(path: &DiskPath) -> bool {
+pub(crate) fn is_purgeable(path: &DiskPath) -> bool {
     let name = path.name.strip_prefix("quarantine/");
     name.and_then(parse_quarantined).is_some_and(|(_, _, keep)| !keep)
 }

@@ -33,7 +33,7 @@ impl Script {
     }
 
     /// Adds a step whose file may be missing.
-    pub(crate) fn attempt(&mut self, request: DiskRequest) {
+    pub(crate) fn step_if_present(&mut self, request: DiskRequest) {
         self.steps.push_back((request, Tolerated::Missing));
     }
 

@@ -69,7 +69,7 @@ fn exactly_k_shards_are_read_and_the_load_is_spread_over_all() {
         used.extend(fetches.iter().map(|fetch| fetch.chunk));
         s.serve_shards(&fetches[..1]);
         assert_eq!(
-            (s.sent().len(), s.table("shard reads"), s.metric("chunkserver_degraded_reads")),
+            (s.sent().len(), s.table_size("shard reads"), s.metric("chunkserver_degraded_reads")),
             (0, 1, 1)
         );
         s.serve_shards(&fetches[1..]);
@@ -79,7 +79,7 @@ fn exactly_k_shards_are_read_and_the_load_is_spread_over_all() {
     let names =
         ["degraded_reads", "degraded_read_bytes_total", "read_bytes_total", "degraded_read_failures_total"];
     assert_eq!(names.map(|name| s.metric(&format!("chunkserver_{name}"))), [0, 200, 200, 0]);
-    assert_eq!([s.table("shard reads"), s.table("shard locations")], [0, 0]);
+    assert_eq!([s.table_size("shard reads"), s.table_size("shard locations")], [0, 0]);
 }
 
 #[test]
@@ -124,10 +124,10 @@ fn failed_shard_is_replaced_at_once_and_the_last_failure_is_the_cause() {
         fail(&mut s, &first[0]);
         let next = s.take_fetches();
         assert!(next.len() == 1 && first.iter().all(|fetch| fetch.chunk != next[0].chunk), "{next:?}");
-        assert_eq!(s.table("shard reads"), 2);
+        assert_eq!(s.table_size("shard reads"), 2);
         fail(&mut s, &next[0]);
         assert_eq!(s.cause(), cause);
-        assert_eq!([s.table("degraded reads"), s.table("shard reads")], [0, 0]);
+        assert_eq!([s.table_size("degraded reads"), s.table_size("shard reads")], [0, 0]);
         assert_eq!(s.metric("chunkserver_degraded_read_failures_total"), 1);
     }
 }
@@ -155,7 +155,7 @@ fn reply_from_another_peer_is_ignored() {
 #[test]
 fn shard_is_late_after_four_times_the_usual_duration() {
     // The durations of earlier shard reads in milliseconds, in ascending order.
-    for (durations, late) in
+    for (durations, late_after_ms) in
         [(None, 50), (Some([16, 16]), 64), (Some([8, 16]), 36), (Some([0, 0]), 5), (Some([99, 99]), 250)]
     {
         let mut s = Server::new();
@@ -168,7 +168,7 @@ fn shard_is_late_after_four_times_the_usual_duration() {
             assert_eq!(s.sent(), DECODED);
         }
         s.decode(&ticket(2));
-        assert_eq!(s.time_to_message(), Some(late));
+        assert_eq!(s.time_to_message(), Some(late_after_ms));
     }
 }
 
@@ -185,7 +185,7 @@ fn each_late_shard_is_replaced_once_and_still_counts_if_it_arrives() {
     s.serve_shards(&first[1..]);
     s.serve_shards(&last);
     assert_eq!(s.sent(), DECODED);
-    assert_eq!((s.table("shard reads"), s.time_to_message()), (0, None));
+    assert_eq!((s.table_size("shard reads"), s.time_to_message()), (0, None));
 }
 
 #[test]
@@ -212,17 +212,17 @@ fn late_or_unreachable_source_is_avoided_until_it_replies_or_is_forgotten() {
         s.serve_shards(&next);
         s.pass(9_999);
         assert!(!is_used(&mut s, &first[0].source));
-        let mut replied = Server::new();
-        replied.machine = s.machine.clone();
-        replied.now = s.now;
+        let mut branch = Server::new();
+        branch.machine = s.machine.clone();
+        branch.now = s.now;
         s.pass(1);
         assert!(is_used(&mut s, &first[0].source));
 
-        let mut only = ticket(2);
-        only.shards[next[0].chunk as usize - 10].sources.clear();
-        let fetches = replied.decode(&only);
-        replied.serve_shards(&fetches);
-        assert!(is_used(&mut replied, &first[0].source));
+        let mut restricted_ticket = ticket(2);
+        restricted_ticket.shards[next[0].chunk as usize - 10].sources.clear();
+        let fetches = branch.decode(&restricted_ticket);
+        branch.serve_shards(&fetches);
+        assert!(is_used(&mut branch, &first[0].source));
     }
 }
 
@@ -267,7 +267,7 @@ fn shard_is_searched_on_all_sources_and_its_location_is_remembered_for_a_while()
             );
         }
         assert_eq!(s.sent(), DECODED);
-        assert_eq!([s.table("shard locations"), s.table("shard reads")], [2, 0]);
+        assert_eq!([s.table_size("shard locations"), s.table_size("shard reads")], [2, 0]);
         if wait == 9_999 {
             s.pass(1_000);
         }
@@ -291,7 +291,7 @@ fn local_shard_is_preferred_and_is_replaced_if_it_cannot_be_read() {
         s.store_replicated(11, 100, Durability::Sync);
         for _ in 0..8 {
             let fetches = s.decode(&ticket);
-            assert_eq!(s.started(), ["read data11 0..100"]);
+            assert_eq!(s.take_disk_ops(), ["read data11 0..100"]);
             s.serve_shards(&fetches);
             assert_eq!(fetches.len(), 1);
             assert_eq!(s.sent(), DECODED);
@@ -301,7 +301,7 @@ fn local_shard_is_preferred_and_is_replaced_if_it_cannot_be_read() {
         assert_eq!(s.decode(&ticket).len(), 2);
         assert_eq!(s.sent(), ["replica 11 Damaged v2"]);
         assert_eq!(s.decode(&ticket).len(), 2);
-        assert_eq!(s.table("shard reads"), 4);
+        assert_eq!(s.table_size("shard reads"), 4);
     }
 }
 
@@ -312,11 +312,14 @@ fn queued_request_starts_as_soon_as_an_active_one_ends() {
     s.clear();
     let active: Vec<Fetch> = (0..11).flat_map(|_| s.decode(&ticket(1))).collect();
     assert_eq!(s.sent(), ["c1 reply 1: Busy"]);
-    assert_eq!((active.len(), s.table("degraded reads")), (14, 11));
+    assert_eq!((active.len(), s.table_size("degraded reads")), (14, 11));
     s.serve_shards(&active[..2]);
     assert_eq!((s.take_fetches().len(), s.sent()), (2, DECODED.map(String::from).into()));
     s.lose(conn(2));
-    assert_eq!((s.take_fetches().len(), s.table("degraded reads"), s.table("shard reads")), (2, 9, 16));
+    assert_eq!(
+        (s.take_fetches().len(), s.table_size("degraded reads"), s.table_size("shard reads")),
+        (2, 9, 16)
+    );
 }
 
 #[test]
@@ -355,7 +358,7 @@ fn source_that_replies_to_other_reads_is_not_silent_but_its_reads_still_time_out
     assert_eq!(s.time_to_message(), Some(5_000));
     assert_eq!(s.cause(), "a chunkserver did not reply");
     s.pass(9_999);
-    assert_eq!(s.table("shard sources"), 2);
+    assert_eq!(s.table_size("shard sources"), 2);
     s.pass(1);
-    assert_eq!(s.table("shard sources"), 0);
+    assert_eq!(s.table_size("shard sources"), 0);
 }

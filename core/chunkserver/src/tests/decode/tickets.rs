@@ -77,7 +77,7 @@ impl Stripe {
         self.world.to_client.drain(..).filter_map(result).collect()
     }
 
-    fn table(&self, name: &str) -> usize {
+    fn table_size(&self, name: &str) -> usize {
         self.world.nodes[0].machine.table_sizes().into_iter().find(|(table, _)| *table == name).unwrap().1
     }
 }
@@ -100,7 +100,7 @@ fn decoder_returns_exactly_the_requested_range_and_stores_nothing() {
         assert!(payload.bytes == stripe.lost[offset as usize..][..length as usize] && payload.is_intact());
     }
     assert_eq!(stripe.world.nodes[0].disk.find(""), files);
-    assert_eq!((stripe.table("degraded reads"), stripe.table("shard reads")), (0, 0));
+    assert_eq!((stripe.table_size("degraded reads"), stripe.table_size("shard reads")), (0, 0));
 }
 
 #[test]
@@ -172,14 +172,14 @@ fn undecodable_requests_are_bounded_and_all_fail_in_time() {
     (0..100).for_each(|_| stripe.world.send_as_client(0, stripe.request(FILE.start, 10)));
     stripe.world.pass(100);
     let admitted = ChunkserverConfig::default().reads_per_connection as usize;
-    assert_eq!((stripe.table("degraded reads"), stripe.replies().len()), (admitted, 100 - admitted));
-    assert_eq!(stripe.table("shard reads"), 2 * MAX_ACTIVE);
+    assert_eq!((stripe.table_size("degraded reads"), stripe.replies().len()), (admitted, 100 - admitted));
+    assert_eq!(stripe.table_size("shard reads"), 2 * MAX_ACTIVE);
     stripe.world.pass(25_000);
     let replies = stripe.replies();
     assert!(replies.len() == admitted && replies.iter().all(Result::is_err), "{replies:?}");
     stripe.world.pass(12_000);
     for table in ["degraded reads", "shard reads", "shard sources"] {
-        assert_eq!(stripe.table(table), 0, "{table}");
+        assert_eq!(stripe.table_size(table), 0, "{table}");
     }
 }
 
@@ -199,8 +199,8 @@ fn requests_of_a_disconnected_client_are_dropped() {
     let mut stripe = Stripe::new();
     (1..3).for_each(|node| stripe.hang(node));
     (0..20).for_each(|_| stripe.world.send_as_client(0, stripe.request(FILE.start, 10)));
-    assert_eq!(stripe.table("degraded reads"), 20);
+    assert_eq!(stripe.table_size("degraded reads"), 20);
     stripe.world.lose(0, Peer::Conn(ConnId(1)));
     stripe.world.run();
-    assert_eq!((stripe.table("degraded reads"), stripe.table("shard reads")), (0, 0));
+    assert_eq!((stripe.table_size("degraded reads"), stripe.table_size("shard reads")), (0, 0));
 }

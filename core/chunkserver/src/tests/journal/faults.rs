@@ -16,7 +16,7 @@ fn journal_is_not_rewritten_until_all_waiters_have_resumed() {
 
     // Chunk 5 is replaced while another chunk's orders trigger a journal rewrite. All the following records
     // queue behind one batch and complete together.
-    world.nodes[2].late = &["journal-"];
+    world.nodes[2].delayed_ops = &["journal-"];
     world.write(7, &bytes);
     let (chunk, version, volume) = (grant.chunk, grant.version, world.nodes[2].volumes[0]);
     world.order(2, fence(&grant, 2, 0));
@@ -57,7 +57,7 @@ fn journal_rewrite_keeps_every_acknowledged_length() {
 #[test]
 fn journal_write_is_retried_once_there_is_space() {
     let mut world = World::new();
-    let grant = world.begin(5, Durability::Sync);
+    let grant = world.open_chunk(5, Durability::Sync);
     world.nodes[0].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
     world.append(5, 1, 0, b"waits");
     world.pass(3_000);
@@ -90,36 +90,36 @@ fn journal_kept_on_a_full_disk_is_truncated_to_its_valid_records() {
 }
 
 /// The vote of a replica that was opened but has acknowledged nothing.
-const FORGOTTEN: Vote = Vote::Prefix { length: 0, crc: 0 };
+const EMPTY_VOTE: Vote = Vote::Prefix { length: 0, crc: 0 };
 
 /// Corrupts one byte of server 0's journal and restarts it. Returns its vote on an acknowledged chunk, and
 /// whether it raised an alarm.
-fn vote_after_corruption(offset_in: impl Fn(usize) -> usize, power: bool) -> (Vote, bool) {
+fn vote_after_corruption(offset_in: impl Fn(usize) -> usize, loses_power: bool) -> (Vote, bool) {
     let (mut world, grant) = World::with_written(b"promised");
     assert_eq!(world.nodes[0].disk.find("journal-").len(), 1);
     world.flip(0, "journal-", offset_in(world.contents(0, "journal-").len()));
-    world.restart(0, power);
+    world.restart(0, loses_power);
     (world.fence(0, &grant), !world.nodes[0].alarms.is_empty())
 }
 
 #[test]
 fn corrupt_journal_end_counts_as_a_torn_write_only_after_power_loss() {
-    let corrupt_end = |power| vote_after_corruption(|length| length - 1, power);
+    let corrupt_end = |loses_power| vote_after_corruption(|length| length - 1, loses_power);
     assert_eq!(corrupt_end(false), (Vote::OtherIncarnation, true));
-    assert_eq!(corrupt_end(true), (FORGOTTEN, false), "the documented limit");
+    assert_eq!(corrupt_end(true), (EMPTY_VOTE, false), "the documented limit");
 }
 
 #[test]
 fn corrupt_journal_start_never_counts_as_a_torn_write() {
     let first = |_| HEADER_BYTES as usize + 1;
-    for power in [false, true] {
-        assert_eq!(vote_after_corruption(first, power), (Vote::OtherIncarnation, true));
+    for loses_power in [false, true] {
+        assert_eq!(vote_after_corruption(first, loses_power), (Vote::OtherIncarnation, true));
     }
 }
 
 #[test]
 fn old_journal_stays_in_use_if_the_rewrite_fails() {
-    for error in [io(), DiskError::NoSpace] {
+    for error in [io_error(), DiskError::NoSpace] {
         let mut world = World::with(|config| config.journal_bytes = 2_000);
         world.nodes[0].disk.failing = Some(("journal.new", error));
         let grants: Vec<Grant> = (1..=20).map(|chunk| world.write(chunk, b"kept")).collect();
@@ -142,7 +142,7 @@ fn old_journal_stays_in_use_if_the_rewrite_fails() {
 fn journal_is_not_rewritten_until_recovery_has_installed_all_replicas() {
     let mut world = World::with(|config| config.journal_bytes = 500);
     let grants: Vec<_> = (10..20).map(|chunk| world.write(chunk, b"promised")).collect();
-    world.while_failing(2, DATA_SYNC, io(), |world| world.write(5, b"never READY"));
+    world.while_failing(2, DATA_SYNC, io_error(), |world| world.write(5, b"never READY"));
     // The first startup logs a `Forget` to a journal that is due for a rewrite. The second one recovers from
     // the result.
     world.restart(2, false);
@@ -181,14 +181,12 @@ fn quarantine_after(steps: usize) -> Option<Vec<Vec<u8>>> {
 
 #[test]
 fn orphans_of_a_damaged_journal_survive_a_crash_at_any_recovery_step() {
-    let ends = (0..).map_while(quarantine_after);
-    let quarantined: Vec<_> = ends.collect();
-    assert!(quarantined.len() > 20, "{} steps", quarantined.len());
-    for (steps, quarantined) in quarantined.into_iter().enumerate() {
+    let outcomes: Vec<_> = (0..).map_while(quarantine_after).collect();
+    assert!(outcomes.len() > 20, "{} steps", outcomes.len());
+    for (steps, quarantined) in outcomes.into_iter().enumerate() {
         // If a power loss keeps only half of a rename, the old name is quarantined a second time.
         assert!(
-            !quarantined.is_empty()
-                && quarantined.iter().all(|quarantined| quarantined == b"perhaps promised"),
+            !quarantined.is_empty() && quarantined.iter().all(|bytes| bytes == b"perhaps promised"),
             "after {steps} steps"
         );
     }
@@ -214,7 +212,7 @@ fn file_removed_during_recovery_does_not_fail_the_volume() {
 #[test]
 fn restart_makes_the_journal_durable_after_a_failed_sync() {
     let (mut world, grant) = World::with_written(b"first");
-    world.while_failing(0, JOURNAL_SYNC, io(), |world| world.append(5, 2, 5, b", second"));
+    world.while_failing(0, JOURNAL_SYNC, io_error(), |world| world.append(5, 2, 5, b", second"));
     world.restart(0, false);
     let vote = world.fence(0, &grant);
     assert_eq!(vote, prefix(b"first, second"));

@@ -49,8 +49,8 @@ fn small_files_survive_power_loss_at_every_stage() {
         if stage > 2 {
             world.pass(ChunkserverConfig::default().lazy_sync_ms + 1_000);
         }
-        for power in [true, false, true] {
-            world.restart(0, power);
+        for loses_power in [true, false, true] {
+            world.restart(0, loses_power);
             let state = if stage > 1 { ReplicaState::Sealed } else { ReplicaState::Fenced };
             assert_eq!(world.state(0, 9), Some(state), "stage {stage}");
             assert_eq!(world.contents(0, "chunks/09/"), b"first and second", "stage {stage}");
@@ -63,8 +63,8 @@ fn small_files_survive_power_loss_at_every_stage() {
 fn large_write_waits_for_a_sync_of_its_chunk_file() {
     let mut world = world();
     let bytes = pattern(200_000);
-    world.nodes[0].stuck = Some(DATA_SYNC);
-    world.nodes[1].stuck = world.nodes[0].stuck;
+    world.nodes[0].hanging_op = Some(DATA_SYNC);
+    world.nodes[1].hanging_op = world.nodes[0].hanging_op;
     world.write(5, &bytes);
     assert_eq!(world.committed(), 0, "the chunk file is synced first");
 }
@@ -72,7 +72,7 @@ fn large_write_waits_for_a_sync_of_its_chunk_file() {
 #[test]
 fn failed_volume_sync_is_followed_by_a_sync_of_each_file() {
     let mut world = sealed_world();
-    world.nodes[0].disk.failing = Some(("SyncAll", io()));
+    world.nodes[0].disk.failing = Some(("SyncAll", io_error()));
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 200);
     assert!(!world.view(0, 9).unwrap().is_durable, "durability is unknown after the failed sync");
     world.nodes[0].disk.failing = None;
@@ -85,13 +85,13 @@ fn failed_volume_sync_is_followed_by_a_sync_of_each_file() {
 #[test]
 fn failed_volume_sync_discards_small_writes_that_are_not_journaled_yet() {
     let mut world = sealed_world();
-    let grant = world.begin(5, Durability::Sync);
-    world.nodes[0].late = &["Write { path: DiskPath { volume: 0, name: \"chunks/05/"];
+    let grant = world.open_chunk(5, Durability::Sync);
+    world.nodes[0].delayed_ops = &["Write { path: DiskPath { volume: 0, name: \"chunks/05/"];
     world.append(5, 1, 0, b"bytes");
     assert!(world.has_delayed_results(0), "the write is in flight");
     let due = ChunkserverConfig::default().lazy_sync_ms + 200;
-    world.while_failing(0, "SyncAll", io(), |world| world.pass(due));
-    world.nodes[0].late = &[];
+    world.while_failing(0, "SyncAll", io_error(), |world| world.pass(due));
+    world.nodes[0].delayed_ops = &[];
     world.complete_all_delayed(0);
     assert_eq!(world.fence(0, &grant), prefix(b""));
 }
@@ -116,7 +116,7 @@ fn sidecar_that_was_unreadable_while_the_journal_was_corrupt_is_not_trusted_late
         }
         world.flip(0, "journal-", 30);
         world.config.journal_bytes = 4_096;
-        world.while_failing(0, READS_OF_9, io(), |world| {
+        world.while_failing(0, READS_OF_9, io_error(), |world| {
             world.restart(0, true);
             world.outgrow_journal(0x20..0x30, 500);
         });
@@ -152,7 +152,7 @@ fn journal_keeps_data_after_a_failed_file_sync_despite_a_volume_sync() {
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
     // The replica is ordered to complete itself from a longer one, but cannot sync its own data.
-    world.while_failing(0, "Sync(DiskPath { volume: 0, name: \"chunks/09/", io(), |world| {
+    world.while_failing(0, "Sync(DiskPath { volume: 0, name: \"chunks/09/", io_error(), |world| {
         world.complete(0, &grant, Vote::Prefix { length: 16, crc: 1 }, "cs1")
     });
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 1_000);
@@ -186,7 +186,7 @@ fn half_sealed_world(config: ChunkserverConfig) -> World {
     let mut world = World::journaling(config);
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
-    world.nodes[0].stuck = Some(JOURNAL_WRITE);
+    world.nodes[0].hanging_op = Some(JOURNAL_WRITE);
     world.seal(&[0], 9, b"bytes");
     assert_eq!(world.state(0, 9), Some(ReplicaState::Fenced));
     world
@@ -196,9 +196,9 @@ fn half_sealed_world(config: ChunkserverConfig) -> World {
 fn a_sidecar_whose_sync_failed_is_written_again_even_if_the_journal_does_not_know_the_seal() {
     let mut world = half_sealed_world(ChunkserverConfig::default());
     world.nodes[0].disk.fail_sync_unreported(".meta");
-    for power in [false, true] {
-        world.restart(0, power);
-        assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "power lost: {power}");
+    for loses_power in [false, true] {
+        world.restart(0, loses_power);
+        assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "power lost: {loses_power}");
     }
 }
 
@@ -206,7 +206,7 @@ fn a_sidecar_whose_sync_failed_is_written_again_even_if_the_journal_does_not_kno
 fn failed_sync_of_an_earlier_process_does_not_fail_the_volume() {
     let mut world = world();
     world.write(9, b"promised");
-    world.nodes[0].stuck = Some(JOURNAL_WRITE);
+    world.nodes[0].hanging_op = Some(JOURNAL_WRITE);
     world.append(9, 2, 8, b", and this not yet");
     world.nodes[0].disk.fail_sync_unreported("chunks/09/");
     world.restart(0, false);
@@ -217,7 +217,7 @@ fn failed_sync_of_an_earlier_process_does_not_fail_the_volume() {
 #[test]
 fn journal_rewrite_keeps_the_records_of_a_replica_with_an_unreadable_sidecar() {
     let mut world = half_sealed_world(ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() });
-    world.nodes[0].disk.failing = Some((READS_OF_9, io()));
+    world.nodes[0].disk.failing = Some((READS_OF_9, io_error()));
     world.restart(0, false);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged));
     world.outgrow_journal(0x20..0x30, 500);
@@ -229,17 +229,17 @@ fn journal_rewrite_keeps_the_records_of_a_replica_with_an_unreadable_sidecar() {
 
 #[test]
 fn journal_keeps_the_data_when_an_unsynced_sidecar_becomes_readable_again() {
-    for power in [false, true] {
+    for loses_power in [false, true] {
         let mut world = half_sealed_world(ChunkserverConfig::default());
         // The sidecar happens to survive a power loss, but none of the data does.
         world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
-        world.while_failing(0, READS_OF_9, io(), |world| world.restart(0, power));
+        world.while_failing(0, READS_OF_9, io_error(), |world| world.restart(0, loses_power));
         world.pass(60_000);
-        let expected = Some(if power { ReplicaState::Damaged } else { ReplicaState::Sealed });
-        assert_eq!(world.state(0, 9), expected, "power lost: {power}");
+        let expected = Some(if loses_power { ReplicaState::Damaged } else { ReplicaState::Sealed });
+        assert_eq!(world.state(0, 9), expected, "power lost: {loses_power}");
         world.restart(0, true);
-        assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "power lost: {power}");
-        assert_eq!(world.contents(0, "chunks/09/chunk-"), b"bytes", "power lost: {power}");
+        assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "power lost: {loses_power}");
+        assert_eq!(world.contents(0, "chunks/09/chunk-"), b"bytes", "power lost: {loses_power}");
     }
 }
 
@@ -324,13 +324,13 @@ fn journal_of_a_small_volume_stays_far_below_the_configured_size() {
 fn interrupted_discard(discard: fn(&mut World), steps: usize) -> Option<World> {
     let mut world = sealed_world();
     world.seal(&[1], 9, b"bytes");
-    world.while_failing(0, "SyncAll", io(), |world| world.restart(0, false));
+    world.while_failing(0, "SyncAll", io_error(), |world| world.restart(0, false));
     assert_eq!(world.state(0, 9), Some(ReplicaState::Fenced));
     let disk = &mut world.nodes[0].disk;
     disk.keep(|name| name.ends_with(".meta"));
     disk.fail_sync();
     disk.keep(|name| name.starts_with("chunks/"));
-    world.nodes[0].late = &[""];
+    world.nodes[0].delayed_ops = &[""];
     discard(&mut world);
     for _ in 0..steps {
         world.has_delayed_results(0).then(|| world.complete_delayed(0))?;
@@ -366,7 +366,7 @@ fn journal_rewrite_during_a_copy_does_not_mark_the_old_replica_as_damaged() {
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
     world.while_failing(0, ".meta", DiskError::NoSpace, |world| world.seal(&[0, 1], 9, b"bytes"));
-    world.nodes[0].late = &["quarantine/chunk-"];
+    world.nodes[0].delayed_ops = &["quarantine/chunk-"];
     world.copy(0, sealed(9, b"bytes"), &["cs1"]);
     assert!(world.has_delayed_results(0), "the copy is moving the sidecar that the seal may have left");
     world.outgrow_journal(0x20..0x30, 500);

@@ -20,10 +20,10 @@ impl Server {
     fn grow_journal(&mut self, limit: u64) {
         self.hold_only(&["remove journal.new"]);
         while self.metric("volume_journal_bytes") <= limit {
-            assert!(!self.started().contains(&"remove journal.new".into()), "rewritten below {limit}");
+            assert!(!self.take_disk_ops().contains(&"remove journal.new".into()), "rewritten below {limit}");
             self.append_byte();
         }
-        assert_eq!(self.started().last().unwrap(), "remove journal.new");
+        assert_eq!(self.take_disk_ops().last().unwrap(), "remove journal.new");
         self.clear();
     }
 
@@ -53,7 +53,7 @@ fn records_that_arrive_during_a_batch_share_the_next_one() {
     s.clear();
     s.complete("sync journal");
     assert_eq!(s.sent(), ["c1 ready [1]"]);
-    assert_eq!(s.started(), ["log Opened Ready Opened Ready"]);
+    assert_eq!(s.take_disk_ops(), ["log Opened Ready Opened Ready"]);
     assert!(!s.machine.store.journals[0].only_awaits_sync());
     s.complete("log");
     assert_eq!(s.sent(), ["c1 ready [3]"], "an async writer does not wait for the sync");
@@ -74,7 +74,7 @@ fn batch_is_closed_at_its_size_limit() {
     s.write(6, size, Durability::Sync);
     s.clear();
     s.release();
-    assert_eq!(s.started(), ["log Opened Bytes", "sync journal", "log Ready", "sync journal"]);
+    assert_eq!(s.take_disk_ops(), ["log Opened Bytes", "sync journal", "log Ready", "sync journal"]);
 }
 
 #[test]
@@ -82,15 +82,15 @@ fn one_end_marker_follows_durable_records_only() {
     for (durability, expected) in [(Durability::Sync, &["log end marker"][..]), (Durability::Async, &[])] {
         let mut s = Server::new();
         s.pass(1_000);
-        assert_eq!(s.started(), NONE);
+        assert_eq!(s.take_disk_ops(), NONE);
         s.write(5, 3, durability);
         s.clear();
         s.pass(999);
-        assert_eq!(s.started(), NONE);
+        assert_eq!(s.take_disk_ops(), NONE);
         s.pass(1);
-        assert_eq!(s.started(), expected);
+        assert_eq!(s.take_disk_ops(), expected);
         s.pass(3_000);
-        assert_eq!(s.started(), NONE);
+        assert_eq!(s.take_disk_ops(), NONE);
         assert_eq!(s.machine.store.journals[0].is_durable(), durability == Durability::Sync);
     }
 }
@@ -105,7 +105,7 @@ fn batch_without_space_is_retried_once_at_the_next_housekeeping() {
     s.append_range(2, 3..6);
     s.clear();
     s.pass(3_000);
-    assert_eq!(s.started(), ["log Opened Ready"]);
+    assert_eq!(s.take_disk_ops(), ["log Opened Ready"]);
     s.release();
     assert_eq!(s.sent(), ["c1 ready [3]", "c1 ready [6]"]);
 }
@@ -119,7 +119,7 @@ fn journal_is_rewritten_beyond_its_limit_and_queued_records_follow_at_once() {
     assert!(!s.machine.is_journaled());
     s.clear();
     s.release();
-    let mut started = s.started();
+    let mut started = s.take_disk_ops();
     started.dedup();
     let install = ["create journal.new", "sync journal.new", "rename journal.new journal", "sync root"];
     assert_eq!(started, [&install[..], &["remove journal", "log Ready", "sync journal"]].concat());
@@ -130,7 +130,7 @@ fn journal_is_rewritten_beyond_its_limit_and_queued_records_follow_at_once() {
     s.release();
     s.clear();
     s.pass(1_000);
-    assert_eq!(s.started(), NONE, "a rewritten journal has its end marker");
+    assert_eq!(s.take_disk_ops(), NONE, "a rewritten journal has its end marker");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn rewrite_that_fails_before_the_rename_is_retried_after_further_growth() {
         s.append_byte();
         s.clear();
         s.fail_held(step, DiskError::NoSpace);
-        assert_eq!(s.started(), ["remove journal.new", "log Ready", "sync journal"]);
+        assert_eq!(s.take_disk_ops(), ["remove journal.new", "log Ready", "sync journal"]);
         assert_eq!((s.sent().len(), s.warnings()), (1, 1));
         s.grow_journal(length + 2_000);
     }
@@ -171,9 +171,9 @@ fn rewrite_that_fails_at_or_after_the_rename_fails_the_volume() {
         s.hold_only(&[step]);
         s.complete("remove");
         s.clear();
-        s.fail_held(step, io());
+        s.fail_held(step, io_error());
         assert_eq!(s.sent(), ["c1 failed: Disk", "replica 5 Damaged v1"]);
-        assert_eq!((s.started().len(), s.machine.failed_volumes().count()), (0, 1));
+        assert_eq!((s.take_disk_ops().len(), s.machine.failed_volumes().count()), (0, 1));
     }
 }
 
@@ -201,13 +201,13 @@ fn rewritten_journal_has_the_state_of_its_own_volume_only() {
 
 #[test]
 fn shutdown_halts_once_every_journal_is_synced() {
-    for error in [None, Some(io())] {
+    for error in [None, Some(io_error())] {
         let mut s = Server::with_volumes(2, |_| ());
         s.hold_only(&["sync journal", "sync 1:journal"]);
         (0..2).for_each(|_| s.call(ChunkserverCall::Shutdown));
         s.complete("sync 1:journal");
         s.call(ChunkserverCall::Shutdown);
-        assert_eq!(s.started(), ["sync journal", "sync 1:journal"]);
+        assert_eq!(s.take_disk_ops(), ["sync journal", "sync 1:journal"]);
         assert_eq!(s.halts(), 0);
         match error.clone() {
             Some(error) => s.fail_held("sync journal", error),
@@ -225,25 +225,27 @@ fn last_sync_waits_for_the_batch_in_flight_and_no_further_batch_starts() {
     s.append_range(2, 3..6);
     s.clear();
     s.call(ChunkserverCall::Shutdown);
-    assert_eq!(s.started(), NONE);
+    assert_eq!(s.take_disk_ops(), NONE);
     for step in ["log", "sync journal"] {
         s.complete(step);
-        assert_eq!(s.started(), ["sync journal"]);
+        assert_eq!(s.take_disk_ops(), ["sync journal"]);
         assert_eq!(s.halts(), 0);
     }
     s.complete("sync journal");
     assert_eq!(s.sent(), ["c1 ready [3]"]);
-    assert_eq!((s.halts(), s.started().len()), (1, 0));
+    assert_eq!((s.halts(), s.take_disk_ops().len()), (1, 0));
 }
 
 #[test]
 fn shutdown_does_not_wait_for_a_full_or_failed_volume() {
-    for (error, is_before, syncs) in [(DiskError::NoSpace, true, 1), (io(), true, 0), (io(), false, 0)] {
+    for (error, fails_before_shutdown, syncs) in
+        [(DiskError::NoSpace, true, 1), (io_error(), true, 0), (io_error(), false, 0)]
+    {
         let mut s = Server::new().opened(2, Durability::Sync);
         s.hold_only(&["log"]);
         s.append_range(1, 0..3);
         s.clear();
-        if is_before {
+        if fails_before_shutdown {
             s.fail_held("log", error);
             assert_eq!(s.halts(), 0);
             s.call(ChunkserverCall::Shutdown);
@@ -251,6 +253,6 @@ fn shutdown_does_not_wait_for_a_full_or_failed_volume() {
             s.call(ChunkserverCall::Shutdown);
             s.fail_held("log", error);
         }
-        assert_eq!((s.halts(), s.started().len()), (1, syncs));
+        assert_eq!((s.halts(), s.take_disk_ops().len()), (1, syncs));
     }
 }

@@ -6,7 +6,7 @@ use cairn_core_types::limits::REPLICAS_PER_REPORT_PAGE;
 const VERDICTS: &[&str] = &["Alarm", "report"];
 
 /// Runs a scan, and returns the chunk directories that it listed.
-fn listed(s: &mut Server) -> String {
+fn listed_dirs(s: &mut Server) -> String {
     s.clear();
     s.order(ToServer::RequestReport);
     let events = s.take(&["list chunks/", "report"]);
@@ -30,11 +30,11 @@ fn directory_is_listed_again_only_if_its_stamp_is_new_or_unknown() {
         (Some(2), all),
     ] {
         s.stamp = stamp;
-        assert_eq!(listed(&mut s), expected, "{stamp:?}");
+        assert_eq!(listed_dirs(&mut s), expected, "{stamp:?}");
     }
     s.order(ToServer::RequestReport);
     s.expect(&["list chunks; stamp chunks/05; stamp chunks/06; report 9 [5, 6]"]);
-    assert_eq!(s.table("changes"), 0);
+    assert_eq!(s.table_size("changes"), 0);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn directory_is_listed_again_if_the_last_scan_could_not_check_all_its_replicas()
     let rows: [(&str, Step, &str); 4] = [
         ("open replica", |s| _ = s.write_alone(0x105, Durability::Sync, b"open"), "05"),
         ("running job", |s| s.copy(sealed(5, b"newer"), &["a"]), "05"),
-        ("failed listing", |s| s.fail_next("list chunks/06", io()), "05 06"),
+        ("failed listing", |s| s.fail_next("list chunks/06", io_error()), "05 06"),
         (
             "change during the scan",
             |s| {
@@ -63,7 +63,7 @@ fn directory_is_listed_again_if_the_last_scan_could_not_check_all_its_replicas()
         if case == "change during the scan" {
             s.release();
         }
-        assert_eq!(listed(&mut s), expected, "{case}");
+        assert_eq!(listed_dirs(&mut s), expected, "{case}");
     }
 }
 
@@ -99,15 +99,15 @@ fn files_of_another_cluster_do_not_stand_in_for_missing_ones() {
     for name in [&*crate::chunk_path(ClusterId(9), ChunkId(5)), "chunks/0a", "chunks/other/file"] {
         s.disk.write(&DiskPath::new(0, name), 0, b"bytes");
     }
-    assert_eq!(listed(&mut s), "05");
+    assert_eq!(listed_dirs(&mut s), "05");
     assert_eq!(s.state(5), Some(ReplicaState::Damaged));
 }
 
 #[test]
 fn replica_is_reported_unchecked_if_a_listing_fails_or_a_job_holds_it() {
     let rows: [Step; 3] = [
-        |s| s.fail_next("list chunks", io()),
-        |s| s.fail_next("list chunks/05", io()),
+        |s| s.fail_next("list chunks", io_error()),
+        |s| s.fail_next("list chunks/05", io_error()),
         |s| s.copy(sealed(5, b"newer"), &["a"]),
     ];
     for prepare in rows {
@@ -193,7 +193,7 @@ fn listing_from_before_a_copy_does_not_mark_the_copy_damaged() {
     }
     world.pass(6_000);
     assert_eq!(last_report(&world, 0)[0].state, ReplicaState::Damaged);
-    world.nodes[0].late = &[
+    world.nodes[0].delayed_ops = &[
         "SyncDir(DiskPath { volume: 0, name: \"chunks\"",
         "List(DiskPath { volume: 0, name: \"chunks/05\" })",
     ];
@@ -201,7 +201,7 @@ fn listing_from_before_a_copy_does_not_mark_the_copy_damaged() {
     let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
     world.order(0, ToServer::Drop { chunk, version: V1, volume, reason: DropReason::Stale });
     world.pass(6_000);
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.complete_delayed(0);
     assert_eq!(world.copy_outcome(0), Some(None));
     assert!(world.to_master.contains(&(0, FromServer::DropDone { chunk, version: V1, dropped: false })));

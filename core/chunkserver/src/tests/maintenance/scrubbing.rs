@@ -9,9 +9,9 @@ fn scrubbing() -> Server {
 
 /// Returns the time of the scrubber's first read, which is random.
 fn start_of_scrubbing(s: &Server) -> u64 {
-    let mut copy = s.clone();
-    copy.run_until(5_000);
-    let (start, _) = copy.take(&["read"]).remove(0);
+    let mut branch = s.clone();
+    branch.run_until(5_000);
+    let (start, _) = branch.take(&["read"]).remove(0);
     assert!(start >= 1_000);
     start
 }
@@ -91,7 +91,7 @@ fn ordered_verification_is_not_throttled_and_always_reports() {
     s.clear();
     s.verify(5, V2);
     s.expect(&["replica 5 Damaged v2"]);
-    assert_eq!(s.table("checks"), 0);
+    assert_eq!(s.table_size("checks"), 0);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn verification_of_replaced_files_is_inconclusive() {
         s.clear();
         s.release();
         s.expect(&["replica 5 Sealed v2"]);
-        assert_eq!((s.table("checks"), s.machine.damage_found()), (0, 0));
+        assert_eq!((s.table_size("checks"), s.machine.damage_found()), (0, 0));
     }
 }
 
@@ -141,7 +141,7 @@ fn scrubber_leaves_a_replica_that_was_dropped_between_two_reads() {
     s.clear();
     s.run_until(start + 1_000);
     s.expect_only(&["read", "replica"], &[]);
-    assert_eq!((s.table("checks"), s.machine.scrubbed().count()), (0, 0));
+    assert_eq!((s.table_size("checks"), s.machine.scrubbed().count()), (0, 0));
 }
 
 #[test]
@@ -149,11 +149,11 @@ fn verdict_changes_nothing_while_a_job_holds_the_chunk() {
     let mut s = Server::new();
     s.store(5, b"older");
     s.store(6, b"older");
-    s.fail_next("read data6", io());
+    s.fail_next("read data6", io_error());
     s.verify(6, V2);
     [5, 6].into_iter().for_each(|chunk| s.copy(sealed(chunk, b"newer"), &["a"]));
     s.clear();
-    s.fail_next("read data5", io());
+    s.fail_next("read data5", io_error());
     s.verify(5, V2);
     s.verify(6, V2);
     s.expect_only(&["replica", "log"], &["replica 5 Sealed v2; replica 6 Damaged v2"]);
@@ -164,7 +164,7 @@ fn reinstated_replica_is_reported_once() {
     for is_ordered in [false, true] {
         let mut s = scrubbing();
         s.store(5, b"bytes");
-        s.fail_next("read meta5", io());
+        s.fail_next("read meta5", io_error());
         s.verify(5, V2);
         s.clear();
         if is_ordered {
@@ -180,7 +180,7 @@ fn replica_that_failed_its_flush_is_queued_for_another_once_it_verifies() {
     let mut s = Server::new();
     s.write_alone(5, Durability::Async, b"bytes");
     s.seal(5, b"bytes");
-    s.fail_next("sync data5", io());
+    s.fail_next("sync data5", io_error());
     s.run_until(6_000);
     s.clear();
     s.verify(5, V2);
@@ -221,11 +221,11 @@ fn scrubber_continues_after_a_verify_order_for_its_current_chunk() {
     for chunk in [5, 6] {
         world.store(&[0], chunk, b"sound");
     }
-    world.nodes[0].late = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
+    world.nodes[0].delayed_ops = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
     world.pass(30_000);
     assert!(world.has_delayed_results(0), "the scrubber reads");
     world.deliver_order(0, ToServer::Verify { chunk: ChunkId(5), version: V2 });
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.complete_all_delayed(0);
     world.flip(0, "chunks/06/", 0);
     world.pass(30_000);
@@ -235,7 +235,7 @@ fn scrubber_continues_after_a_verify_order_for_its_current_chunk() {
 #[test]
 fn scrubber_reinstates_a_sealed_replica_after_a_transient_read_error() {
     let mut world = World::with_sealed(b"sound");
-    world.nodes[0].disk.failing = Some((reads_of_5(0), io()));
+    world.nodes[0].disk.failing = Some((reads_of_5(0), io_error()));
     assert!(world.read(0, 5, V2, 0..5).is_err());
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
     world.nodes[0].disk.failing = None;
@@ -253,13 +253,13 @@ fn scrubber_reinstates_a_sealed_replica_after_a_transient_read_error() {
 #[test]
 fn scrubber_does_not_reinstate_a_replica_on_a_failed_volume() {
     let mut world = World::with_sealed(b"sound");
-    world.nodes[0].late = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
+    world.nodes[0].delayed_ops = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
     world.pass(30_000);
-    world.nodes[0].disk.failing = Some(("journal-", io()));
+    world.nodes[0].disk.failing = Some(("journal-", io_error()));
     world.write(6, b"fails");
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
     world.nodes[0].disk.failing = None;
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.complete_delayed(0);
     world.pass(30_000);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));

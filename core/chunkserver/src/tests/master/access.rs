@@ -10,7 +10,7 @@ const SECRET: Secret = Secret([5; 32]);
 const LIFE_MS: u64 = 10_000;
 
 /// Returns a world in which all three servers have keys and require tokens.
-fn closed() -> World {
+fn world_requiring_tokens() -> World {
     let mut world = World::new();
     for node in 0..3 {
         let key = |number: u64, left_ms| TokenKey {
@@ -50,8 +50,8 @@ fn read_with(world: &mut World, node: usize, number: u64, chunk: u64) -> Result<
     read(world, Some(token))
 }
 
-fn written() -> World {
-    let mut world = closed();
+fn world_with_data() -> World {
+    let mut world = world_requiring_tokens();
     let grant = signed(&world, world.grant(5, Durability::Sync));
     world.open(&grant);
     world.append(5, 1, 0, b"bytes");
@@ -65,7 +65,7 @@ fn assert_rejected(result: Result<(), ChunkError>, reason: &str) {
 
 #[test]
 fn a_chunk_is_read_only_with_its_own_token() {
-    let mut world = written();
+    let mut world = world_with_data();
     assert_eq!(read_with(&mut world, 0, 1, 5), Ok(()));
     assert_rejected(read(&mut world, None), "no token");
     assert_rejected(read_with(&mut world, 0, 1, 6), "something else");
@@ -81,8 +81,8 @@ fn a_chunk_is_read_only_with_its_own_token() {
 
 #[test]
 fn a_chunk_is_opened_only_as_granted() {
-    let mut world = closed();
-    let grant = world.begin(5, Durability::Sync);
+    let mut world = world_requiring_tokens();
+    let grant = world.open_chunk(5, Durability::Sync);
     assert!(matches!(world.failure(), Some(ChunkError::Busy(_))));
     let changed = Grant { quorum: 1, ..signed(&world, grant.clone()) };
     world.open(&changed);
@@ -98,17 +98,17 @@ fn a_chunk_is_opened_only_as_granted() {
 
 #[test]
 fn private_token_is_rejected_on_an_unauthenticated_connection() {
-    let mut world = written();
+    let mut world = world_with_data();
     let right = Right::read(ChunkId(5), V1);
     let token = Some(sign(&world, 0, 1, true, &right));
     assert_rejected(read(&mut world, token), "in the clear");
-    world.prove(0);
+    world.authenticate_client(0);
     assert_eq!(read(&mut world, token), Ok(()));
 }
 
 #[test]
 fn first_rejections_are_reported_individually_and_the_rest_are_counted() {
-    let mut world = written();
+    let mut world = world_with_data();
     for _ in 0..9 {
         assert_rejected(read(&mut world, None), "no token");
     }
@@ -126,9 +126,9 @@ fn first_rejections_are_reported_individually_and_the_rest_are_counted() {
 
 #[test]
 fn batches_are_accepted_only_from_writers_that_joined() {
-    let mut world = closed();
+    let mut world = world_requiring_tokens();
     let grant = signed(&world, world.grant(5, Durability::Sync));
-    world.client(0, AppendMessage::Join { grant, writer: WriterId(7) });
+    world.queue_from_client(0, AppendMessage::Join { grant, writer: WriterId(7) });
     let batch = |writer| AppendMessage::Batch {
         chunk: ChunkId(5),
         version: V1,
@@ -159,7 +159,7 @@ fn blank_server_adopts_its_certificate_id_and_a_mismatch_halts() {
 
 #[test]
 fn empty_read_at_the_end_of_a_token_range_is_rejected() {
-    let mut world = written();
+    let mut world = world_with_data();
     let token = Some(sign(&world, 0, 1, false, &Right::read_within(ChunkId(5), V1, 0..2)));
     let next = ReadMessage::Next { read: 1, chunk: ChunkId(5), version: V1, offset: 2, length: 0, token };
     let error = world.request_read(0, next).expect_err("a rejection");
@@ -169,19 +169,19 @@ fn empty_read_at_the_end_of_a_token_range_is_rejected() {
 proptest::proptest! {
     #[test]
     fn no_byte_outside_a_token_range_is_served(first in 0_u32..5, end in 0_u32..6, offset in 0_u32..6, length in 1_u32..6, key in 1_u64..4) {
-        let mut world = written();
+        let mut world = world_with_data();
         let token = Some(sign(&world, 0, key, false, &Right::read_within(ChunkId(5), V1, first..end)));
         let result = world.request_read(0, ReadMessage::Request { read: 1, chunk: ChunkId(5), version: V1, offset: offset.into(), length, token });
         let is_allowed = first <= offset && offset + length <= end && key < 3;
         let bytes = b"bytes".get(offset as usize..(offset + length) as usize).filter(|_| is_allowed);
-        let reported = result.ok().map(|payload| (payload.bytes.to_vec(), payload.crcs));
-        proptest::prop_assert_eq!(reported, bytes.map(|bytes| (bytes.to_vec(), vec![crc32fast::hash(bytes)])));
+        let served = result.ok().map(|payload| (payload.bytes.to_vec(), payload.crcs));
+        proptest::prop_assert_eq!(served, bytes.map(|bytes| (bytes.to_vec(), vec![crc32fast::hash(bytes)])));
     }
 }
 
 #[test]
 fn range_token_expires_with_its_key_even_after_use() {
-    let mut world = written();
+    let mut world = world_with_data();
     let right = Right::read_within(ChunkId(5), V1, 0..3);
     let [old, new] = [1, 2].map(|key| Some(sign(&world, 0, key, false, &right)));
     assert_eq!(read(&mut world, old), Ok(()));

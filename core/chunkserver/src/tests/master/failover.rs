@@ -22,7 +22,7 @@ struct Masters {
     foreign: Option<&'static str>,
 }
 
-fn start(process: u64) -> Chunkserver {
+fn new_server(process: u64) -> Chunkserver {
     let setup = setup(0, 1, process, &ChunkserverConfig::default());
     Chunkserver::new(ChunkserverSetup { masters: addresses(&["m1", "m2", "m3"]), ..setup })
 }
@@ -30,7 +30,7 @@ fn start(process: u64) -> Chunkserver {
 impl Masters {
     fn new() -> Masters {
         Masters {
-            server: start(1),
+            server: new_server(1),
             disk: MemoryDisk::new(),
             now: Time(1_000_000_000),
             queue: VecDeque::from([Input::Wake]),
@@ -45,7 +45,7 @@ impl Masters {
 
     fn restart(&mut self) {
         self.process += 1;
-        self.server = start(self.process);
+        self.server = new_server(self.process);
         self.queue.clear();
         self.queue.push_back(Input::Wake);
     }
@@ -54,11 +54,12 @@ impl Masters {
     /// milliseconds.
     fn time_to_register(&mut self, ms: u64) -> u64 {
         self.registered.clear();
-        let leads = |registered: &Vec<Address>, leader| registered.last() == Some(&Address::new(leader));
+        let is_with_leader =
+            |registered: &Vec<Address>, leader| registered.last() == Some(&Address::new(leader));
         (0..ms)
             .find(|_| {
                 self.step();
-                leads(&self.registered, self.leader)
+                is_with_leader(&self.registered, self.leader)
             })
             .unwrap_or(ms)
     }

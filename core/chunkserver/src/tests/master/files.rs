@@ -3,11 +3,11 @@
 use super::*;
 
 fn report_position(s: &mut Server, run: u64, index: u64) {
-    s.order(acknowledged(0, Some(LogPosition { run, began: UnixMs(run), index })));
+    s.order(heartbeat_ack(0, Some(LogPosition { run, began: UnixMs(run), index })));
 }
 
 /// Returns the run that a heartbeat confirms now.
-fn confirmed(s: &mut Server) -> Option<u64> {
+fn confirmed_run(s: &mut Server) -> Option<u64> {
     s.status(0);
     let Some(FromServer::Heartbeat { written, .. }) = s.to_master.last() else { panic!("no heartbeat") };
     *written
@@ -41,12 +41,12 @@ fn no_run_is_confirmed_while_another_is_written_and_a_later_one_follows_at_once(
     report_position(&mut s, 1, 1);
     s.hold("rename");
     report_position(&mut s, 2, 1);
-    assert_eq!(confirmed(&mut s), None);
+    assert_eq!(confirmed_run(&mut s), None);
     report_position(&mut s, 3, 1);
     s.expect(&[]);
     s.release();
     assert_eq!(s.take(&["create"]).len(), 1);
-    assert_eq!(confirmed(&mut s), Some(3));
+    assert_eq!(confirmed_run(&mut s), Some(3));
 }
 
 #[test]
@@ -55,10 +55,10 @@ fn position_goes_to_a_disk_in_service_and_to_memory_only_without_one() {
     report_position(&mut s, 1, 1);
     s.expect_only(&["create"], &["create 1:master-position.new"]);
     s.fail_volume(1);
-    assert_eq!(confirmed(&mut s), None);
+    assert_eq!(confirmed_run(&mut s), None);
     report_position(&mut s, 1, 1);
     s.expect_only(&["create"], &["create master-position.new"]);
-    assert_eq!(confirmed(&mut s), Some(1));
+    assert_eq!(confirmed_run(&mut s), Some(1));
 }
 
 #[test]
@@ -75,18 +75,18 @@ fn addresses_are_written_when_they_change_but_at_most_every_ten_seconds() {
     ] {
         s.run_until(ms);
         s.clear();
-        s.order(list_of_masters(masters, false));
+        s.order(ack_with_masters(masters, false));
         s.expect(&[if is_written { write } else { "" }]);
     }
     s.restart();
     s.clear();
-    s.order(list_of_masters(&["m1", "m3"], false));
+    s.order(ack_with_masters(&["m1", "m3"], false));
     s.expect(&[]);
     s.hold("sync master-addresses");
-    s.order(list_of_masters(&["m1", "m4"], false));
+    s.order(ack_with_masters(&["m1", "m4"], false));
     s.run_until(10_000);
     s.clear();
-    s.order(list_of_masters(&["m1", "m5"], false));
+    s.order(ack_with_masters(&["m1", "m5"], false));
     s.expect(&[]);
 }
 
@@ -94,18 +94,18 @@ fn addresses_are_written_when_they_change_but_at_most_every_ten_seconds() {
 fn addresses_skip_a_failing_volume_and_the_newest_copy_wins_at_startup() {
     for (failing, expected) in [("sync 1:master-a", "sync root"), ("sync master-a", "sync 1:root")] {
         let mut s = Server::with_setup(|setup| setup.volumes = 2);
-        s.order(list_of_masters(&["m1", "old"], false));
+        s.order(ack_with_masters(&["m1", "old"], false));
         s.restart();
         s.clear();
-        s.fail_next(failing, io());
-        s.order(list_of_masters(&["new", "m1"], false));
+        s.fail_next(failing, io_error());
+        s.order(ack_with_masters(&["new", "m1"], false));
         s.expect_only(&["sync root", "sync 1:root"], &[expected]);
         s.power_cycle();
         s.expect_only(&["register"], &["register new"]);
     }
     let mut s = Server::with_setup(|setup| setup.volumes = 2);
     s.fail_volume(1);
-    s.order(list_of_masters(&["m1", "m2"], false));
+    s.order(ack_with_masters(&["m1", "m2"], false));
     s.expect_only(&["create"], &["create master-addresses.new"]);
 }
 
@@ -113,7 +113,7 @@ fn addresses_skip_a_failing_volume_and_the_newest_copy_wins_at_startup() {
 fn master_log_position_survives_a_restart() {
     let mut world = World::new();
     let position = LogPosition { run: 7, began: UnixMs(8), index: 9 };
-    world.deliver_order(0, acknowledged(1, Some(position)));
+    world.deliver_order(0, heartbeat_ack(1, Some(position)));
     world.to_master.clear();
     world.restart(0, true);
     let registers =
@@ -135,11 +135,11 @@ fn last_confirmation(world: &World) -> (Option<u64>, usize) {
 fn leader_run_is_confirmed_as_soon_as_it_is_durable() {
     let mut world = World::new();
     let deliver_order = |world: &mut World, run| {
-        world.deliver_order(0, acknowledged(1, Some(LogPosition { run, began: UnixMs(run), index: run })));
+        world.deliver_order(0, heartbeat_ack(1, Some(LogPosition { run, began: UnixMs(run), index: run })));
     };
     let first = last_confirmation(&world);
     assert_eq!(first.0, None);
-    world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"\""];
+    world.nodes[0].delayed_ops = &["SyncDir(DiskPath { volume: 0, name: \"\""];
     deliver_order(&mut world, 7);
     assert_eq!(last_confirmation(&world), first, "the rename is not durable yet");
     deliver_order(&mut world, 8);
@@ -149,7 +149,7 @@ fn leader_run_is_confirmed_as_soon_as_it_is_durable() {
         (Some(7), first.1 + 1),
         "at once, without waiting for the next heartbeat"
     );
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.complete_all_delayed(0);
     assert_eq!(
         last_confirmation(&world),
@@ -167,7 +167,7 @@ fn leader_run_is_confirmed_as_soon_as_it_is_durable() {
 fn leader_run_is_written_to_another_volume_after_a_failure() {
     let mut world = World::with_two_volumes();
     let position = LogPosition { run: 7, began: UnixMs(8), index: 9 };
-    let ack = acknowledged(1, Some(position));
+    let ack = heartbeat_ack(1, Some(position));
     world.nodes[0].disk.full = true;
     world.deliver_order(0, ack.clone());
     assert_eq!(last_confirmation(&world).0, None);

@@ -47,8 +47,8 @@ fn lease_runs_from_the_sending_of_the_acknowledged_heartbeat() {
     s.leader = None;
     s.clear();
     s.run_until(2_700);
-    s.order(acknowledged(4, None));
-    s.order(acknowledged(3, None));
+    s.order(heartbeat_ack(4, None));
+    s.order(heartbeat_ack(3, None));
     assert_eq!(s.machine.lease_until(), Some(first + Span::from_ms(1_650)));
     s.run_until(3_550);
     let expected = "heartbeat 3 acked 2; heartbeat 4 acked 2; heartbeat 5 acked 2; heartbeat 6 acked 4";
@@ -65,9 +65,9 @@ fn only_master_is_left_after_five_silent_intervals_and_a_registration_after_five
     s.expect_only(CONNECTIONS, &[]);
     s.run_until(12_000);
     let events = s.take(CONNECTIONS);
-    let again = events[1].0;
-    assert!((6_110..=6_610).contains(&again), "{events:?}");
-    let expected = [(5_110, "close m1"), (again, "register m1"), (again + 5_000, "close m1")];
+    let registered_at = events[1].0;
+    assert!((6_110..=6_610).contains(&registered_at), "{events:?}");
+    let expected = [(5_110, "close m1"), (registered_at, "register m1"), (registered_at + 5_000, "close m1")];
     assert_eq!(events, expected.map(|(ms, event)| (ms, String::from(event))));
     assert_eq!(s.machine.readiness(), Err("not registered with a master".into()));
 }
@@ -92,15 +92,15 @@ fn new_session_restarts_the_numbering_of_heartbeats_and_reports() {
 #[test]
 fn reconnection_rotates_through_the_masters_and_slows_down_after_ten_seconds() {
     let mut s = three_masters();
-    let mut lost = 0;
+    let mut lost_at = 0;
     for master in ["m1", "m2", "m3"].into_iter().cycle().skip(1).take(25) {
-        ["m1", "m2", "m3"].into_iter().for_each(|any| s.lose(peer(any)));
-        s.run_until(lost + 500);
+        ["m1", "m2", "m3"].into_iter().for_each(|address| s.lose(peer(address)));
+        s.run_until(lost_at + 500);
         let events = s.take(CONNECTIONS);
-        let delays = if lost < 10_000 { 166..=250 } else { 333..=500 };
-        assert!(events.len() == 1 && delays.contains(&(events[0].0 - lost)), "{lost}: {events:?}");
+        let delays = if lost_at < 10_000 { 166..=250 } else { 333..=500 };
+        assert!(events.len() == 1 && delays.contains(&(events[0].0 - lost_at)), "{lost_at}: {events:?}");
         assert_eq!(events[0].1, format!("register {master}"));
-        lost += 500;
+        lost_at += 500;
     }
 }
 
@@ -248,7 +248,7 @@ fn other_masters_are_probed_on_request_at_most_once_a_second() {
     let mut s = Server::new();
     for (ms, probe) in [(0, false), (100, true), (1_099, true), (1_100, true)] {
         s.run_until(ms);
-        s.order(list_of_masters(&["m1", "m2"], probe));
+        s.order(ack_with_masters(&["m1", "m2"], probe));
     }
     s.expect_timed(CONNECTIONS, &["100 close m2; 100 probe m2; 1100 close m2; 1100 probe m2"]);
 }
@@ -264,13 +264,13 @@ fn unanswered_heartbeats_count_as_slow_responses() {
 
 #[test]
 fn idle_volume_is_probed_until_a_sync_is_fast_again() {
-    for (took, expected) in [(13, &[][..]), (14, &["2620 log Forget; 2620 sync journal"])] {
+    for (sync_ms, expected) in [(13, &[][..]), (14, &["2620 log Forget; 2620 sync journal"])] {
         let mut s = Server::new();
         s.store(5, b"bytes");
         s.run_until(900);
         s.hold("sync journal");
         s.drop_replica(5, V2, DropReason::Excess);
-        s.run_until(900 + took);
+        s.run_until(900 + sync_ms);
         s.release();
         s.clear();
         s.run_until(5_000);

@@ -12,7 +12,7 @@ fn send_key(s: &mut Server, left_ms: u64, closed: bool) {
 }
 
 /// Returns a server that holds chunk 5 and requires tokens.
-fn secure(left_ms: u64) -> Server {
+fn requiring_tokens(left_ms: u64) -> Server {
     let mut s = Server::new();
     s.store(5, b"bytes");
     send_key(&mut s, left_ms, true);
@@ -31,7 +31,7 @@ fn read(s: &mut Server, chunk: u64, token: Option<Token>) {
 
 #[test]
 fn rejected_connection_is_closed_unless_it_has_authenticated_or_shown_a_valid_token() {
-    let mut s = secure(60_000);
+    let mut s = requiring_tokens(60_000);
     let (public, private, closed) = (token(&s, false), token(&s, true), "c2 reply 1: Busy; close c2");
     let expect = |s: &mut Server, token, expected| {
         read(s, 5, token);
@@ -57,9 +57,9 @@ fn rejected_connection_is_closed_unless_it_has_authenticated_or_shown_a_valid_to
 
 #[test]
 fn key_lives_from_the_last_acknowledged_heartbeat_and_is_never_shortened() {
-    let mut s = secure(1);
+    let mut s = requiring_tokens(1);
     s.run_until(1_000);
-    assert_eq!(s.table("keys"), 0);
+    assert_eq!(s.table_size("keys"), 0);
     // The last heartbeat was sent at 860 ms.
     send_key(&mut s, 1_500, true);
     send_key(&mut s, 500, true);
@@ -91,7 +91,7 @@ fn certificate_requires_tokens_until_the_master_decides_and_the_setting_always_d
 
 #[test]
 fn rejections_beyond_five_a_minute_are_summarized_when_the_minute_ends() {
-    let mut s = secure(600_000);
+    let mut s = requiring_tokens(600_000);
     (1..=8).for_each(|chunk| read(&mut s, chunk, None));
     assert_eq!(s.take(&["rejected"]).len(), 5);
     s.run_until(60_000);
@@ -104,7 +104,7 @@ fn rejections_beyond_five_a_minute_are_summarized_when_the_minute_ends() {
 
 #[test]
 fn rejections_are_not_reported_to_a_new_master_before_it_has_sent_keys() {
-    let mut s = secure(600_000);
+    let mut s = requiring_tokens(600_000);
     s.lose(peer("m1"));
     read(&mut s, 1, None);
     s.run_until(2_000);

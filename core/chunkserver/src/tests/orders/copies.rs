@@ -14,7 +14,7 @@ fn copy_is_staged_read_back_and_renamed_without_waiting_for_a_timer() {
     let (mut s, bytes) = (Server::new(), pattern(BLOCK + 10));
     s.copy(sealed(5, &bytes), &["a"]);
     s.expect(&["remove staging/data5; create staging/data5; fetch a 0..65536; fetch a 65536..65546"]);
-    assert!(s.table("orders") == 1 && s.table("reads of other servers") == 2);
+    assert!(s.table_size("orders") == 1 && s.table_size("reads of other servers") == 2);
     s.serve_all(&bytes);
     s.expect(&[
         "write staging/data5 0..65536; write staging/data5 65536..65546; sync staging/data5",
@@ -23,7 +23,10 @@ fn copy_is_staged_read_back_and_renamed_without_waiting_for_a_timer() {
         "mkdir chunks/05; sync chunks; rename staging/data5 data5; sync chunks/05",
         "rename staging/meta5 meta5; sync chunks/05; replica 5 Sealed v2; copy done",
     ]);
-    assert_eq!(["orders", "reads of other servers", "block checksums"].map(|it| s.table(it)), [0, 0, 1]);
+    assert_eq!(
+        ["orders", "reads of other servers", "block checksums"].map(|name| s.table_size(name)),
+        [0, 0, 1]
+    );
 }
 
 #[test]
@@ -50,7 +53,7 @@ fn failed_copy_reports_its_cause_and_removes_its_staging_files() {
         "rename staging/meta5",
     ] {
         let mut s = Server::new();
-        s.fail_next(step, io());
+        s.fail_next(step, io_error());
         s.copy(sealed(5, b"bytes"), &["a", "b"]);
         s.serve_all(b"bytes");
         let events: Vec<String> = s.take(&[""]).into_iter().map(|(_, event)| event).collect();
@@ -58,7 +61,7 @@ fn failed_copy_reports_its_cause_and_removes_its_staging_files() {
         let expected =
             format!("Warn: chunk-5 could not be copied: {reason}; copy failed: {reason}; {CLEANUP}");
         assert_eq!(events[after..].join("; "), expected, "{step}");
-        assert_eq!((s.table("orders"), s.state(5)), (0, None));
+        assert_eq!((s.table_size("orders"), s.state(5)), (0, None));
     }
 }
 
@@ -67,7 +70,7 @@ fn copy_fails_if_the_fetched_or_the_written_data_differs() {
     let mut s = Server::new();
     s.copy(sealed(5, b"bytes"), &["a"]);
     s.clear();
-    s.fail_next("remove staging/data5", io());
+    s.fail_next("remove staging/data5", io_error());
     s.serve(b"other");
     let failed = "copy failed: the data from the sources does not match the sealed checksum";
     s.expect_only(&["sync", "copy", "remove"], &[failed, CLEANUP]);
@@ -107,16 +110,16 @@ fn copy_that_is_needless_or_impossible_is_answered_without_disk_operations() {
 
 #[test]
 fn copy_goes_to_the_requested_volume_or_else_to_the_disk_with_most_room() {
-    let no_room = "copy failed: no volume has enough free space";
+    let no_space = "copy failed: no volume has enough free space";
     // The room that is left on each volume for a copy of 100 bytes to volume 0. Volume 3 is in memory.
-    for (rooms, moves, expected) in [
+    for (free_bytes, moves, expected) in [
         ([101, 500, 500, 500], false, "create staging/data5"),
         ([100, 300, 200, 500], false, "create 1:staging/data5"),
         ([100, 200, 300, 500], false, "create 2:staging/data5"),
         ([100, 100, 100, 500], false, "create 3:staging/data5"),
-        ([100, 100, 100, 100], false, no_room),
+        ([100, 100, 100, 100], false, no_space),
         ([101, 500, 500, 500], true, "create staging/data5"),
-        ([100, 500, 500, 500], true, no_room),
+        ([100, 500, 500, 500], true, no_space),
     ] {
         let mut s = Server::with_setup(|setup| {
             (setup.volumes, setup.config.reserve_bytes) = (4, 0);
@@ -124,7 +127,7 @@ fn copy_goes_to_the_requested_volume_or_else_to_the_disk_with_most_room() {
         });
         s.hold("space");
         s.status(0);
-        for free in rooms {
+        for free in free_bytes {
             s.complete_held(Ok(DiskOk::Space { total: 1 << 40, free, files: u64::MAX }));
         }
         s.copy_to(0, sealed(5, &pattern(100)), moves);
@@ -151,14 +154,14 @@ fn old_replica_leaves_in_the_order_that_its_state_requires() {
     assert!(s.machine.replica(ChunkId(5)).unwrap().is_moving);
     s.release();
     s.expect_only(MOVES, &["log Forget", quarantine, "log Forget", INSTALL]);
-    assert_eq!(s.table("open replicas"), 0);
+    assert_eq!(s.table_size("open replicas"), 0);
 }
 
 #[test]
 fn sidecar_of_a_failed_seal_is_quarantined_before_the_journal_forgets_the_replica() {
     let mut s = Server::new();
     s.write_alone(5, Durability::Sync, b"bytes");
-    s.fail_next("truncate data5", io());
+    s.fail_next("truncate data5", io_error());
     s.seal(5, b"bytes");
     s.clear();
     s.copy(sealed(5, b"bytes"), &["a"]);
@@ -176,7 +179,7 @@ fn old_replica_is_reported_as_damaged_only_if_the_copy_fails_after_touching_it()
     ] {
         let mut s = Server::new();
         s.store(5, b"older");
-        s.fail_next(step, io());
+        s.fail_next(step, io_error());
         s.copy(sealed(5, b"bytes"), &["a"]);
         s.serve(b"bytes");
         s.expect_only(&["replica"], expected);
@@ -197,7 +200,10 @@ fn replica_on_another_volume_is_removed_after_a_move_and_before_a_replacement() 
         s.copy_to(1, sealed(5, b"bytes"), true);
         s.serve(b"bytes");
         s.expect_only(MOVES, &[&expected]);
-        assert_eq!((s.machine.replica(ChunkId(5)).unwrap().volume_index, s.table("lesser replicas")), (1, 0));
+        assert_eq!(
+            (s.machine.replica(ChunkId(5)).unwrap().volume_index, s.table_size("lesser replicas")),
+            (1, 0)
+        );
     }
 }
 
@@ -212,7 +218,7 @@ fn copy_restarts_on_another_volume_when_its_own_fails() {
     s.fail_volume(0);
     s.expect_only(&["create", "fetch", "copy"], &["create 1:staging/data5; fetch a 0..5"]);
     // The result of the first job's write does not concern its successor.
-    s.complete_held(Err(io()));
+    s.complete_held(Err(io_error()));
     s.expect(&[]);
     s.serve_all(b"bytes");
     s.expect_only(&["copy"], &["copy done; copy done"]);

@@ -64,22 +64,22 @@ fn a_copy_without_a_good_source_fails_and_leaves_nothing() {
 #[test]
 fn a_crash_at_every_step_of_a_copy_leaves_the_old_or_the_new_or_none() {
     let bytes = pattern(100_000);
-    for stuck in ["staging/", "Rename", "quarantine", DIRECTORY_SYNC, ".meta", "Sync("] {
-        for power in [false, true] {
+    for hanging_op in ["staging/", "Rename", "quarantine", DIRECTORY_SYNC, ".meta", "Sync("] {
+        for loses_power in [false, true] {
             let mut world = World::new();
             let sealed = world.store(&[0, 1, 2], 5, &bytes);
             world.flip(0, "chunks/05/", 7);
             let order = copy(&world, 0, sealed, &["cs1"]);
             assert!(world.read(0, 5, V2, 0..10).is_err());
-            world.nodes[0].stuck = Some(stuck);
+            world.nodes[0].hanging_op = Some(hanging_op);
             world.deliver_order(0, order);
-            world.restart(0, power);
+            world.restart(0, loses_power);
             if world.state(0, 5) == Some(ReplicaState::Sealed) {
-                assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{stuck}");
+                assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{hanging_op}");
             }
             world.copy(0, sealed, &["cs1"]);
-            assert_eq!(world.copy_outcome(0), Some(None), "{stuck}");
-            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{stuck}");
+            assert_eq!(world.copy_outcome(0), Some(None), "{hanging_op}");
+            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{hanging_op}");
         }
     }
 }
@@ -88,7 +88,7 @@ fn a_crash_at_every_step_of_a_copy_leaves_the_old_or_the_new_or_none() {
 fn crash_before_the_journal_forgets_the_damage_does_not_affect_the_copy() {
     let bytes = pattern(100_000);
     for fell_behind in [true, false] {
-        for (stuck, power) in
+        for (hanging_op, loses_power) in
             [(JOURNAL_WRITE, false), (JOURNAL_WRITE, true), (JOURNAL_SYNC, false), (JOURNAL_SYNC, true)]
         {
             let (mut world, _) = World::with_written(&bytes[..10_000]);
@@ -103,34 +103,34 @@ fn crash_before_the_journal_forgets_the_damage_does_not_affect_the_copy() {
             }
             assert_eq!(world.state(2, 5), Some(ReplicaState::Damaged));
             let alarms = world.nodes[2].alarms.clone();
-            world.nodes[2].stuck = Some(stuck);
+            world.nodes[2].hanging_op = Some(hanging_op);
             let order = copy(&world, 2, sealed, &["cs1"]);
             world.deliver_order(2, order.clone());
-            world.restart(2, power);
-            assert_eq!(world.nodes[2].alarms, alarms, "{fell_behind} {stuck} {power}");
+            world.restart(2, loses_power);
+            assert_eq!(world.nodes[2].alarms, alarms, "{fell_behind} {hanging_op} {loses_power}");
             world.deliver_order(2, order);
             world.restart(2, true);
             assert_eq!(world.read(2, 5, V2, 0..100_000).unwrap().bytes, bytes);
-            assert_eq!(world.nodes[2].alarms, alarms, "{fell_behind} {stuck} {power}");
+            assert_eq!(world.nodes[2].alarms, alarms, "{fell_behind} {hanging_op} {loses_power}");
         }
     }
 }
 
 #[test]
 fn an_unsealed_replica_is_forgotten_before_a_copy_takes_its_place() {
-    for stuck in ["SyncDir(DiskPath { volume: 0, name: \"quarantine\" })", JOURNAL_SYNC] {
+    for hanging_op in ["SyncDir(DiskPath { volume: 0, name: \"quarantine\" })", JOURNAL_SYNC] {
         let mut world = World::new();
         let sealed = world.store(&[1, 2], 5, b"bytes");
-        world.nodes[0].stuck = Some(stuck);
+        world.nodes[0].hanging_op = Some(hanging_op);
         world.copy(0, sealed, &["cs1"]);
-        world.nodes[0].stuck = None;
+        world.nodes[0].hanging_op = None;
         world.restart(0, false);
-        assert_eq!(world.nodes[0].alarms, [""; 0], "{stuck}");
+        assert_eq!(world.nodes[0].alarms, [""; 0], "{hanging_op}");
         world.copy(0, sealed, &["cs1"]);
         assert_eq!(world.read(0, 5, V2, 0..5).unwrap().bytes, &b"bytes"[..]);
         world.restart(0, true);
         assert_eq!(world.read(0, 5, V2, 0..5).unwrap().bytes, &b"bytes"[..]);
-        assert_eq!(world.nodes[0].alarms, [""; 0], "{stuck}");
+        assert_eq!(world.nodes[0].alarms, [""; 0], "{hanging_op}");
     }
 }
 
@@ -138,11 +138,11 @@ fn an_unsealed_replica_is_forgotten_before_a_copy_takes_its_place() {
 fn only_the_newest_queued_copy_order_is_executed() {
     let mut world = World::new();
     let sealed = world.store(&[1, 2], 5, b"bytes");
-    world.nodes[0].late = &["staging"];
+    world.nodes[0].delayed_ops = &["staging"];
     for sources in [&["cs1"][..], &["cs2"], &["cs1", "cs2"], &["cs2", "cs1"]] {
         world.copy(0, sealed, sources);
     }
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.complete_all_delayed(0);
     world.pass(1_000);
     assert_eq!(
@@ -171,11 +171,11 @@ fn copy_waits_while_its_source_is_busy() {
     for (chunk, bytes) in [(5, b"first"), (6, b"later")] {
         world.store(&[1], chunk, bytes);
     }
-    world.nodes[1].stuck = Some("Read {");
+    world.nodes[1].hanging_op = Some("Read {");
     world.copy(0, sealed(5, b"first"), &["cs1"]);
     world.copy(0, sealed(6, b"later"), &["cs1"]);
     assert_eq!(world.copy_outcome(0), None, "neither copy has failed");
-    world.nodes[1].stuck = None;
+    world.nodes[1].hanging_op = None;
     world.lose(1, world.conn(0, 1));
     world.pass(1_500);
     assert_eq!(world.copy_outcome(0), Some(None));
@@ -186,7 +186,7 @@ fn copy_waits_while_its_source_is_busy() {
 fn newer_order_replaces_a_copy_that_its_source_refuses() {
     let mut world = World::with(|config| config.reads_per_connection = 1);
     let (first, later) = (world.store(&[1], 5, b"first"), world.store(&[1, 2], 6, b"later"));
-    world.nodes[1].stuck = Some("Read {");
+    world.nodes[1].hanging_op = Some("Read {");
     world.copy(0, first, &["cs1"]);
     world.copy(0, later, &["cs1"]);
     world.copy(0, later, &["cs2"]);
@@ -208,7 +208,7 @@ fn copy_completes_when_the_old_replicas_volume_fails() {
     let sealed = world.store(&[1, 2], 5, b"sealed without it");
     assert_eq!(world.view(0, 5).map(|replica| replica.volume_index), Some(0));
     // That volume's journal must forget the unsealed replica before the copy replaces it on the other volume.
-    world.nodes[0].disk.failing = Some((JOURNAL_WRITE, io()));
+    world.nodes[0].disk.failing = Some((JOURNAL_WRITE, io_error()));
     world.copy_to(1, sealed, false);
     assert_eq!(world.copy_outcome(0), Some(None));
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));

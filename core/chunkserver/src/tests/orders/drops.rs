@@ -6,7 +6,7 @@ const QUARANTINE: &str = "rename meta5 quarantine/meta5.1; sync chunks/05; \
     rename data5 quarantine/data5.1; sync chunks/05; sync quarantine";
 
 /// Returns a server that holds chunk 5 and purges after three seconds.
-fn holding() -> Server {
+fn with_sealed_replica() -> Server {
     let mut s = Server::with(|config| config.quarantine_ms = 3_000);
     s.store(5, b"bytes");
     s
@@ -14,14 +14,17 @@ fn holding() -> Server {
 
 #[test]
 fn dropped_replica_is_released_at_once_and_purged_after_the_delay() {
-    let mut s = holding();
+    let mut s = with_sealed_replica();
     s.drop_replica(5, V2, DropReason::Excess);
     s.expect(&[QUARANTINE, "log Forget; dropped v2 true; sync journal"]);
-    assert_eq!(["replicas", "block checksums", "orders", "quarantine"].map(|it| s.table(it)), [0, 0, 0, 2]);
+    assert_eq!(
+        ["replicas", "block checksums", "orders", "quarantine"].map(|name| s.table_size(name)),
+        [0, 0, 0, 2]
+    );
     assert_eq!(s.status(0).quarantine_bytes, 5);
     s.run_until(6_000);
     s.expect_timed(&["remove"], &["3000 remove quarantine/meta5.1; 3000 remove quarantine/data5.1"]);
-    assert_eq!((s.status(0).quarantine_bytes, s.table("quarantine")), (0, 0));
+    assert_eq!((s.status(0).quarantine_bytes, s.table_size("quarantine")), (0, 0));
 }
 
 #[test]
@@ -33,10 +36,14 @@ fn drop_of_an_open_replica_waits_for_its_writes_and_then_for_the_journal() {
     s.clear();
     s.drop_replica(5, V2, DropReason::Stale);
     s.expect(&[]);
-    assert!(s.machine.replica(ChunkId(5)).is_some_and(|it| it.is_moving && it.state == ReplicaState::Fenced));
+    assert!(
+        s.machine
+            .replica(ChunkId(5))
+            .is_some_and(|view| view.is_moving && view.state == ReplicaState::Fenced)
+    );
     s.release();
     s.expect(&["log Forget; sync journal", QUARANTINE, "log Forget; dropped v2 true; sync journal"]);
-    assert_eq!(s.table("open replicas"), 0);
+    assert_eq!(s.table_size("open replicas"), 0);
 }
 
 #[test]
@@ -60,8 +67,8 @@ fn drop_applies_only_to_the_named_volume_and_versions() {
 
 #[test]
 fn replica_that_cannot_be_moved_becomes_damaged() {
-    let mut s = holding();
-    s.fail_next("rename data5", io());
+    let mut s = with_sealed_replica();
+    s.fail_next("rename data5", io_error());
     s.drop_replica(5, V2, DropReason::Excess);
     let alarm = "Alarm: chunk-5 v2 on volume 0 is damaged: it could not be moved to the quarantine";
     let expected = format!("{alarm}: I/O error: for a while; replica 5 Damaged v2; dropped v2 false");
@@ -70,7 +77,7 @@ fn replica_that_cannot_be_moved_becomes_damaged() {
 
 #[test]
 fn only_the_files_whose_space_is_needed_are_purged_early() {
-    let mut s = holding();
+    let mut s = with_sealed_replica();
     s.store(6, b"other");
     s.drop_replica(5, V2, DropReason::Excess);
     s.drop_replica(6, V2, DropReason::SpaceNeeded);
@@ -82,8 +89,10 @@ fn only_the_files_whose_space_is_needed_are_purged_early() {
 
 #[test]
 fn purge_is_repeated_after_an_error_unless_the_file_is_gone() {
-    for (error, retries) in [(io(), &["4000 remove quarantine/data5.1"][..]), (DiskError::NotFound, &[])] {
-        let mut s = holding();
+    for (error, retries) in
+        [(io_error(), &["4000 remove quarantine/data5.1"][..]), (DiskError::NotFound, &[])]
+    {
+        let mut s = with_sealed_replica();
         s.drop_replica(5, V2, DropReason::Excess);
         s.fail_next("remove quarantine/data5", error);
         s.run_until(3_000);
@@ -96,17 +105,17 @@ fn purge_is_repeated_after_an_error_unless_the_file_is_gone() {
 
 #[test]
 fn files_on_a_failed_volume_are_not_purged() {
-    let mut s = holding();
+    let mut s = with_sealed_replica();
     s.drop_replica(5, V2, DropReason::Excess);
     s.fail_volume(0);
     s.run_until(5_000);
     s.expect_only(&["remove"], &[]);
-    assert_eq!(s.table("quarantine"), 0);
+    assert_eq!(s.table_size("quarantine"), 0);
 }
 
 #[test]
 fn restart_resumes_the_purges_and_the_numbering_of_the_quarantine() {
-    let mut s = holding();
+    let mut s = with_sealed_replica();
     s.store(6, b"other bytes");
     s.drop_replica(5, V2, DropReason::Excess);
     let bytes = s.disk.contents(&s.path("quarantine/meta5.1")).len() as u64 + 5;
@@ -127,7 +136,7 @@ fn restart_resumes_the_purges_and_the_numbering_of_the_quarantine() {
 
 #[test]
 fn one_purge_removes_at_most_512_files() {
-    let mut s = holding();
+    let mut s = with_sealed_replica();
     (1..=513).for_each(|n| s.disk.write(&DiskPath::new(0, &format!("quarantine/file.{n}")), 0, b""));
     s.restart();
     s.run_until(2_999);
@@ -149,7 +158,7 @@ fn queued_orders_run_in_order_and_duplicates_are_ignored() {
     s.serve(b"bytes");
     // A replica whose drop is queued must not be offered to the master.
     s.expect_only(&["copy", "dropped", "replica"], &["copy done; dropped v1 false; dropped v2 true"]);
-    assert_eq!(s.table("orders"), 0);
+    assert_eq!(s.table_size("orders"), 0);
 }
 
 #[test]
@@ -218,7 +227,7 @@ fn drop_quarantines_the_replica_unless_the_reason_is_unknown() {
 #[test]
 fn journal_forgets_an_unsealed_replica_before_its_file_is_moved() {
     let (mut world, _) = World::with_written(b"bytes");
-    world.nodes[0].stuck = Some(JOURNAL_SYNC);
+    world.nodes[0].hanging_op = Some(JOURNAL_SYNC);
     world.drop_replica(5, V1, DropReason::Reclaimed);
     world.restart(0, true);
     assert_eq!(world.nodes[0].alarms, [""; 0], "the journal kept the replica although its file is gone");

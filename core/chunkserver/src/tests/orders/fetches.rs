@@ -45,14 +45,14 @@ fn failed_copy_ends_only_after_its_last_write() {
     s.serve(&bytes);
     s.serve(&bytes);
     s.clear();
-    s.complete_held(Err(io()));
+    s.complete_held(Err(io_error()));
     s.expect(&["Warn: chunk-5: can't be copied: I/O error: for a while"]);
     s.serve(&bytes);
     s.expect(&[]);
     s.release();
     s.expect_only(&["copy", "fetch"], &[NO_SOURCE]);
     s.run_until(1_000);
-    assert_eq!(s.table("reads of other servers"), 0);
+    assert_eq!(s.table_size("reads of other servers"), 0);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn read_fails_over_at_its_deadline_or_when_its_connection_is_lost() {
     s.run_until(10_600);
     s.lose(peer("b"));
     s.expect_timed(&["fetch"], &["10000 fetch b 0..10; 10600 fetch c 0..10"]);
-    assert_eq!(s.table("reads of other servers"), 1);
+    assert_eq!(s.table_size("reads of other servers"), 1);
     s.serve(&bytes);
     s.serve(&bytes);
     s.expect(&[]);
@@ -213,7 +213,7 @@ fn computation_stops_fetching_at_its_first_error_and_reports_that_one() {
     s.complete_held(Err(DiskError::NoSpace));
     s.reply(unknown());
     s.expect(&[]);
-    s.complete_held(Err(io()));
+    s.complete_held(Err(io_error()));
     s.expect_only(&["copy", "fetch"], &["copy failed: no space left on device"]);
     reconstruct(&mut s, sealed(5, b"by"), vec![input(6, &bytes, "a")], b"trailer");
     s.expect_only(&["copy", "fetch"], &["copy failed: invalid chunk length"]);
@@ -234,7 +234,7 @@ fn parity_verification_reads_only_what_it_needs_and_never_touches_the_disk() {
         s.serve(served);
         s.expect(&["fetch a 0..5", expected]);
         assert!(matches!(s.to_master.last(), Some(FromServer::Checked { group: ChunkId(9), .. })));
-        assert_eq!(s.table("orders"), 0);
+        assert_eq!(s.table_size("orders"), 0);
     }
 }
 

@@ -53,7 +53,7 @@ fn listing_that_omits_a_sidecar_being_replaced_causes_no_damage() {
     let mut world = sealed_in_the_page_cache(b"replaced");
     world.pass(4_500);
     world.nodes[0].disk.unlisted = Some(".meta");
-    world.nodes[0].late = &["List(DiskPath { volume: 0, name: \"chunks/05\""];
+    world.nodes[0].delayed_ops = &["List(DiskPath { volume: 0, name: \"chunks/05\""];
     world.deliver_order(0, ToServer::RequestReport);
     world.nodes[0].disk.unlisted = None;
     world.pass(2_000);
@@ -132,7 +132,7 @@ fn a_torn_replica_is_damaged_after_a_power_cut_and_stays_so() {
 #[test]
 fn replica_unreadable_after_power_loss_is_rechecked_at_the_next_startup() {
     let mut world = sealed_in(World::with(|config| config.journal_bytes = 300), b"promised");
-    world.while_failing(0, "05\" }, offset: 0, length", io(), |world| {
+    world.while_failing(0, "05\" }, offset: 0, length", io_error(), |world| {
         power_cut(world, |_| true);
         assert_eq!(
             world.view(0, 5).map(|view| (view.state, view.version)),
@@ -149,7 +149,7 @@ fn recovery_repeats_a_lost_truncation() {
     let bytes = pattern(150_000);
     let mut world = World::new();
     write(&mut world, 5, &bytes);
-    world.nodes[0].stuck = Some("Truncate");
+    world.nodes[0].hanging_op = Some("Truncate");
     world.seal(&[0], 5, &bytes[..100_000]);
     power_cut(&mut world, |name| is_data(name) || is_meta(name));
     assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes[..100_000]);
@@ -161,18 +161,18 @@ fn recovery_repeats_a_lost_truncation() {
 #[test]
 fn process_crash_at_any_step_of_an_async_seal_loses_no_data() {
     let bytes = pattern(150_000);
-    for stuck in ["staging/", "Rename", "Truncate"] {
+    for hanging_op in ["staging/", "Rename", "Truncate"] {
         let mut world = World::new();
         write(&mut world, 5, &bytes);
-        world.nodes[0].stuck = Some(stuck);
+        world.nodes[0].hanging_op = Some(hanging_op);
         world.seal(&[0], 5, &bytes[..100_000]);
         world.restart(0, false);
         world.seal(&[0], 5, &bytes[..100_000]);
-        assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes[..100_000], "{stuck}");
+        assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes[..100_000], "{hanging_op}");
         world.pass(6_000);
         power_cut(&mut world, |_| false);
-        assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes[..100_000], "{stuck}");
-        assert!(world.nodes[0].alarms.is_empty(), "{stuck}: {:?}", world.nodes[0].alarms);
+        assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes[..100_000], "{hanging_op}");
+        assert!(world.nodes[0].alarms.is_empty(), "{hanging_op}: {:?}", world.nodes[0].alarms);
     }
 }
 
@@ -187,32 +187,35 @@ fn crash_at_any_step_of_a_flush_never_reports_lost_data_as_sealed() {
         "Rename",
         DIRECTORY_SYNC,
     ];
-    for stuck in steps {
+    for hanging_op in steps {
         let mut world = sealed_in_the_page_cache(&bytes);
-        world.nodes[0].stuck = Some(stuck);
+        world.nodes[0].hanging_op = Some(hanging_op);
         world.pass(6_000);
         world.restart(0, false);
-        assert_eq!(world.read(0, 5, V2, 0..150_000).unwrap().bytes, bytes, "{stuck}: the process died");
+        assert_eq!(world.read(0, 5, V2, 0..150_000).unwrap().bytes, bytes, "{hanging_op}: the process died");
         world.pass(6_000);
         power_cut(&mut world, |_| false);
         assert_eq!(
             world.read(0, 5, V2, 0..150_000).unwrap().bytes,
             bytes,
-            "{stuck}: flushed after the restart"
+            "{hanging_op}: flushed after the restart"
         );
 
         let survivors: [fn(&str) -> bool; 4] =
             [|_| false, is_data, is_meta, |name| is_data(name) || is_meta(name)];
         for (i, survives) in survivors.into_iter().enumerate() {
             let mut world = sealed_in_the_page_cache(&bytes);
-            world.nodes[0].stuck = Some(stuck);
+            world.nodes[0].hanging_op = Some(hanging_op);
             world.pass(6_000);
             power_cut(&mut world, survives);
             let is_sealed = world.state(0, 5) == Some(ReplicaState::Sealed);
-            assert!(is_sealed || !reported_states(&world).contains(&ReplicaState::Sealed), "{stuck} {i}");
-            assert!(is_sealed || i < 3, "{stuck}: everything was there");
+            assert!(
+                is_sealed || !reported_states(&world).contains(&ReplicaState::Sealed),
+                "{hanging_op} {i}"
+            );
+            assert!(is_sealed || i < 3, "{hanging_op}: everything was there");
             if is_sealed {
-                assert_eq!(world.read(0, 5, V2, 0..150_000).unwrap().bytes, bytes, "{stuck} {i}");
+                assert_eq!(world.read(0, 5, V2, 0..150_000).unwrap().bytes, bytes, "{hanging_op} {i}");
             }
         }
     }
@@ -244,7 +247,7 @@ fn restarted_process_rewrites_data_left_in_the_page_cache() {
     let bytes = pattern(2_500_000);
     let mut world = sealed_in_the_page_cache(&bytes);
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::Io("EIO".into())));
-    world.nodes[0].stuck = Some("journal-");
+    world.nodes[0].hanging_op = Some("journal-");
     world.pass(6_000);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "damaged in memory, but not in the journal");
     world.nodes[0].disk.failing = None;
@@ -270,7 +273,7 @@ fn corrupt_replica_stays_damaged_after_a_failed_sync() {
 fn replica_with_a_transient_read_error_is_reinstated_once_durable() {
     let bytes = pattern(1_000);
     let mut world = sealed_in_the_page_cache(&bytes);
-    assert!(world.while_failing(0, reads_of_5(0), io(), |world| world.read(0, 5, V2, 0..5)).is_err());
+    assert!(world.while_failing(0, reads_of_5(0), io_error(), |world| world.read(0, 5, V2, 0..5)).is_err());
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
     world.pass(40_000);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -313,7 +316,7 @@ fn a_dropped_chunk_is_not_flushed_and_the_next_one_is() {
 #[test]
 fn replica_recovers_after_its_volume_fails_during_a_flush() {
     let mut world = sealed_in_the_page_cache(b"bytes");
-    world.nodes[0].stuck = Some(DATA_SYNC);
+    world.nodes[0].hanging_op = Some(DATA_SYNC);
     world.pass(6_000);
     world.nodes[0].disk.failing = Some(("journal-", DiskError::Io("EIO".into())));
     write(&mut world, 6, b"others");
@@ -361,7 +364,7 @@ fn with_unknown_duplicate() -> (World, u16) {
 /// Restarts server 0 with both replicas. Unless `readable`, the durable one cannot be read during recovery.
 fn cached_and_durable(readable: bool) -> (World, u16) {
     let (mut world, cached) = with_unknown_duplicate();
-    world.nodes[0].disk.failing = (!readable).then(|| (data_reads_of_5(&world, 1 - cached), io()));
+    world.nodes[0].disk.failing = (!readable).then(|| (data_reads_of_5(&world, 1 - cached), io_error()));
     world.restart(0, false);
     world.nodes[0].disk.failing = None;
     (world, cached)
@@ -371,7 +374,7 @@ fn cached_and_durable(readable: bool) -> (World, u16) {
 #[test]
 fn no_flush_starts_before_all_volumes_have_recovered() {
     let (mut world, cached) = with_unknown_duplicate();
-    let late: [&'static [&'static str]; 2] = [
+    let delayed_ops: [&'static [&'static str]; 2] = [
         &[
             "Read { path: DiskPath { volume: 1, name: \"journal-",
             "Truncate { path: DiskPath { volume: 0, name: \"chunks/05/",
@@ -381,7 +384,7 @@ fn no_flush_starts_before_all_volumes_have_recovered() {
             "Truncate { path: DiskPath { volume: 1, name: \"chunks/05/",
         ],
     ];
-    world.restart_late(0, false, late[usize::from(cached)]);
+    world.restart_with_delays(0, false, delayed_ops[usize::from(cached)]);
     world.pass(6_000);
     world.complete_all_delayed(0);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -417,7 +420,7 @@ fn unreadable_duplicate_is_kept_until_the_readable_replica_is_durable() {
 fn unreadable_duplicate_is_kept_if_the_readable_replica_is_damaged() {
     let (mut world, cached) = cached_and_durable(false);
     let syncs = [DATA_SYNC, "Sync(DiskPath { volume: 1, name: \"chunks/05/"];
-    world.while_failing(0, syncs[usize::from(cached)], io(), |world| world.pass(6_000));
+    world.while_failing(0, syncs[usize::from(cached)], io_error(), |world| world.pass(6_000));
     assert_eq!((world.state(0, 5), quarantined_files(&world)), (Some(ReplicaState::Damaged), 0));
     world.restart(0, false);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, 1 - cached)));

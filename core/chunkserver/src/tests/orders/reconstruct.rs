@@ -82,7 +82,7 @@ fn encoding_fails_and_leaves_no_files_on_bad_input_or_checksum_mismatch() {
 #[test]
 fn a_replica_in_the_page_cache_is_not_confirmed() {
     let mut world = World::new();
-    let grant = world.begin(5, Durability::Async);
+    let grant = world.open_chunk(5, Durability::Async);
     world.append(5, 1, 0, b"bytes");
     world.fence(0, &grant);
     let sealed = sealed(5, b"bytes");

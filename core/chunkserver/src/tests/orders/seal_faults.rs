@@ -6,7 +6,7 @@ use super::*;
 fn seal_that_hits_a_disk_error_succeeds_on_retry() {
     let bytes = pattern(100_000);
     for failing in ["staging/", "Rename", "chunks/05\"", "Truncate", "Read {"] {
-        for error in [io(), DiskError::NoSpace] {
+        for error in [io_error(), DiskError::NoSpace] {
             let (mut world, _) = World::with_written(&bytes);
             world.nodes[0].disk.failing = Some((failing, error));
             world.seal(&[0], 5, &bytes[..90_000]);
@@ -39,7 +39,7 @@ fn sealing_a_removed_file_marks_the_replica_damaged() {
 fn a_seal_after_a_fence_needs_no_sync_of_the_bytes() {
     let (mut world, grant) = World::with_written(b"promised");
     world.fence(0, &grant);
-    world.while_failing(0, DATA_SYNC, io(), |world| world.seal(&[0], 5, b"promised"));
+    world.while_failing(0, DATA_SYNC, io_error(), |world| world.seal(&[0], 5, b"promised"));
     world.seal(&[0], 5, b"promised");
     assert_eq!(world.read(0, 5, V2, 0..8).unwrap().bytes, &b"promised"[..]);
 }
@@ -49,7 +49,7 @@ fn damage_found_in_a_half_sealed_replica_is_remembered_over_every_restart() {
     let bytes = pattern(150_000);
     let (mut world, _) = World::with_written(&bytes);
     // The sidecar is in place, and the journal has not forgotten the unsealed replica.
-    world.while_failing(0, "Truncate", io(), |world| world.seal(&[0], 5, &bytes[..100_000]));
+    world.while_failing(0, "Truncate", io_error(), |world| world.seal(&[0], 5, &bytes[..100_000]));
     world.flip(0, "chunks/05/", 10);
     assert!(world.read(0, 5, V1, 0..100_000).is_err());
     for _ in 0..3 {
@@ -93,21 +93,21 @@ fn a_crash_at_every_step_of_a_seal_leaves_the_old_or_the_new() {
         "Truncate",
         "journal-",
     ];
-    for stuck in steps {
-        for power in [false, true] {
+    for hanging_op in steps {
+        for loses_power in [false, true] {
             let (mut world, grant) = World::with_written(&bytes);
-            world.nodes[1].stuck = Some(stuck);
+            world.nodes[1].hanging_op = Some(hanging_op);
             world.seal(&[1], 5, &bytes[..90_000]);
-            world.restart(1, power);
+            world.restart(1, loses_power);
             match world.state(1, 5).unwrap() {
                 ReplicaState::Fenced => {
-                    assert_eq!(world.fence(1, &grant), prefix(&bytes), "{stuck}");
+                    assert_eq!(world.fence(1, &grant), prefix(&bytes), "{hanging_op}");
                 }
-                state => assert_eq!(state, ReplicaState::Sealed, "{stuck}"),
+                state => assert_eq!(state, ReplicaState::Sealed, "{hanging_op}"),
             }
             world.seal(&[1], 5, &bytes[..90_000]);
-            assert_eq!(world.read(1, 5, V2, 0..90_000).unwrap().bytes, bytes[..90_000], "{stuck}");
-            assert!(world.nodes[1].alarms.is_empty(), "{stuck}: {:?}", world.nodes[1].alarms);
+            assert_eq!(world.read(1, 5, V2, 0..90_000).unwrap().bytes, bytes[..90_000], "{hanging_op}");
+            assert!(world.nodes[1].alarms.is_empty(), "{hanging_op}: {:?}", world.nodes[1].alarms);
         }
     }
 }
@@ -117,9 +117,9 @@ fn lagging_replica_receives_in_flight_data_before_it_is_sealed() {
     let bytes = pattern(300_000);
     for durability in [Durability::Sync, Durability::Async] {
         let mut world = World::new();
-        let grant = world.begin(5, durability);
+        let grant = world.open_chunk(5, durability);
         // The last replica has not created its file or written the data yet.
-        world.nodes[2].late = &["create: false", "create: true"];
+        world.nodes[2].delayed_ops = &["create: false", "create: true"];
         world.append(5, 1, 0, &bytes);
         for node in 0..3 {
             world.order(node, fence(&grant, node, bytes.len() as u64));
@@ -128,7 +128,7 @@ fn lagging_replica_receives_in_flight_data_before_it_is_sealed() {
         assert_eq!((world.last_vote(0).is_some(), world.last_vote(2)), (true, None));
         world.seal(&[0, 1, 2], 5, &bytes);
         assert_eq!(world.state(2, 5), Some(ReplicaState::Open));
-        world.nodes[2].late = &[];
+        world.nodes[2].delayed_ops = &[];
         world.complete_all_delayed(2);
         assert_eq!(world.state(2, 5), Some(ReplicaState::Sealed), "{durability}");
         assert_eq!(world.read(2, 5, V2, 0..300_000).unwrap().bytes, bytes);
@@ -149,7 +149,7 @@ fn a_short_or_different_replica_is_not_sealed() {
 #[test]
 fn an_empty_chunk_can_be_sealed() {
     let mut world = World::new();
-    world.begin(5, Durability::Sync);
+    world.open_chunk(5, Durability::Sync);
     world.seal(&[0, 1], 5, b"");
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -168,9 +168,9 @@ fn file_of_an_empty_chunk_is_durable_before_its_sidecar() {
     world.open(&grant);
     world.append(5, 1, 0, b"no room for this");
     world.nodes[0].disk.failing = None;
-    world.nodes[0].stuck = Some(DIRECTORY_SYNC);
+    world.nodes[0].hanging_op = Some(DIRECTORY_SYNC);
     world.seal(&[0, 1], 5, b"");
-    world.nodes[0].stuck = None;
+    world.nodes[0].hanging_op = None;
     world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
     world.restart(0, true);
     assert_ne!(world.state(0, 5), Some(ReplicaState::Damaged));

@@ -14,7 +14,7 @@ fn damaged(version: ChunkVersion, reason: &str) -> String {
 }
 
 /// Returns a server that has sealed chunk 5 in the page cache at time 0.
-fn cached() -> Server {
+fn with_unflushed_replica() -> Server {
     let mut s = Server::new();
     s.write_alone(5, Durability::Async, b"bytes");
     s.seal(5, b"bytes");
@@ -45,7 +45,7 @@ fn seal_reads_and_syncs_only_what_it_must() {
         };
         s.expect(&[&format!("{first}{STAGE}"), &rest, SEALED]);
         assert_eq!(s.machine.replica(ChunkId(5)).unwrap().is_durable, is_synced);
-        assert_eq!((s.table("orders"), s.table("open replicas")), (0, 0));
+        assert_eq!((s.table_size("orders"), s.table_size("open replicas")), (0, 0));
     }
 }
 
@@ -100,15 +100,15 @@ fn seal_waits_for_a_pending_write_and_syncs_it() {
 
 #[test]
 fn disk_error_postpones_a_seal_unless_it_shows_that_data_is_lost() {
-    let later = |reason: &str| format!("Warn: chunk-5 can't be sealed yet: {reason}");
+    let postponed = |reason: &str| format!("Warn: chunk-5 can't be sealed yet: {reason}");
     let error = "I/O error: for a while";
     // The failing step, its error, the outcome, and the length of the replica afterwards.
     for (step, error, expected, length) in [
-        ("sync data5", io(), damaged(V1, &format!("its bytes can't be synced: {error}")), 5),
-        ("read data5", io(), later(error), 5),
+        ("sync data5", io_error(), damaged(V1, &format!("its bytes can't be synced: {error}")), 5),
+        ("read data5", io_error(), postponed(error), 5),
         ("read data5", DiskError::NotFound, damaged(V1, "its file is gone"), 5),
-        ("create staging/meta5", DiskError::NotFound, later("no such file"), 2),
-        ("truncate data5", io(), later(error), 2),
+        ("create staging/meta5", DiskError::NotFound, postponed("no such file"), 2),
+        ("truncate data5", io_error(), postponed(error), 2),
         ("truncate data5", DiskError::NotFound, damaged(V1, "its file is gone"), 5),
     ] {
         let mut s = Server::with(|config| config.lazy_sync_ms = 0);
@@ -116,7 +116,11 @@ fn disk_error_postpones_a_seal_unless_it_shows_that_data_is_lost() {
         s.fail_next(step, error);
         s.seal(5, b"by");
         s.expect_only(&["Warn", "Alarm", "replica"], &[&expected]);
-        assert_eq!((s.machine.replica(ChunkId(5)).unwrap().ready, s.table("orders")), (length, 0), "{step}");
+        assert_eq!(
+            (s.machine.replica(ChunkId(5)).unwrap().ready, s.table_size("orders")),
+            (length, 0),
+            "{step}"
+        );
         s.seal(5, b"by");
         assert_eq!(s.state(5) == Some(ReplicaState::Sealed), expected.starts_with("Warn"), "{step}");
     }
@@ -129,14 +133,14 @@ fn disk_error_postpones_a_seal_unless_it_shows_that_data_is_lost() {
 
 #[test]
 fn flush_starts_after_its_delay_and_does_not_read_the_data() {
-    let mut s = cached();
+    let mut s = with_unflushed_replica();
     s.run_until(4_999);
     s.expect_only(FLUSH, &[]);
     s.run_until(5_000);
     s.expect(&["read meta5; sync data5", STAGE, INSTALL]);
     s.run_until(20_000);
     s.expect_only(FLUSH, &[]);
-    assert_eq!((s.machine.flushed(), s.table("orders")), (1, 0));
+    assert_eq!((s.machine.flushed(), s.table_size("orders")), (1, 0));
 }
 
 #[test]
@@ -164,10 +168,10 @@ fn flush_of_an_earlier_process_rewrites_every_piece_and_that_of_an_earlier_boot_
 #[test]
 fn flush_is_retried_a_second_after_a_disk_error() {
     for step in ["read meta5", "read data5", "write data5", "truncate data5", "rename staging/meta5"] {
-        let mut s = cached();
+        let mut s = with_unflushed_replica();
         s.restart();
         s.clear();
-        s.fail_next(step, io());
+        s.fail_next(step, io_error());
         s.run_until(20_000);
         let warning = "5000 Warn: chunk-5 can't be made durable yet: I/O error: for a while";
         s.expect_timed(&["read meta5", "Warn"], &["5000 read meta5", warning, "6000 read meta5"]);
@@ -177,11 +181,11 @@ fn flush_is_retried_a_second_after_a_disk_error() {
 
 #[test]
 fn flush_of_a_damaged_replica_is_retried_after_ten_seconds_and_reinstates_it() {
-    let mut s = cached();
-    s.fail_next("read data5", io());
+    let mut s = with_unflushed_replica();
+    s.fail_next("read data5", io_error());
     s.verify(5, V2);
     s.clear();
-    s.fail_next("read meta5", io());
+    s.fail_next("read meta5", io_error());
     s.run_until(30_000);
     let expected = "5000 read meta5; 15000 read meta5; 15000 replica 5 Sealed v2";
     s.expect_timed(&["read meta5", "replica"], &[expected]);
@@ -193,23 +197,23 @@ fn flush_that_finds_damage_is_not_retried() {
     let rows: [(Fault, &str); 3] = [
         (|s| s.corrupt("meta5", 20), "its sidecar is damaged"),
         (|s| s.corrupt("data5", 0), "a block after offset 0 fails its checksum"),
-        (|s| s.fail_next("sync data5", io()), "its bytes can't be synced: I/O error: for a while"),
+        (|s| s.fail_next("sync data5", io_error()), "its bytes can't be synced: I/O error: for a while"),
     ];
     for (fault, reason) in rows {
-        let mut s = cached();
+        let mut s = with_unflushed_replica();
         s.restart();
         s.clear();
         fault(&mut s);
         s.run_until(30_000);
         s.expect_only(&["read meta5", "Alarm", "replica"], &["read meta5", &damaged(V2, reason)]);
-        assert_eq!((s.machine.flushed(), s.table("orders")), (0, 0));
+        assert_eq!((s.machine.flushed(), s.table_size("orders")), (0, 0));
     }
 }
 
 #[test]
 fn flush_yields_to_a_running_job_and_skips_a_replica_that_it_replaced() {
     for (served, expected) in [(b"wrong", &["6000 read meta5"][..]), (b"newer", &[])] {
-        let mut s = cached();
+        let mut s = with_unflushed_replica();
         s.copy(sealed(5, b"newer"), &["a"]);
         s.run_until(5_500);
         s.serve(served);

@@ -13,14 +13,14 @@ fn vote_excludes_bytes_whose_sync_ran_out_of_space() {
 fn unsealed_replica_keeps_its_vote_after_a_transient_read_error() {
     let (mut world, grant) = World::with_written(b"sound");
     let vote = world.fence(0, &grant);
-    assert!(world.while_failing(0, reads_of_5(0), io(), |world| world.read(0, 5, V1, 0..5)).is_err());
+    assert!(world.while_failing(0, reads_of_5(0), io_error(), |world| world.read(0, 5, V1, 0..5)).is_err());
     assert_eq!(world.fence(0, &grant), vote);
 }
 
 #[test]
 fn damage_record_does_not_apply_to_a_later_replica() {
     let mut world = World::new();
-    world.nodes[2].disk.failing = Some((DATA_SYNC, io()));
+    world.nodes[2].disk.failing = Some((DATA_SYNC, io_error()));
     let grant = world.write(5, b"promised");
     assert_eq!(world.state(2, 5), Some(ReplicaState::Damaged));
     world.nodes[2].disk.failing = None;
@@ -95,8 +95,8 @@ fn a_fence_stops_the_stream_and_survives_power_loss() {
 #[test]
 fn a_vote_syncs_what_was_staged_first() {
     let mut world = World::new();
-    let grant = world.begin(5, Durability::Sync);
-    world.nodes[2].stuck = Some(DATA_SYNC);
+    let grant = world.open_chunk(5, Durability::Sync);
+    world.nodes[2].hanging_op = Some(DATA_SYNC);
     world.append(5, 1, 0, b"staged");
     // The stream's own sync never completes, so there is no vote.
     world.deliver_order(2, fence(&grant, 2, 0));
@@ -116,9 +116,9 @@ fn fencing_an_absent_chunk_rejects_later_opens_even_after_a_restart() {
     world.restart(0, true);
     assert_eq!(world.fence(0, &grant), Vote::Absent);
     world.to_client.clear();
-    let mut again = grant.clone();
-    again.members[0] = world.member(0);
-    world.open(&again);
+    let mut new_grant = grant.clone();
+    new_grant.members[0] = world.member(0);
+    world.open(&new_grant);
     assert_eq!(world.failure(), Some(ChunkError::Fenced { chunk: ChunkId(5), version: V1 }));
 }
 
@@ -171,7 +171,7 @@ fn failed_sync_during_completion_voids_only_a_vote_that_has_data() {
     assert_eq!(world.fence(1, &grant), prefix(&bytes[..10_000]));
     assert_eq!(world.fence(2, &grant), Vote::Absent);
     for (node, vote) in [(1, Vote::Damaged), (2, prefix(&[]))] {
-        world.while_failing(node, DATA_SYNC, io(), |world| {
+        world.while_failing(node, DATA_SYNC, io_error(), |world| {
             world.complete(node, &grant, prefix(&bytes), "cs0")
         });
         assert_eq!(world.last_vote(node), Some(vote));

@@ -27,7 +27,7 @@ fn fence_is_journaled_once_and_synced_only_for_sync_durability() {
         let grant = s.write_alone(5, durability, b"bytes");
         s.order(fence(&grant, 0, 5));
         s.expect(&[expected]);
-        assert_eq!((s.table("open replicas"), s.table("orders")), (0, 0));
+        assert_eq!((s.table_size("open replicas"), s.table_size("orders")), (0, 0));
         s.order(fence(&grant, 0, 9));
         s.expect(&["vote 5"]);
         s.restart();
@@ -117,10 +117,10 @@ fn job_whose_journal_fails_responds_at_once() {
     for chunk in [5, 6] {
         let mut s = Server::new();
         let grant = s.write_alone(5, Durability::Sync, b"bytes");
-        s.fail_next("sync journal", io());
+        s.fail_next("sync journal", io_error());
         s.order(fence(&Grant { chunk: ChunkId(chunk), ..grant }, 0, 0));
         s.expect_only(&["vote"], &["vote OtherIncarnation"]);
-        assert_eq!(s.table("orders"), 0);
+        assert_eq!(s.table_size("orders"), 0);
     }
 }
 
@@ -171,13 +171,13 @@ fn completion_first_creates_an_absent_file_or_writes_back_journaled_data() {
 fn failed_completion_votes_at_once_for_what_the_replica_still_has() {
     let warning = "Warn: chunk-5: can't be completed: I/O error: for a while";
     let gone = "Alarm: chunk-5 v1 on volume 0 is damaged: its file is gone";
-    for (has, step, error, expected) in [
-        (&b"by"[..], "write data5", io(), [warning, "vote 2"]),
+    for (own_bytes, step, error, expected) in [
+        (&b"by"[..], "write data5", io_error(), [warning, "vote 2"]),
         (b"by", "write data5", DiskError::NotFound, [gone, "vote Damaged"]),
-        (b"", "create data5", io(), [warning, "vote 0"]),
-        (b"", "sync data5", io(), [warning, "vote 0"]),
+        (b"", "create data5", io_error(), [warning, "vote 0"]),
+        (b"", "sync data5", io_error(), [warning, "vote 0"]),
     ] {
-        let (mut s, grant) = fenced(has);
+        let (mut s, grant) = fenced(own_bytes);
         s.fail_next(step, error);
         complete(&mut s, &grant, b"bytes", &[]);
         s.serve_all(b"bytes");
@@ -216,7 +216,7 @@ fn only_a_replica_that_was_fenced_in_this_incarnation_is_completed() {
         );
         s.expect(&["vote OtherIncarnation"]);
     }
-    assert_eq!((s.table("replicas"), s.table("orders")), (1, 0));
+    assert_eq!((s.table_size("replicas"), s.table_size("orders")), (1, 0));
 }
 
 #[test]
@@ -226,20 +226,20 @@ fn failed_sync_of_a_pending_write_causes_a_damaged_vote() {
     s.hold("write data5");
     s.append(5, 2, 2, b"tes");
     s.order(fence(&grant, 0, 0));
-    s.fail_next("sync data5", io());
+    s.fail_next("sync data5", io_error());
     s.release();
     let alarm = "Alarm: chunk-5 v1 on volume 0 is damaged: its bytes can't be synced: I/O error: for a while";
     s.expect_only(&["Alarm", "replica", "vote"], &[alarm, "replica 5 Damaged v1; vote Damaged"]);
-    assert_eq!(s.table("orders"), 0);
+    assert_eq!(s.table_size("orders"), 0);
 }
 
 #[test]
 fn replica_whose_sync_failed_votes_again_after_rewriting_its_acknowledged_bytes() {
     let mut s = Server::new();
     let grant = s.write_alone(5, Durability::Sync, b"by");
-    s.fail_next("sync data5", io());
+    s.fail_next("sync data5", io_error());
     s.append(5, 2, 2, b"tes");
-    s.fail_next("sync data5", io());
+    s.fail_next("sync data5", io_error());
     s.clear();
     for vote in ["vote Damaged", "vote 2"] {
         complete(&mut s, &grant, b"", &[]);

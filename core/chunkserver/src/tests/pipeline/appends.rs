@@ -4,7 +4,7 @@ use super::*;
 use crate::journal::Record;
 
 /// The last replica of chunk 5, which only writes and reports READY.
-fn last(durability: Durability) -> Server {
+fn last_replica(durability: Durability) -> Server {
     Server::new().opened(2, durability)
 }
 
@@ -21,39 +21,43 @@ fn ready_follows_the_last_step_that_the_durability_requires() {
         (Durability::Async, 0, &["write data5 0..3", "log Opened Ready"]),
         (Durability::Async, 3, &["write data5 0..3", "log Opened Ready"]),
     ];
-    for (durability, small, steps) in rows {
-        let mut s = Server::with(|config| config.small_write_bytes = small).opened(2, durability);
+    for (durability, small_write_limit, steps) in rows {
+        let mut s = Server::with(|config| config.small_write_bytes = small_write_limit).opened(2, durability);
         s.hold_only(&[""]);
         s.append_range(1, 0..3);
         for step in steps {
-            assert_eq!(s.started(), [*step]);
+            assert_eq!(s.take_disk_ops(), [*step]);
             assert_eq!(s.sent(), NONE);
             s.complete(step);
         }
-        assert_eq!(s.started(), NONE);
+        assert_eq!(s.take_disk_ops(), NONE);
         assert_eq!(s.sent(), ["c1 ready [3]"]);
     }
 }
 
 #[test]
 fn records_are_forwarded_at_once_and_written_when_the_file_exists() {
-    for (small, expected) in [
+    for (small_write_limit, expected) in [
         (3, &["write data5 0..3", "write data5 3..5"][..]),
         // The directory sync that the large record needs overlaps with the writes.
         (2, &["sync chunks/05", "write data5 0..3", "write data5 3..5"]),
     ] {
-        let mut s = Server::with(|config| config.small_write_bytes = small);
+        let mut s = Server::with(|config| config.small_write_bytes = small_write_limit);
         s.hold_only(&["create", "write", "sync chunks/05"]);
         let mut s = s.opened(1, Durability::Sync);
         s.append_range(1, 0..3);
         s.append_range(2, 3..5);
         assert_eq!(s.sent(), ["cs2 data 1 0..3 committed 0", "cs2 data 2 3..5 committed 0"]);
-        assert_eq!(s.started(), NONE);
+        assert_eq!(s.take_disk_ops(), NONE);
         s.complete("create");
-        assert_eq!(s.started(), expected);
+        assert_eq!(s.take_disk_ops(), expected);
         s.complete("write data5 3..5");
         s.complete("write data5 0..3");
-        assert_eq!(s.started(), ["sync chunks/05"][..usize::from(small == 3)], "one directory sync");
+        assert_eq!(
+            s.take_disk_ops(),
+            ["sync chunks/05"][..usize::from(small_write_limit == 3)],
+            "one directory sync"
+        );
         s.release();
         assert_eq!(s.sent(), ["c1 ready [5, 0]"]);
     }
@@ -61,31 +65,31 @@ fn records_are_forwarded_at_once_and_written_when_the_file_exists() {
 
 #[test]
 fn one_sync_at_a_time_covers_the_written_prefix() {
-    let mut s = last(Durability::Sync);
+    let mut s = last_replica(Durability::Sync);
     s.hold_only(&["write", "sync data5"]);
     (0..4).for_each(|n| s.append_range(n + 1, 3 * n..3 * n + 3));
     assert_eq!(
-        s.started(),
+        s.take_disk_ops(),
         ["write data5 0..3", "write data5 3..6", "write data5 6..9", "write data5 9..12"]
     );
     s.complete("write data5 3..6");
-    assert_eq!(s.started(), NONE);
+    assert_eq!(s.take_disk_ops(), NONE);
     s.complete("write data5 0..3");
-    assert_eq!(s.started(), ["sync data5"]);
+    assert_eq!(s.take_disk_ops(), ["sync data5"]);
     s.complete("write data5 6..9");
     s.complete("write data5 9..12");
-    assert_eq!(s.started(), NONE);
+    assert_eq!(s.take_disk_ops(), NONE);
     s.complete("sync data5");
-    assert_eq!(s.started(), ["log Opened Ready", "sync data5", "sync journal"]);
+    assert_eq!(s.take_disk_ops(), ["log Opened Ready", "sync data5", "sync journal"]);
     assert_eq!(s.sent(), ["c1 ready [6]"]);
     s.complete("sync data5");
-    assert_eq!(s.started(), ["log Ready", "sync journal"]);
+    assert_eq!(s.take_disk_ops(), ["log Ready", "sync journal"]);
     assert_eq!(s.sent(), ["c1 ready [12]"]);
 }
 
 #[test]
 fn journal_gets_only_the_checksums_of_the_blocks_that_changed() {
-    let mut s = last(Durability::Sync);
+    let mut s = last_replica(Durability::Sync);
     let end = 2 * BLOCK_BYTES + 9;
     s.append_range(1, 0..BLOCK_BYTES + 5);
     s.hold_only(&["write"]);
@@ -110,7 +114,7 @@ fn misdirected_record_is_rejected_without_stopping_the_stream() {
         (1, CHUNK, V1, 8, "c1 failed: Fenced"),
         (2, CHUNK, V1, 7, "c2 failed: Fenced"),
     ] {
-        let mut s = last(Durability::Sync);
+        let mut s = last_replica(Durability::Sync);
         let (writer, payload) = (WriterId(writer), payload(0..9));
         s.receive(
             conn(from),
@@ -148,7 +152,7 @@ fn record_must_be_well_formed_and_fit_the_chunk_and_the_window() {
             AppendMessage::Data { chunk: CHUNK, version: V1, writer, record: 2, committed: 0, payload };
         s.receive(conn(1), data);
         assert_eq!(s.sent(), [error.unwrap_or(&ready)]);
-        assert_eq!(s.started().is_empty(), error.is_some());
+        assert_eq!(s.take_disk_ops().is_empty(), error.is_some());
         s.append_range(1, 0..3);
         assert_eq!(s.sent(), [error.map_or(&*ready, |_| "c1 failed: Fenced")]);
     }
@@ -158,13 +162,13 @@ fn record_must_be_well_formed_and_fit_the_chunk_and_the_window() {
 fn disk_error_is_reported_once_and_damages_the_replica_only_if_acknowledged_data_is_in_doubt() {
     let damaged = &["c1 failed: Disk", "replica 5 Damaged v1"][..];
     for (step, error, expected, vote) in [
-        ("write", io(), &["c1 failed: Disk"][..], "vote 3"),
+        ("write", io_error(), &["c1 failed: Disk"][..], "vote 3"),
         ("write", DiskError::NoSpace, &["c1 failed: NoSpace"], "vote 3"),
         ("write", DiskError::NotFound, damaged, "vote Damaged"),
-        ("sync data5", io(), damaged, "vote Damaged"),
+        ("sync data5", io_error(), damaged, "vote Damaged"),
         ("sync data5", DiskError::NoSpace, &["c1 failed: NoSpace"], "vote 3"),
     ] {
-        let mut s = last(Durability::Sync);
+        let mut s = last_replica(Durability::Sync);
         s.append_range(1, 0..3);
         s.clear();
         s.hold_only(&[step]);
@@ -191,9 +195,9 @@ fn write_without_space_leaves_earlier_written_records_in_the_vote() {
     s.clear();
     s.fail_held("write data5 6..9", DiskError::NoSpace);
     s.release();
-    assert_eq!(s.started(), NONE, "a stopped stream acknowledges nothing");
+    assert_eq!(s.take_disk_ops(), NONE, "a stopped stream acknowledges nothing");
     s.fence(5);
-    assert_eq!(s.started(), ["log Bytes Ready Fenced", "sync journal"]);
+    assert_eq!(s.take_disk_ops(), ["log Bytes Ready Fenced", "sync journal"]);
     assert_eq!(s.sent(), ["c1 failed: NoSpace", "vote 6"]);
 }
 
@@ -203,7 +207,7 @@ fn vote_follows_the_last_disk_operation_of_the_stream_at_once() {
         ("create", None, "vote 0"),
         ("sync chunks/05", None, "vote 3"),
         ("write", None, "vote 3"),
-        ("write", Some(io()), "vote 0"),
+        ("write", Some(io_error()), "vote 0"),
         ("sync data5", None, "vote 3"),
     ] {
         let mut s = Server::new();
@@ -218,7 +222,7 @@ fn vote_follows_the_last_disk_operation_of_the_stream_at_once() {
             None => s.complete(step),
         }
         assert_eq!(s.sent(), [vote], "{step}");
-        assert_eq!([s.table("open replicas"), s.table("orders")], [0, 0]);
+        assert_eq!([s.table_size("open replicas"), s.table_size("orders")], [0, 0]);
     }
 }
 
@@ -230,7 +234,7 @@ fn fence_that_awaits_data_votes_as_soon_as_it_arrives_or_cannot_arrive() {
         (|s| s.lose(conn(2)), &[]),
     ];
     for (event, expected) in rows {
-        let mut s = last(Durability::Sync);
+        let mut s = last_replica(Durability::Sync);
         s.order(fence(&s.grant(5, Durability::Sync), 2, 6));
         s.append_range(1, 0..3);
         assert_eq!(s.sent(), ["c1 ready [3]"]);
@@ -244,19 +248,21 @@ fn fence_that_awaits_data_votes_as_soon_as_it_arrives_or_cannot_arrive() {
 
 #[test]
 fn acknowledged_data_excludes_the_replica_from_a_running_scan() {
-    for (durability, small) in [(Durability::Sync, 0), (Durability::Sync, 10), (Durability::Async, 0)] {
-        let mut s = Server::with(|config| config.small_write_bytes = small).opened(2, durability);
+    for (durability, small_write_limit) in
+        [(Durability::Sync, 0), (Durability::Sync, 10), (Durability::Async, 0)]
+    {
+        let mut s = Server::with(|config| config.small_write_bytes = small_write_limit).opened(2, durability);
         s.order(ToServer::RequestReport);
-        assert_eq!(s.table("changes"), 0);
+        assert_eq!(s.table_size("changes"), 0);
         s.append_range(1, 0..3);
-        assert_eq!(s.table("changes"), 1);
+        assert_eq!(s.table_size("changes"), 1);
         s.hold_only(&["write"]);
         s.append_range(2, 3..6);
         s.lose(conn(1));
         s.release();
         s.order(ToServer::RequestReport);
-        assert_eq!(s.table("changes"), 0);
+        assert_eq!(s.table_size("changes"), 0);
         s.fence(5);
-        assert_eq!(s.table("changes"), 1);
+        assert_eq!(s.table_size("changes"), 1);
     }
 }

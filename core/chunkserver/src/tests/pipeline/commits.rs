@@ -72,11 +72,11 @@ fn downstream_failure_ends_pacing_and_only_the_next_replica_stops_forwarding() {
 #[test]
 fn messages_from_another_peer_or_for_another_version_are_ignored() {
     let mut s = with_records(1);
-    for (below, above, version) in [(conn(1), conn(2), V1), (s.downstream(), conn(1), V2)] {
+    for (downstream, upstream, version) in [(conn(1), conn(2), V1), (s.downstream(), conn(1), V2)] {
         let (chunk, server, error) = (CHUNK, ServerId(102), ChunkError::NoSpace);
-        s.receive(below.clone(), AppendMessage::Ready { chunk, version, ends: vec![90] });
-        s.receive(below, AppendMessage::Failed { chunk, version, server, error });
-        s.receive(above, AppendMessage::Committed { chunk, version, end: 30, record: 1, everywhere: 0 });
+        s.receive(downstream.clone(), AppendMessage::Ready { chunk, version, ends: vec![90] });
+        s.receive(downstream, AppendMessage::Failed { chunk, version, server, error });
+        s.receive(upstream, AppendMessage::Committed { chunk, version, end: 30, record: 1, everywhere: 0 });
     }
     s.lose(World::dial(1));
     assert_eq!((s.sent().len(), committed(&s)), (0, 0));
@@ -89,7 +89,7 @@ fn duplicate_record_repeats_the_acknowledgement_and_is_neither_written_nor_forwa
         s.ready(&[60, 30]);
         s.append_range(3, 60..90);
         assert_eq!(s.sent(), [expected; 2]);
-        assert_eq!(s.started(), NONE);
+        assert_eq!(s.take_disk_ops(), NONE);
     }
 }
 

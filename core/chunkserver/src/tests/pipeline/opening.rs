@@ -13,22 +13,25 @@ fn open_is_forwarded_unless_this_server_is_the_last() {
         s.position = position;
         s.open(s.grant(5, Durability::Sync));
         assert_eq!(s.sent(), expected);
-        assert_eq!([s.table("open replicas"), s.table("upload chunks"), s.table("tails")], [1, 1, 0]);
-        assert_eq!(s.table("changes"), 1);
+        assert_eq!(
+            [s.table_size("open replicas"), s.table_size("upload chunks"), s.table_size("tails")],
+            [1, 1, 0]
+        );
+        assert_eq!(s.table_size("changes"), 1);
     }
 }
 
 #[test]
 fn directory_is_created_once_and_synced_only_if_the_file_will_be() {
-    for (durability, small, syncs) in
+    for (durability, small_write_limit, syncs) in
         [(Durability::Sync, 0, 1), (Durability::Sync, 10, 0), (Durability::Async, 0, 0)]
     {
-        let mut s = Server::with(|config| config.small_write_bytes = small);
+        let mut s = Server::with(|config| config.small_write_bytes = small_write_limit);
         s.open(s.grant(5, durability));
         let all = ["mkdir chunks/05", "sync chunks", "create data5", "sync chunks/05"];
-        assert_eq!(s.started(), all[..3 + syncs]);
+        assert_eq!(s.take_disk_ops(), all[..3 + syncs]);
         s.open(s.grant(0x105, durability));
-        assert_eq!(s.started(), ["create data261", "sync chunks/05"][..1 + syncs]);
+        assert_eq!(s.take_disk_ops(), ["create data261", "sync chunks/05"][..1 + syncs]);
     }
 }
 
@@ -70,7 +73,7 @@ fn grant_is_checked_up_to_each_limit() {
         change(&mut grant);
         s.open(grant);
         assert_eq!(s.sent(), [*expected], "row {row}");
-        assert_eq!(s.started().is_empty(), *expected != OPENED, "row {row}");
+        assert_eq!(s.take_disk_ops().is_empty(), *expected != OPENED, "row {row}");
     }
 }
 
@@ -136,20 +139,20 @@ fn dropped_tail_is_not_opened_again_and_is_forgotten_with_its_session() {
     s.clear();
     s.receive(conn(1), join);
     assert_eq!(s.sent(), ["c1 failed: Fenced"]);
-    assert_eq!([s.table("tails"), s.table("upload chunks")], [1, 1]);
+    assert_eq!([s.table_size("tails"), s.table_size("upload chunks")], [1, 1]);
     s.lose(peer("m1"));
     s.time_until(|s| s.machine.is_ready()).unwrap();
-    assert_eq!([s.table("tails"), s.table("upload chunks")], [0, 0]);
+    assert_eq!([s.table_size("tails"), s.table_size("upload chunks")], [0, 0]);
 }
 
 #[test]
 fn failure_to_create_the_file_stops_the_stream() {
     let rows = [
-        ("mkdir", io(), &["c1 failed: Disk"][..]),
-        ("create", io(), &["c1 failed: Disk"]),
+        ("mkdir", io_error(), &["c1 failed: Disk"][..]),
+        ("create", io_error(), &["c1 failed: Disk"]),
         ("create", DiskError::NoSpace, &["c1 failed: NoSpace"]),
-        ("sync chunks", io(), &["c1 failed: Disk", "replica 5 Damaged v1"]),
-        ("sync chunks/05", io(), &["c1 failed: Disk", "replica 5 Damaged v1"]),
+        ("sync chunks", io_error(), &["c1 failed: Disk", "replica 5 Damaged v1"]),
+        ("sync chunks/05", io_error(), &["c1 failed: Disk", "replica 5 Damaged v1"]),
     ];
     for (step, error, expected) in rows {
         let mut s = Server::new();
@@ -157,7 +160,7 @@ fn failure_to_create_the_file_stops_the_stream() {
         let mut s = s.opened(0, Durability::Sync);
         s.fail_held(step, error);
         assert_eq!(s.sent(), expected, "{step}");
-        assert!(s.started().iter().all(|op| op == "log Damaged" || op == "sync journal"), "{step}");
+        assert!(s.take_disk_ops().iter().all(|op| op == "log Damaged" || op == "sync journal"), "{step}");
     }
 }
 
@@ -198,7 +201,7 @@ fn only_the_newest_upload_chunks_are_remembered() {
     let limit = crate::pipeline::REMEMBERED_UPLOAD_CHUNKS;
     let mut world = World::new();
     for chunk in 1..limit as u64 + 3 {
-        world.begin(chunk, Durability::Sync);
+        world.open_chunk(chunk, Durability::Sync);
         world.drop_replica(chunk, V1, DropReason::Reclaimed);
     }
     assert!(world.nodes[0].machine.table_sizes().contains(&("upload chunks", limit)));

@@ -7,14 +7,14 @@ fn a_record_is_committed_once_two_of_three_hold_it_durably() {
     let mut world = World::new();
     assert!(world.nodes.iter().all(|n| n.machine.is_ready()));
     let bytes = pattern(100_000);
-    world.nodes[1].stuck = Some(DATA_SYNC);
-    world.nodes[2].stuck = world.nodes[1].stuck;
+    world.nodes[1].hanging_op = Some(DATA_SYNC);
+    world.nodes[2].hanging_op = world.nodes[1].hanging_op;
     world.write(5, &bytes);
     assert_eq!(world.committed(), 0, "only one server has synced");
     assert_eq!(world.view(1, 5).unwrap().staged, 100_000);
 
     let mut world = World::new();
-    world.nodes[2].stuck = Some(DATA_SYNC);
+    world.nodes[2].hanging_op = Some(DATA_SYNC);
     world.write(5, &bytes);
     assert_eq!(world.committed(), 100_000);
     assert_eq!(world.failure(), None);
@@ -24,13 +24,13 @@ fn a_record_is_committed_once_two_of_three_hold_it_durably() {
 fn only_writes_that_wait_for_a_sync_get_disk_hints() {
     let hints = |durability| {
         let mut world = World::new();
-        world.begin(5, durability);
+        world.open_chunk(5, durability);
         world.nodes[0].hinted.clear();
         world.append(5, 1, 0, &pattern(100_000));
         world.read(0, 5, V1, 0..10).unwrap();
-        let named =
+        let hint_and_path =
             |(hint, request): &(DiskHint, DiskRequest)| (*hint, request.path().unwrap().name[..7].into());
-        world.nodes[0].hinted.iter().map(named).collect::<Vec<(DiskHint, String)>>()
+        world.nodes[0].hinted.iter().map(hint_and_path).collect::<Vec<(DiskHint, String)>>()
     };
     let read = (DiskHint::CacheIfRepeated, "chunks/".into());
     let (data, journal) = ((DiskHint::Uncached, "chunks/".into()), (DiskHint::SyncFollows, "journal".into()));
@@ -42,7 +42,7 @@ fn only_writes_that_wait_for_a_sync_get_disk_hints() {
 fn ready_waits_for_the_journal() {
     let mut world = World::new();
     for node in 0..2 {
-        world.nodes[node].stuck = Some(JOURNAL_SYNC);
+        world.nodes[node].hanging_op = Some(JOURNAL_SYNC);
     }
     world.write(5, b"not yet");
     assert_eq!(world.committed(), 0);
@@ -68,7 +68,7 @@ fn unsynced_bytes_are_cut_by_recovery_and_not_taken_for_damage() {
     let mut world = World::new();
     let grant = world.write(9, b"promised");
     for node in 0..3 {
-        world.nodes[node].stuck = Some("Sync(");
+        world.nodes[node].hanging_op = Some("Sync(");
     }
     world.append(9, 2, 8, b" and not");
     for node in 0..3 {
@@ -94,7 +94,7 @@ fn records_must_come_in_order_and_from_the_one_writer() {
 fn an_append_that_does_not_fit_is_refused() {
     for (offset, length) in [(u64::MAX, 1), (4, 1), (0, (1 << 20) + 1)] {
         let mut world = World::new();
-        world.begin(5, Durability::Sync);
+        world.open_chunk(5, Durability::Sync);
         world.append(5, 1, offset % (1 << 40), &pattern(length));
         assert_eq!(world.failure(), Some(ChunkError::OutOfBounds(ChunkId(5))), "{offset} {length}");
     }
@@ -104,7 +104,7 @@ fn an_append_that_does_not_fit_is_refused() {
 fn a_duplicate_is_not_acknowledged_before_it_is_committed() {
     let mut world = World::new();
     for node in 1..3 {
-        world.nodes[node].stuck = Some(DATA_SYNC);
+        world.nodes[node].hanging_op = Some(DATA_SYNC);
     }
     world.write(5, b"one");
     world.append(5, 1, 0, b"one");
@@ -114,8 +114,8 @@ fn a_duplicate_is_not_acknowledged_before_it_is_committed() {
 #[test]
 fn without_a_lease_nothing_is_committed() {
     let mut world = World::new();
-    world.begin(5, Durability::Sync);
-    world.lease = false;
+    world.open_chunk(5, Durability::Sync);
+    world.grants_leases = false;
     world.pass(4_600);
     world.append(5, 1, 0, b"late");
     assert_eq!(world.committed(), 0);
@@ -125,7 +125,7 @@ fn without_a_lease_nothing_is_committed() {
 #[test]
 fn lost_replica_is_reported_and_the_quorum_continues() {
     let mut world = World::new();
-    world.begin(5, Durability::Sync);
+    world.open_chunk(5, Durability::Sync);
     world.lose(1, World::dial(2));
     let server = world.nodes[2].server;
     assert_eq!(world.failure(), Some(ChunkError::ReplicaLost { chunk: ChunkId(5), server }));
@@ -136,7 +136,7 @@ fn lost_replica_is_reported_and_the_quorum_continues() {
 #[test]
 fn a_failed_sync_damages_the_replica_and_is_never_tried_again() {
     let mut world = World::new();
-    let grant = world.begin(5, Durability::Sync);
+    let grant = world.open_chunk(5, Durability::Sync);
     world.nodes[2].disk.failing = Some((DATA_SYNC, DiskError::Io("EIO".into())));
     world.append(5, 1, 0, b"x");
     assert_eq!(world.committed(), 1, "two others hold it");
@@ -181,7 +181,7 @@ fn a_full_volume_takes_no_chunk() {
     let mut world = World::new();
     world.nodes[0].disk.free = (1 << 30) + (1 << 19);
     world.pass(2_100);
-    world.begin(5, Durability::Sync);
+    world.open_chunk(5, Durability::Sync);
     assert_eq!(world.failure(), Some(ChunkError::NoSpace));
 }
 
@@ -196,7 +196,7 @@ fn bytes_written_since_the_last_measurement_reduce_free_space() {
         world.fence(node, &first);
     }
     world.seal(&[0, 1, 2], 5, &bytes);
-    world.begin(6, Durability::Sync);
+    world.open_chunk(6, Durability::Sync);
     assert_eq!(world.failure(), Some(ChunkError::NoSpace));
     // The next measurement reports the actual free space, which in this test is unchanged.
     world.pass(3_100);
@@ -207,7 +207,7 @@ fn bytes_written_since_the_last_measurement_reduce_free_space() {
 #[test]
 fn async_appends_sync_nothing() {
     let mut world = World::new();
-    let first = world.begin(5, Durability::Async);
+    let first = world.open_chunk(5, Durability::Async);
     let syncs = world.nodes[0].disk.syncs;
     world.append(5, 1, 0, &pattern(80_000));
     assert_eq!(world.committed(), 80_000);
@@ -223,11 +223,14 @@ fn async_appends_sync_nothing() {
 fn failed_write_leaves_acknowledged_data_intact() {
     for durability in [Durability::Sync, Durability::Async] {
         let mut world = World::new();
-        let grant = world.begin(5, durability);
+        let grant = world.open_chunk(5, durability);
         world.append(5, 1, 0, b"promised");
-        world.while_failing(0, "Write { path: DiskPath { volume: 0, name: \"chunks/05/", io(), |world| {
-            world.append(5, 2, 8, b" and not")
-        });
+        world.while_failing(
+            0,
+            "Write { path: DiskPath { volume: 0, name: \"chunks/05/",
+            io_error(),
+            |world| world.append(5, 2, 8, b" and not"),
+        );
         assert!(matches!(world.failure(), Some(ChunkError::Disk { .. })));
         let vote = prefix(b"promised");
         assert_eq!(world.fence(0, &grant), vote);
@@ -247,7 +250,7 @@ fn false_commit_claim_is_ignored_and_tiny_records_are_limited() {
     grant.addresses.truncate(1);
     grant.quorum = 1;
     world.open(&grant);
-    world.nodes[0].stuck = Some(DATA_SYNC);
+    world.nodes[0].hanging_op = Some(DATA_SYNC);
     let AppendMessage::Data { chunk, version, writer, payload, .. } = data(5, 1, 0, b"x") else { panic!() };
     let claim = AppendMessage::Data { chunk, version, writer, record: 1, committed: u64::MAX, payload };
     world.send_as_client(0, claim);

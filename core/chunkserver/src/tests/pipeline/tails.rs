@@ -117,9 +117,9 @@ fn large_batch_may_exceed_the_window_and_is_acknowledged_only_as_a_whole() {
     assert_eq!(s.sent(), ["cs1 merged 1 0..1048576 committed 0 []", second]);
     s.clear();
     s.complete("write");
-    assert_eq!(s.started(), NONE);
+    assert_eq!(s.take_disk_ops(), NONE);
     s.complete("write");
-    assert_eq!(s.started(), ["sync data5", "log Opened Marks Ready", "sync journal"]);
+    assert_eq!(s.take_disk_ops(), ["sync data5", "log Opened Marks Ready", "sync journal"]);
 }
 
 #[test]
@@ -305,7 +305,8 @@ fn secondary_forwards_merged_records_and_votes_with_their_sequence_numbers() {
 
 #[test]
 fn end_of_a_tail_is_reported_once_to_each_connection_and_waiting_reader() {
-    let rows: [(Step, &str); 2] = [(|s| s.fence(5), "Fenced"), (|s| s.fail_held("write", io()), "Disk")];
+    let rows: [(Step, &str); 2] =
+        [(|s| s.fence(5), "Fenced"), (|s| s.fail_held("write", io_error()), "Disk")];
     for (event, error) in rows {
         let mut s = tail(|_| ());
         s.join(1, 3);

@@ -8,9 +8,9 @@ fn two_replicas(bytes: &[u8]) -> (World, u16) {
     let mut world = World::with_two_volumes();
     world.store(&[0, 1, 2], 5, bytes);
     world.copy_files_from(0, 5, 1);
-    world.restart_late(0, false, &["quarantine/chunk-"]);
+    world.restart_with_delays(0, false, &["quarantine/chunk-"]);
     assert!(world.has_delayed_results(0), "the duplicate is being quarantined");
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     let duplicate = 1 - world.view(0, 5).unwrap().volume_index;
     (world, duplicate)
 }
@@ -46,7 +46,7 @@ fn intact_duplicate_is_kept_whichever_of_the_two_is_corrupt_or_unreadable() {
         if is_corrupt {
             disk.flip(&data, 9_000);
         } else {
-            world.nodes[0].disk.failing = Some((data_reads_of_5(&world, bad), io()));
+            world.nodes[0].disk.failing = Some((data_reads_of_5(&world, bad), io_error()));
         }
         world.restart(0, true);
         let preferred = world.view(0, 5).map(|r| (r.state, r.volume_index));
@@ -63,7 +63,7 @@ fn replica_in_memory_does_not_evict_an_unreadable_one_on_disk() {
         world.store(&[0, 1, 2], 5, b"bytes");
         world.copy_files_from(0, 5, 1);
         world.media = (0..2).map(|volume| (volume != on_disk).then_some(Medium::Ram)).collect();
-        world.while_failing(0, reads_of_5(on_disk), io(), |world| world.restart(0, false));
+        world.while_failing(0, reads_of_5(on_disk), io_error(), |world| world.restart(0, false));
         world.pass(60_000);
         assert_eq!(world.read(0, 5, V2, 0..5).unwrap().bytes, &b"bytes"[..]);
         delete_replica(&mut world, 1 - on_disk);
@@ -99,7 +99,7 @@ fn stale_replica_does_not_evict_an_unreadable_newer_one() {
         world.deliver_order(1, ToServer::Seal { base: V1, sealed: newer });
         world.copy_files_from(1, 5, 1);
         let failing = if is_sidecar_readable { data_reads_of_5(&world, 1) } else { reads_of_5(1) };
-        world.while_failing(0, failing, io(), |world| world.restart(0, false));
+        world.while_failing(0, failing, io_error(), |world| world.restart(0, false));
         world.pass(60_000);
         world.restart(0, true);
         let preferred = world.view(0, 5).map(|r| (r.state, r.version));
@@ -117,7 +117,7 @@ fn intact_replica_that_is_marked_as_damaged_is_preferred_to_a_corrupt_duplicate(
         let disk = &mut world.nodes[0].disk;
         let data = disk.find("chunks/05/chunk-").into_iter().find(|path| path.volume == 1).unwrap();
         disk.flip(&data, 2);
-        world.while_failing(0, reads_of_5(0), io(), |world| {
+        world.while_failing(0, reads_of_5(0), io_error(), |world| {
             if is_journal_corrupt {
                 world.flip(0, "journal-", 30);
                 world.restart(0, true);
@@ -186,7 +186,7 @@ fn damaged_duplicate_that_cannot_be_moved_stays_damaged_through_a_journal_rewrit
     world.flip(0, "chunks/05/chunk-", 2);
     assert!(world.read(0, 5, V2, 0..5).is_err());
     world.copy_files_from(1, 5, 1);
-    world.while_failing(0, "quarantine/chunk-", io(), |world| world.restart(0, false));
+    world.while_failing(0, "quarantine/chunk-", io_error(), |world| world.restart(0, false));
     let journal = world.nodes[0].disk.first("journal-");
     (0x20..0x30).for_each(|chunk| drop(world.write(chunk, &pattern(500))));
     assert_ne!(world.nodes[0].disk.first("journal-"), journal, "the journal was rewritten");
@@ -208,9 +208,11 @@ fn unwritten_fallback() -> World {
     assert_eq!(world.view(0, 5).unwrap().volume_index, 0);
     world.copy_files_from(1, 5, 1);
     let first_journal = &["Read { path: DiskPath { volume: 0, name: \"journal-"];
-    world.while_failing(0, reads_of_5(1), io(), |world| world.restart_late(0, false, first_journal));
-    world.nodes[0].late = &[];
-    world.while_failing(0, "SyncAll", io(), |world| world.complete_all_delayed(0));
+    world.while_failing(0, reads_of_5(1), io_error(), |world| {
+        world.restart_with_delays(0, false, first_journal)
+    });
+    world.nodes[0].delayed_ops = &[];
+    world.while_failing(0, "SyncAll", io_error(), |world| world.complete_all_delayed(0));
     world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
     world.nodes[0].disk.fail_sync_unreported("chunks/05/");
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, 1)));

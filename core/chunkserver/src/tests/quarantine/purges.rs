@@ -3,13 +3,13 @@
 use super::*;
 
 /// Orders server 0 to drop chunk 5, with a purge delay of one second. During the drop, disk operations that
-/// match one of `late` complete late.
-fn dropped(late: &'static [&'static str]) -> World {
+/// match one of `delayed_ops` complete late.
+fn dropped(delayed_ops: &'static [&'static str]) -> World {
     let mut world = World::with(|config| config.quarantine_ms = 1_000);
     world.store(&[0], 5, b"bytes");
-    world.nodes[0].late = late;
+    world.nodes[0].delayed_ops = delayed_ops;
     world.drop_replica(5, V2, DropReason::Reclaimed);
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world
 }
 
@@ -17,10 +17,10 @@ fn dropped(late: &'static [&'static str]) -> World {
 fn purge_due_during_recovery_runs_once_the_volume_is_ready() {
     let mut world = dropped(&[]);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
-    world.restart_late(0, false, &["journal"]);
+    world.restart_with_delays(0, false, &["journal"]);
     world.pass(5_000);
     assert!(world.has_delayed_results(0), "recovery is waiting for the journal");
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.complete_all_delayed(0);
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
@@ -32,10 +32,10 @@ fn sidecar_of_a_stalled_drop_is_kept_until_the_journal_forgets_the_chunk() {
     let mut world = dropped(&[DIRECTORY_SYNC]);
     world.pass(5_000);
     assert!(world.has_delayed_results(0));
-    world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"quarantine"];
+    world.nodes[0].delayed_ops = &["SyncDir(DiskPath { volume: 0, name: \"quarantine"];
     world.complete_delayed(0);
     world.restart(0, true);
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
     assert_eq!(world.nodes[0].alarms, [""; 0]);
@@ -45,7 +45,7 @@ fn sidecar_of_a_stalled_drop_is_kept_until_the_journal_forgets_the_chunk() {
 fn failed_purge_is_retried() {
     let mut world = dropped(&[]);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
-    world.nodes[0].disk.failing = Some(("Remove", io()));
+    world.nodes[0].disk.failing = Some(("Remove", io_error()));
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.nodes[0].disk.failing = None;
@@ -68,10 +68,10 @@ fn purge_waits_for_the_old_files_of_a_replica_that_moved_to_another_volume() {
     let mut world = World::with_two_volumes();
     let sealed = world.store(&[0, 1], 5, b"bytes");
     world.pass(12_000);
-    world.nodes[0].late = &["quarantine/chunk-"];
+    world.nodes[0].delayed_ops = &["quarantine/chunk-"];
     world.copy_to(1, sealed, true);
     assert!(world.has_delayed_results(0), "the old sidecar is being moved");
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.while_failing(0, "Remove", DiskError::NotFound, |world| {
         world.deliver_order(0, ToServer::EmptyQuarantine)
     });
@@ -90,7 +90,7 @@ fn sidecar_of_a_stalled_drop_is_kept_while_an_idle_journal_has_the_replica() {
     // Only a fenced replica is sealed through the journal.
     world.fence(0, &grant);
     world.seal(&[0], 5, b"bytes");
-    world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"chunks/05\""];
+    world.nodes[0].delayed_ops = &["SyncDir(DiskPath { volume: 0, name: \"chunks/05\""];
     world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
     world.pass(5_000);
     assert!(world.has_delayed_results(0));
@@ -99,7 +99,7 @@ fn sidecar_of_a_stalled_drop_is_kept_while_an_idle_journal_has_the_replica() {
         1,
         "the sidecar is the only evidence of the drop"
     );
-    world.nodes[0].late = &[];
+    world.nodes[0].delayed_ops = &[];
     world.complete_all_delayed(0);
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);

@@ -34,9 +34,9 @@ fn orphan_is_quarantined_only_after_the_move_of_its_sidecar_is_durable() {
     let mut world = World::new();
     let bytes = pattern(10_000);
     world.store(&[0, 1, 2], 5, &bytes);
-    world.nodes[0].stuck = Some(DIRECTORY_SYNC);
+    world.nodes[0].hanging_op = Some(DIRECTORY_SYNC);
     world.drop_replica(5, V2, DropReason::Excess);
-    world.restart_late(0, false, &["to: DiskPath { volume: 0, name: \"quarantine/chunk-"]);
+    world.restart_with_delays(0, false, &["to: DiskPath { volume: 0, name: \"quarantine/chunk-"]);
     assert!(world.has_delayed_results(0), "the bytes are being moved");
     world.nodes[0].disk.lose(|name| name.starts_with("chunks/05/chunk-") && !name.ends_with(".meta"));
     world.restart(0, true);
@@ -46,7 +46,7 @@ fn orphan_is_quarantined_only_after_the_move_of_its_sidecar_is_durable() {
 #[test]
 fn recovery_repeats_a_lost_truncation_of_unjournaled_bytes() {
     let mut world = World::new();
-    world.begin(5, Durability::Sync);
+    world.open_chunk(5, Durability::Sync);
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::NoSpace));
     world.append(5, 1, 0, &pattern(17_000));
     // The data reaches the disk anyway, but the truncation does not.
@@ -64,8 +64,8 @@ fn startup_on_a_full_disk_serves_reads_and_keeps_acknowledged_data() {
     world.store(&[0], 4, b"sealed");
     let grant = world.write(5, b"promised");
     world.nodes[0].disk.full = true;
-    for power in [false, true] {
-        world.restart(0, power);
+    for loses_power in [false, true] {
+        world.restart(0, loses_power);
         assert_eq!(world.read(0, 4, V2, 0..6).unwrap().bytes, &b"sealed"[..]);
         assert_eq!(world.state(0, 5), Some(ReplicaState::Fenced));
         assert!(world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
@@ -110,9 +110,9 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
 #[test]
 fn recovery_finishes_an_interrupted_drop() {
     let (mut world, _) = World::with_written(&pattern(10_000));
-    world.nodes[0].stuck = Some(JOURNAL_WRITE);
+    world.nodes[0].hanging_op = Some(JOURNAL_WRITE);
     world.seal(&[0], 5, &pattern(100));
-    world.nodes[0].late = &["quarantine/chunk-"];
+    world.nodes[0].delayed_ops = &["quarantine/chunk-"];
     world.drop_replica(5, V2, DropReason::Reclaimed);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "the sidecar");
     world.restart(0, false);
@@ -151,7 +151,7 @@ fn two_copies_of_one_volume_are_refused() {
 fn state_after_interrupted_seal(steps: usize) -> Option<ReplicaState> {
     let bytes = pattern(100_000);
     let (mut world, _) = World::with_written(&bytes);
-    world.nodes[1].stuck = Some(DIRECTORY_SYNC);
+    world.nodes[1].hanging_op = Some(DIRECTORY_SYNC);
     world.seal(&[1], 5, &bytes[..90_000]);
     if !world.restart_by_steps(1, false, steps) {
         return None;
@@ -172,7 +172,7 @@ fn recovery_truncates_a_sealed_file_only_once_its_sidecar_is_durable() {
 fn lost_truncation_is_repeated_after_the_journal_forgot_the_replica() {
     let bytes = pattern(100_000);
     let (mut world, _) = World::with_written(&bytes);
-    world.nodes[1].late = &["Truncate"];
+    world.nodes[1].delayed_ops = &["Truncate"];
     world.seal(&[1], 5, &bytes[..90_000]);
     world.restart(1, false);
     world.restart(1, true);
@@ -187,25 +187,25 @@ fn lost_truncation_is_repeated_after_the_journal_forgot_the_replica() {
 #[test]
 fn damaged_journal_never_marks_a_sealed_replica_damaged() {
     let bytes = pattern(100_000);
-    for late in ["Truncate", "journal-"] {
+    for delayed_ops in ["Truncate", "journal-"] {
         let (mut world, _) = World::with_written(&bytes);
         world.write(6, b"unsealed");
         // The corruption hits the journal records of these chunks.
         (7..10).for_each(|chunk| drop(world.write(chunk, b"unsealed")));
-        world.nodes[1].late = if late == "Truncate" { &["Truncate"] } else { &["journal-"] };
+        world.nodes[1].delayed_ops = if delayed_ops == "Truncate" { &["Truncate"] } else { &["journal-"] };
         world.seal(&[1], 5, &bytes[..90_000]);
         world.flip(1, "journal-", world.contents(1, "journal-").len() / 2);
         // The `Forget` records of the first startup may not be durable when the power fails.
         world.nodes[1].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
         world.restart(1, false);
-        assert_eq!(world.state(1, 5), Some(ReplicaState::Sealed), "{late}");
-        assert_eq!(world.state(1, 6), Some(ReplicaState::Damaged), "{late}");
+        assert_eq!(world.state(1, 5), Some(ReplicaState::Sealed), "{delayed_ops}");
+        assert_eq!(world.state(1, 6), Some(ReplicaState::Damaged), "{delayed_ops}");
         world.nodes[1].disk.failing = None;
         for _ in 0..2 {
             world.restart(1, true);
-            assert_eq!(world.state(1, 5), Some(ReplicaState::Sealed), "{late}");
-            assert_eq!(world.state(1, 6), Some(ReplicaState::Damaged), "{late}");
-            assert_eq!(world.read(1, 5, V2, 0..90_000).unwrap().bytes, bytes[..90_000], "{late}");
+            assert_eq!(world.state(1, 5), Some(ReplicaState::Sealed), "{delayed_ops}");
+            assert_eq!(world.state(1, 6), Some(ReplicaState::Damaged), "{delayed_ops}");
+            assert_eq!(world.read(1, 5, V2, 0..90_000).unwrap().bytes, bytes[..90_000], "{delayed_ops}");
         }
     }
 }

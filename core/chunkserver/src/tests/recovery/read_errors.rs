@@ -6,7 +6,7 @@ use super::*;
 fn a_sidecar_that_could_not_be_read_at_the_start_is_read_again_by_the_scrubber() {
     let bytes = pattern(100_000);
     let mut world = World::with_sealed(&bytes);
-    world.nodes[0].disk.failing = Some((SIDECAR_READ, io()));
+    world.nodes[0].disk.failing = Some((SIDECAR_READ, io_error()));
     world.restart(0, false);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.version.0)), Some((ReplicaState::Damaged, 0)));
     world.nodes[0].disk.failing = None;
@@ -22,12 +22,12 @@ fn a_sidecar_that_could_not_be_read_at_the_start_is_read_again_by_the_scrubber()
 #[test]
 fn unreadable_sidecar_does_not_truncate_sealed_bytes() {
     let (mut world, _) = World::with_written(b"promised");
-    world.nodes[0].stuck = Some(JOURNAL_SYNC);
+    world.nodes[0].hanging_op = Some(JOURNAL_SYNC);
     world.append(5, 2, 8, b", under way");
     world.append(5, 3, 19, b", and waiting for the journal");
     world.seal(&[0], 5, b"promised, under way, and waiting for the journal");
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    world.nodes[0].disk.failing = Some((SIDECAR_READ, io()));
+    world.nodes[0].disk.failing = Some((SIDECAR_READ, io_error()));
     world.restart(0, false);
     assert_ne!(world.state(0, 5), Some(ReplicaState::Sealed));
     world.nodes[0].disk.failing = None;
@@ -43,7 +43,7 @@ fn journal_rewrite_records_no_damage_for_an_unreadable_replica() {
         if state == ReplicaState::Sealed {
             world.seal(&[0], 5, b"promised");
         }
-        world.nodes[0].disk.failing = Some((reads_of_5(0), io()));
+        world.nodes[0].disk.failing = Some((reads_of_5(0), io_error()));
         world.restart(0, false);
         assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
         world.outgrow_journal(6..12, 1_000);
@@ -72,7 +72,8 @@ fn one_failed_read_does_not_void_the_journal() {
         if !world.restart_by_steps(0, false, steps) || !world.has_delayed_results(0) {
             return assert!(steps > 10, "{steps} steps");
         }
-        world.nodes[0].disk.failing = Some(("Read { path: DiskPath { volume: 0, name: \"journal-", io()));
+        world.nodes[0].disk.failing =
+            Some(("Read { path: DiskPath { volume: 0, name: \"journal-", io_error()));
         world.complete_delayed(0);
         world.nodes[0].disk.failing = None;
         world.complete_all_delayed(0);
@@ -94,7 +95,7 @@ fn known_to_be_damaged(mut world: World) -> (World, Vec<DiskPath>) {
 #[test]
 fn damage_record_is_kept_while_the_sidecar_is_unreadable() {
     let (mut world, _) = known_to_be_damaged(World::with(|config| config.journal_bytes = 300));
-    world.nodes[0].disk.failing = Some((SIDECAR_READ, io()));
+    world.nodes[0].disk.failing = Some((SIDECAR_READ, io_error()));
     world.restart(0, false);
     world.outgrow_journal(6..12, 1_000);
     world.nodes[0].disk.failing = None;
@@ -129,7 +130,7 @@ fn replica_with_an_unreadable_sidecar_is_preferred_to_an_unsealed_one() {
     world.store(&[1], 6, &bytes);
     let (open, copied) = (world.view(0, 6).unwrap().volume_index, 1 - world.view(0, 6).unwrap().volume_index);
     world.copy_files_from(1, 6, copied);
-    world.while_failing(0, SIDECAR_READ, io(), |world| world.restart(0, false));
+    world.while_failing(0, SIDECAR_READ, io_error(), |world| world.restart(0, false));
     assert_eq!(world.view(0, 6).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, copied)));
     let files = world.nodes[0].disk.find("chunks/06/chunk-");
     assert!(files.iter().any(|path| path.volume == open), "the unsealed replica stays: {files:?}");
@@ -149,7 +150,7 @@ fn replica_with_an_unreadable_sidecar_is_preferred_to_a_corrupt_one() {
         let sidecars = world.nodes[0].disk.find(".meta");
         let sidecar = sidecars.iter().find(|path| path.volume == broken).unwrap();
         world.nodes[0].disk.flip(sidecar, 20);
-        world.nodes[0].disk.failing = Some((reads_of_5(1 - broken), io()));
+        world.nodes[0].disk.failing = Some((reads_of_5(1 - broken), io_error()));
         world.restart(0, false);
         assert_eq!(world.view(0, 5).map(|r| r.volume_index), Some(1 - broken));
         world.nodes[0].disk.failing = None;
@@ -166,7 +167,8 @@ fn server_with_an_unreadable_and_a_blank_volume_does_not_get_a_new_id() {
     let mut world = World::new();
     let server = world.nodes[0].server;
     world.volumes = 2;
-    world.nodes[0].disk.failing = Some(("Read { path: DiskPath { volume: 0, name: \"cairn-volume", io()));
+    world.nodes[0].disk.failing =
+        Some(("Read { path: DiskPath { volume: 0, name: \"cairn-volume", io_error()));
     world.restart(0, false);
     let reason = world.nodes[0].halted.take().expect("the server halts");
     assert!(reason.contains("which server this is"), "{reason}");
@@ -179,7 +181,7 @@ fn server_with_an_unreadable_and_a_blank_volume_does_not_get_a_new_id() {
 fn a_volume_whose_space_cannot_be_measured_at_the_start_is_out_of_use() {
     let mut world = World::new();
     world.volumes = 2;
-    world.nodes[0].disk.failing = Some(("Space { volume: 1", io()));
+    world.nodes[0].disk.failing = Some(("Space { volume: 1", io_error()));
     world.restart(0, false);
     assert_eq!(world.nodes[0].machine.failed_volumes().map(|(volume, _)| volume).collect::<Vec<_>>(), [1]);
 }

@@ -44,10 +44,10 @@ fn chunk_directory_is_created_only_once() {
     s.restart();
     s.copy(sealed(6, b"bytes"), &["a"]);
     s.serve(b"bytes");
-    s.fail_next("mkdir", io());
+    s.fail_next("mkdir", io_error());
     s.store(0x105, b"bytes");
     s.store(0x106, b"bytes");
-    assert_eq!(s.table("replicas"), 4);
+    assert_eq!(s.table_size("replicas"), 4);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn surplus_bytes_are_truncated_unless_the_replica_is_damaged() {
         if is_damaged {
             s.corrupt("data6", 0);
         }
-        s.fail_next("sync data5", io());
+        s.fail_next("sync data5", io_error());
         s.restart();
         s.expect_only(&["truncate", "sync data"], &[&format!("truncate data5 5; sync data5{expected}")]);
         assert!(s.machine.is_ready());
@@ -140,7 +140,7 @@ fn journal_is_given_up_after_nine_failed_reads() {
     for (failures, damaged) in [(8, 0), (9, 1)] {
         let mut s = Server::new();
         let volume = s.volume_id(0);
-        (0..failures).for_each(|_| s.fail_next("read journal", io()));
+        (0..failures).for_each(|_| s.fail_next("read journal", io_error()));
         s.restart();
         assert_eq!(s.take(&["read journal"]).len(), 9);
         assert_eq!((s.machine.damaged_journals(), s.volume_id(0) != volume), (damaged, damaged == 1));
@@ -180,7 +180,10 @@ fn journal_of_several_pieces_is_replayed_in_full_and_kept_on_a_full_disk() {
     s.power_cycle();
     assert_eq!(s.take(&["read journal"]).len(), 2 * pieces);
     assert_eq!(
-        s.machine.replicas().filter(|it| it.state == ReplicaState::Fenced && it.ready == 530_000).count(),
+        s.machine
+            .replicas()
+            .filter(|view| view.state == ReplicaState::Fenced && view.ready == 530_000)
+            .count(),
         2
     );
     assert_eq!((s.disk.contents(&s.path("journal")).len(), s.machine.damaged_journals()), (length, 0));
@@ -219,13 +222,13 @@ fn volume_that_cannot_be_written_serves_only_intact_durable_replicas() {
         |s| {
             ["create journal.new", "write journal"]
                 .into_iter()
-                .for_each(|it| s.fail_next(it, DiskError::NoSpace))
+                .for_each(|step| s.fail_next(step, DiskError::NoSpace))
         },
     ];
     for fault in faults {
         let mut s = Server::new();
         (5..=7).for_each(|chunk| s.store(chunk, b"bytes"));
-        s.fail_next("read data6", io());
+        s.fail_next("read data6", io_error());
         s.verify(6, V2);
         s.truncate("data7", 4);
         s.write_alone(8, Durability::Sync, b"bytes");
@@ -246,7 +249,7 @@ fn server_continues_without_a_volume_that_fails_but_not_without_all() {
             [(1, "fatal: none of the volumes can be used; see the messages above"), (2, "register m1")]
         {
             let mut s = Server::with_setup(|setup| setup.volumes = volumes);
-            s.fail_next(step, io());
+            s.fail_next(step, io_error());
             s.restart();
             s.expect_only(&["fatal", "register"], &[expected]);
             assert_eq!(s.machine.failed_volumes().count(), 1, "{step}");
@@ -270,8 +273,11 @@ fn volume_of_unknown_or_foreign_ownership_stops_the_server() {
         ),
         (|s| s.corrupt("cairn-volume", 20), "volume 0: its file cairn-volume is damaged"),
         (|s| s.truncate("cairn-volume", 39), "volume 0: its file cairn-volume is damaged"),
-        (|s| change_identity(s, |it| it.server = ServerId(2)), "volume 1 belongs to server-2 of"),
-        (|s| change_identity(s, |it| it.cluster = ClusterId(2)), "of cluster-2, another one here"),
+        (|s| change_identity(s, |identity| identity.server = ServerId(2)), "volume 1 belongs to server-2 of"),
+        (
+            |s| change_identity(s, |identity| identity.cluster = ClusterId(2)),
+            "of cluster-2, another one here",
+        ),
     ];
     let mut formatted = Server::with_setup(|setup| setup.volumes = 2);
     formatted.store(5, b"bytes");
@@ -282,7 +288,7 @@ fn volume_of_unknown_or_foreign_ownership_stops_the_server() {
         let halts = s.take(&["fatal"]);
         assert!(halts.len() == 1 && halts[0].1.contains(text), "{text}: {halts:?}");
     }
-    change_identity(&mut formatted, |it| it.cluster = ClusterId(0));
+    change_identity(&mut formatted, |identity| identity.cluster = ClusterId(0));
     formatted.restart();
     formatted.expect_only(&["fatal", "rename 1:cairn"], &["rename 1:cairn-volume.new 1:cairn-volume"]);
     assert_eq!(formatted.state(5), Some(ReplicaState::Sealed));
@@ -338,6 +344,9 @@ fn retained_files_return_only_as_a_complete_replica_and_are_never_purged() {
         s.restart();
         s.expect_only(&["rename quarantine", "rename data", "Alarm"], moves);
         let is_complete = !moves.is_empty() || in_place.len() == 2;
-        assert_eq!((s.state(5), s.table("quarantine")), (is_complete.then_some(ReplicaState::Sealed), 0));
+        assert_eq!(
+            (s.state(5), s.table_size("quarantine")),
+            (is_complete.then_some(ReplicaState::Sealed), 0)
+        );
     }
 }

@@ -32,12 +32,12 @@ fn free_space_excludes_the_reserve_and_what_is_set_aside_on_that_volume() {
         (|s| (5..7).for_each(|chunk| s.start_copy(chunk, 70)), 140),
         (|s| (5..7).for_each(|chunk| s.open(s.grant(chunk, Durability::Async))), 8 * MIB),
     ];
-    for (row, (event, taken)) in rows.into_iter().enumerate() {
+    for (row, (event, reserved)) in rows.into_iter().enumerate() {
         let mut s = Server::with_volumes(2, |config| config.reserve_bytes = 1_000);
         s.volume = 1;
         event(&mut s);
         let (free, volumes) = (s.disk.free - 1_000, s.next_heartbeat().1);
-        assert_eq!([volumes[0].free_bytes, volumes[1].free_bytes], [free, free - taken], "row {row}");
+        assert_eq!([volumes[0].free_bytes, volumes[1].free_bytes], [free, free - reserved], "row {row}");
     }
 }
 
@@ -50,7 +50,7 @@ fn condition_of_each_volume_is_in_heartbeats_and_metrics() {
         (|s| s.disk.more_files = 0, VolumeCondition::NoInodes, &["ready", "no_inodes"]),
         (|s| s.fail_journal(DiskError::ReadOnly("ro".into())), VolumeCondition::ReadOnly, &["read_only"]),
         (|s| s.fail_journal(DiskError::Gone("gone".into())), VolumeCondition::Missing, &["missing"]),
-        (|s| s.fail_journal(io()), VolumeCondition::Failed, &[]),
+        (|s| s.fail_journal(io_error()), VolumeCondition::Failed, &[]),
     ];
     for (event, condition, flags) in rows {
         let mut s = Server::new();
@@ -141,7 +141,7 @@ fn new_session_gets_a_heartbeat_and_a_report_of_the_received_bytes_at_once() {
 
 #[test]
 fn failed_volume_loses_its_replicas_and_a_read_only_one_keeps_the_durable_sealed_ones() {
-    for (error, lost) in [(io(), &[5, 6, 7, 8][..]), (DiskError::ReadOnly("ro".into()), &[6, 7, 8])] {
+    for (error, lost) in [(io_error(), &[5, 6, 7, 8][..]), (DiskError::ReadOnly("ro".into()), &[6, 7, 8])] {
         let mut s = Server::with_volumes(2, |_| ());
         s.store_replicated(5, 3, Durability::Sync);
         s.store_replicated(6, 3, Durability::Async);
@@ -159,9 +159,9 @@ fn failed_volume_loses_its_replicas_and_a_read_only_one_keeps_the_durable_sealed
         expected.push("vote OtherIncarnation".into());
         assert_eq!(s.sent(), expected);
         assert_eq!(s.machine.damage_found(), lost.len() as u64);
-        assert_eq!((s.table("orders"), s.metric("volume_unsynced_bytes")), (0, 0));
+        assert_eq!((s.table_size("orders"), s.metric("volume_unsynced_bytes")), (0, 0));
         s.pass(10_000);
-        assert_eq!(s.started(), NONE);
+        assert_eq!(s.take_disk_ops(), NONE);
         assert_eq!(s.state(9), Some(ReplicaState::Open));
     }
 }
@@ -172,13 +172,13 @@ fn operations_that_complete_after_their_volume_failed_acknowledge_nothing() {
         let mut s = Server::new().opened(2, Durability::Sync);
         s.hold_only(&[step]);
         s.append_range(1, 0..3);
-        s.disk.failing = Some(("Space", io()));
+        s.disk.failing = Some(("Space", io_error()));
         s.pass(1_000);
         assert_eq!(s.sent(), ["c1 failed: Disk", "replica 5 Damaged v1"]);
         s.clear();
         s.release();
         s.pass(2_000);
-        assert_eq!([s.sent(), s.started()], [NONE; 2], "{step}");
+        assert_eq!([s.sent(), s.take_disk_ops()], [NONE; 2], "{step}");
     }
 }
 

@@ -42,7 +42,7 @@ fn one_volume_sync_follows_the_first_small_write_and_releases_the_data() {
     assert_eq!(s.time_to(VOLUME_SYNC), None);
     s.append_range(2, 3..200);
     assert_eq!(
-        s.started(),
+        s.take_disk_ops(),
         ["write data5 3..200", "sync data5", "log Ready", "sync journal"],
         "its name is durable"
     );
@@ -58,7 +58,7 @@ fn volume_is_not_synced_for_data_that_no_longer_needs_it() {
             |s| {
                 s.hold_only(&["sync journal"]);
                 s.append_range(2, 3..6);
-                s.fail_held("sync journal", io());
+                s.fail_held("sync journal", io_error());
             },
             None,
         ),
@@ -81,7 +81,7 @@ fn small_records_are_journaled_only_if_they_are_small_together() {
         s.append_range(3, end..500);
         s.complete("write data5 60");
         s.complete("write data5 0");
-        assert_eq!(s.started().contains(&"sync data5".into()), !is_journaled);
+        assert_eq!(s.take_disk_ops().contains(&"sync data5".into()), !is_journaled);
         assert_eq!(s.sent(), [format!("c1 ready [{end}]")]);
     }
 }
@@ -105,15 +105,15 @@ fn volume_is_synced_at_a_quarter_of_the_journal_and_journaling_pauses_at_half() 
     s.append_range(3, 2_001..3_000);
     s.clear();
     s.append_range(4, 3_000..4_000);
-    assert_eq!(s.started(), ["write data5 3000..4000", "log Bytes Ready", "sync journal"]);
+    assert_eq!(s.take_disk_ops(), ["write data5 3000..4000", "log Bytes Ready", "sync journal"]);
     s.append_range(5, 4_000..4_001);
     assert_eq!(
-        s.started(),
+        s.take_disk_ops(),
         ["write data5 4000..4001", "sync chunks/05", "sync data5", "log Ready", "sync journal"]
     );
     s.release();
     s.append_range(6, 4_001..4_002);
-    assert_eq!(s.started(), ["write data5 4001..4002", "log Bytes Ready", "sync journal"]);
+    assert_eq!(s.take_disk_ops(), ["write data5 4001..4002", "log Bytes Ready", "sync journal"]);
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn journal_forgets_a_sealed_replica_after_the_volume_sync_without_a_sync_of_its_
     assert_eq!((s.machine.flushed(), s.metric("volume_unsynced_bytes")), (0, 0));
     s.clear();
     s.pass(1);
-    assert_eq!(s.started(), ["sync volume 1", "log 1:Forget"]);
+    assert_eq!(s.take_disk_ops(), ["sync volume 1", "log 1:Forget"]);
     assert_eq!((s.metric("chunkserver_flushed_total"), s.keeps_data(5)), (1, false));
     assert_eq!(s.time_to(""), None);
 }
@@ -198,7 +198,7 @@ fn failed_volume_sync_affects_only_the_small_writes_of_that_volume() {
         s.time_to(VOLUME_SYNC).unwrap();
         write(&mut s);
         s.clear();
-        s.fail_held(VOLUME_SYNC, io());
+        s.fail_held(VOLUME_SYNC, io_error());
         assert_eq!(s.sent(), ["c1 failed: Disk"][..usize::from(fails)], "row {row}");
         assert_eq!(s.count("Warn"), 1);
         s.release_if_any();
@@ -238,7 +238,7 @@ fn seal_is_synced_at_once_beyond_the_limit_or_without_a_delay() {
         s.append_range(2, 2..length);
         s.seal(5, &pattern(length as usize));
         assert_eq!(s.metric("volume_unsynced_bytes"), unsynced);
-        assert_eq!(s.started().contains(&"sync data5".into()), unsynced < 2 * MIB);
+        assert_eq!(s.take_disk_ops().contains(&"sync data5".into()), unsynced < 2 * MIB);
     }
 }
 

@@ -96,7 +96,7 @@ fn quarantine_is_purged_at_once_when_space_is_needed() {
 #[test]
 fn replica_stays_readable_while_it_moves_to_another_disk() {
     let bytes = pattern(100_000);
-    for stuck in [
+    for hanging_op in [
         "staging/",
         "Rename",
         "quarantine",
@@ -106,22 +106,22 @@ fn replica_stays_readable_while_it_moves_to_another_disk() {
         "journal",
         "",
     ] {
-        for power in [false, true] {
+        for loses_power in [false, true] {
             let mut world = World::with_two_volumes();
             let sealed = world.store(&[0, 1], 5, &bytes);
             // Before that, its data may be durable only in the journal.
             world.pass(12_000);
-            world.nodes[0].stuck = Some(stuck).filter(|stuck| !stuck.is_empty());
+            world.nodes[0].hanging_op = Some(hanging_op).filter(|hanging_op| !hanging_op.is_empty());
             world.copy_to(1, sealed, true);
-            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{stuck}");
-            world.nodes[0].stuck = None;
-            world.restart(0, power);
-            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{stuck}");
+            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{hanging_op}");
+            world.nodes[0].hanging_op = None;
+            world.restart(0, loses_power);
+            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{hanging_op}");
             world.copy_to(1, sealed, true);
-            assert_eq!(world.view(0, 5).map(|replica| replica.volume_index), Some(1), "{stuck}");
+            assert_eq!(world.view(0, 5).map(|replica| replica.volume_index), Some(1), "{hanging_op}");
             world.restart(0, true);
-            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{stuck}");
-            assert_eq!(world.nodes[0].disk.find("chunks/05/chunk-").len(), 2, "{stuck}");
+            assert_eq!(world.read(0, 5, V2, 0..100_000).unwrap().bytes, bytes, "{hanging_op}");
+            assert_eq!(world.nodes[0].disk.find("chunks/05/chunk-").len(), 2, "{hanging_op}");
         }
     }
 }
@@ -129,10 +129,10 @@ fn replica_stays_readable_while_it_moves_to_another_disk() {
 #[test]
 fn a_new_volume_on_a_full_disk_takes_chunks_when_there_is_space() {
     /// `CLUSTER` in an identity file, as it appears in the debug output of a disk request.
-    const ITS_CLUSTER: &str = r"\xab\x89gE#\x01\0\0";
+    const ENCODED_CLUSTER_ID: &str = r"\xab\x89gE#\x01\0\0";
     let mut world = World::new();
     world.nodes[0].disk = MemoryDisk::new();
-    world.nodes[0].disk.failing = Some((ITS_CLUSTER, DiskError::NoSpace));
+    world.nodes[0].disk.failing = Some((ENCODED_CLUSTER_ID, DiskError::NoSpace));
     world.restart(0, false);
     world.pass(3_000);
     assert!(!world.reported_volumes()[0].writable);
@@ -145,7 +145,7 @@ fn a_new_volume_on_a_full_disk_takes_chunks_when_there_is_space() {
 #[test]
 fn a_volume_whose_space_cannot_be_measured_is_out_of_use_until_a_restart() {
     let mut world = World::with_sealed(b"kept");
-    world.nodes[0].disk.failing = Some(("Space", io()));
+    world.nodes[0].disk.failing = Some(("Space", io_error()));
     world.pass(3_100);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
     assert!(world.nodes[0].alarms.iter().any(|alarm| alarm.contains("can't be measured")));

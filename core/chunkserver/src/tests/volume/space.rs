@@ -33,7 +33,7 @@ fn new_volume_is_announced_as_soon_as_it_has_the_cluster_id() {
 
 #[test]
 fn failed_write_of_the_cluster_id_is_retried_only_if_the_disk_was_full() {
-    for (error, is_retried) in [(DiskError::NoSpace, true), (io(), false)] {
+    for (error, is_retried) in [(DiskError::NoSpace, true), (io_error(), false)] {
         let (mut s, registered) = formatted();
         s.fail_next("create cairn-volume", error);
         s.order(registered);
@@ -85,7 +85,8 @@ fn read_only_volume_is_still_measured_and_raises_one_alarm_until_it_fails() {
     }
     s.run_until(5_000);
     let events = s.take(&["space", "Alarm", "replica"]);
-    let events: Vec<_> = events.iter().map(|(ms, it)| (*ms, it.split([' ', ':']).next().unwrap())).collect();
+    let events: Vec<_> =
+        events.iter().map(|(ms, text)| (*ms, text.split([' ', ':']).next().unwrap())).collect();
     let failure = [(2_620, "space"), (2_620, "Alarm"), (2_620, "replica")];
     assert_eq!(events, [[(860, "space"), (860, "Alarm"), (1_650, "space")], failure].concat());
     assert_eq!(s.status(0).condition, Some(VolumeCondition::Missing));
@@ -113,7 +114,7 @@ fn both_duplicates_are_verified_and_one_is_quarantined_during_startup() {
     s.expect_only(&["read data", "read 1:data"], &["read data5 0..5; read 1:data5 0..5"]);
     s.release();
     s.expect_only(&[MOVES, &["log"]].concat(), &[QUARANTINE_ON_1, "log 1:Forget"]);
-    assert_eq!(["lesser replicas", "quarantine"].map(|it| s.table(it)), [0, 2]);
+    assert_eq!(["lesser replicas", "quarantine"].map(|name| s.table_size(name)), [0, 2]);
     assert_eq!(s.machine.duplicate_replicas(), 1);
 }
 
@@ -141,7 +142,7 @@ fn failed_volume_releases_its_queued_duplicate() {
     s.release();
     assert!(s.machine.has_pending_duplicate(ChunkId(5)) && !s.machine.has_pending_duplicate(ChunkId(6)));
     s.fail_volume(1);
-    assert_eq!(s.table("lesser replicas"), 0);
+    assert_eq!(s.table_size("lesser replicas"), 0);
     s.run_until(10_000);
     s.expect_only(MOVES, &[]);
 }
@@ -154,10 +155,10 @@ fn duplicate_is_forgotten_after_a_failed_move_only_if_no_rename_was_left() {
         let mut s = duplicated(Durability::Sync);
         s.hold("space 1");
         s.restart();
-        s.fail_next(step, io());
+        s.fail_next(step, io_error());
         s.release();
         s.expect_only(&["log"], expected);
-        assert_eq!(s.table("lesser replicas"), 0);
+        assert_eq!(s.table_size("lesser replicas"), 0);
     }
 }
 
