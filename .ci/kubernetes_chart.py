@@ -41,6 +41,11 @@ INVALID = {
     "csi.driverName=Cairn!": "csi.driverName",
     "snapshots.enabled=maybe": "snapshots.enabled",
     "gateway.service.port=70000": "gateway.service.port",
+    "gateway.service.externalTrafficPolicy=Local": "gateway.service.externalTrafficPolicy",
+    "gateway.service.loadBalancerSourceRanges={192.0.2.0/24}": "gateway.service.loadBalancerSourceRanges",
+    "gateway.tlsSecret=tls.crt/": "gateway.tlsSecret",
+    "cluster.rackLabel=a b": "cluster.rackLabel",
+    "ipFamily=6": "ipFamily",
 }
 
 
@@ -120,6 +125,35 @@ def check_defaults() -> None:
     require(alone == {"Deployment/cairn-controller", "DaemonSet/cairn-node", "DaemonSet/cairn-keeper"}, f"the driver is {alone}")
 
 
+def check_platforms() -> None:
+    objects = render(EVERYTHING, "ipFamily=IPv6")
+    require("0.0.0.0" not in json.dumps(objects), "a program listens only on IPv4 in an IPv6 cluster")
+    (scope,) = objects["ResourceQuota/cairn-critical-pods"]["spec"]["scopeSelector"]["matchExpressions"]
+    for name, pod in pods(objects).items():
+        if not name.startswith("Deployment/"):
+            require(pod["priorityClassName"] in scope["values"], f"{name} has no priority that GKE admits")
+    require("ResourceQuota" in run(*template("csi.enabled=false"), "--kube-version=1.33.1-gke.1"), "no quota on GKE")
+
+    objects = render(EVERYTHING, "openShift=true")
+    require("65534" not in json.dumps(objects), "a pod has a fixed user on OpenShift")
+    require(objects["Role/cairn-node"]["rules"][0]["resourceNames"] == ["privileged"], "the plugin may not run privileged")
+    context = pods(render("podSecurityContext.runAsUser=1000"))["StatefulSet/cairn-master"]["securityContext"]
+    require((context["runAsUser"], context["fsGroup"]) == (1000, 65534), f"the security context is {context}")
+
+
+def check_placement() -> None:
+    own_term = "master.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=room"
+    specs = pods(render("cluster.rackLabel=example.com/rack", own_term))
+    (terms,) = specs["StatefulSet/cairn-master"]["affinity"]["podAntiAffinity"].values()
+    require([term["topologyKey"] for term in terms] == ["room", "kubernetes.io/hostname"], f"the anti-affinity is {terms}")
+    chunkserver = specs["StatefulSet/cairn-chunkserver"]
+    require(chunkserver["topologySpreadConstraints"][0]["topologyKey"] == "example.com/rack", "racks are not spread")
+    racks = [word for word in chunkserver["containers"][0]["command"] if word.startswith("--rack")]
+    require(racks == ["--rack-label=example.com/rack"], f"the rack comes from {racks}")
+    service = render(EVERYTHING, "gateway.service.type=LoadBalancer")["Service/cairn-gateway"]
+    require(service["spec"]["externalTrafficPolicy"] == "Local", "the balancer hides clients' addresses")
+
+
 def check_schema() -> None:
     for values, key in INVALID.items():
         # Helm writes the keys in schema errors with dots or, in later releases, with slashes.
@@ -138,6 +172,7 @@ def check(programs: Path) -> None:
     run("helm", "lint", "--strict", CHART, f"--set={REQUIRED},{EVERYTHING}")
     for values in (
         [EVERYTHING],
+        [EVERYTHING, "ipFamily=IPv6,openShift=true,cluster.rackLabel=zone,gateway.tlsSecret=s3-tls"],
         [EVERYTHING, EXTERNAL],
         [EVERYTHING, EXTERNAL, "external.identitySecret=root"],
         ["master.replicas=1,csi.enabled=false,cluster.hostNetwork=true,cluster.dataPlane=plain"],
@@ -147,5 +182,7 @@ def check(programs: Path) -> None:
         check_references(objects)
         check_commands(objects, programs)
     check_defaults()
+    check_platforms()
+    check_placement()
     check_schema()
     print(f"The chart renders, and rejects {len(INVALID)} invalid values.")

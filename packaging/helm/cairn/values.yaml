@@ -20,6 +20,18 @@ cluster:
   dataPlane: tls
   # The DNS domain of the Kubernetes cluster.
   domain: cluster.local
+  # The label of a node that names its rack, such as topology.kubernetes.io/zone. Replicas go to different racks.
+  # Empty means that each node is a rack.
+  rackLabel: ""
+
+# The family of the pods' first address: IPv4 or IPv6.
+ipFamily: IPv4
+
+# true, false, or auto: on if the cluster has OpenShift's security API. OpenShift then chooses the pods' user and group.
+openShift: auto
+
+# Overrides keys of the securityContext of all unprivileged pods, such as runAsUser, runAsGroup and fsGroup.
+podSecurityContext: {}
 
 external:
   # The masters of an existing cluster, as host:port.
@@ -28,7 +40,8 @@ external:
   identitySecret: ""
 
 # master, chunkserver, setup, gateway, csi.controller and csi.node all accept these keys:
-# resources, nodeSelector, tolerations, priorityClassName and podAnnotations.
+# resources, nodeSelector, affinity, topologySpreadConstraints, tolerations, priorityClassName and podAnnotations.
+# By default, masters, chunkservers and gateways are spread over zones where possible.
 
 master:
   # 1, 3, 5 or 7. Before you lower it, run `cairn admin masters remove`.
@@ -44,6 +57,8 @@ master:
     repair_delay_ms: 2m
   resources:
     requests: { cpu: 100m, memory: 256Mi }
+  # Preemption and node-pressure eviction ignore disruption budgets.
+  priorityClassName: system-cluster-critical
 
 chunkserver:
   # Before you lower it, run `cairn drain`.
@@ -54,6 +69,7 @@ chunkserver:
   tuning: {}
   resources:
     requests: { cpu: 100m, memory: 512Mi }
+  priorityClassName: system-cluster-critical
 
 setup:
   resources:
@@ -110,8 +126,14 @@ gateway:
   root: /
   # More options of cairn-gateway, such as --no-public.
   extraArgs: []
+  # A Secret of type kubernetes.io/tls, with which the gateway serves HTTPS. A renewal needs no restart.
+  tlsSecret: ""
   service:
     type: ClusterIP
     port: 9000
+    annotations: {}
+    # Local keeps clients' addresses, which aws:SourceIp needs. Empty means Local for a LoadBalancer, and Cluster for a NodePort.
+    externalTrafficPolicy: ""
+    loadBalancerSourceRanges: []
   resources:
     requests: { cpu: 100m, memory: 256Mi }

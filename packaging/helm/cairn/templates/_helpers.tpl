@@ -56,17 +56,52 @@ metadata:
 {{- if or (eq $wanted "true") (and (eq $wanted "auto") $installed) }}true{{ end }}
 {{- end }}
 
+{{/* Not empty on OpenShift. `helm upgrade --reuse-values` leaves values unset that the installed chart lacked. */}}
+{{- define "cairn.openShift" -}}
+{{- $wanted := toString .Values.openShift }}
+{{- $installed := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- if or (eq $wanted "true") (and (ne $wanted "false") $installed) }}true{{ end }}
+{{- end }}
+
+{{/* The host part of an address that listens on all interfaces. */}}
+{{- define "cairn.anyHost" -}}
+{{ eq (toString .Values.ipFamily) "IPv6" | ternary "[::]" "0.0.0.0" }}
+{{- end }}
+
 {{- define "cairn.image" -}}
 image: {{ printf "%s:%s" .Values.image.repository (include "cairn.version" .) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
-{{/* The placement of a pod. Takes the root context and the component's values. */}}
+{{/* The placement of a pod. Takes the root context, the component and its values. */}}
 {{- define "cairn.scheduling" -}}
-{{- $own := last . -}}
+{{- $own := last . }}
+{{- $component := index . 1 }}
+{{- $isServer := has $component (list "master" "chunkserver") }}
+{{- $selector := dict "matchLabels" (include "cairn.selector" (initial .) | fromYaml) }}
+{{- $affinity := deepCopy ($own.affinity | default dict) }}
+{{- if and $isServer (first .).Values.cluster.onePodPerNode }}
+  {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+  {{- $anti := $affinity.podAntiAffinity | default dict }}
+  {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+  {{- $_ := set $affinity "podAntiAffinity" (set $anti $required (append (get $anti $required | default list) $term)) }}
+{{- end }}
+{{- $spread := $own.topologySpreadConstraints }}
+{{- if and (or $isServer (eq $component "gateway")) (not (hasKey $own "topologySpreadConstraints")) }}
+  {{- $key := (first .).Values.cluster.rackLabel | default "topology.kubernetes.io/zone" }}
+  {{- $spread = list (dict "topologyKey" $key "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector) }}
+{{- end -}}
 enableServiceLinks: false
 nodeSelector:
   {{- merge (dict "kubernetes.io/os" "linux") ($own.nodeSelector | default dict) | toYaml | nindent 2 }}
+{{- with $affinity }}
+affinity:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with $spread }}
+topologySpreadConstraints:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- with $own.tolerations }}
 tolerations:
   {{- toYaml . | nindent 2 }}
@@ -93,15 +128,15 @@ metadata:
   {{- end }}
 {{- end }}
 
+{{/* With another fsGroupChangePolicy, the kubelet would visit every chunk file at each start. */}}
 {{- define "cairn.unprivilegedPod" -}}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- if not (include "cairn.openShift" .) }}
+  {{- $context = merge $context (dict "runAsUser" 65534 "runAsGroup" 65534 "fsGroup" 65534) }}
+{{- end }}
+{{- range $key, $value := .Values.podSecurityContext }}{{ $_ := set $context $key $value }}{{ end -}}
 securityContext:
-  runAsNonRoot: true
-  runAsUser: 65534
-  runAsGroup: 65534
-  fsGroup: 65534
-  # Otherwise the kubelet would visit every chunk file at each start.
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: { type: RuntimeDefault }
+  {{- toYaml $context | nindent 2 }}
 {{- end }}
 
 {{- define "cairn.unprivilegedContainer" -}}
@@ -142,6 +177,14 @@ securityContext:
 {{- with include "cairn.identitySecret" . }}
 - name: identity
   secret: { secretName: {{ quote . }}, defaultMode: 0400, items: [{ key: identity, path: identity }] }
+{{- end }}
+{{- end }}
+
+{{/* The plugin and the keeper need no API access. On OpenShift, an account entitles them to run privileged. */}}
+{{- define "cairn.privilegedAccount" -}}
+automountServiceAccountToken: false
+{{- if include "cairn.openShift" . }}
+serviceAccountName: {{ include "cairn.name" . }}-node
 {{- end }}
 {{- end }}
 

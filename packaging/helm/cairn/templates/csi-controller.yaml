@@ -52,7 +52,7 @@ spec:
     {{- include "cairn.podMetadata" (list . "controller" $csi.controller.podAnnotations) | nindent 4 }}
     spec:
       serviceAccountName: {{ $name }}
-      {{- include "cairn.scheduling" (list . $csi.controller) | nindent 6 }}
+      {{- include "cairn.scheduling" (list . "controller" $csi.controller) | nindent 6 }}
       {{- include "cairn.unprivilegedPod" . | nindent 6 }}
       containers:
         - name: controller

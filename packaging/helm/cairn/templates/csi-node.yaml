@@ -3,6 +3,11 @@
 {{- $csi := .Values.csi }}
 {{- $secret := include "cairn.identitySecret" . }}
 {{- $state := printf "/var/lib/cairn-csi/%s" $csi.driverName }}
+{{- if include "cairn.openShift" . }}
+{{- $rule := "- { apiGroups: [security.openshift.io], resources: [securitycontextconstraints], resourceNames: [privileged], verbs: [use] }" }}
+{{ include "cairn.account" (list . "node" $rule) }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 {{ include "cairn.metadata" (list . "node") }}
@@ -20,8 +25,8 @@ spec:
   template:
     {{- include "cairn.podMetadata" (list . "node" $csi.node.podAnnotations) | nindent 4 }}
     spec:
-      automountServiceAccountToken: false
-      {{- include "cairn.scheduling" (list . $csi.node) | nindent 6 }}
+      {{- include "cairn.privilegedAccount" . | nindent 6 }}
+      {{- include "cairn.scheduling" (list . "node" $csi.node) | nindent 6 }}
       # A mount reads the supplementary groups of its callers from /proc.
       hostPID: true
       terminationGracePeriodSeconds: 75
@@ -71,8 +76,8 @@ spec:
   template:
     {{- include "cairn.podMetadata" (list . "keeper" $csi.node.podAnnotations) | nindent 4 }}
     spec:
-      automountServiceAccountToken: false
-      {{- include "cairn.scheduling" (list . $csi.node) | nindent 6 }}
+      {{- include "cairn.privilegedAccount" . | nindent 6 }}
+      {{- include "cairn.scheduling" (list . "keeper" $csi.node) | nindent 6 }}
       # A keeper that is stopping waits two minutes for a plugin.
       terminationGracePeriodSeconds: 130
       containers:

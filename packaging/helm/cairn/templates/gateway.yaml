@@ -1,15 +1,26 @@
 {{- if .Values.gateway.enabled }}
 {{- $component := list . "gateway" }}
 {{- $gateway := .Values.gateway }}
+{{- $service := $gateway.service }}
 apiVersion: v1
 kind: Service
 {{ include "cairn.metadata" $component }}
+  {{- with $service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
-  type: {{ $gateway.service.type }}
+  type: {{ $service.type }}
+  {{- with $service.externalTrafficPolicy | default (eq $service.type "LoadBalancer" | ternary "Local" "") }}
+  externalTrafficPolicy: {{ . }}
+  {{- end }}
+  {{- with $service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector:
     {{- include "cairn.selector" $component | nindent 4 }}
   ports:
-    - { name: s3, port: {{ int $gateway.service.port }}, targetPort: s3 }
+    - { name: s3, port: {{ int $service.port }}, targetPort: s3 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -32,7 +43,7 @@ spec:
     {{- include "cairn.podMetadata" (list . "gateway" $gateway.podAnnotations) | nindent 4 }}
     spec:
       automountServiceAccountToken: false
-      {{- include "cairn.scheduling" (list . $gateway) | nindent 6 }}
+      {{- include "cairn.scheduling" (list . "gateway" $gateway) | nindent 6 }}
       {{- include "cairn.unprivilegedPod" . | nindent 6 }}
       containers:
         - name: gateway
@@ -40,8 +51,12 @@ spec:
           command:
             {{- include "cairn.clientCommand" . | nindent 12 }}
             - /cairn-gateway
-            - --listen=0.0.0.0:9000
-            - --http-listen=0.0.0.0:9001
+            - --listen={{ include "cairn.anyHost" . }}:9000
+            - --http-listen={{ include "cairn.anyHost" . }}:9001
+            {{- if $gateway.tlsSecret }}
+            - --tls-cert=/tls/tls.crt
+            - --tls-key=/tls/tls.key
+            {{- end }}
             - {{ printf "--root=%s" $gateway.root | quote }}
             {{- range $gateway.extraArgs }}
             - {{ quote . }}
@@ -59,6 +74,12 @@ spec:
           {{- include "cairn.unprivilegedContainer" . | nindent 10 }}
           volumeMounts:
             {{- include "cairn.clientMounts" . | nindent 12 }}
+            {{- if $gateway.tlsSecret }}
+            - { name: tls, mountPath: /tls, readOnly: true }
+            {{- end }}
       volumes:
         {{- include "cairn.clientVolumes" . | nindent 8 }}
+        {{- with $gateway.tlsSecret }}
+        - { name: tls, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
+        {{- end }}
 {{- end }}

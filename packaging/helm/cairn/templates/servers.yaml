@@ -1,8 +1,8 @@
 {{- /* The masters and the chunkservers. */ -}}
 {{- define "cairn.config.master" -}}
 data: /data
-listen: 0.0.0.0:7400
-http_listen: 0.0.0.0:7401
+listen: "{{ include "cairn.anyHost" . }}:7400"
+http_listen: "{{ include "cairn.anyHost" . }}:7401"
 http_any_interface: true
 secure: true
 data_plane: {{ .Values.cluster.dataPlane }}
@@ -10,8 +10,8 @@ data_plane: {{ .Values.cluster.dataPlane }}
 
 {{- define "cairn.config.chunkserver" -}}
 data: [/data]
-listen: 0.0.0.0:7410
-http_listen: 0.0.0.0:7411
+listen: "{{ include "cairn.anyHost" . }}:7410"
+http_listen: "{{ include "cairn.anyHost" . }}:7411"
 http_any_interface: true
 {{- end }}
 
@@ -69,6 +69,8 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "cairn.metadata" $component }}
+  # The size as it was written. Kubernetes normalizes the one in the claim template.
+  annotations: { cairn/persistence-size: {{ quote $own.persistence.size }} }
 spec:
   serviceName: {{ $name }}-{{ $role }}
   replicas: {{ int $own.replicas }}
@@ -82,7 +84,7 @@ spec:
     {{- include "cairn.podMetadata" (list $ $role $annotations) | nindent 4 }}
     spec:
       serviceAccountName: {{ $name }}-{{ $role }}
-      {{- include "cairn.scheduling" (list $ $own) | nindent 6 }}
+      {{- include "cairn.scheduling" (list $ $role $own) | nindent 6 }}
       {{- include "cairn.unprivilegedPod" $ | nindent 6 }}
       # As process 1, a program would ignore SIGTERM until it has installed a handler.
       shareProcessNamespace: true
@@ -91,15 +93,6 @@ spec:
       {{- if $.Values.cluster.hostNetwork }}
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      {{- end }}
-      {{- if $.Values.cluster.onePodPerNode }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  {{- include "cairn.selector" $component | nindent 18 }}
       {{- end }}
       containers:
         - name: {{ $role }}
@@ -112,12 +105,15 @@ spec:
             - --data=/data
             {{- if $isMaster }}
             - --pod=$(POD_NAME)
+            {{- else if $.Values.cluster.rackLabel }}
+            - --node=$(NODE_NAME)
+            - --rack-label={{ $.Values.cluster.rackLabel }}
             {{- end }}
             - --
             - /cairn-{{ $role }}
             - --config=/config/{{ $role }}.yaml
             - --advertise=$(POD_NAME).{{ include "cairn.domain" $component }}:{{ $port }}
-            {{- if not $isMaster }}
+            {{- if not (or $isMaster $.Values.cluster.rackLabel) }}
             - --rack=$(NODE_NAME)
             {{- end }}
           env:

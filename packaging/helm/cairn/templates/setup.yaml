@@ -26,7 +26,7 @@ spec:
     {{- include "cairn.podMetadata" (list . "setup" .Values.setup.podAnnotations) | nindent 4 }}
     spec:
       serviceAccountName: {{ $name }}-setup
-      {{- include "cairn.scheduling" (list . .Values.setup) | nindent 6 }}
+      {{- include "cairn.scheduling" (list . "setup" .Values.setup) | nindent 6 }}
       {{- include "cairn.unprivilegedPod" . | nindent 6 }}
       # As process 1, the program would ignore SIGTERM.
       shareProcessNamespace: true
@@ -40,7 +40,7 @@ spec:
             - --name={{ $name }}
             - --masters=$(CAIRN_MASTER)
             - --export-identity=$(CAIRN_IDENTITY)
-            - --http-listen=0.0.0.0:7421
+            - --http-listen={{ include "cairn.anyHost" . }}:7421
           # With these, `kubectl exec` runs `cairn` as the cluster's root.
           env:
             {{- include "cairn.clientEnv" . | nindent 12 }}

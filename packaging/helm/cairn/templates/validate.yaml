@@ -10,6 +10,14 @@
 {{- fail "csi.sidecars.registry is required: name the registry of the Kubernetes project or your mirror of it, or set csi.enabled=false" }}
 {{- end }}
 
+{{- $service := $values.gateway.service }}
+{{- if and $service.externalTrafficPolicy (eq $service.type "ClusterIP") }}
+{{- fail "gateway.service.externalTrafficPolicy requires the type NodePort or LoadBalancer" }}
+{{- end }}
+{{- if and $service.loadBalancerSourceRanges (ne $service.type "LoadBalancer") }}
+{{- fail "gateway.service.loadBalancerSourceRanges requires the type LoadBalancer" }}
+{{- end }}
+
 {{- if $values.cluster.enabled }}
   {{- range $key := list "masters" "identitySecret" }}
     {{- if get $values.external $key }}
@@ -34,8 +42,16 @@
     {{- if and $values.csi.enabled $values.storageClass.create $values.storageClass.default (not $class) }}
     {{- fail (printf "%s.persistence.storageClass is required with storageClass.default, because the cluster cannot store its disks in itself" $role) }}
     {{- end }}
+    {{- $installed := lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" (include "cairn.name" $) $role) }}
+    {{- $size := dig "metadata" "annotations" "cairn/persistence-size" "" $installed }}
+    {{- if and $size (ne $size (get $values $role).persistence.size) }}
+    {{- fail (printf "%s.persistence.size is %s, and Kubernetes cannot change it in place; see \"Enlarge the disks\" in docs/guides/kubernetes.md" $role $size) }}
+    {{- end }}
   {{- end }}
 {{- else }}
+  {{- if $values.cluster.rackLabel }}
+  {{- fail "cluster.rackLabel requires cluster.enabled=true" }}
+  {{- end }}
   {{- if not $values.external.masters }}
   {{- fail "external.masters is required with cluster.enabled=false" }}
   {{- end }}
