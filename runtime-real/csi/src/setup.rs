@@ -65,7 +65,16 @@ enum Task {
         pod: String,
     },
     /// Join a chunkserver's directory to the cluster, then run the chunkserver.
-    Chunkserver(Daemon),
+    Chunkserver {
+        #[command(flatten)]
+        daemon: Daemon,
+        /// Pass the value of this label of the node to the chunkserver, as its rack.
+        #[arg(long, value_name = "KEY", requires = "node")]
+        rack_label: Option<String>,
+        /// Name of the node that runs this pod.
+        #[arg(long, value_name = "NAME", requires = "rack_label")]
+        node: Option<String>,
+    },
     /// Copy an identity from a Secret's volume to a file that only this user can read, then run a client.
     Client {
         /// The identity in the Secret's volume.
@@ -108,10 +117,14 @@ pub async fn run(args: Args) -> Result<()> {
             command.push(if creates_cluster { "--new-cluster" } else { "--join" }.into());
             command
         }
-        Task::Chunkserver(Daemon { name, data, command }) => {
+        Task::Chunkserver { daemon: Daemon { name, data, mut command }, rack_label, node } => {
             start::restrict_keys(&data)?;
             let records = Records::new(Api::of_pod()?, name);
             retry_until_ok(async || start::chunkserver(&records, &data).await).await;
+            if let Some((node, label)) = node.zip(rack_label) {
+                let rack = retry_until_ok(async || records.api.node_label(&node, &label).await).await;
+                command.push(format!("--rack={rack}").into());
+            }
             command
         }
         Task::Client { from, to, command } => {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::{Cluster, FileStatus, MasterRequest, account};
+use cairn_client::{Acl, Cluster, FileStatus, MasterRequest, account};
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 
@@ -245,6 +245,14 @@ impl Node {
             let mode = Some(directory.mode | GROUP_BITS);
             let group = Some(group);
             let request = MasterRequest::SetAttributes { file, mode, owner: None, group, modified: None };
+            self.cluster().await?.master(request).await.map_err(to_status)?;
+        }
+        // The usual umask would keep the group from writing to new files. A default ACL replaces it.
+        if directory.acls().default.is_none() {
+            let default = Some(Acl::new(0o770 | directory.mode & 0o005, None));
+            let file = directory.node;
+            let request =
+                MasterRequest::SetAcl { file, access: None, default, remove_default: false, expected: None };
             self.cluster().await?.master(request).await.map_err(to_status)?;
         }
         Ok(())

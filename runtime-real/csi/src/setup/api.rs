@@ -1,4 +1,4 @@
-//! Reads and writes Secrets and ConfigMaps through the Kubernetes API, as the pod's service account.
+//! Reads nodes' labels, and reads and writes Secrets and ConfigMaps, through the Kubernetes API, as the pod's service account.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -109,7 +109,7 @@ impl Api {
     /// Reads an object. If it does not exist, returns an empty one, which [`Api::put`] creates.
     pub(super) async fn get(&self, kind: Kind, name: &str) -> Result<Object> {
         let absent = Object { kind, name: name.to_owned(), data: BTreeMap::new(), metadata: None };
-        let read = match self.call(Method::GET, kind, Some(name), Vec::new()).await {
+        let read = match self.call_in_namespace(Method::GET, kind, Some(name), Vec::new()).await {
             Ok(None) => return Ok(absent),
             Ok(Some(body)) => Object::decode(kind, name, &body),
             Err(error) => Err(error),
@@ -123,7 +123,7 @@ impl Api {
             true => (Method::PUT, Some(object.name.as_str())),
             false => (Method::POST, None),
         };
-        let body = self.call(method, object.kind, name, object.encode()).await;
+        let body = self.call_in_namespace(method, object.kind, name, object.encode()).await;
         let stored = body.and_then(|body| {
             Object::decode(object.kind, &object.name, &body.context("it was deleted meanwhile")?)
         });
@@ -131,8 +131,19 @@ impl Api {
         Ok(())
     }
 
-    /// Returns the body of a successful response, or `None` for 404.
-    async fn call(
+    /// Returns the value of a node's label. Fails if the node lacks it.
+    pub(super) async fn node_label(&self, node: &str, key: &str) -> Result<String> {
+        let body = self.call(Method::GET, &format!("nodes/{node}"), Vec::new()).await;
+        let body = body.and_then(|body| body.context("it does not exist"));
+        let document: Value =
+            serde_json::from_slice(&body.with_context(|| format!("can't read the node {node}"))?)?;
+        match document["metadata"]["labels"][key].as_str() {
+            Some(value) if !value.is_empty() => Ok(value.to_owned()),
+            _ => bail!("the node {node} has no label {key}; add it with `kubectl label node`"),
+        }
+    }
+
+    async fn call_in_namespace(
         &self,
         method: Method,
         kind: Kind,
@@ -145,10 +156,15 @@ impl Api {
         };
         let namespace = read(&self.account.join("namespace"))?;
         let name = name.map(|name| format!("/{name}")).unwrap_or_default();
+        self.call(method, &format!("namespaces/{namespace}/{resource}{name}"), body).await
+    }
+
+    /// Returns the body of a successful response, or `None` for 404.
+    async fn call(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Option<Bytes>> {
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         let request = Request::builder()
             .method(method)
-            .uri(format!("/api/v1/namespaces/{namespace}/{resource}{name}"))
+            .uri(format!("/api/v1/{path}"))
             .header(header::HOST, format!("{host}:{}", self.port))
             .header(header::CONTENT_TYPE, "application/json")
             // The kubelet rotates the token, so it is read for each request.

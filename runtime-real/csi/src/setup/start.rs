@@ -1,4 +1,5 @@
-//! Prepares a pod's disk before its daemon starts. A daemon whose disk is prepared starts without the API server.
+//! Prepares a pod's disk before its daemon starts. A daemon whose disk is prepared starts without the API server,
+//! unless it takes its rack from a label of its node.
 
 use std::fs::Permissions;
 use std::io::ErrorKind;

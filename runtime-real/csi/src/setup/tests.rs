@@ -49,7 +49,7 @@ async fn respond(
     body: Bytes,
 ) -> (StatusCode, String) {
     assert_eq!(head["authorization"], "Bearer token");
-    assert!(uri.path().starts_with("/api/v1/namespaces/storage/"), "{uri}");
+    assert!(uri.path().starts_with("/api/v1/namespaces/storage/") || uri == "/api/v1/nodes/n1", "{uri}");
     let mut store = store.lock().unwrap();
     if method == Method::GET {
         let found = store.objects.get(uri.path().rsplit('/').next().unwrap());
@@ -287,6 +287,19 @@ async fn api_server_with_another_certificate_is_rejected() {
     std::fs::write(rig.home.path().join("ca.crt"), self_signed().1).unwrap();
     let error = format!("{:#}", rig.records.state().await.unwrap_err());
     assert!(error.contains("invalid peer certificate"), "{error}");
+}
+
+#[tokio::test]
+async fn rack_is_a_label_of_the_node_and_a_missing_one_is_an_error() {
+    let rig = Rig::new().await;
+    let api = &rig.records.api;
+    api.node_label("n1", "zone").await.unwrap_err();
+    let node = serde_json::json!({ "metadata": { "labels": { "zone": "west", "row": "" } } });
+    rig.store.lock().unwrap().objects.insert("n1".into(), node);
+    assert_eq!(api.node_label("n1", "zone").await.unwrap(), "west");
+    for key in ["row", "rack"] {
+        api.node_label("n1", key).await.unwrap_err();
+    }
 }
 
 proptest! {

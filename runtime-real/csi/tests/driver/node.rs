@@ -152,6 +152,7 @@ async fn pods_share_a_volume_with_its_quota_and_group() {
     assert_eq!(fs::write(node.path("reader/g"), "").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     fs::write(node.path("writer/g"), "").unwrap();
     assert_eq!(fs::metadata(node.path("reader/g")).unwrap().gid(), 54_321);
+    assert_eq!(fs::metadata(node.path("reader/g")).unwrap().mode() & 0o777, 0o660, "the group can write");
 
     let (usage, condition) = node.statistics("a", "reader").await;
     let bytes = VolumeUsage { unit: unit::BYTES, total: MIB, used: 7, available: MIB - 7 };
