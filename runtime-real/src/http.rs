@@ -35,6 +35,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECTIONS: usize = 256;
 /// The master's metric that shows that there is no space for its log.
 const LOG_FULL: &str = "cairn_master_log_full";
+/// The chunkserver's metric that shows, for each volume, whether it is in service.
+const VOLUME_READY: &str = "cairn_volume_ready";
 /// The start of the HTTP/2 connection preface.
 const HTTP2: &[u8; 3] = b"PRI";
 
@@ -124,9 +126,19 @@ async fn live(State(machine_handle): State<Arc<dyn MachineHandle>>) -> (StatusCo
 }
 
 async fn ready(machine_handle: Arc<dyn MachineHandle>, readiness: Arc<Readiness>) -> (StatusCode, String) {
-    verdict(
-        readiness.check(async { query_health(&machine_handle).await.and_then(|(_, serves)| serves) }).await,
-    )
+    let health = query_health(&machine_handle).await;
+    // A disruption budget must not count a chunkserver that has lost all its data, although it was ready once.
+    if let Ok((metrics, Err(reason))) = &health
+        && has_lost_all_volumes(metrics)
+    {
+        return verdict(Err(reason.clone()));
+    }
+    verdict(readiness.check(health.and_then(|(_, serves)| serves)).await)
+}
+
+fn has_lost_all_volumes(metrics: &Metrics) -> bool {
+    let mut volumes = metrics.iter().filter(|metric| metric.name == VOLUME_READY).peekable();
+    volumes.peek().is_some() && volumes.all(|metric| metric.value == 0.0)
 }
 
 fn verdict(result: Result<(), String>) -> (StatusCode, String) {
@@ -229,6 +241,17 @@ mod tests {
             let request = "GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
             let response = send_to(Ready(metrics), request, None).await;
             assert!(has_status_and_body(&response, status, body), "{response}");
+        }
+    }
+
+    #[test]
+    fn only_a_chunkserver_without_any_volume_in_service_has_lost_all() {
+        for (volumes, expected) in [(&[][..], false), (&[0], true), (&[0, 1], false), (&[0, 0], true)] {
+            let mut metrics = Metrics::new();
+            for is_ready in volumes {
+                put(&mut metrics, MetricKind::Gauge, VOLUME_READY, "", *is_ready);
+            }
+            assert_eq!(has_lost_all_volumes(&metrics), expected, "{volumes:?}");
         }
     }
 

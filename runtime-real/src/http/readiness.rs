@@ -57,12 +57,12 @@ impl Readiness {
         Readiness { subject, address: address.to_owned(), masters, membership, pending }
     }
 
-    /// Returns the reason why the daemon is not ready. `serves` asks the daemon's own state machine.
-    pub(super) async fn check(&self, serves: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    /// Returns the reason why the daemon is not ready. `serves` is the verdict of the daemon's own state machine.
+    pub(super) async fn check(&self, serves: Result<(), String>) -> Result<(), String> {
         let mut state = self.pending.lock().await;
         let Some(pending) = state.as_mut() else { return Ok(()) };
         // This comes first: until the daemon has contacted the leader, the status describes its predecessor.
-        serves.await?;
+        serves?;
         let client = pending.client.get_or_insert_with(|| {
             let builder = Cluster::builder().masters(&self.masters).known_as(self.membership.clone());
             builder.timeout(STATUS_TIMEOUT).connect()
