@@ -12,6 +12,7 @@ mod buckets;
 mod checks;
 mod checksums;
 mod conditions;
+mod connections;
 mod errors;
 mod expires;
 mod http;
@@ -28,6 +29,7 @@ mod service;
 mod space;
 mod store;
 mod sweep;
+mod tls;
 mod ttl_cache;
 mod uploads;
 
@@ -37,6 +39,7 @@ pub use keys::{AccessKey, Keys};
 pub use lifecycle::{Due, Lifecycle, LifecycleStatus, Pass, Preview};
 pub use permissions::set_public;
 pub use server::{Controls, Gateway, GatewayError, GatewayOptions, Serving};
+pub use tls::{TlsCertificate, TlsError};
 
 #[cfg(test)]
 mod tests {

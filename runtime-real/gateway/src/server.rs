@@ -1,45 +1,25 @@
-//! The gateway's HTTP server: startup, connection limits and timeouts, and graceful shutdown.
+//! A running gateway: its options, startup, metrics and shutdown.
 
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use cairn_client::Cluster;
-use cairn_client::node::conn_limit::{ConnectionLimiter, Limits};
 use futures_util::future::BoxFuture;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::network::Network;
+use crate::connections::Server;
 use crate::http::hosts::Hosts;
-use crate::http::idle::{IDLE_TIMEOUT, Requests, ResponseBody};
 use crate::http::{Counts, Frontend};
 use crate::keys::Keys;
 use crate::lifecycle;
 use crate::store::Store;
 use crate::sweep::sweep;
+use crate::tls::TlsCertificate;
 use crate::uploads::parts::now_ms;
-
-/// Limits for unauthenticated connections. One address may be a proxy for many clients, and each response may
-/// buffer several MiB of an object.
-const ANONYMOUS_LIMITS: Limits = Limits { total: 1024, per_address: 256, responses: 256 };
-/// The server closes a connection if the client accepts no response data for this long.
-const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum size of a connection's read buffer. Upload data is queued in these buffers, and larger ones
-/// would stay half empty.
-const READ_BYTES: usize = 128 * 1024;
-/// Each metadata entry is a header, and `hyper` allows only 100 by default. With this limit, the size limit of the metadata applies first.
-const MAX_HEADERS: usize = 2048;
-/// How long shutdown waits for responses in flight.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options for starting a gateway.
 #[derive(Clone, Debug)]
@@ -82,6 +62,8 @@ pub struct Controls {
     /// A second client that acts as root, with a larger write window. It carries up to eight large uploads at
     /// once, so that they wait less for the disks, and small requests do not queue behind their data.
     pub bulk_client: Option<Cluster>,
+    /// With a certificate, the gateway serves only HTTPS.
+    pub certificate: Option<Arc<TlsCertificate>>,
     /// The length of a day for lifecycle passes, which tests shorten.
     #[doc(hidden)]
     pub day_ms: u64,
@@ -95,6 +77,7 @@ impl Default for Controls {
             trusted_proxies: Vec::new(),
             staging_bytes: 1 << 40,
             bulk_client: None,
+            certificate: None,
             day_ms: lifecycle::DAY_MS,
         }
     }
@@ -125,6 +108,7 @@ pub struct Gateway {
     serving: JoinHandle<()>,
     counts: Arc<Counts>,
     passes: Arc<lifecycle::Metrics>,
+    certificate: Option<Arc<TlsCertificate>>,
 }
 
 impl Gateway {
@@ -204,15 +188,19 @@ impl Gateway {
             let buckets = Arc::new(store.buckets.through(cluster.clone()));
             frontend.lagging = Some(Box::new(frontend_for(Store { cluster, keys, buckets, ..store })));
         }
-        let frontend = Arc::new(frontend);
+        let certificate = controls.certificate;
+        if let Some(certificate) = &certificate {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(certificate.clone().watch()));
+        }
+        let server =
+            Server { frontend: Arc::new(frontend), certificate: certificate.clone(), stop: stop.clone() };
         let ended = CancellationToken::new();
-        let serving = serve(listener, frontend, stop.clone());
         let guard = ended.clone().drop_guard();
         let serving = tokio::spawn(async move {
             let _guard = guard;
-            serving.await;
+            server.run(listener).await;
         });
-        Ok(Gateway { address, keys, stop, ended, serving, counts, passes })
+        Ok(Gateway { address, keys, stop, ended, serving, counts, passes, certificate })
     }
 
     /// Returns the address that the gateway listens on.
@@ -271,6 +259,12 @@ impl Gateway {
                 "1 if lifecycle passes have stopped because a clock is wrong.",
                 self.passes.clock_fault.load(Ordering::Relaxed),
             ),
+            metric(
+                "gauge",
+                "cairn_gateway_tls_reload_failed",
+                "1 if the TLS files are unusable, or their certificate has expired.",
+                self.certificate.as_ref().is_some_and(|certificate| certificate.has_reload_failed()).into(),
+            ),
         ]
         .concat()
     }
@@ -287,80 +281,4 @@ impl Drop for Gateway {
         self.stop.cancel();
         self.serving.abort();
     }
-}
-
-async fn serve(listener: TcpListener, frontend: Arc<Frontend>, stop: CancellationToken) {
-    // HTTP/1 only: an HTTP/2 client could open many requests and leave the responses unread indefinitely.
-    let mut server = http1::Builder::new();
-    // The time for the headers starts when the previous response ends, so it also limits idle time.
-    server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(READ_BYTES);
-    server.max_headers(MAX_HEADERS);
-    let limiter = ConnectionLimiter::new(ANONYMOUS_LIMITS);
-    // Each connection holds a sender, so the channel closes when the last connection ends.
-    let (open, mut all_ended) = mpsc::channel::<()>(1);
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = stop.cancelled() => break,
-            accepted = listener.accept() => accepted,
-        };
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // Probably out of file descriptors. Wait for other connections to close.
-                tracing::warn!("S3: cannot accept a connection: {error}");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        let _ = stream.set_nodelay(true);
-        // Drop a client that stops reading its response.
-        let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT.as_millis() as u32);
-        let slot = Arc::new(limiter.admit(peer.ip()));
-        let requests = Requests::new();
-        let service = {
-            let (frontend, slot, requests) = (frontend.clone(), slot.clone(), requests.clone());
-            service_fn(move |request: s3s::HttpRequest<Incoming>| {
-                let in_flight = requests.begin();
-                let (frontend, slot) = (frontend.clone(), slot.clone());
-                async move {
-                    let (response, permit) = frontend.handle(peer, slot, request).await?;
-                    Ok::<_, s3s::HttpError>(response.map(|body| ResponseBody {
-                        body: Box::pin(body),
-                        _request: in_flight,
-                        _permit: permit,
-                    }))
-                }
-            })
-        };
-        let connection = server.serve_connection(TokioIo::new(stream), service);
-        let (stop, open) = (stop.clone(), open.clone());
-        tokio::spawn(async move {
-            let _open = open;
-            let mut connection = pin!(connection);
-            let mut should_close = pin!(async {
-                tokio::select! {
-                    () = stop.cancelled() => {}
-                    () = requests.until_idle() => {}
-                }
-            });
-            let mut is_closing = false;
-            let ended = loop {
-                tokio::select! {
-                    ended = connection.as_mut() => break ended,
-                    () = slot.evicted.cancelled() => break Ok(()),
-                    () = &mut should_close, if !is_closing => {
-                        is_closing = true;
-                        // Requests in flight still complete.
-                        connection.as_mut().graceful_shutdown();
-                    }
-                }
-            };
-            if let Err(error) = ended {
-                tracing::debug!("S3: a connection with {peer} ended: {error}");
-            }
-        });
-    }
-    drop((listener, open));
-    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, all_ended.recv()).await;
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use ipnet::IpNet;
 use s3s::{S3Result, s3_error};
 
@@ -35,6 +36,10 @@ impl Network {
     }
 }
 
+/// The extension of a request that arrived on a TLS connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OverTls;
+
 /// The client's end of a request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Source {
@@ -49,7 +54,8 @@ fn members<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [
 }
 
 impl Source {
-    pub(crate) fn of(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> S3Result<Source> {
+    pub(crate) fn of(peer: IpAddr, head: &Parts, proxies: &[Network]) -> S3Result<Source> {
+        let headers = &head.headers;
         let is_proxy = |address| proxies.iter().any(|proxy| proxy.contains(address));
         // Each proxy appends the address of its peer, so only the end of the list is trustworthy.
         let mut address = peer;
@@ -63,7 +69,11 @@ impl Source {
                 parsed.map_err(|_| s3_error!(InvalidRequest, "X-Forwarded-For must list IP addresses"))?;
         }
         let scheme = if is_proxy(peer) { members(headers, "x-forwarded-proto").next() } else { None };
-        Ok(Source { address, uses_tls: scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https")) })
+        let uses_tls = match scheme {
+            Some(scheme) => scheme.eq_ignore_ascii_case(b"https"),
+            None => head.extensions.get::<OverTls>().is_some(),
+        };
+        Ok(Source { address, uses_tls })
     }
 }
 
@@ -75,13 +85,25 @@ mod tests {
     fn forwarding_headers_count_only_from_trusted_proxies() {
         let source = |peer: &str, forwarded: &str| {
             let headers = [("x-forwarded-for", forwarded), ("x-forwarded-proto", "https")];
-            let headers = crate::tests::request("GET", "/", &headers).headers;
-            let source = Source::of(peer.parse().unwrap(), &headers, &["10.0.0.0/8".parse().unwrap()]);
+            let head = crate::tests::request("GET", "/", &headers);
+            let source = Source::of(peer.parse().unwrap(), &head, &["10.0.0.0/8".parse().unwrap()]);
             source.ok().map(|source| (source.address.to_string(), source.uses_tls))
         };
         assert_eq!(source("192.0.2.1", "192.0.2.9"), Some(("192.0.2.1".into(), false)));
         assert_eq!(source("::ffff:10.0.0.1", "192.0.2.9:80"), Some(("192.0.2.9".into(), true)));
         assert_eq!(source("10.0.0.1", "forged, 192.0.2.9, 10.0.0.2"), Some(("192.0.2.9".into(), true)));
         assert_eq!(source("10.0.0.1", "unknown"), None);
+    }
+
+    #[test]
+    fn tls_connection_is_secure_unless_a_trusted_proxy_reports_plain_http() {
+        let uses_tls = |peer: &str, headers: &[(&str, &str)]| {
+            let mut head = crate::tests::request("GET", "/", headers);
+            head.extensions.insert(OverTls);
+            Source::of(peer.parse().unwrap(), &head, &["10.0.0.0/8".parse().unwrap()]).unwrap().uses_tls
+        };
+        assert!(uses_tls("10.0.0.1", &[]));
+        assert!(uses_tls("192.0.2.1", &[("x-forwarded-proto", "http")]));
+        assert!(!uses_tls("10.0.0.1", &[("x-forwarded-proto", "http")]));
     }
 }

@@ -237,7 +237,8 @@ impl Frontend {
         let path = self.hosts.path(head);
         let query = unsupported::check(head, &path)?;
         signed::check(head, &query)?;
-        head.extensions.insert(Source::of(peer.ip(), &head.headers, &self.trusted_proxies)?);
+        let source = Source::of(peer.ip(), head, &self.trusted_proxies)?;
+        head.extensions.insert(source);
         if let Some(document) = xml::document_of(&head.method, &path, &query) {
             head.extensions.insert(document);
         }

@@ -44,7 +44,7 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
         input.tagging = tagging.or(input.tagging);
         input.acl = acl.map(ObjectCannedACL::from).or(input.acl);
         let url = Encoding::url();
-        let origin = uploads::origin(&req.headers, &req.uri);
+        let origin = uploads::origin(&req.headers, &req.uri, &req.extensions);
         let path = req.uri.path().trim_end_matches('/');
         location = Some(Location(format!("{origin}{path}/{}", url.of(&input.key))));
     }

@@ -3,11 +3,12 @@
 mod claims;
 pub(crate) mod parts;
 
-use axum::http::{HeaderMap, Uri};
+use axum::http::{Extensions, HeaderMap, Uri};
 use cairn_client::FileStatus;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
+use crate::access::network::Source;
 use crate::access::{User, owner_bits};
 use crate::body::Content;
 use crate::checks::{limit, reject_unsupported, tags_of, user_metadata};
@@ -22,8 +23,9 @@ use crate::store::Store;
 use claims::DeclaredObject;
 
 /// Returns the scheme and host that the client used. A proxy reports HTTPS in `x-forwarded-proto`.
-pub(crate) fn origin(headers: &HeaderMap, uri: &Uri) -> String {
-    let is_secure = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+pub(crate) fn origin(headers: &HeaderMap, uri: &Uri, extensions: &Extensions) -> String {
+    let is_secure = extensions.get::<Source>().is_some_and(|source| source.uses_tls)
+        || headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
     let scheme = if is_secure { "https" } else { "http" };
     format!("{scheme}://{}", host_of(headers, uri).unwrap_or_default())
 }
@@ -163,7 +165,7 @@ pub(crate) async fn complete(
         user.complete(&input.upload_id, &input.bucket, &input.key, parts, &conditions, &claimed).await?;
     let mut output = CompleteMultipartUploadOutput {
         expiration: stored.and_then(|status| user.expiration(&input.key, &status)),
-        location: Some(format!("{}{}", origin(&req.headers, &req.uri), req.uri.path())),
+        location: Some(format!("{}{}", origin(&req.headers, &req.uri, &req.extensions), req.uri.path())),
         bucket: Some(input.bucket),
         key: Some(input.key),
         e_tag: Some(ETag::Strong(metadata.etag.clone())),
