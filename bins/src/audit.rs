@@ -13,7 +13,7 @@ use cairn_core::master::command::{Change, Command};
 use runtime_real::audit::{AUDIT, before};
 use serde_json::{Value, json};
 
-use crate::inspect::{change_json, cluster, read_log, tell};
+use crate::inspect::{change_json, print_notice, read_cluster_id, read_log};
 
 /// One entry of the audit output.
 struct Event {
@@ -21,22 +21,22 @@ struct Event {
     /// The user that made the change. `None` for admissions and rejections.
     user: Option<String>,
     /// The intermediary, if any. A gateway authenticates as root and acts for its users.
-    through: Option<&'static str>,
-    what: Value,
+    intermediary: Option<&'static str>,
+    description: Value,
 }
 
 /// Prints the audit events stored in the master directory `dir`.
 pub(crate) fn audit(out: &mut impl Write, dir: &Path, json: bool) -> Result<()> {
-    let cluster = cluster(dir)?;
+    let cluster = read_cluster_id(dir)?;
     let mut trail = read_trail(dir)?.into_iter().peekable();
     let segments = read_log(dir, cluster, |_, command| {
-        let Some(event) = change(&command)? else { return Ok(()) };
+        let Some(event) = event_of_change(&command)? else { return Ok(()) };
         print_before(out, &mut trail, event.at, json)?;
         print(out, &event, json)
     })?;
     print_before(out, &mut trail, u64::MAX, json)?;
     if let Some((first, _)) = segments.first().filter(|(first, _)| *first > 1) {
-        tell(&format!(
+        print_notice(&format!(
             "changes before record {first} are not shown: they are in a checkpoint, which does not \
             record users"
         ));
@@ -58,8 +58,8 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
         events.extend(parsed.map(|line| Event {
             at: line["at"].as_u64().unwrap_or(0),
             user: None,
-            through: None,
-            what: line["text"].clone(),
+            intermediary: None,
+            description: line["text"].clone(),
         }));
     }
     Ok(events)
@@ -67,7 +67,7 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
 
 /// Returns the audit event for a change made by a user, or `None` for a change that the cluster made
 /// automatically.
-fn change(command: &Command) -> Result<Option<Event>> {
+fn event_of_change(command: &Command) -> Result<Option<Event>> {
     let change = change_json(&redacted(command.change.clone()))?;
     let Some((name, fields)) = change.as_object().and_then(|change| change.iter().next()) else {
         return Ok(None);
@@ -78,8 +78,9 @@ fn change(command: &Command) -> Result<Option<Event>> {
         fields.remove("identity");
         fields.retain(|_, value| !value.is_null());
     }
-    let (user, through) = (Some(user.to_owned()), access::through(command.origin));
-    Ok(Some(Event { at: command.at.0, user, through, what: json!({ name: fields }) }))
+    let user = Some(user.to_owned());
+    let intermediary = access::through(command.origin);
+    Ok(Some(Event { at: command.at.0, user, intermediary, description: json!({ name: fields }) }))
 }
 
 /// Removes object metadata, in which S3 gateways store their users' secret keys.
@@ -111,15 +112,22 @@ fn print_before(
 
 fn print(out: &mut impl Write, event: &Event, json: bool) -> Result<()> {
     if json {
-        let Event { at, user, through, what } = event;
-        return Ok(writeln!(out, "{}", json!({ "at": at, "user": user, "through": through, "what": what }))?);
+        let Event { at: time, user, intermediary, description } = event;
+        return Ok(writeln!(
+            out,
+            "{}",
+            json!({ "at": time, "user": user, "through": intermediary, "what": description })
+        )?);
     }
-    let at = i64::try_from(event.at).ok().and_then(chrono::DateTime::from_timestamp_millis);
-    let at = at.map_or_else(|| event.at.to_string(), |at| at.format("%Y-%m-%d %H:%M:%S%.3f").to_string());
-    let what = event.what.as_str().map_or_else(|| event.what.to_string(), str::to_owned);
-    let through = event.through.map_or_else(String::new, |through| format!(" via {through}"));
-    let user = event.user.as_deref().map_or_else(String::new, |user| format!("{}{through}: ", escaped(user)));
-    Ok(writeln!(out, "{at} {user}{}", escaped(&what))?)
+    let time = i64::try_from(event.at).ok().and_then(chrono::DateTime::from_timestamp_millis);
+    let time =
+        time.map_or_else(|| event.at.to_string(), |time| time.format("%Y-%m-%d %H:%M:%S%.3f").to_string());
+    let description = event.description.as_str().map_or_else(|| event.description.to_string(), str::to_owned);
+    let intermediary =
+        event.intermediary.map_or_else(String::new, |intermediary| format!(" via {intermediary}"));
+    let user =
+        event.user.as_deref().map_or_else(String::new, |user| format!("{}{intermediary}: ", escaped(user)));
+    Ok(writeln!(out, "{time} {user}{}", escaped(&description))?)
 }
 
 #[cfg(test)]

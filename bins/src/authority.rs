@@ -13,12 +13,11 @@ use runtime_real::client::membership;
 use runtime_real::config::{MasterOptions, check_address, is_any, is_loopback};
 use runtime_real::daemon::{CA_FILE, ROOT_INVITATION};
 
-use crate::inspect::tell;
+use crate::inspect::print_notice;
 
 /// Maximum length of an invitation read from standard input, in bytes.
-const MAX_LINE: u64 = 64 * 1024;
-/// The master's configuration file in a packaged installation.
-const PACKAGED: &str = "/etc/cairn/master.yaml";
+const MAX_INVITATION_BYTES: u64 = 64 * 1024;
+const PACKAGED_CONFIG: &str = "/etc/cairn/master.yaml";
 /// How long root's invitation stays valid.
 const INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -27,29 +26,29 @@ const INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 pub struct SecureArgs {
     /// An invitation from `cairn invite masters`, to import the certificate authority from the other masters.
     #[arg(value_name = "INVITATION")]
-    line: Vec<String>,
+    invitation: Vec<String>,
     /// Addresses at which users and servers reach all masters [default: the first that is configured of
     /// `masters`, `advertise` and `listen`].
     #[arg(long, value_name = "HOST:PORT[,HOST:PORT…]", value_delimiter = ',')]
     address: Vec<String>,
     /// Replace the existing certificate authority. All users and servers must join again.
-    #[arg(long, conflicts_with = "line")]
+    #[arg(long, conflicts_with = "invitation")]
     new_authority: bool,
 }
 
 /// Extracts the invitation from command-line words, skipping any text pasted before it. `-` reads standard
 /// input, which other users of the machine cannot see.
-pub fn pasted(words: &[String]) -> Result<String> {
-    let mut typed = String::new();
+pub fn read_invitation(words: &[String]) -> Result<String> {
+    let mut input = String::new();
     if words == ["-"] {
-        std::io::stdin().take(MAX_LINE).read_to_string(&mut typed)?;
+        std::io::stdin().take(MAX_INVITATION_BYTES).read_to_string(&mut input)?;
     }
-    let words: Vec<&str> = match typed.is_empty() {
+    let words: Vec<&str> = match input.is_empty() {
         true => words.iter().map(String::as_str).collect(),
-        false => typed.split_whitespace().collect(),
+        false => input.split_whitespace().collect(),
     };
-    let from = words.iter().position(|word| word.starts_with("cairn1-")).unwrap_or(0);
-    Ok(words[from..].concat())
+    let start = words.iter().position(|word| word.starts_with("cairn1-")).unwrap_or(0);
+    Ok(words[start..].concat())
 }
 
 /// Creates the certificate authority if needed and prints root's invitation. Given an invitation, imports the
@@ -64,33 +63,33 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
         return Err(usage(text));
     }
     let path = directory.join(CA_FILE);
-    let there = Authority::load(&path).map_err(usage)?;
-    if !args.line.is_empty() {
-        return take_over(&path, there.as_ref(), &args.line);
+    let existing = Authority::load(&path).map_err(usage)?;
+    if !args.invitation.is_empty() {
+        return import_authority(&path, existing.as_ref(), &args.invitation);
     }
-    let masters = addresses(options, args)?;
-    let authority = match there.filter(|_| !args.new_authority) {
-        Some(there) => there,
-        None => {
-            let made = Authority::create()?;
-            made.save(&path)?;
-            tell(
+    let masters = invitation_addresses(options, args)?;
+    let authority = match existing {
+        Some(authority) if !args.new_authority => authority,
+        _ => {
+            let created = Authority::create()?;
+            created.save(&path)?;
+            print_notice(
                 "Created the cluster's certificate authority. Start or restart the master, then join as root:",
             );
-            made
+            created
         }
     };
     let secret = random_secret();
-    let until = SystemTime::now() + INVITATION_TTL;
-    let until = until.duration_since(UNIX_EPOCH)?.as_millis() as u64;
-    RootInvitation::new(&secret, until).save(&directory.join(ROOT_INVITATION))?;
+    let expires = SystemTime::now() + INVITATION_TTL;
+    let expires = expires.duration_since(UNIX_EPOCH)?.as_millis() as u64;
+    RootInvitation::new(&secret, expires).save(&directory.join(ROOT_INVITATION))?;
     let invitation = Invitation { masters, authority: authority.digest(), secret };
     Ok(writeln!(out, "cairn join {invitation}")?)
 }
 
-fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<()> {
-    let invitation: Invitation = pasted(line)?.parse().map_err(usage)?;
-    if there.is_some_and(|there| there.digest() != invitation.authority) {
+fn import_authority(path: &Path, existing: Option<&Authority>, words: &[String]) -> Result<()> {
+    let invitation: Invitation = read_invitation(words)?.parse().map_err(usage)?;
+    if existing.is_some_and(|existing| existing.digest() != invitation.authority) {
         let text = format!(
             "{} is the certificate authority of another cluster; remove it if that cluster is gone",
             path.display()
@@ -106,52 +105,58 @@ fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<
         bail!("the masters sent a certificate authority that does not match the invitation");
     }
     authority.save(path)?;
-    tell("Imported the cluster's certificate authority. Start or restart this master.");
+    print_notice("Imported the cluster's certificate authority. Start or restart this master.");
     Ok(())
 }
 
 /// Returns the master addresses to put into the invitation.
-fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> {
+fn invitation_addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> {
     for address in &args.address {
-        check_address(address, false).map_err(|why| usage(format!("--address {address}: {why}")))?;
+        check_address(address, false).map_err(|reason| usage(format!("--address {address}: {reason}")))?;
     }
-    let packaged = if args.address.is_empty() { packaged(options) } else { None };
+    let packaged = if args.address.is_empty() { packaged_options(options) } else { None };
     let options = packaged.as_ref().unwrap_or(options);
-    let own = options.own_address();
-    let all = match (args.address.is_empty(), options.masters.is_empty()) {
+    let own_address = options.own_address();
+    let masters = match (args.address.is_empty(), options.masters.is_empty()) {
         (false, _) => args.address.clone(),
         // All masters have the same list.
         (true, false) => options.masters.clone(),
-        (true, true) => vec![dialled(own)?],
+        (true, true) => vec![reachable_address(own_address)?],
     };
-    let Some(here) = all.iter().find(|address| is_loopback(address)) else { return Ok(all) };
+    let Some(loopback) = masters.iter().find(|address| is_loopback(address)) else { return Ok(masters) };
     let serves_others = !is_loopback(&options.listen)
-        || [own].into_iter().chain(all.iter().map(String::as_str)).any(|address| !is_loopback(address));
+        || [own_address]
+            .into_iter()
+            .chain(masters.iter().map(String::as_str))
+            .any(|address| !is_loopback(address));
     if serves_others {
         let text = format!(
-            "{here} is a loopback address, but this master serves other machines: set the address at which they reach \
+            "{loopback} is a loopback address, but this master serves other machines: set the address at which they reach \
             it, as `advertise` in its configuration or with --address HOST:PORT"
         );
         return Err(usage(text));
     }
-    tell(&format!(
-        "This invitation contains {here}, so it works only on this machine. For other machines, run this command \
+    print_notice(&format!(
+        "This invitation contains {loopback}, so it works only on this machine. For other machines, run this command \
             with the master's configuration (--config FILE) or with --address HOST:PORT"
     ));
-    Ok(all)
+    Ok(masters)
 }
 
 /// Returns the packaged master's configuration, if it uses the same data directory and no other options were
 /// given.
-fn packaged(options: &MasterOptions) -> Option<MasterOptions> {
-    let plain = MasterOptions { data: options.data.clone(), ..MasterOptions::default() };
-    let settings = MasterOptions::load(Path::new(PACKAGED)).ok().filter(|_| *options == plain)?;
+fn packaged_options(options: &MasterOptions) -> Option<MasterOptions> {
+    let defaults = MasterOptions { data: options.data.clone(), ..MasterOptions::default() };
+    if *options != defaults {
+        return None;
+    }
+    let settings = MasterOptions::load(Path::new(PACKAGED_CONFIG)).ok()?;
     let is_same = settings.data.canonicalize().ok()? == options.data.canonicalize().ok()?;
     is_same.then_some(settings)
 }
 
 /// Returns the address at which peers can reach a master that listens on `bound`.
-fn dialled(bound: &str) -> Result<String> {
+fn reachable_address(bound: &str) -> Result<String> {
     let (_, port) = bound.rsplit_once(':').unwrap_or((bound, "7400"));
     if port == "0" {
         return Err(usage("this master listens on any free port; specify its address with --address"));
@@ -160,7 +165,7 @@ fn dialled(bound: &str) -> Result<String> {
         return Ok(bound.to_owned());
     }
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    tell(&format!(
+    print_notice(&format!(
         "Clients and servers will reach this master at {name}:{port}; if that is wrong, run this command \
             again with --address HOST:{port}"
     ));

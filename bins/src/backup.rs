@@ -9,48 +9,49 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, bail};
 use cairn_common::exit::usage;
 use cairn_core::master::catalog::Catalog;
-use cairn_core::master::checkpoint;
-use cairn_core::master::{read_record, segment_index};
+use cairn_core::master::{checkpoint, read_record, segment_index};
 use runtime_real::daemon::CA_FILE;
 
-use crate::inspect::{IDENTITY, cluster, files, load, read_segment, tell};
+use crate::inspect::{
+    IDENTITY_FILE, Segment, load_checkpoint, numbered_files, print_notice, read_cluster_id,
+};
 
 /// How many times to try opening the files, which a running master may delete concurrently.
-const ATTEMPTS: u32 = 10;
+const OPEN_ATTEMPTS: u32 = 10;
 
 /// The entry that mkfs leaves in an empty file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// Summary of a completed copy.
-pub(crate) struct Copied {
+pub(crate) struct BackupSummary {
     /// Human-readable description of the contents.
-    pub(crate) what: String,
+    pub(crate) description: String,
     /// Whether the catalog has principals. `has_certificate_authority` says whether their certificate authority was
     /// copied too.
-    has_members: bool,
+    has_principals: bool,
     has_certificate_authority: bool,
     /// Addresses of the masters in the Raft group, if there were several.
     masters: Vec<String>,
 }
 
-impl Copied {
+impl BackupSummary {
     /// Returns the instructions for restoring a master from the copy in `dir`.
     pub(crate) fn next_steps(&self, dir: &Path) -> String {
         let dir = dir.display();
-        let closed = if self.has_members { " --secure" } else { "" };
+        let secure_flag = if self.has_principals { " --secure" } else { "" };
         let mut text = format!(
             "If the master's original directory is permanently lost, run these two commands as the owner of the new one, \
             with the master's usual configuration (--config):\n  \
-            cairn-master --data {dir}{closed} --accept-backup\n  \
-            cairn-master --data {dir}{closed}\n\
+            cairn-master --data {dir}{secure_flag} --accept-backup\n  \
+            cairn-master --data {dir}{secure_flag}\n\
             The first gives up all changes made since the backup, and exits. `cairn fsck` then lists incomplete \
             files, and `cairn fsck --strays` lists chunks that the backup does not know. Once every chunkserver \
             has connected, run `cairn admin finish-restore`."
         );
-        if self.has_members {
+        if self.has_principals {
             text += "\nThis cluster has joined users: omit --secure only if it also allowed unauthenticated access.";
         }
-        if self.has_members && !self.has_certificate_authority {
+        if self.has_principals && !self.has_certificate_authority {
             text += &format!(
                 "\nThe backup has no {CA_FILE}: first copy it from another master or from the lost directory. Otherwise \
             `cairn-master secure` creates a new one, and all users and servers must join again."
@@ -68,7 +69,7 @@ impl Copied {
 }
 
 /// An open file of the original directory. It stays readable even if the master deletes it.
-struct Source {
+struct SourceFile {
     /// The log index in the file's name.
     number: u64,
     path: PathBuf,
@@ -76,11 +77,14 @@ struct Source {
 }
 
 /// Opens all checkpoints and all log segments, each list in index order.
-fn open(dir: &Path) -> Result<(Vec<Source>, Vec<Source>)> {
-    let open = |(number, path): (u64, PathBuf)| File::open(&path).map(|file| Source { number, path, file });
-    for _ in 0..ATTEMPTS {
-        let checkpoints: std::io::Result<_> = files(dir, checkpoint::index)?.into_iter().map(open).collect();
-        let segments: std::io::Result<_> = files(dir, segment_index)?.into_iter().map(open).collect();
+fn open_checkpoints_and_segments(dir: &Path) -> Result<(Vec<SourceFile>, Vec<SourceFile>)> {
+    let open =
+        |(number, path): (u64, PathBuf)| File::open(&path).map(|file| SourceFile { number, path, file });
+    for _ in 0..OPEN_ATTEMPTS {
+        let checkpoints: std::io::Result<_> =
+            numbered_files(dir, checkpoint::index)?.into_iter().map(open).collect();
+        let segments: std::io::Result<_> =
+            numbered_files(dir, segment_index)?.into_iter().map(open).collect();
         match checkpoints.and_then(|checkpoints| Ok((checkpoints, segments?))) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             opened => return opened.with_context(|| dir.display().to_string()),
@@ -90,8 +94,8 @@ fn open(dir: &Path) -> Result<(Vec<Source>, Vec<Source>)> {
 }
 
 /// Copies a master's directory `from` to `to`, which must not exist, or be empty.
-pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
-    let cluster = cluster(from)?;
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<BackupSummary> {
+    let cluster = read_cluster_id(from)?;
     let is_free = match fs::read_dir(to) {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)),
         Err(error) => error.kind() == ErrorKind::NotFound,
@@ -100,87 +104,95 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
         let text = format!("{} already exists; specify a new or empty directory", to.display());
         return Err(usage(text));
     }
-    let (mut checkpoints, segments) = open(from)?;
-    let (mut catalog, mut taken) = (Catalog::default(), None);
+    let (mut checkpoints, segments) = open_checkpoints_and_segments(from)?;
+    let mut catalog = Catalog::default();
+    let mut base_checkpoint = None;
     while let Some(mut newest) = checkpoints.pop() {
-        let loaded = load(&mut newest.file, cluster, newest.number);
+        let loaded = load_checkpoint(&mut newest.file, cluster, newest.number);
         match loaded.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(loaded) => {
                 catalog = loaded;
-                taken = Some(newest);
+                base_checkpoint = Some(newest);
                 break;
             }
-            Err(why) => {
-                tell(&format!("{} is damaged and was skipped: {why}", newest.path.display()));
+            Err(reason) => {
+                print_notice(&format!("{} is damaged and was skipped: {reason}", newest.path.display()));
             }
         }
     }
 
-    let owner = fs::metadata(from)?;
+    let metadata = fs::metadata(from)?;
     fs::create_dir_all(to).with_context(|| to.display().to_string())?;
-    fs::set_permissions(to, Permissions::from_mode(owner.mode() & 0o7777))?;
-    give(&File::open(to)?, &owner);
-    if let Some(checkpoint) = &mut taken {
+    fs::set_permissions(to, Permissions::from_mode(metadata.mode() & 0o7777))?;
+    copy_owner(&File::open(to)?, &metadata);
+    if let Some(checkpoint) = &mut base_checkpoint {
         checkpoint.file.rewind()?;
-        let mut copied = create(&checkpoint.path, to)?;
-        std::io::copy(&mut checkpoint.file, &mut copied).with_context(|| to.display().to_string())?;
-        finish(&copied, &checkpoint.file)?;
+        let mut target = create_copy(&checkpoint.path, to)?;
+        std::io::copy(&mut checkpoint.file, &mut target).with_context(|| to.display().to_string())?;
+        finish_copy(&target, &checkpoint.file)?;
     }
-    let known = catalog.applied();
-    let needed = segments.iter().rposition(|segment| segment.number <= known + 1).ok_or_else(|| {
-        anyhow!("{}: the operation log is unusable because record {} is missing", from.display(), known + 1)
-    })?;
+    let checkpoint_index = catalog.applied();
+    let first_needed =
+        segments.iter().rposition(|segment| segment.number <= checkpoint_index + 1).ok_or_else(|| {
+            anyhow!(
+                "{}: the operation log is unusable because record {} is missing",
+                from.display(),
+                checkpoint_index + 1
+            )
+        })?;
     let last = segments.len() - 1;
     let mut records: Vec<(u64, u8, Vec<u8>)> = Vec::new();
-    for (at, mut segment) in segments.into_iter().enumerate().skip(needed) {
+    for (position, mut segment) in segments.into_iter().enumerate().skip(first_needed) {
         let name = segment.path.display().to_string();
         let mut bytes = Vec::new();
         segment.file.read_to_end(&mut bytes).with_context(|| name.clone())?;
-        let end = read_segment(
-            &name,
-            &bytes,
-            (cluster, segment.number),
-            at == last,
-            |index, op, payload| {
+        let contents =
+            Segment { name: &name, bytes: &bytes, first_index: segment.number, is_last: position == last };
+        let end = contents.read(cluster, |index, op, payload| {
                 // A record may overwrite entries that an earlier leader appended.
                 while records.pop_if(|record| record.0 >= index).is_some() {}
-                let next = records.last().map_or(known, |record| record.0) + 1;
+                let next = records.last().map_or(checkpoint_index, |record| record.0) + 1;
                 if index > next {
                     bail!(
                         "{name} continues at record {index}, but record {next} is missing; restore the log files in between"
                     );
                 }
-                read_record(index, op, payload).map_err(|why| anyhow!("{name}: {why}"))?;
+                read_record(index, op, payload).map_err(|reason| anyhow!("{name}: {reason}"))?;
                 if index == next {
                     records.push((index, op, payload.to_vec()));
                 }
                 Ok(())
             },
         )?;
-        let mut copied = create(&segment.path, to)?;
-        copied.write_all(&bytes[..end]).with_context(|| to.display().to_string())?;
-        finish(&copied, &segment.file)?;
+        let mut target = create_copy(&segment.path, to)?;
+        target.write_all(&bytes[..end]).with_context(|| to.display().to_string())?;
+        finish_copy(&target, &segment.file)?;
     }
     for (index, op, payload) in records {
-        catalog.apply(&read_record(index, op, &payload).map_err(|why| anyhow!(why))?);
+        catalog.apply(&read_record(index, op, &payload).map_err(|reason| anyhow!(reason))?);
     }
     let has_certificate_authority = copy_certificate_authority(from, to)?;
     // Copy the identity file last: no master starts on a directory without it.
-    let identity = File::open(from.join(IDENTITY))?;
-    let mut copied = create(Path::new(IDENTITY), to)?;
-    std::io::copy(&mut &identity, &mut copied).with_context(|| to.display().to_string())?;
-    finish(&copied, &identity)?;
+    let identity = File::open(from.join(IDENTITY_FILE))?;
+    let mut target = create_copy(Path::new(IDENTITY_FILE), to)?;
+    std::io::copy(&mut &identity, &mut target).with_context(|| to.display().to_string())?;
+    finish_copy(&target, &identity)?;
     File::open(to)?.sync_all()?;
     let counts = catalog.counts();
-    let what = format!(
+    let description = format!(
         "{} files, {} directories and {} chunks of {cluster}, up to record {}; every checksum was verified",
         counts.files,
         counts.directories,
         counts.chunks,
         catalog.applied()
     );
-    let masters = catalog.masters().values().map(|seat| seat.address.0.to_string()).collect();
-    Ok(Copied { what, has_members: catalog.has_members(), has_certificate_authority, masters })
+    let masters = catalog.masters().values().map(|master| master.address.0.to_string()).collect();
+    Ok(BackupSummary {
+        description,
+        has_principals: catalog.has_members(),
+        has_certificate_authority,
+        masters,
+    })
 }
 
 /// Copies the certificate authority, if there is one, and returns whether it did. Its key can admit any
@@ -194,28 +206,28 @@ fn copy_certificate_authority(from: &Path, to: &Path) -> Result<bool> {
         Err(error) => return Err(error).with_context(|| path.display().to_string()),
     };
     let path = to.join(CA_FILE);
-    let copied = File::options().write(true).create_new(true).mode(0o600).open(&path);
-    let mut copied = copied.with_context(|| path.display().to_string())?;
-    std::io::copy(&mut &original, &mut copied).with_context(|| path.display().to_string())?;
-    finish(&copied, &original)?;
+    let target = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let mut target = target.with_context(|| path.display().to_string())?;
+    std::io::copy(&mut &original, &mut target).with_context(|| path.display().to_string())?;
+    finish_copy(&target, &original)?;
     Ok(true)
 }
 
 /// Creates a file in `to` with the same name as `original`.
-fn create(original: &Path, to: &Path) -> Result<File> {
+fn create_copy(original: &Path, to: &Path) -> Result<File> {
     let path = to.join(original.file_name().unwrap_or_default());
     File::create_new(&path).with_context(|| path.display().to_string())
 }
 
 /// Gives a copy the owner and mode of the original, and syncs it.
-fn finish(copied: &File, original: &File) -> Result<()> {
+fn finish_copy(target: &File, original: &File) -> Result<()> {
     let owner = original.metadata()?;
-    copied.set_permissions(Permissions::from_mode(owner.mode() & 0o7777))?;
-    give(copied, &owner);
-    copied.sync_all().context("cannot sync the copy to disk")
+    target.set_permissions(Permissions::from_mode(owner.mode() & 0o7777))?;
+    copy_owner(target, &owner);
+    target.sync_all().context("cannot sync the copy to disk")
 }
 
-fn give(file: &File, owner: &fs::Metadata) {
+fn copy_owner(file: &File, owner: &fs::Metadata) {
     // Only root can change the owner. Other users keep ownership of their copy.
     let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
 }

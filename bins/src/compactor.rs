@@ -11,8 +11,9 @@ use runtime_real::client::Cluster;
 pub(crate) async fn run(address: String, membership: Membership) {
     let cluster =
         Cluster::builder().masters([&address]).identity(cairn_common::root()).known_as(membership).connect();
-    let (mut compactor, mut pause, mut was_working) =
-        (Compactor::default(), Compactor::RETRY_INTERVAL, false);
+    let mut compactor = Compactor::default();
+    let mut pause = Compactor::RETRY_INTERVAL;
+    let mut was_working = false;
     loop {
         tokio::time::sleep(Duration::from_millis(pause.as_ms())).await;
         let result = compactor.step(&cluster, Address::new(&address)).await;

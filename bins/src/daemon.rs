@@ -11,17 +11,17 @@ use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, LogFo
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
 use rustix::fs::Mode;
 
-use crate::authority::pasted;
+use crate::authority::read_invitation;
 use crate::compactor;
 use crate::gateway::GatewayArgs;
 use crate::inspect::MasterTool;
 use crate::log::Log;
-use crate::process::{end_with, shutdown_signal, write_ports};
+use crate::process::{exit_with_parent, shutdown_signal, write_ports};
 use crate::settings::Settings;
 
 /// Flags common to both daemons.
 #[derive(Debug, Default, PartialEq, Args)]
-struct Common {
+struct CommonArgs {
     /// Configuration file (YAML); flags override it.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -55,21 +55,21 @@ struct Common {
     end_with_parent: Option<i32>,
 }
 
-impl Common {
+impl CommonArgs {
     /// Applies these flags on top of the configuration.
     fn apply(&self, options: CommonOptions<'_>) {
         *options.require_formatted |= self.require_formatted;
-        set(options.http_listen, self.http_listen.clone());
+        override_with(options.http_listen, self.http_listen.clone());
         *options.insecure_any_interface |= self.insecure_any_interface;
         *options.http_any_interface |= self.http_any_interface;
-        set(options.log_format, self.log_format.map(Into::into));
-        set(options.log_filter, self.log_filter.clone());
+        override_with(options.log_format, self.log_format.map(Into::into));
+        override_with(options.log_filter, self.log_filter.clone());
     }
 
     /// Initializes logging, and ties the process to its parent if requested.
-    fn begin(&self, settings: &Settings) -> Result<Log> {
-        let log = Log::begin(settings.log_format, &settings.log_filter)?;
-        self.end_with_parent.map_or(Ok(()), end_with)?;
+    fn init_process(&self, settings: &Settings) -> Result<Log> {
+        let log = Log::init(settings.log_format, &settings.log_filter)?;
+        self.end_with_parent.map_or(Ok(()), exit_with_parent)?;
         Ok(log)
     }
 }
@@ -116,26 +116,26 @@ pub struct MasterArgs {
     /// Run a secure cluster: require mutual TLS, and allow listening on any interface. Run `cairn-master
     /// secure` first.
     #[arg(long = "secure", visible_alias = "closed")]
-    closed: bool,
+    secure: bool,
     /// Accept the directory as a restored backup, giving up all later changes, and exit. Then start the
     /// master normally.
     #[arg(long)]
     accept_backup: bool,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 impl MasterArgs {
     /// Loads the configuration and applies the master-specific flags.
     pub(crate) fn options(&self) -> Result<MasterOptions> {
         let mut options = load(self.common.config.as_deref(), MasterOptions::load)?;
-        set(&mut options.data, self.data.clone());
-        set(&mut options.listen, self.listen.clone());
-        set(&mut options.advertise, self.advertise.clone());
-        set(&mut options.masters, Some(self.masters.clone()).filter(|masters| !masters.is_empty()));
+        override_with(&mut options.data, self.data.clone());
+        override_with(&mut options.listen, self.listen.clone());
+        override_with(&mut options.advertise, self.advertise.clone());
+        override_with(&mut options.masters, Some(self.masters.clone()).filter(|masters| !masters.is_empty()));
         options.join |= self.join;
         options.new_cluster = self.new_cluster;
-        options.closed |= self.closed;
+        options.closed |= self.secure;
         options.accept_backup = self.accept_backup;
         // Accepting a backup must never create a new cluster.
         options.require_formatted |= self.accept_backup;
@@ -165,18 +165,18 @@ pub struct ChunkserverArgs {
     #[arg(long, value_name = "INVITATION")]
     join: Option<String>,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 impl ChunkserverArgs {
     /// Loads the configuration and applies the chunkserver-specific flags.
     fn options(&self) -> Result<ChunkserverOptions> {
         let mut options = load(self.common.config.as_deref(), ChunkserverOptions::load)?;
-        set(&mut options.data, Some(self.data.clone()).filter(|data| !data.is_empty()));
-        set(&mut options.listen, self.listen.clone());
-        set(&mut options.masters, Some(self.master.clone()).filter(|masters| !masters.is_empty()));
-        set(&mut options.rack, self.rack.clone());
-        set(&mut options.advertise, self.advertise.clone());
+        override_with(&mut options.data, Some(self.data.clone()).filter(|data| !data.is_empty()));
+        override_with(&mut options.listen, self.listen.clone());
+        override_with(&mut options.masters, Some(self.master.clone()).filter(|masters| !masters.is_empty()));
+        override_with(&mut options.rack, self.rack.clone());
+        override_with(&mut options.advertise, self.advertise.clone());
         options.invitation = self.join.clone();
         Ok(options)
     }
@@ -188,8 +188,8 @@ pub enum ChunkserverTool {
     /// Join a secure cluster and exit, for a chunkserver that a service manager starts.
     Join {
         /// The invitation printed by `cairn invite servers`; `-` reads it from standard input.
-        #[arg(required = true)]
-        line: Vec<String>,
+        #[arg(required = true, value_name = "LINE")]
+        invitation: Vec<String>,
     },
 }
 
@@ -229,18 +229,18 @@ pub async fn start_master(options: MasterOptions) -> Result<Handle, StartError> 
 /// # Errors
 /// Returns a message for the operator, with exit code 2 if the master could not start.
 pub fn run_master(args: MasterArgs) -> Result<()> {
-    let read = || {
+    let load_options = || {
         let mut options = args.options()?;
         args.common.apply(options.common());
         Ok((Settings::new(options.clone(), MasterOptions::common)?, options))
     };
-    let (settings, options) = read()?;
-    let log = args.common.begin(&settings)?;
+    let (settings, options) = load_options()?;
+    let log = args.common.init_process(&settings)?;
     if args.common.check {
         return check(MasterDaemon::check(&options));
     }
-    let again = || settings.read_again(&log, read().map(|(settings, _)| settings));
-    serve(start_master(options), args.common.ports_file.as_deref(), again)
+    let reload = || settings.reload(&log, load_options().map(|(settings, _)| settings));
+    serve(start_master(options), args.common.ports_file.as_deref(), reload)
 }
 
 /// Runs a chunkserver until SIGINT or SIGTERM.
@@ -248,30 +248,30 @@ pub fn run_master(args: MasterArgs) -> Result<()> {
 /// # Errors
 /// Returns a message for the operator, with exit code 2 if the chunkserver could not start.
 pub fn run_chunkserver(args: ChunkserverArgs) -> Result<()> {
-    let read = || {
+    let load_options = || {
         let mut options = args.options()?;
         args.common.apply(options.common());
         Ok((Settings::new(options.clone(), ChunkserverOptions::common)?, options))
     };
-    let (settings, options) = read()?;
-    let log = args.common.begin(&settings)?;
+    let (settings, options) = load_options()?;
+    let log = args.common.init_process(&settings)?;
     if args.common.check {
         return check(check_chunkserver(&options));
     }
-    check_reach(&options).map_err(usage)?;
-    let again = || settings.read_again(&log, read().map(|(settings, _)| settings));
-    serve(async move { ChunkserverDaemon::start(options).await }, args.common.ports_file.as_deref(), again)
+    check_listen_addresses(&options).map_err(usage)?;
+    let reload = || settings.reload(&log, load_options().map(|(settings, _)| settings));
+    serve(async move { ChunkserverDaemon::start(options).await }, args.common.ports_file.as_deref(), reload)
 }
 
 /// Validates a chunkserver's configuration, without opening data or binding ports.
 pub async fn check_chunkserver(options: &ChunkserverOptions) -> Result<(), StartError> {
-    check_reach(options)?;
+    check_listen_addresses(options)?;
     ChunkserverDaemon::check(options).await
 }
 
 /// Checks that non-loopback listen addresses are allowed, which depends on whether the chunkserver has joined
 /// a secure cluster.
-fn check_reach(options: &ChunkserverOptions) -> Result<(), ConfigError> {
+fn check_listen_addresses(options: &ChunkserverOptions) -> Result<(), ConfigError> {
     let has_joined = options.data.iter().any(|volume| volume.join(IDENTITY).exists());
     options.check_reach(has_joined || options.invitation.is_some())
 }
@@ -280,9 +280,9 @@ fn check_reach(options: &ChunkserverOptions) -> Result<(), ConfigError> {
 ///
 /// # Errors
 /// Returns a message for the operator.
-pub fn join_volumes(args: ChunkserverArgs, line: &[String]) -> Result<()> {
+pub fn join_volumes(args: ChunkserverArgs, invitation: &[String]) -> Result<()> {
     let mut options = args.options()?;
-    options.invitation = Some(pasted(line)?);
+    options.invitation = Some(read_invitation(invitation)?);
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let server = runtime.block_on(ChunkserverDaemon::join(options)).map_err(usage)?;
@@ -298,15 +298,15 @@ fn load<T: Default>(file: Option<&Path>, load: fn(&Path) -> Result<T, ConfigErro
 }
 
 /// Runs the configuration check `found`, and prints its result.
-fn check(found: impl Future<Output = Result<(), StartError>>) -> Result<()> {
+fn check(validation: impl Future<Output = Result<(), StartError>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(found).map_err(usage)?;
+    runtime.block_on(validation).map_err(usage)?;
     writeln!(std::io::stdout(), "The configuration is valid.").context("writing to standard output")
 }
 
-fn set<T>(option: &mut T, given: Option<T>) {
-    if let Some(given) = given {
-        *option = given;
+fn override_with<T>(option: &mut T, value: Option<T>) {
+    if let Some(value) = value {
+        *option = value;
     }
 }
 
@@ -314,14 +314,14 @@ fn set<T>(option: &mut T, given: Option<T>) {
 fn serve(
     start: impl Future<Output = Result<Handle, StartError>>,
     ports: Option<&Path>,
-    again: impl Fn(),
+    reload: impl Fn(),
 ) -> Result<()> {
     // User data must stay private, whatever the mode of the data directory.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let handle = start.await.map_err(usage)?;
-        let signal = shutdown_signal(again)?;
+        let signal = shutdown_signal(reload)?;
         if let Some(file) = ports {
             write_ports(handle.address(), handle.http_address(), file)?;
         }

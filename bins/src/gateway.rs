@@ -15,7 +15,7 @@ use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
 use tokio::net::TcpListener;
 
-use crate::process::{end_with, shutdown_signal, write_ports};
+use crate::process::{exit_with_parent, shutdown_signal, write_ports};
 
 /// Entry point of `cairn-gateway`: parses its flags, and serves S3 and the monitoring endpoints until a
 /// signal arrives.
@@ -93,7 +93,7 @@ const BULK_WINDOW_BYTES: u64 = 8 * 1024 * 1024;
 pub fn run_gateway(args: GatewayArgs) -> Result<()> {
     runtime_real::log::init(runtime_real::log::LogFormat::Text, &args.log_filter).map_err(usage)?;
     if let Some(parent) = args.end_with_parent {
-        end_with(parent)?;
+        exit_with_parent(parent)?;
     }
     let identity = std::env::var_os("CAIRN_IDENTITY").map(PathBuf::from);
     let mut options = runtime_real::client::membership::options(identity.as_deref()).map_err(usage)?;
@@ -107,9 +107,9 @@ pub fn run_gateway(args: GatewayArgs) -> Result<()> {
     runtime.block_on(serve(args, options))
 }
 
-async fn bind(key: &str, listen: &str) -> Result<TcpListener> {
-    let refused = |error| usage(format!("{key}: can't listen on {listen}: {error}"));
-    TcpListener::bind(listen).await.map_err(refused)
+async fn bind(flag: &str, listen: &str) -> Result<TcpListener> {
+    let bind_error = |error| usage(format!("{flag}: can't listen on {listen}: {error}"));
+    TcpListener::bind(listen).await.map_err(bind_error)
 }
 
 async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
@@ -126,7 +126,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     };
     let client = || with_window(WINDOW_BYTES);
     let cluster = client().connect();
-    let lagging =
+    let stale_client =
         args.stale.filter(|ms| *ms > 0).map(|ms| client().stale(Duration::from_millis(ms)).connect());
     let gateway_options =
         GatewayOptions { cluster: cluster.clone(), root: args.root, origins: args.allow_origin };
@@ -137,18 +137,18 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     controls.trusted_proxies = args.trusted_proxy;
     controls.staging_bytes = args.staging_bytes.0;
     controls.day_ms = args.lifecycle_day.unwrap_or(controls.day_ms);
-    let gateway = Gateway::start_with(listener, gateway_options, serving, lagging, controls).await.map_err(
-        |error| match error {
+    let gateway = Gateway::start_with(listener, gateway_options, serving, stale_client, controls)
+        .await
+        .map_err(|error| match error {
             GatewayError::Domain(_) => usage(format!("--domain: {error}")),
             error => anyhow::Error::from(error),
-        },
-    )?;
+        })?;
     let gateway = Arc::new(gateway);
     let address = gateway.address();
     tracing::info!("S3 is served on http://{address}");
     let http_address = http.as_ref().map(TcpListener::local_addr).transpose()?;
     if let Some(http) = http {
-        tokio::spawn(axum::serve(http, pages(gateway.clone(), cluster)).into_future());
+        tokio::spawn(axum::serve(http, monitoring_routes(gateway.clone(), cluster)).into_future());
     }
     let signal = shutdown_signal(|| tracing::info!("SIGHUP: there is no configuration to reload"))?;
     if let Some(file) = args.ports_file {
@@ -160,7 +160,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
 }
 
 /// Returns the routes for `/health` and `/metrics`.
-fn pages(gateway: Arc<Gateway>, cluster: Cluster) -> axum::Router {
+fn monitoring_routes(gateway: Arc<Gateway>, cluster: Cluster) -> axum::Router {
     use axum::http::StatusCode;
     use axum::routing::get;
     let health = move || {

@@ -22,19 +22,18 @@ use crate::authority::SecureArgs;
 use crate::daemon::MasterArgs;
 use crate::{audit, authority, backup};
 
-/// Read size, in bytes.
-const PIECE: usize = 1024 * 1024;
+const READ_BYTES: usize = 1024 * 1024;
 /// The file that holds the cluster ID.
-pub(crate) const IDENTITY: &str = "cairn-master";
+pub(crate) const IDENTITY_FILE: &str = "cairn-master";
 
 /// Tools for a master's directory. They are safe while the master runs, and only `secure` modifies the
 /// directory.
 #[derive(Debug, Subcommand)]
 pub enum MasterTool {
     /// Print the files and directories of the newest checkpoint, and verify it.
-    Image(Inspected),
+    Image(InspectArgs),
     /// Print the operation log, and verify it.
-    Log(Inspected),
+    Log(InspectArgs),
     /// Print the audit trail: changes by user, and admitted and rejected peers.
     Audit {
         /// The master's directory [default: the one from --data or --config].
@@ -65,7 +64,7 @@ pub enum MasterTool {
 
 /// Arguments of `image` and `log`.
 #[derive(Debug, clap::Args)]
-pub struct Inspected {
+pub struct InspectArgs {
     /// The master's directory.
     dir: PathBuf,
     /// Print one JSON object per line, with more detail.
@@ -81,107 +80,118 @@ pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
     }
     let options = args.options()?;
     let mut out = BufWriter::new(std::io::stdout().lock());
-    let done = match tool {
-        MasterTool::Image(what) => image(&mut out, what),
-        MasterTool::Log(what) => log(&mut out, what),
+    let result = match tool {
+        MasterTool::Image(inspect_args) => print_checkpoint(&mut out, inspect_args),
+        MasterTool::Log(inspect_args) => print_log(&mut out, inspect_args),
         MasterTool::Audit { dir, json } => {
             audit::audit(&mut out, dir.as_deref().unwrap_or(&options.data), *json)
         }
         MasterTool::Secure(args) => authority::secure(&mut out, &options, args),
         MasterTool::Backup { dir, backup } => backup::copy(dir, backup)
-            .and_then(|copy| Ok(writeln!(out, "{}: {}", backup.display(), copy.what)?)),
+            .and_then(|copy| Ok(writeln!(out, "{}: {}", backup.display(), copy.description)?)),
         MasterTool::Restore { backup, dir } => backup::copy(backup, dir).and_then(|copy| {
-            Ok(writeln!(out, "{}: {}\n{}", dir.display(), copy.what, copy.next_steps(dir))?)
+            Ok(writeln!(out, "{}: {}\n{}", dir.display(), copy.description, copy.next_steps(dir))?)
         }),
     };
-    let done = done.and_then(|()| Ok(out.flush()?));
-    match done {
+    let result = result.and_then(|()| Ok(out.flush()?));
+    match result {
         // The reader closed the pipe, which is not an error.
         Err(error)
             if error.downcast_ref::<std::io::Error>().is_some_and(|e| e.kind() == ErrorKind::BrokenPipe) =>
         {
             Ok(())
         }
-        done => done,
+        result => result,
     }
 }
 
 /// Prints a notice to standard error.
-pub(crate) fn tell(text: &str) {
+pub(crate) fn print_notice(text: &str) {
     // Standard error may be closed.
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Returns the files in `dir` whose names `number` can parse, sorted by that number.
-pub(crate) fn files(dir: &Path, number: impl Fn(&str) -> Option<u64>) -> Result<Vec<(u64, PathBuf)>> {
+pub(crate) fn numbered_files(
+    dir: &Path,
+    number: impl Fn(&str) -> Option<u64>,
+) -> Result<Vec<(u64, PathBuf)>> {
     let entries = std::fs::read_dir(dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;
-    let mut found = Vec::new();
+    let mut files = Vec::new();
     for entry in entries {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        found.extend(number(name).map(|number| (number, path.clone())));
+        files.extend(number(name).map(|number| (number, path.clone())));
     }
-    found.sort_unstable();
-    Ok(found)
+    files.sort_unstable();
+    Ok(files)
 }
 
-pub(crate) fn cluster(dir: &Path) -> Result<ClusterId> {
-    let path = dir.join(IDENTITY);
+pub(crate) fn read_cluster_id(dir: &Path) -> Result<ClusterId> {
+    let path = dir.join(IDENTITY_FILE);
     let bytes = std::fs::read(&path)
         .map_err(|error| usage(format!("{}: {error}; specify the directory of a master", path.display())))?;
-    identity::decode(&bytes).map_err(|why| usage(format!("{} {why}", path.display())))
+    identity::decode(&bytes).map_err(|reason| usage(format!("{} {reason}", path.display())))
 }
 
 /// Loads the catalog from the checkpoint at log index `index`. The inner error describes corruption.
-pub(crate) fn load(
+pub(crate) fn load_checkpoint(
     file: &mut File,
     cluster: ClusterId,
     index: u64,
 ) -> std::io::Result<Result<Catalog, String>> {
     let mut reader = CheckpointReader::new(cluster, index);
-    let mut piece = vec![0; PIECE];
+    let mut buffer = vec![0; READ_BYTES];
     loop {
-        let length = file.read(&mut piece)?;
+        let length = file.read(&mut buffer)?;
         if length == 0 {
             return Ok(reader.finish());
         }
-        if let Err(why) = reader.feed(&piece[..length]) {
-            return Ok(Err(why));
+        if let Err(reason) = reader.feed(&buffer[..length]) {
+            return Ok(Err(reason));
         }
     }
 }
 
-fn image(out: &mut impl Write, what: &Inspected) -> Result<()> {
-    let cluster = cluster(&what.dir)?;
-    let Some((index, path)) = files(&what.dir, checkpoint::index)?.pop() else {
-        bail!("{} has no checkpoint yet; `cairn-master log` prints everything", what.dir.display());
+fn print_checkpoint(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
+    let cluster = read_cluster_id(&args.dir)?;
+    let Some((index, path)) = numbered_files(&args.dir, checkpoint::index)?.pop() else {
+        bail!("{} has no checkpoint yet; `cairn-master log` prints everything", args.dir.display());
     };
-    let damaged = |why: String| {
-        anyhow!("{} is damaged: {why}; at startup, the master uses the previous checkpoint", path.display())
+    let damaged = |reason: String| {
+        anyhow!(
+            "{} is damaged: {reason}; at startup, the master uses the previous checkpoint",
+            path.display()
+        )
     };
-    let loaded = File::open(&path).and_then(|mut file| load(&mut file, cluster, index));
+    let loaded = File::open(&path).and_then(|mut file| load_checkpoint(&mut file, cluster, index));
     let catalog = loaded.with_context(|| path.display().to_string())?.map_err(damaged)?;
     let root = Identity { user: "root".into(), groups: Vec::new() };
-    let mut due = vec![String::new()];
-    while let Some(directory) = due.pop() {
-        let (at, mut after) = (if directory.is_empty() { "/" } else { &directory }, None);
+    let mut pending = vec![String::new()];
+    while let Some(directory) = pending.pop() {
+        let listed_path = if directory.is_empty() { "/" } else { &directory };
+        let mut after = None;
         loop {
-            let (page, more) = catalog.list(&root, at, after.as_deref(), 1_000)?;
+            let (page, has_more) = catalog.list(&root, listed_path, after.as_deref(), 1_000)?;
             for status in &page {
                 let path = format!("{directory}/{}", status.path);
-                entry(out, &catalog, &root, &path, status, what.json)?;
+                if args.json {
+                    writeln!(out, "{}", entry_json(&catalog, &root, &path, status)?)?;
+                } else {
+                    writeln!(out, "{}", entry_text(&path, status))?;
+                }
                 if status.directory {
-                    due.push(path);
+                    pending.push(path);
                 }
             }
             after = page.last().map(|status| status.path.clone());
-            if !more {
+            if !has_more {
                 break;
             }
         }
     }
     let counts = catalog.counts();
-    tell(&format!(
+    print_notice(&format!(
         "{}: verified; {} files, {} directories and {} chunks of {cluster} after record {index}",
         path.display(),
         counts.files,
@@ -191,28 +201,27 @@ fn image(out: &mut impl Write, what: &Inspected) -> Result<()> {
     Ok(())
 }
 
-fn entry(
-    out: &mut impl Write,
-    catalog: &Catalog,
-    root: &Identity,
-    path: &str,
-    status: &FileStatus,
-    json: bool,
-) -> Result<()> {
-    if json {
-        let plan =
-            if status.directory { None } else { Some(catalog.plan(root, path, 0, u64::MAX, usize::MAX)?) };
-        let chunk = |extent: &cairn_core::message::ExtentPlan| json!({ "chunk": extent.chunk.chunk.0, "offset": extent.chunk_offset, "length": extent.length, "crc": extent.chunk.crc });
-        let extents = plan.map(|plan| plan.extents.iter().map(chunk).collect::<Vec<_>>());
-        let line = json!({
-            "path": path, "directory": status.directory, "length": status.length, "mode": status.mode, "owner": status.owner,
-            "group": status.group, "modified": status.modified.0, "replication": status.replication, "extents": extents,
-        });
-        return Ok(writeln!(out, "{line}")?);
-    }
+fn entry_json(catalog: &Catalog, root: &Identity, path: &str, status: &FileStatus) -> Result<Value> {
+    let plan =
+        if status.directory { None } else { Some(catalog.plan(root, path, 0, u64::MAX, usize::MAX)?) };
+    let chunk = |extent: &cairn_core::message::ExtentPlan| {
+        json!({
+            "chunk": extent.chunk.chunk.0, "offset": extent.chunk_offset, "length": extent.length,
+            "crc": extent.chunk.crc,
+        })
+    };
+    let extents = plan.map(|plan| plan.extents.iter().map(chunk).collect::<Vec<_>>());
+    Ok(json!({
+        "path": path, "directory": status.directory, "length": status.length, "mode": status.mode,
+        "owner": status.owner, "group": status.group, "modified": status.modified.0,
+        "replication": status.replication, "extents": extents,
+    }))
+}
+
+fn entry_text(path: &str, status: &FileStatus) -> String {
     let kind = if status.directory { 'd' } else { '-' };
     let (owner, group) = (escaped(&status.owner), escaped(&status.group));
-    Ok(writeln!(out, "{kind} {:04o} {owner}:{group} {:>12} {}", status.mode, status.length, escaped(path))?)
+    format!("{kind} {:04o} {owner}:{group} {:>12} {}", status.mode, status.length, escaped(path))
 }
 
 /// Converts a change to JSON. A creation mode that encodes a umask becomes the keys `mode` and `umask`.
@@ -241,19 +250,19 @@ pub(crate) fn change_json(change: &Change) -> Result<Value> {
     Ok(value)
 }
 
-fn log(out: &mut impl Write, what: &Inspected) -> Result<()> {
-    let cluster = cluster(&what.dir)?;
+fn print_log(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
+    let cluster = read_cluster_id(&args.dir)?;
     let mut records = 0;
-    let segments = read_log(&what.dir, cluster, |index, Command { origin, at, change, .. }| {
+    let segments = read_log(&args.dir, cluster, |index, Command { origin, at, change, .. }| {
         records += 1;
-        let line = match what.json {
+        let line = match args.json {
             true => json!({ "index": index, "at": at.0, "origin": origin, "change": change_json(&change)? })
                 .to_string(),
             false => format!("{index} {} {change:?}", at.0),
         };
         Ok(writeln!(out, "{line}")?)
     })?;
-    tell(&format!("{}: verified; {records} records in {} files", what.dir.display(), segments.len()));
+    print_notice(&format!("{}: verified; {records} records in {} files", args.dir.display(), segments.len()));
     Ok(())
 }
 
@@ -262,44 +271,59 @@ fn log(out: &mut impl Write, what: &Inspected) -> Result<()> {
 pub(crate) fn read_log(
     dir: &Path,
     cluster: ClusterId,
-    mut take: impl FnMut(u64, Command) -> Result<()>,
+    mut on_record: impl FnMut(u64, Command) -> Result<()>,
 ) -> Result<Vec<(u64, PathBuf)>> {
-    let segments = files(dir, segment_index)?;
+    let segments = numbered_files(dir, segment_index)?;
     for (number, (first, path)) in segments.iter().enumerate() {
         let name = path.display().to_string();
         let bytes = std::fs::read(path).with_context(|| name.clone())?;
         let is_last = number + 1 == segments.len();
-        read_segment(&name, &bytes, (cluster, *first), is_last, |index, op, payload| {
-            take(index, Command::decode(op, payload).with_context(|| format!("{name}, record {index}"))?)
-        })?;
+        Segment { name: &name, bytes: &bytes, first_index: *first, is_last }.read(
+            cluster,
+            |index, op, payload| {
+                on_record(
+                    index,
+                    Command::decode(op, payload).with_context(|| format!("{name}, record {index}"))?,
+                )
+            },
+        )?;
     }
     Ok(segments)
 }
 
-/// Reads a log segment that must belong to `cluster` and start at index `first`. Returns the end offset of
-/// its complete records: the last segment may be truncated by a crash, or still being written.
-pub(crate) fn read_segment(
-    name: &str,
-    bytes: &[u8],
-    (cluster, first): (ClusterId, u64),
-    is_last: bool,
-    mut take: impl FnMut(u64, u8, &[u8]) -> Result<()>,
-) -> Result<usize> {
-    check_segment(bytes, cluster, first).map_err(|why| anyhow!("{name} at byte 0: {why}"))?;
-    let mut scan = Scan::new(first);
-    scan.feed(&bytes[HEADER_BYTES as usize..]);
-    let end = scan.finish();
-    while let Some((index, op, payload)) = scan.next_record() {
-        take(index, op, &payload)?;
+/// The contents of one file of the operation log.
+pub(crate) struct Segment<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) bytes: &'a [u8],
+    pub(crate) first_index: u64,
+    /// The last segment may be truncated by a crash, or still being written.
+    pub(crate) is_last: bool,
+}
+
+impl Segment<'_> {
+    /// Passes each record's index, op code and payload to `on_record`. Returns the end offset of the complete records.
+    pub(crate) fn read(
+        self,
+        cluster: ClusterId,
+        mut on_record: impl FnMut(u64, u8, &[u8]) -> Result<()>,
+    ) -> Result<usize> {
+        let Segment { name, bytes, first_index, is_last } = self;
+        check_segment(bytes, cluster, first_index).map_err(|reason| anyhow!("{name} at byte 0: {reason}"))?;
+        let mut scan = Scan::new(first_index);
+        scan.feed(&bytes[HEADER_BYTES as usize..]);
+        let end = scan.finish();
+        while let Some((index, op, payload)) = scan.next_record() {
+            on_record(index, op, &payload)?;
+        }
+        let end = end.map_err(|damage| anyhow!("{name} is {damage}; restore it from a backup"))?;
+        if end.torn > 0 && !is_last {
+            bail!("{name} is damaged at byte {}; restore it from a backup", end.valid_end);
+        } else if end.torn > 0 {
+            print_notice(&format!(
+                "{name}: the last {} bytes are still being written, or were truncated by a crash",
+                end.torn
+            ));
+        }
+        Ok(end.valid_end as usize)
     }
-    let end = end.map_err(|damage| anyhow!("{name} is {damage}; restore it from a backup"))?;
-    if end.torn > 0 && !is_last {
-        bail!("{name} is damaged at byte {}; restore it from a backup", end.valid_end);
-    } else if end.torn > 0 {
-        tell(&format!(
-            "{name}: the last {} bytes are still being written, or were truncated by a crash",
-            end.torn
-        ));
-    }
-    Ok(end.valid_end as usize)
 }

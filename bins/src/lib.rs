@@ -11,7 +11,7 @@ mod log;
 mod process;
 mod settings;
 
-pub use authority::pasted;
+pub use authority::read_invitation;
 pub use daemon::{
     ChunkserverArgs, ChunkserverTool, MasterArgs, check_chunkserver, commands, join_volumes, run_chunkserver,
     run_master, start_master,

@@ -20,18 +20,19 @@ pub(crate) struct Log {
 
 impl Log {
     /// Initializes logging. If the process already has a subscriber, that one stays in effect.
-    pub(crate) fn begin(format: LogFormat, filter: &str) -> Result<Log> {
-        let (filtered, handle) = reload::Layer::new(EnvFilter::new("off"));
+    pub(crate) fn init(format: LogFormat, filter: &str) -> Result<Log> {
+        let (filter_layer, handle) = reload::Layer::new(EnvFilter::new("off"));
         let log = Log { filter: handle, is_json: Arc::default() };
         // Install both layers now: a layer added later could not format the spans that are already open.
-        let (for_people, for_programs) = (log.is_json.clone(), log.is_json.clone());
+        let (json_for_text_layer, json_for_json_layer) = (log.is_json.clone(), log.is_json.clone());
         let text = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
-        let text =
-            text.with_target(false).with_filter(dynamic_filter_fn(move |_, _| !for_people.load(Relaxed)));
+        let text = text
+            .with_target(false)
+            .with_filter(dynamic_filter_fn(move |_, _| !json_for_text_layer.load(Relaxed)));
         let json = fmt::layer().with_writer(std::io::stderr).json().flatten_event(true);
-        let json = json.with_filter(dynamic_filter_fn(move |_, _| for_programs.load(Relaxed)));
+        let json = json.with_filter(dynamic_filter_fn(move |_, _| json_for_json_layer.load(Relaxed)));
         // An error means that a subscriber is already installed.
-        let _ = tracing_subscriber::registry().with(filtered).with(text).with(json).try_init();
+        let _ = tracing_subscriber::registry().with(filter_layer).with(text).with(json).try_init();
         log.set(format, filter)?;
         Ok(log)
     }

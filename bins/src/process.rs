@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Makes the kernel kill this process when its parent exits.
-pub(crate) fn end_with(parent: i32) -> Result<()> {
+pub(crate) fn exit_with_parent(parent: i32) -> Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL)).context("setting the parent-death signal")?;
     // The parent may have exited before the signal was set.
     if getppid().map(Pid::as_raw_pid) != Some(parent) {
@@ -27,9 +27,9 @@ pub(crate) fn write_ports(listen: SocketAddr, http: Option<SocketAddr>, file: &P
         .with_context(|| format!("writing {}", file.display()))
 }
 
-/// Installs the signal handlers, and returns a future that waits for SIGINT or SIGTERM and calls `hung_up` on each SIGHUP.
+/// Installs the signal handlers, and returns a future that waits for SIGINT or SIGTERM and calls `on_hangup` on each SIGHUP.
 /// SIGHUP does not stop the daemon, because logrotate and closing terminals send it. Call this before the ports file announces the daemon.
-pub(crate) fn shutdown_signal(mut hung_up: impl FnMut()) -> std::io::Result<impl Future<Output = ()>> {
+pub(crate) fn shutdown_signal(mut on_hangup: impl FnMut()) -> std::io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;
@@ -39,7 +39,7 @@ pub(crate) fn shutdown_signal(mut hung_up: impl FnMut()) -> std::io::Result<impl
                 biased;
                 _ = interrupt.recv() => break "SIGINT",
                 _ = terminate.recv() => break "SIGTERM",
-                _ = hang_up.recv() => hung_up(),
+                _ = hang_up.recv() => on_hangup(),
             }
         };
         tracing::info!("{name}: shutting down gracefully");

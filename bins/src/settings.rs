@@ -23,17 +23,19 @@ impl Settings {
         common: impl Fn(&mut T) -> CommonOptions<'_>,
     ) -> Result<Settings> {
         let log = common(&mut options);
-        let (log_format, log_filter) = (*log.log_format, log.log_filter.clone());
+        let log_format = *log.log_format;
+        let log_filter = log.log_filter.clone();
         let mut others = Map::new();
         flatten("", serde_json::to_value(options)?, &mut others);
         others.retain(|key, _| !matches!(key.as_str(), "log_format" | "log_filter"));
         Ok(Settings { log_format, log_filter, others })
     }
 
-    /// Applies the logging settings of `now`, and logs which other settings have changed.
-    pub(crate) fn read_again(&self, log: &Log, now: Result<Settings>) {
-        let set = now.and_then(|now| log.set(now.log_format, &now.log_filter).map(|()| now));
-        match set.map(|now| self.changed(&now)) {
+    /// Applies the logging settings of `current`, and logs which other settings have changed.
+    pub(crate) fn reload(&self, log: &Log, current: Result<Settings>) {
+        let set =
+            current.and_then(|current| log.set(current.log_format, &current.log_filter).map(|()| current));
+        match set.map(|current| self.changed_keys(&current)) {
             Err(error) => tracing::warn!("SIGHUP: {error:#}; the configuration is unchanged"),
             Ok(changed) if changed.is_empty() => {
                 tracing::info!("SIGHUP: reloaded log_filter and log_format");
@@ -45,8 +47,8 @@ impl Settings {
         }
     }
 
-    fn changed(&self, now: &Settings) -> Vec<&str> {
-        let differs = |(key, value): &(&String, &Value)| now.others.get(*key) != Some(*value);
+    fn changed_keys(&self, current: &Settings) -> Vec<&str> {
+        let differs = |(key, value): &(&String, &Value)| current.others.get(*key) != Some(*value);
         self.others.iter().filter(differs).map(|(key, _)| key.as_str()).collect()
     }
 }
@@ -75,10 +77,10 @@ mod tests {
         let settings = |options: MasterOptions| Settings::new(options, MasterOptions::common).unwrap();
         let started = settings(MasterOptions::default());
         let mut options = MasterOptions { log_filter: "warn".into(), ..MasterOptions::default() };
-        assert_eq!(started.changed(&settings(options.clone())), Vec::<&str>::new());
+        assert_eq!(started.changed_keys(&settings(options.clone())), Vec::<&str>::new());
         options.listen = "127.0.0.1:1".into();
         options.masters = vec!["m1:7400".into()];
         options.tuning.heartbeat_ms += 1;
-        assert_eq!(started.changed(&settings(options)), ["listen", "masters", "tuning.heartbeat_ms"]);
+        assert_eq!(started.changed_keys(&settings(options)), ["listen", "masters", "tuning.heartbeat_ms"]);
     }
 }

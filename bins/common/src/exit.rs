@@ -111,7 +111,7 @@ impl fmt::Display for Exists {
 impl std::error::Error for Exists {}
 
 /// The exit code of a client error.
-pub fn code_of(error: &ClientError) -> Exit {
+pub fn exit_of_client_error(error: &ClientError) -> Exit {
     match error {
         _ if error.reason() == Some(Reason::QuotaExceeded) => Exit::Refused,
         ClientError::Master(master) if master.is_lost_scratch() => Exit::Data,
@@ -145,7 +145,7 @@ pub fn code_of(error: &ClientError) -> Exit {
 }
 
 /// Converts a client error, adding a hint about `-f` if the target exists and `force` is not set.
-pub fn unless_forced(force: bool, error: ClientError) -> anyhow::Error {
+pub fn with_force_hint(force: bool, error: ClientError) -> anyhow::Error {
     match error {
         ClientError::Master(MasterError::AlreadyExists(path)) if !force => {
             Exists { path, hint: "use -f to replace a file" }.into()
@@ -179,7 +179,7 @@ pub fn exit_of(error: &anyhow::Error) -> Exit {
             return Exit::Refused;
         }
         if let Some(client) = cause.downcast_ref::<ClientError>() {
-            return code_of(client);
+            return exit_of_client_error(client);
         }
     }
     Exit::Failed

@@ -14,3 +14,8 @@ use cairn_client::Identity;
 pub fn root() -> Identity {
     Identity { user: "root".into(), groups: vec!["root".into()] }
 }
+
+/// Returns the milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}

@@ -18,7 +18,7 @@ use crate::text::{escaped, escaped_json, escaped_lines, escaped_output};
 
 /// The first error from writing to standard output in a command that continued its work. It is reported at
 /// the end.
-static LOST: OnceLock<std::io::Error> = OnceLock::new();
+static FIRST_WRITE_ERROR: OnceLock<std::io::Error> = OnceLock::new();
 
 /// The output mode of a command.
 #[derive(Clone, Copy, Debug)]
@@ -34,52 +34,52 @@ pub struct Output {
 
 impl Output {
     /// Prints a line to standard output, except with `--json` or `--quiet`.
-    pub fn say(self, text: &str) -> Result<()> {
-        if self.json || self.quiet { Ok(()) } else { self.line(text) }
+    pub fn print_text(self, text: &str) -> Result<()> {
+        if self.json || self.quiet { Ok(()) } else { self.print_line(text) }
     }
 
     /// Prints a result: `value` with `--json`, and otherwise `text`, even with `--quiet`.
-    pub fn result(self, text: &str, value: &Value) -> Result<()> {
-        if self.json { self.line(&value.to_string()) } else { self.line(text) }
+    pub fn print_result(self, text: &str, value: &Value) -> Result<()> {
+        if self.json { self.print_line(&value.to_string()) } else { self.print_line(text) }
     }
 
     /// Prints `value` with `--json`. In text mode, success is silent.
-    pub fn done(self, value: &Value) -> Result<()> {
-        if self.json { self.line(&value.to_string()) } else { Ok(()) }
+    pub fn print_json(self, value: &Value) -> Result<()> {
+        if self.json { self.print_line(&value.to_string()) } else { Ok(()) }
     }
 
     /// Prints a notice to standard error, except with `--quiet`. A failure to print it is ignored.
-    pub fn note(self, text: &str) -> Result<()> {
+    pub fn notice(self, text: &str) -> Result<()> {
         if !self.quiet {
-            self.complain(text);
+            self.print_error(text);
         }
         Ok(())
     }
 
     /// Prints an error that does not end the command.
-    pub fn complain(self, text: &str) {
+    pub fn print_error(self, text: &str) {
         // A failure to write to standard error cannot be reported. The exit code still shows the error.
         let _ = writeln!(std::io::stderr(), "cairn: {}", escaped_lines(text));
     }
 
     /// Writes raw bytes to standard output.
-    pub fn raw(self, bytes: &[u8]) -> Result<()> {
-        self.written(std::io::stdout().lock().write_all(bytes))
+    pub fn print_bytes(self, bytes: &[u8]) -> Result<()> {
+        self.check_write(std::io::stdout().lock().write_all(bytes))
     }
 
-    fn line(self, text: &str) -> Result<()> {
+    fn print_line(self, text: &str) -> Result<()> {
         let mut out = std::io::stdout().lock();
         let text = match (out.is_terminal(), self.json) {
             (true, true) => escaped_json(text),
             (true, false) => escaped_output(text),
             (false, _) => text.into(),
         };
-        self.written(writeln!(out, "{text}"))
+        self.check_write(writeln!(out, "{text}"))
     }
 
     /// Decides whether the result of a write to standard output ends the command.
-    pub fn written(self, written: std::io::Result<()>) -> Result<()> {
-        match written {
+    pub fn check_write(self, write_result: std::io::Result<()>) -> Result<()> {
+        match write_result {
             Ok(()) if self.only_prints && stdout_closed() => {
                 Err(Exit::Failed.because("standard output is closed"))
             }
@@ -89,7 +89,7 @@ impl Output {
             Err(error) if self.only_prints => Err(error.into()),
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
                 // The first error is reported at the end.
-                let _ = LOST.set(error);
+                let _ = FIRST_WRITE_ERROR.set(error);
                 Ok(())
             }
             _ => Ok(()),
@@ -97,8 +97,8 @@ impl Output {
     }
 
     /// Returns the final result of a command. Output that could not be written turns success into failure.
-    pub fn end(result: Result<()>) -> Result<()> {
-        match LOST.get() {
+    pub fn finish(result: Result<()>) -> Result<()> {
+        match FIRST_WRITE_ERROR.get() {
             Some(error) if result.is_ok() => {
                 let text = format!(
                     "the command succeeded, but not all of its output could be written to standard output: {error}"
@@ -129,8 +129,8 @@ impl Output {
     }
 }
 
-/// Formats a table without borders. `right` lists the columns to right-align.
-pub fn table(header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) -> String {
+/// Formats a table without borders. `right_aligned` lists the columns to right-align.
+pub fn table(header: &[&str], rows: Vec<Vec<String>>, right_aligned: &[usize]) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     if !header.is_empty() {
@@ -142,7 +142,7 @@ pub fn table(header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) -> String
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
-    for column in right {
+    for column in right_aligned {
         if let Some(column) = table.column_mut(*column) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -156,7 +156,7 @@ pub fn size(bytes: u64) -> String {
 }
 
 /// Formats the type and mode, such as `drwxr-xr-x`, with `+` at the end if there is an ACL.
-pub fn mode_in(status: &FileStatus) -> String {
+pub fn mode_text(status: &FileStatus) -> String {
     let kind = match status.kind {
         _ if status.directory => 'd',
         FileKind::Regular => '-',
@@ -166,11 +166,11 @@ pub fn mode_in(status: &FileStatus) -> String {
         FileKind::CharDevice => 'c',
         FileKind::BlockDevice => 'b',
     };
-    let more = if status.acl.is_some() || status.default_acl.is_some() { "+" } else { "" };
-    mode_of(kind, permission_bits(status)) + more
+    let acl_marker = if status.acl.is_some() || status.default_acl.is_some() { "+" } else { "" };
+    format_mode(kind, permission_bits(status)) + acl_marker
 }
 
-fn mode_of(kind: char, mode: u16) -> String {
+fn format_mode(kind: char, mode: u16) -> String {
     let mut text = String::from(kind);
     for (shift, special, letter) in [(6, 0o4000, 's'), (3, 0o2000, 's'), (0, 0o1000, 't')] {
         let bits = mode >> shift;
@@ -192,26 +192,26 @@ fn permission_bits(status: &FileStatus) -> u16 {
 }
 
 /// Formats a time in the local time zone, such as `2026-11-20 09:30:00`.
-pub fn time(at: UnixMs) -> String {
-    file_time(at.into())
+pub fn time(instant: UnixMs) -> String {
+    file_time(instant.into())
 }
 
 /// Like [`time`], for a time that may be before 1970.
-pub fn file_time(at: UnixNs) -> String {
-    formatted(at, "%Y-%m-%d %H:%M:%S")
+pub fn file_time(instant: UnixNs) -> String {
+    format_time(instant, "%Y-%m-%d %H:%M:%S")
 }
 
 /// Like [`file_time`], with as many decimals as the time has.
-pub fn precise_time(at: UnixNs) -> String {
-    formatted(at, "%Y-%m-%d %H:%M:%S%.f")
+pub fn precise_time(instant: UnixNs) -> String {
+    format_time(instant, "%Y-%m-%d %H:%M:%S%.f")
 }
 
-fn formatted(at: UnixNs, format: &str) -> String {
-    let time = Local.timestamp_opt(at.seconds, at.nanos).single();
-    time.map_or_else(|| format!("@{}", at.seconds), |time| time.format(format).to_string())
+fn format_time(instant: UnixNs, format: &str) -> String {
+    let time = Local.timestamp_opt(instant.seconds, instant.nanos).single();
+    time.map_or_else(|| format!("@{}", instant.seconds), |time| time.format(format).to_string())
 }
 
-fn type_of(status: &FileStatus) -> &'static str {
+fn type_name(status: &FileStatus) -> &'static str {
     match status.kind {
         _ if status.directory => "directory",
         FileKind::Regular => "file",
@@ -227,7 +227,7 @@ pub fn status_json(status: &FileStatus) -> Value {
     let mut value = json!({
         "path": status.path,
         "id": status.id.0,
-        "type": type_of(status),
+        "type": type_name(status),
         "length": status.length,
         "mode": format!("{:04o}", permission_bits(status)),
         "owner": status.owner,
@@ -258,9 +258,9 @@ mod tests {
 
     #[test]
     fn modes_read_like_ls() {
-        assert_eq!(mode_of('d', 0o1777), "drwxrwxrwt");
-        assert_eq!(mode_of('-', 0o640), "-rw-r-----");
-        assert_eq!(mode_of('d', 0o1770), "drwxrwx--T");
-        assert_eq!(mode_of('-', 0o6670), "-rwSrws---");
+        assert_eq!(format_mode('d', 0o1777), "drwxrwxrwt");
+        assert_eq!(format_mode('-', 0o640), "-rw-r-----");
+        assert_eq!(format_mode('d', 0o1770), "drwxrwx--T");
+        assert_eq!(format_mode('-', 0o6670), "-rwSrws---");
     }
 }

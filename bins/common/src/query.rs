@@ -15,24 +15,24 @@ pub async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> 
 /// Returns all extents of a file, fetching as many plans as needed.
 pub async fn extents(cluster: &Cluster, path: &str, length: u64) -> Result<Vec<ExtentPlan>> {
     let mut extents = Vec::new();
-    let mut at = 0;
-    while at < length {
-        let plan = locate(cluster, path, at, length - at).await?;
+    let mut offset = 0;
+    while offset < length {
+        let plan = locate(cluster, path, offset, length - offset).await?;
         let Some(last) = plan.extents.last() else { break };
-        at = last.file_offset + last.length;
+        offset = last.file_offset + last.length;
         extents.extend(plan.extents);
     }
     Ok(extents)
 }
 
-/// Calls `each` with every page of a directory, in name order.
-pub async fn pages<F>(cluster: &Cluster, path: &str, mut each: F) -> Result<()>
+/// Calls `on_page` with every page of a directory, in name order.
+pub async fn for_each_page<F>(cluster: &Cluster, path: &str, mut on_page: F) -> Result<()>
 where
     F: FnMut(Vec<FileStatus>) -> Result<()>,
 {
     let mut listing = cluster.list(path);
     while let Some(entries) = listing.next_page().await? {
-        each(entries)?;
+        on_page(entries)?;
     }
     Ok(())
 }

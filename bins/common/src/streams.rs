@@ -26,9 +26,9 @@ pub fn stdout_closed() -> bool {
 // SAFETY: functions in this section run once, on the only thread, after the C library is initialized. This
 // one needs nothing else.
 #[unsafe(link_section = ".init_array")]
-static LOOK: extern "C" fn() = look;
+static RECORD_AT_STARTUP: extern "C" fn() = record_closed_streams;
 
-extern "C" fn look() {
+extern "C" fn record_closed_streams() {
     let is_closed = |stream: RawFd| {
         // SAFETY: no other thread exists that could close the descriptor, and it is only used to query
         // whether it is open.

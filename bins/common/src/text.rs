@@ -9,55 +9,55 @@ use cairn_core::name;
 
 /// Shows file names in their printable form, and escapes control characters and bidirectional overrides.
 pub fn escaped(text: &str) -> Cow<'_, str> {
-    printable(text, acts)
+    printable(text, needs_escape)
 }
 
 /// Like [`escaped`], but keeps newlines.
 pub fn escaped_lines(text: &str) -> Cow<'_, str> {
-    printable(text, |c| c != '\n' && acts(c))
+    printable(text, |c| c != '\n' && needs_escape(c))
 }
 
 /// Like [`escaped_lines`], but also keeps tabs, which the output of `getfacl` has.
 pub(crate) fn escaped_output(text: &str) -> Cow<'_, str> {
-    printable(text, |c| !matches!(c, '\n' | '\t') && acts(c))
+    printable(text, |c| !matches!(c, '\n' | '\t') && needs_escape(c))
 }
 
 /// Escapes control characters and bidirectional overrides in one line of JSON, without changing its value.
 pub(crate) fn escaped_json(text: &str) -> Cow<'_, str> {
-    replaced(text, acts)
+    escape_matching(text, needs_escape)
 }
 
 /// Formats a local path for messages.
-pub fn shown(path: &Path) -> String {
+pub fn display_path(path: &Path) -> String {
     escaped(&name::escape(path.as_os_str().as_bytes())).into_owned()
 }
 
-fn printable(text: &str, acts: impl Fn(char) -> bool) -> Cow<'_, str> {
+fn printable(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
     match name::printable(text) {
-        Cow::Borrowed(text) => replaced(text, acts),
-        Cow::Owned(text) => replaced(&text, acts).into_owned().into(),
+        Cow::Borrowed(text) => escape_matching(text, needs_escape),
+        Cow::Owned(text) => escape_matching(&text, needs_escape).into_owned().into(),
     }
 }
 
-fn acts(c: char) -> bool {
+fn needs_escape(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-fn replaced(text: &str, acts: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&acts) {
+fn escape_matching(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&needs_escape) {
         return Cow::Borrowed(text);
     }
-    let mut whole = String::with_capacity(text.len() + 8);
+    let mut result = String::with_capacity(text.len() + 8);
     for c in text.chars() {
         match c {
-            '\n' if acts(c) => whole.push_str("\\n"),
-            '\t' if acts(c) => whole.push_str("\\t"),
-            _ if acts(c) => whole.push_str(&format!("\\u{:04x}", u32::from(c))),
-            _ => whole.push(c),
+            '\n' if needs_escape(c) => result.push_str("\\n"),
+            '\t' if needs_escape(c) => result.push_str("\\t"),
+            _ if needs_escape(c) => result.push_str(&format!("\\u{:04x}", u32::from(c))),
+            _ => result.push(c),
         }
     }
-    Cow::Owned(whole)
+    Cow::Owned(result)
 }
 
 #[cfg(test)]
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn names_are_printable_except_in_json() {
         let path = Path::new(std::ffi::OsStr::from_bytes(b"men\xfa\x1b"));
-        assert_eq!(shown(path), "men%//FA%//1B");
+        assert_eq!(display_path(path), "men%//FA%//1B");
         assert_eq!(escaped_output("men\u{91}FA\t\u{202e}"), "men%//FA\t\\u202e");
         assert_eq!(escaped_json("\"men\u{91}FA\""), "\"men\\u0091FA\"");
     }

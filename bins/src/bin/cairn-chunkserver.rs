@@ -17,9 +17,9 @@ struct Cli {
 
 fn main() -> ExitCode {
     let Cli { tool, args } = Cli::parse();
-    let done = match tool {
-        Some(bins::ChunkserverTool::Join { line }) => bins::join_volumes(args, &line),
+    let result = match tool {
+        Some(bins::ChunkserverTool::Join { invitation }) => bins::join_volumes(args, &invitation),
         None => bins::run_chunkserver(args),
     };
-    cairn_common::exit::finish("cairn-chunkserver", done)
+    cairn_common::exit::finish("cairn-chunkserver", result)
 }

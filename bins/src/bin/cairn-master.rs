@@ -16,9 +16,9 @@ struct Cli {
 
 fn main() -> ExitCode {
     let Cli { tool, args } = Cli::parse();
-    let done = match tool {
+    let result = match tool {
         Some(tool) => bins::run_tool(&tool, args),
         None => bins::run_master(args),
     };
-    cairn_common::exit::finish("cairn-master", done)
+    cairn_common::exit::finish("cairn-master", result)
 }

@@ -1,8 +1,6 @@
 //! Test clusters: `cairn dev` for testing commands, and separate daemons for testing kills and restarts. Each
 //! cluster lives in a temporary directory, uses ephemeral ports, and stops when the test ends.
 
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
-
 use super::*;
 
 /// The default for [`Daemons`]: long enough that a stall of a busy machine does not make the master declare chunkservers dead.
@@ -26,8 +24,13 @@ pub(crate) trait Target: Home {
         command
     }
 
-    fn cairn(&self, arguments: &[&str]) -> Done {
-        self.cairn_command(arguments).done().without_waiting_note()
+    fn cairn(&self, arguments: &[&str]) -> Finished {
+        self.cairn_command(arguments).run_to_end().without_waiting_note()
+    }
+
+    /// Runs a command whose arguments are separated by spaces.
+    fn cairn_line(&self, line: &str) -> Finished {
+        self.cairn(&line.split(' ').collect::<Vec<_>>())
     }
 
     /// Starts `cairn` with pipes for all three standard streams.
@@ -38,13 +41,13 @@ pub(crate) trait Target: Home {
     }
 
     /// Runs `cairn` with `input` on standard input.
-    fn cairn_with(&self, arguments: &[&str], input: &[u8]) -> Done {
+    fn cairn_with(&self, arguments: &[&str], input: &[u8]) -> Finished {
         let mut child = self.spawn(arguments);
         let mut stdin = child.stdin.take().expect("piped");
         std::thread::scope(|scope| {
             // A command that fails early closes the pipe.
             scope.spawn(move || drop(stdin.write_all(input)));
-            Done::after(child).without_waiting_note()
+            Finished::after(child).without_waiting_note()
         })
     }
 
@@ -77,7 +80,7 @@ pub(crate) trait Target: Home {
         Self: Sized,
     {
         use runtime_real::client::{MasterReply, MasterRequest};
-        ask(self, "root", async |client| {
+        with_client(self, "root", async |client| {
             let mut chunks = std::collections::BTreeSet::new();
             for path in paths {
                 let locate = MasterRequest::Locate { path: path.clone(), offset: 0, length: 1 << 30 };
@@ -100,11 +103,11 @@ pub(crate) trait Target: Home {
     }
 }
 
-/// Runs `question` with a client of the library that acts as `user`.
-pub(crate) fn ask<T>(cluster: &impl Target, user: &str, question: impl AsyncFnOnce(Cluster) -> T) -> T {
+/// Runs `work` with a client of the library that acts as `user`.
+pub(crate) fn with_client<T>(cluster: &impl Target, user: &str, work: impl AsyncFnOnce(Cluster) -> T) -> T {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let identity = Identity { user: user.into(), groups: vec![user.into()] };
-        question(Cluster::builder().masters([cluster.master()]).identity(identity).connect()).await
+        work(Cluster::builder().masters([cluster.master()]).identity(identity).connect()).await
     })
 }
 
@@ -114,7 +117,7 @@ pub(crate) struct Dev {
     process: KillOnDrop,
     master: String,
     /// The JSON that `cairn dev` printed at startup.
-    pub(crate) greeting: Value,
+    pub(crate) banner: Value,
     home: TempDir,
 }
 
@@ -132,9 +135,9 @@ impl Dev {
         let mut process = KillOnDrop(command.spawn().expect("cairn dev runs"));
         let line = lines(process.0.stdout.take()).next().unwrap_or_default();
         let log = || fs::read_to_string(home.path().join("dev.log")).unwrap_or_default();
-        let greeting: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("{line:?}; {}", log()));
-        let master = greeting["master"].as_str().expect("an address").to_owned();
-        Dev { home, master, greeting, process }
+        let banner: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("{line:?}; {}", log()));
+        let master = banner["master"].as_str().expect("an address").to_owned();
+        Dev { home, master, banner, process }
     }
 
     /// Stops the cluster with a signal. Returns its exit code and its directory.
@@ -155,108 +158,48 @@ impl Target for Dev {
     }
 }
 
-/// One daemon of a [`Daemons`].
-#[derive(Debug)]
-pub(crate) struct Daemon {
-    name: String,
-    program: &'static str,
-    arguments: Vec<String>,
-    /// The port for all starts. Without one, each start gets a free port.
-    port: Option<ReservedPort>,
-    /// The address that the daemon last listened on.
-    address: String,
-    home: PathBuf,
-    process: Option<KillOnDrop>,
+/// Blocking operations on a daemon, which fail the test instead of returning an error.
+pub(crate) trait DaemonControl {
+    fn start(&mut self);
+
+    /// Kills the daemon with SIGKILL and starts it again. The arguments also apply to later starts.
+    fn restart_with(&mut self, arguments: &[&str]);
+
+    fn restart(&mut self) {
+        self.restart_with(&[]);
+    }
+
+    fn signal(&self, signal: Signal);
+
+    /// Stops the daemon with SIGTERM and returns its exit code.
+    fn terminate(&mut self) -> i32;
 }
 
-impl Daemon {
-    fn new(home: &Path, name: &str, program: &'static str, arguments: &[&str]) -> Daemon {
-        let (name, address) = (name.to_owned(), String::new());
-        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-        Daemon { name, program, arguments, port: None, address, home: home.to_owned(), process: None }
+impl DaemonControl for Daemon {
+    fn start(&mut self) {
+        self.spawn().unwrap();
+        let what = format!("{} binds its ports", self.name());
+        until(&what, || self.has_bound_ports().unwrap_or_else(|error| panic!("{error}\n{}", self.log())));
     }
 
-    /// Starts the daemon and returns the address it listens on.
-    pub(crate) fn start(&mut self) -> String {
-        let ports = self.home.join(format!("{}.ports", self.name));
-        if ports.exists() {
-            fs::remove_file(&ports).expect("own file");
-        }
-        let log_path = self.home.join(format!("{}.log", self.name));
-        let log = File::options().create(true).append(true).open(&log_path).expect("log");
-        let mut command = command(self.program, &self.home);
-        command.args(&self.arguments).args(["--http-listen", "127.0.0.1:0"]);
-        command.args(["--end-with-parent", &std::process::id().to_string()]);
-        let listen = self.port.as_ref().map_or_else(|| "127.0.0.1:0".to_owned(), ReservedPort::address);
-        command.args(["--listen", &listen]).arg("--ports-file").arg(&ports);
-        command.stdout(log.try_clone().expect("log")).stderr(log);
-        let process = self.process.insert(KillOnDrop(command.spawn().expect("the daemon runs")));
-        let text = eventually(&format!("{} binds its ports", self.name), || {
-            let ended = process.0.try_wait().expect("own child");
-            assert!(ended.is_none(), "{}", fs::read_to_string(&log_path).unwrap_or_default());
-            fs::read_to_string(&ports).ok()
-        });
-        self.address =
-            text.lines().find_map(|line| line.strip_prefix("listen=")).expect("an address").to_owned();
-        self.address.clone()
-    }
-
-    pub(crate) fn address(&self) -> &str {
-        &self.address
-    }
-
-    /// Starts the daemon on another port, and returns its new address.
-    pub(crate) fn start_elsewhere(&mut self) -> String {
-        self.port = Some(ReservedPort::new());
-        self.start()
-    }
-
-    /// Adds command-line arguments for all later starts.
-    pub(crate) fn add_arguments(&mut self, more: &[&str]) {
-        self.arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
-    }
-
-    /// Removes a command-line argument for all later starts.
-    pub(crate) fn drop_argument(&mut self, argument: &str) {
-        self.arguments.retain(|given| given != argument);
-    }
-
-    /// Returns the daemon's log, across all its starts.
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.home.join(format!("{}.log", self.name))).expect("its log")
-    }
-
-    /// Kills the daemon with SIGKILL.
-    pub(crate) fn kill(&mut self) {
-        self.process = None;
-    }
-
-    /// Kills the daemon with SIGKILL and starts it again.
-    pub(crate) fn restart(&mut self) {
+    fn restart_with(&mut self, arguments: &[&str]) {
         self.kill();
+        self.add_arguments(arguments);
         self.start();
     }
 
-    /// Restarts the daemon with additional arguments, which also apply to later starts.
-    pub(crate) fn restart_with(&mut self, more: &[&str]) {
-        self.add_arguments(more);
-        self.restart();
-    }
-
-    /// Sends a signal without waiting for the daemon to exit.
-    pub(crate) fn signal(&self, signal: Signal) {
-        let child = &self.process.as_ref().expect("the daemon is running").0;
-        send_signal(child, signal);
+    fn signal(&self, signal: Signal) {
+        assert!(self.pid().is_some(), "{} is not running", self.name());
+        self.send_signal(signal).unwrap();
         if signal == Signal::STOP {
             // The other threads keep serving until one of them is scheduled to take the signal.
-            waitid(WaitId::Pid(Pid::from_child(child)), WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT)
-                .expect("own child");
+            until("the daemon is suspended", || self.is_suspended().unwrap());
         }
     }
 
-    /// Stops the daemon with SIGTERM and returns its exit code.
-    pub(crate) fn terminate(&mut self) -> i32 {
-        self.process.take().expect("the daemon is running").end(Signal::TERM)
+    fn terminate(&mut self) -> i32 {
+        self.signal(Signal::TERM);
+        code(eventually("the daemon exits", || self.exit_status()))
     }
 }
 
@@ -290,16 +233,18 @@ impl Daemons {
              repair_delay_ms: 300, min_free_bytes: 1048576{chunk_size} }}\n"
         );
         let server = "media: hdd\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
-        home.local("master.yaml", master.as_bytes());
-        home.local("server.yaml", server.as_bytes());
-        let mut master_daemon = daemon(&home, "master", MASTER, "master.yaml", &[]);
+        home.write_local("master.yaml", master.as_bytes());
+        home.write_local("server.yaml", server.as_bytes());
+        let mut master_daemon = daemon_with_data(&home, "master", MASTER, "master.yaml", &[]);
         // Keep this port across restarts, because the chunkservers and clients are configured with it.
-        master_daemon.port = Some(ReservedPort::new());
-        let master = master_daemon.start();
+        master_daemon.reserve_port().unwrap();
+        master_daemon.start();
+        let master = master_daemon.address().to_owned();
         let servers = (1..=servers)
             .map(|index| {
                 let name = format!("cs{index}");
-                let mut server = daemon(&home, &name, CHUNKSERVER, "server.yaml", &["--master", &master]);
+                let mut server =
+                    daemon_with_data(&home, &name, CHUNKSERVER, "server.yaml", &["--master", &master]);
                 server.start();
                 server
             })
@@ -311,24 +256,19 @@ impl Daemons {
 
     /// Starts two more masters without adding them to the Raft group. Configures clients and chunkservers
     /// with all three addresses.
-    pub(crate) fn more_masters(&mut self) -> [Daemon; 2] {
+    pub(crate) fn start_more_masters(&mut self) -> [Daemon; 2] {
         let masters = ["m2", "m3"].map(|name| {
-            let mut master = daemon(&self.home, name, MASTER, "master.yaml", &["--join"]);
-            master.port = Some(ReservedPort::new());
+            let mut master = daemon_with_data(&self.home, name, MASTER, "master.yaml", &["--join"]);
+            master.reserve_port().unwrap();
             master.start();
             master
         });
         for master in &masters {
             self.master.push(',');
-            self.master.push_str(&master.address);
+            self.master.push_str(master.address());
         }
         for server in &mut self.servers {
-            let at = server
-                .arguments
-                .iter()
-                .position(|given| given == "--master")
-                .expect("the arguments include --master");
-            server.arguments[at + 1].clone_from(&self.master);
+            server.set_option("--master", &self.master);
             server.restart();
         }
         masters
@@ -336,7 +276,7 @@ impl Daemons {
 
     /// Starts two more masters and adds them to the Raft group.
     pub(crate) fn add_masters(&mut self) -> [Daemon; 2] {
-        let masters = self.more_masters();
+        let masters = self.start_more_masters();
         for master in &masters {
             self.cairn(&["admin", "masters", "add", master.address()]).ok();
         }
@@ -350,7 +290,7 @@ impl Daemons {
     /// Starts all chunkservers, and waits until the cluster has settled.
     #[track_caller]
     pub(crate) fn start_servers(&mut self) {
-        self.servers.iter_mut().for_each(|server| drop(server.start()));
+        self.servers.iter_mut().for_each(Daemon::start);
         self.wait_settled();
     }
 
@@ -361,14 +301,14 @@ impl Daemons {
 
     pub(crate) fn gateway_with(&self, name: &str, flags: &[&str]) -> Daemon {
         let arguments = [&["--master", &self.master], flags].concat();
-        let mut gateway = Daemon::new(self.home(), name, GATEWAY, &arguments);
+        let mut gateway = new_daemon(self.home(), name, GATEWAY, &arguments);
         gateway.start();
         gateway
     }
 
     pub(crate) fn status(&self) -> Option<Value> {
-        let done = self.cairn(&["status", "--json", "--timeout", "30"]);
-        (done.code == 0).then(|| serde_json::from_slice(&done.out).expect("JSON"))
+        let result = self.cairn(&["status", "--json", "--timeout", "30"]);
+        (result.code == 0).then(|| serde_json::from_slice(&result.out).expect("JSON"))
     }
 
     /// Waits until the cluster status satisfies the predicate.
@@ -405,10 +345,10 @@ impl Daemons {
     }
 
     /// Returns the index of the chunkserver with the most replicas, and its replica count.
-    pub(crate) fn busiest(&self, status: &Value) -> Option<(usize, u64)> {
+    pub(crate) fn busiest_server(&self, status: &Value) -> Option<(usize, u64)> {
         let servers = status["servers"].as_array()?;
-        let told = |daemon: &Daemon| servers.iter().find(|server| server["address"] == *daemon.address);
-        let replicas = |daemon: &Daemon| told(daemon).and_then(|server| server["replicas"].as_u64());
+        let entry = |daemon: &Daemon| servers.iter().find(|server| server["address"] == daemon.address());
+        let replicas = |daemon: &Daemon| entry(daemon).and_then(|server| server["replicas"].as_u64());
         let counts = self.servers.iter().map(|daemon| replicas(daemon).unwrap_or(0));
         counts.enumerate().max_by_key(|(_, count)| *count)
     }
@@ -431,10 +371,21 @@ impl Target for Daemons {
     }
 }
 
-fn daemon(home: &TempDir, name: &str, program: &'static str, config: &str, more: &[&str]) -> Daemon {
-    let (data, config) = (home.directory(name), home.path().join(config));
+fn new_daemon(home: &Path, name: &str, program: &'static str, arguments: &[&str]) -> Daemon {
+    let working_dir = home.to_owned();
+    Daemon::new(home, name, move || command(program, &working_dir), arguments)
+}
+
+fn daemon_with_data(
+    home: &TempDir,
+    name: &str,
+    program: &'static str,
+    config: &str,
+    arguments: &[&str],
+) -> Daemon {
+    let (data, config) = (home.create_local_dir(name), home.path().join(config));
     let [data, config] = [&data, &config].map(|path| path.to_str().expect("UTF-8"));
-    Daemon::new(home.path(), name, program, &[&["--data", data, "--config", config], more].concat())
+    new_daemon(home.path(), name, program, &[&["--data", data, "--config", config], arguments].concat())
 }
 
 /// Counts the chunkservers in `status` whose liveness equals `live`.

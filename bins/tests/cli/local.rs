@@ -9,12 +9,12 @@ pub(crate) trait Home {
     fn home(&self) -> &Path;
 
     /// Runs a program in this directory.
-    fn run(&self, program: &str, arguments: &[&str]) -> Done {
-        command(program, self.home()).args(arguments).done()
+    fn run(&self, program: &str, arguments: &[&str]) -> Finished {
+        command(program, self.home()).args(arguments).run_to_end()
     }
 
     /// Writes a local file, creating its parent directories, and returns its path.
-    fn local(&self, name: &str, bytes: &[u8]) -> String {
+    fn write_local(&self, name: &str, bytes: &[u8]) -> String {
         let path = self.home().join(name);
         fs::create_dir_all(path.parent().expect("the path has a parent")).expect("temporary directory");
         fs::write(&path, bytes).expect("temporary file");
@@ -22,7 +22,7 @@ pub(crate) trait Home {
     }
 
     /// Creates a local directory.
-    fn directory(&self, name: &str) -> PathBuf {
+    fn create_local_dir(&self, name: &str) -> PathBuf {
         let path = self.home().join(name);
         fs::create_dir_all(&path).expect("temporary directory");
         path
@@ -36,7 +36,7 @@ impl Home for TempDir {
 }
 
 /// Returns pseudo-random bytes that depend only on `seed`.
-pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
+pub(crate) fn random_bytes(seed: u64, length: usize) -> Vec<u8> {
     let mut rng = cairn_core::rng::Rng::new(seed);
     let mut bytes = vec![0; length];
     for word in bytes.chunks_mut(8) {
@@ -67,8 +67,8 @@ pub(crate) fn make_pipe(path: &Path) {
 }
 
 /// Changes the file in place, so that a running daemon never sees it truncated.
-pub(crate) fn flip_bit(path: &Path, at: usize) {
+pub(crate) fn flip_bit(path: &Path, offset: usize) {
     use std::os::unix::fs::FileExt;
-    let flipped = fs::read(path).unwrap()[at] ^ 1;
-    File::options().write(true).open(path).unwrap().write_all_at(&[flipped], at as u64).unwrap();
+    let flipped = fs::read(path).unwrap()[offset] ^ 1;
+    File::options().write(true).open(path).unwrap().write_all_at(&[flipped], offset as u64).unwrap();
 }

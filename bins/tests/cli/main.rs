@@ -8,11 +8,13 @@ mod mount;
 mod operations;
 mod programs;
 mod s3;
-mod trials;
+mod secure;
+mod tools;
 #[path = "../../../runtime-real/tests/rig/watchdog.rs"]
 mod watchdog;
 
 // Common imports, which the test modules get through `use super::*`.
+
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -23,6 +25,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use cairn_tools::{Daemon, KillOnDrop, ReservedPort};
 use runtime_real::client::{Cluster, Identity};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -30,5 +33,5 @@ use tempfile::{TempDir, tempdir};
 
 use crate::cluster::*;
 use crate::local::*;
-use crate::operations::secure::{cairn, close, join_as_root, line, member, secure};
 use crate::programs::*;
+use crate::secure::*;

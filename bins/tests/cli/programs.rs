@@ -2,6 +2,7 @@
 
 use std::process::{ExitStatus, Output};
 
+use cairn_tools::poll_blocking;
 use rustix::process::{Pid, kill_process};
 
 use super::*;
@@ -49,13 +50,13 @@ pub(crate) fn command(program: &str, home: &Path) -> Command {
 
 pub(crate) trait Run {
     /// Runs the command to completion.
-    fn done(&mut self) -> Done;
+    fn run_to_end(&mut self) -> Finished;
 }
 
 impl Run for Command {
-    fn done(&mut self) -> Done {
+    fn run_to_end(&mut self) -> Finished {
         watchdog::start();
-        Done::of(self.output().expect("the program runs"))
+        Finished::of(self.output().expect("the program runs"))
     }
 }
 
@@ -66,15 +67,15 @@ pub(crate) fn code(status: ExitStatus) -> i32 {
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-pub(crate) struct Done {
+pub(crate) struct Finished {
     pub(crate) code: i32,
     pub(crate) out: Vec<u8>,
     pub(crate) err: String,
 }
 
-impl Done {
-    pub(crate) fn of(output: Output) -> Done {
-        Done {
+impl Finished {
+    pub(crate) fn of(output: Output) -> Finished {
+        Finished {
             code: code(output.status),
             out: output.stdout,
             err: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -82,12 +83,12 @@ impl Done {
     }
 
     /// Waits for a running process to exit.
-    pub(crate) fn after(child: Child) -> Done {
-        Done::of(child.wait_with_output().expect("the process exits"))
+    pub(crate) fn after(child: Child) -> Finished {
+        Finished::of(child.wait_with_output().expect("the process exits"))
     }
 
     /// Removes the note that a command prints whenever the master has been silent for two seconds, as it can be on a busy machine.
-    pub(crate) fn without_waiting_note(mut self) -> Done {
+    pub(crate) fn without_waiting_note(mut self) -> Finished {
         self.err = self.err.split_inclusive('\n').filter(|line| !line.starts_with(WAITING_NOTE)).collect();
         self
     }
@@ -118,39 +119,39 @@ impl Done {
 
     /// Asserts the exit code and returns standard error.
     #[track_caller]
-    pub(crate) fn failed(self, code: i32) -> String {
+    pub(crate) fn error_with_code(self, code: i32) -> String {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.text(), self.err);
         self.err.trim_end().to_owned()
     }
 
-    /// Asserts the exit code, and that standard error contains `words`.
+    /// Asserts the exit code, and that standard error contains `fragment`.
     #[track_caller]
-    pub(crate) fn refused(self, code: i32, words: &str) {
-        assert_contains(&self.failed(code), words);
+    pub(crate) fn assert_error(self, code: i32, fragment: &str) {
+        assert_contains(&self.error_with_code(code), fragment);
     }
 
     /// Asserts the exit code, and that standard error equals `error`.
     #[track_caller]
-    pub(crate) fn refused_as(self, code: i32, error: &str) {
-        assert_eq!(self.failed(code), error);
+    pub(crate) fn assert_error_is(self, code: i32, error: &str) {
+        assert_eq!(self.error_with_code(code), error);
     }
 
-    /// Asserts the exit code, and that standard error contains every fragment in `all`.
+    /// Asserts the exit code, and that standard error contains all `fragments`.
     #[track_caller]
-    pub(crate) fn refused_all(self, code: i32, all: &[&str]) {
-        assert_contains_all(&self.failed(code), all);
+    pub(crate) fn assert_error_has_all(self, code: i32, fragments: &[&str]) {
+        assert_contains_all(&self.error_with_code(code), fragments);
     }
 }
 
 #[track_caller]
-pub(crate) fn assert_contains(text: &str, words: &str) {
-    assert!(text.contains(words), "no {words:?} in {text}");
+pub(crate) fn assert_contains(text: &str, fragment: &str) {
+    assert!(text.contains(fragment), "no {fragment:?} in {text}");
 }
 
 #[track_caller]
-pub(crate) fn assert_contains_all(text: &str, all: &[&str]) {
-    for words in all {
-        assert_contains(text, words);
+pub(crate) fn assert_contains_all(text: &str, fragments: &[&str]) {
+    for fragment in fragments {
+        assert_contains(text, fragment);
     }
 }
 
@@ -167,34 +168,22 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Polls `condition` until it returns a value.
 #[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = condition() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting until {what} ({TIMEOUT:?})");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub(crate) fn eventually<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    let Some(value) = poll_blocking(TIMEOUT, condition) else {
+        panic!("timed out waiting until {what} ({TIMEOUT:?})")
+    };
+    value
 }
 
-/// A child process that is killed on drop.
-#[derive(Debug)]
-pub(crate) struct KillOnDrop(pub(crate) Child);
-
-impl KillOnDrop {
+pub(crate) trait StopWithSignal {
     /// Sends a signal, waits for the process to exit, and returns its exit code.
-    pub(crate) fn end(&mut self, signal: Signal) -> i32 {
+    fn end(&mut self, signal: Signal) -> i32;
+}
+
+impl StopWithSignal for KillOnDrop {
+    fn end(&mut self, signal: Signal) -> i32 {
         send_signal(&self.0, signal);
         code(eventually("the process exits", || self.0.try_wait().expect("own child")))
-    }
-}
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -202,41 +191,24 @@ pub(crate) fn send_signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("a running process");
 }
 
-/// A port that the kernel assigns to no other socket. It refuses connections, unless a daemon is told to listen on it.
-#[derive(Debug)]
-pub(crate) struct ReservedPort(tokio::net::TcpSocket);
-
-impl ReservedPort {
-    pub(crate) fn new() -> ReservedPort {
-        let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        ReservedPort(socket)
-    }
-
-    pub(crate) fn address(&self) -> String {
-        self.0.local_addr().unwrap().to_string()
-    }
-}
-
 /// Fetches a page over HTTP, asserts status 200, and returns the body.
 #[track_caller]
-pub(crate) fn page(address: &str, path: &str) -> String {
-    try_page(address, path).unwrap()
+pub(crate) fn http_get(address: &str, path: &str) -> String {
+    try_http_get(address, path).unwrap()
 }
 
-/// Like [`page`], but returns the whole response as the error if the status is not 200.
-pub(crate) fn try_page(address: &str, path: &str) -> Result<String, String> {
+/// Like [`http_get`], but returns the whole response as the error if the status is not 200.
+pub(crate) fn try_http_get(address: &str, path: &str) -> Result<String, String> {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    if head.starts_with("HTTP/1.1 200 ") { Ok(body.to_owned()) } else { Err(answer) }
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    if head.starts_with("HTTP/1.1 200 ") { Ok(body.to_owned()) } else { Err(response) }
 }
 
 /// Runs a daemon that is expected to exit without being stopped, on free ports.
-pub(crate) fn ends(program: &str, home: &impl Home, arguments: &[&str]) -> Done {
+pub(crate) fn run_daemon_to_exit(program: &str, home: &impl Home, arguments: &[&str]) -> Finished {
     let mut daemon = command(program, home.home());
     daemon.args(["--end-with-parent", &std::process::id().to_string()]).args(arguments);
     if !arguments.contains(&"--http-listen") {
@@ -250,5 +222,12 @@ pub(crate) fn ends(program: &str, home: &impl Home, arguments: &[&str]) -> Done 
     let mut process = KillOnDrop(daemon.spawn().unwrap());
     let status = eventually("the daemon exits", || process.0.try_wait().unwrap());
     let err = fs::read_to_string(out.path()).unwrap();
-    Done { code: status.code().unwrap_or(-1), out: Vec::new(), err }
+    Finished { code: status.code().unwrap_or(-1), out: Vec::new(), err }
+}
+
+pub(crate) fn cairn_without_cluster(arguments: &[&str], variables: &[(&str, &str)]) -> Finished {
+    let home = tempdir().unwrap();
+    let mut result = command(CAIRN, home.path()).args(arguments).envs(variables.iter().copied()).run_to_end();
+    result.err = result.err.replace(home.path().to_str().unwrap(), "[home]");
+    result
 }

@@ -29,7 +29,7 @@ pub struct DevArgs {
     pub(crate) ephemeral: bool,
     /// Run a secure cluster (mutual TLS), and join it as root.
     #[arg(long = "secure", visible_alias = "closed")]
-    pub(crate) closed: bool,
+    pub(crate) secure: bool,
     /// Also run an S3 gateway, at ADDR or on a free port of 127.0.0.1.
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:0")]
     pub(crate) s3: Option<String>,
@@ -39,7 +39,7 @@ pub struct DevArgs {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum BenchOf {
+pub(crate) enum BenchCommand {
     /// Measure erasure coding on seven chunkservers: encoding, degraded reads, repair, and the codec alone.
     Cold {
         /// Size of the test file.
@@ -79,7 +79,7 @@ pub(crate) enum BenchOf {
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BenchArgs {
     #[command(subcommand)]
-    pub(crate) of: Option<BenchOf>,
+    pub(crate) command: Option<BenchCommand>,
     /// Size of the large file.
     #[arg(long, default_value = "1GiB")]
     pub(crate) size: ByteSize,
@@ -117,7 +117,7 @@ pub struct BenchArgs {
     pub(crate) writeback: bool,
     /// Compare the mount with this directory on another file system.
     #[arg(long = "compare", visible_alias = "beside", value_name = "DIR", requires = "mount")]
-    pub(crate) beside: Option<PathBuf>,
+    pub(crate) compare_dir: Option<PathBuf>,
     /// Directory for the temporary cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
@@ -143,7 +143,7 @@ pub struct ChaosArgs {
     pub(crate) masters: u16,
     /// Run a secure cluster (mutual TLS).
     #[arg(long = "secure", visible_alias = "closed")]
-    pub(crate) closed: bool,
+    pub(crate) secure: bool,
     /// Number of chunkservers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]
     pub(crate) chunkservers: u16,
@@ -166,5 +166,5 @@ pub struct ChaosArgs {
     #[arg(long)]
     pub(crate) keep: bool,
     #[command(flatten)]
-    pub(crate) told: Reentry,
+    pub(crate) reentry: Reentry,
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cairn_common::exit::usage;
-use cairn_common::mount::{mount_at, place};
+use cairn_common::mount::{mount_cluster_at, resolve_mount_point};
 use cairn_common::output::Output;
 use cairn_core::config::{ChunkserverConfig, MasterConfig};
 use cairn_gateway::{AccessKey, Gateway, GatewayOptions};
@@ -21,12 +21,12 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::DevArgs;
-use crate::secure::{self, Entry, SecureBootstrap};
+use crate::secure::{self, ClusterAccess, SecureBootstrap};
 
 /// The file that lists the master addresses, if there are several masters.
-const MASTERS: &str = "masters";
+const MASTERS_FILE: &str = "masters";
 /// The file with root's identity, if the cluster is secure.
-const IDENTITY: &str = "identity";
+const IDENTITY_FILE: &str = "identity";
 /// How long to wait for a locked data directory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -43,8 +43,8 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
         (None, None) => default_dir()?,
     };
     check_dir(&dir)?;
-    if !args.closed && dir.join(IDENTITY).exists() {
-        out.complain(
+    if !args.secure && dir.join(IDENTITY_FILE).exists() {
+        out.print_error(
             "warning: this cluster ran with --secure before; without it, users are not authenticated",
         );
     }
@@ -58,10 +58,10 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
         failed = serve(out, &dir, &args, launch, &mut cluster) => Some(failed),
     };
     if let Some(Running { masters, servers, s3, mount }) = cluster {
-        if let Some((at, mounted)) = mount
-            && let Err(why) = mounted.unmount().await
+        if let Some((mount_point, mounted)) = mount
+            && let Err(reason) = mounted.unmount().await
         {
-            out.complain(&format!("{}: {why}", at.display()));
+            out.print_error(&format!("{}: {reason}", mount_point.display()));
         }
         if let Some((gateway, _)) = s3 {
             gateway.shutdown().await;
@@ -109,61 +109,62 @@ async fn serve(
     cluster: &mut Option<Running>,
 ) -> anyhow::Error {
     let cluster = cluster.insert(Running::default());
-    match bring_up(cluster, dir, args, launch).await.and_then(|()| print_banner(out, dir, args, cluster)) {
+    match start_cluster(cluster, dir, args, launch).await.and_then(|()| print_banner(out, dir, args, cluster))
+    {
         Ok(()) => usage(first_failure(cluster).await),
         Err(error) => error,
     }
 }
 
 /// Starts the masters and chunkservers, and waits until every chunkserver can accept chunks.
-async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Launcher) -> Result<()> {
-    let mut known = known_masters(dir)?;
-    if let Some(first) = known.first_mut().filter(|_| !args.listen.ends_with(":0")) {
+async fn start_cluster(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Launcher) -> Result<()> {
+    let mut saved_masters = known_masters(dir)?;
+    if let Some(first) = saved_masters.first_mut()
+        && !args.listen.ends_with(":0")
+    {
         first.clone_from(&args.listen);
     }
     // Start all daemons that already have a directory, even if fewer were requested: they hold part of the
     // data.
-    let count = args.masters.max(u16::try_from(known.len()).unwrap_or(u16::MAX));
+    let count = args.masters.max(u16::try_from(saved_masters.len()).unwrap_or(u16::MAX));
     let chunkservers =
-        (1..).take_while(|index| *index <= args.chunkservers || chunkserver(dir, *index).exists());
+        (1..).take_while(|index| *index <= args.chunkservers || chunkserver_dir(dir, *index).exists());
     let chunkservers: Vec<u16> = chunkservers.collect();
     let directories: Vec<PathBuf> = (0..count).map(|index| dir.join(master_name(index))).collect();
-    let founded = args.closed.then(|| SecureBootstrap::new(&directories)).transpose()?;
+    let bootstrap = args.secure.then(|| SecureBootstrap::new(&directories)).transpose()?;
+    let layout = Layout { saved_masters: &saved_masters, chunkservers: chunkservers.len() };
     for index in 0..count {
-        // Reuse the address at which the other masters expect it.
-        let listen = known.get(usize::from(index)).map(String::as_str);
-        let listen = listen.unwrap_or(if index == 0 { &args.listen } else { "127.0.0.1:0" });
-        let started = start_master(dir, args, (index, &known), chunkservers.len(), listen, launch).await?;
-        cluster.masters.push(started);
+        cluster.masters.push(start_master(dir, args, index, &layout, launch).await?);
     }
     let masters = cluster.addresses();
-    let entry = match founded {
+    let access = match bootstrap {
         // Ignore this account's identity file, which belongs to another cluster.
-        None => Entry::open(masters.clone()),
-        Some(founded) => {
-            let file = dir.join(IDENTITY);
+        None => ClusterAccess::insecure(masters.clone()),
+        Some(bootstrap) => {
+            let file = dir.join(IDENTITY_FILE);
             let identity = match Identity::load(&file)? {
                 Some(identity) => identity,
                 None => {
-                    let inside = if known.is_empty() { &masters[..1] } else { &masters[..] };
-                    let identity = founded.enter(inside.to_vec()).await?;
+                    let serving_masters = if saved_masters.is_empty() { &masters[..1] } else { &masters[..] };
+                    let identity = bootstrap.join_as_root(serving_masters.to_vec()).await?;
                     identity.save(&file)?;
                     identity
                 }
             };
-            secure::entry(masters.clone(), identity)?
+            secure::with_identity(masters.clone(), identity)?
         }
     };
-    let client = entry.client().connect();
-    let line = if args.closed { Some(secure::invite_servers(&entry).await?) } else { None };
+    let client = access.client().connect();
+    let invitation = if args.secure { Some(secure::invite_servers(&access).await?) } else { None };
     // Start the chunkservers before adding masters: a restarted master accepts no changes until chunkservers
     // have confirmed its log.
     for index in chunkservers {
-        cluster.servers.push(start_chunkserver(dir, index, &masters, line.clone()).await?);
+        cluster.servers.push(start_chunkserver(dir, index, &masters, invitation.clone()).await?);
     }
     unless_failed(cluster, form_raft_group(&client, &masters)).await?;
     if masters.len() > 1 {
-        std::fs::write(dir.join(MASTERS), masters.join("\n")).context("cannot save the master addresses")?;
+        std::fs::write(dir.join(MASTERS_FILE), masters.join("\n"))
+            .context("cannot save the master addresses")?;
     }
     for daemon in cluster.all() {
         wait_ready(daemon).await?;
@@ -180,29 +181,29 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     if let Some(listen) = &args.s3 {
         cluster.s3 = Some(serve_s3(client.with_identity(cairn_common::root()), listen).await?);
     }
-    if let Some(at) = &args.mount {
-        cluster.mount = Some(mount_cluster(&client, at).await?);
+    if let Some(mount_point) = &args.mount {
+        cluster.mount = Some(mount_cluster(&client, mount_point).await?);
     }
     Ok(())
 }
 
 /// Mounts the root of a `cairn dev` cluster, and also returns the resolved mount point.
-async fn mount_cluster(cluster: &Cluster, at: &Path) -> Result<(PathBuf, Mounted)> {
-    let at = place(at)?;
+async fn mount_cluster(cluster: &Cluster, mount_point: &Path) -> Result<(PathBuf, Mounted)> {
+    let mount_point = resolve_mount_point(mount_point)?;
     let options = MountOptions { source: "dev/".to_owned(), ..MountOptions::default() };
-    let mounted = mount_at(cluster, &at, options).await?;
-    Ok((at, mounted))
+    let mounted = mount_cluster_at(cluster, &mount_point, options).await?;
+    Ok((mount_point, mounted))
 }
 
 /// Starts the S3 gateway. The access key is created on the first start and then reused.
 async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)> {
-    let refused = |error| usage(format!("--s3 {listen}: {error}"));
-    let listener = TcpListener::bind(listen).await.map_err(refused)?;
+    let bind_error = |error| usage(format!("--s3 {listen}: {error}"));
+    let listener = TcpListener::bind(listen).await.map_err(bind_error)?;
     let gateway =
         Gateway::start(listener, GatewayOptions { cluster, root: "/".into(), origins: Vec::new() }).await?;
     let user = runtime_real::client::current_identity();
-    let known = gateway.keys().list().await?.into_iter().find(|key| key.user == user.user);
-    let key = match known {
+    let existing_key = gateway.keys().list().await?.into_iter().find(|key| key.user == user.user);
+    let key = match existing_key {
         Some(key) => key,
         None => gateway.keys().create(&user.user, &user.groups).await?,
     };
@@ -212,17 +213,17 @@ async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)
 /// Returns the master addresses of an existing cluster. They must not change, because the masters find each
 /// other by them.
 fn known_masters(dir: &Path) -> Result<Vec<String>> {
-    match std::fs::read_to_string(dir.join(MASTERS)) {
+    match std::fs::read_to_string(dir.join(MASTERS_FILE)) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error).context(dir.join(MASTERS).display().to_string()),
+        Err(error) => Err(error).context(dir.join(MASTERS_FILE).display().to_string()),
     }
 }
 
 /// Adds the other masters to the first one's Raft group, and waits until all are voters.
 async fn form_raft_group(client: &Cluster, masters: &[String]) -> Result<()> {
     for master in &masters[1..] {
-        if !client.status().await?.masters.iter().any(|there| *there.address.0 == **master) {
+        if !client.status().await?.masters.iter().any(|listed| *listed.address.0 == **master) {
             client.with_identity(cairn_common::root()).add_master(master.clone(), true).await?;
         }
     }
@@ -235,36 +236,37 @@ async fn form_raft_group(client: &Cluster, masters: &[String]) -> Result<()> {
 }
 
 fn default_dir() -> Result<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    set("XDG_DATA_HOME")
-        .or_else(|| set("HOME").map(|home| home.join(".local/share")))
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    variable("XDG_DATA_HOME")
+        .or_else(|| variable("HOME").map(|home| home.join(".local/share")))
         .map(|data| data.join("cairn/dev"))
         .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; use --dir or --ephemeral"))
 }
 
 /// Rejects a directory that contains anything that `cairn dev` did not create.
 fn check_dir(dir: &Path) -> Result<()> {
-    let fault = |what: String| usage(format!("{}: {what}", dir.display()));
+    let dir_error = |reason: String| usage(format!("{}: {reason}", dir.display()));
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(|error| fault(error.to_string()))?,
+        entries => entries.map_err(|error| dir_error(error.to_string()))?,
     };
     for entry in entries {
-        let name = entry.map_err(|error| fault(error.to_string()))?.file_name();
+        let name = entry.map_err(|error| dir_error(error.to_string()))?.file_name();
         let name = name.to_string_lossy();
-        let is_own = name == MASTERS
-            || name == IDENTITY
+        let is_own = name == MASTERS_FILE
+            || name == IDENTITY_FILE
             || name.starts_with("master-")
             || name.starts_with("chunkserver-");
         if name != "master" && name != "lost+found" && !is_own {
-            let what = format!("contains {name:?}, which `cairn dev` did not create; use an empty directory");
-            return Err(fault(what));
+            let reason =
+                format!("contains {name:?}, which `cairn dev` did not create; use an empty directory");
+            return Err(dir_error(reason));
         }
     }
     Ok(())
 }
 
-fn make(dir: PathBuf) -> Result<PathBuf> {
+fn create_directory(dir: PathBuf) -> Result<PathBuf> {
     std::fs::create_dir_all(&dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;
     Ok(dir)
 }
@@ -273,7 +275,7 @@ fn master_name(index: u16) -> String {
     if index == 0 { "master".to_owned() } else { format!("master-{}", index + 1) }
 }
 
-fn chunkserver(dir: &Path, index: u16) -> PathBuf {
+fn chunkserver_dir(dir: &Path, index: u16) -> PathBuf {
     dir.join(format!("chunkserver-{index}"))
 }
 
@@ -283,10 +285,10 @@ async fn retry_while_locked<F>(mut start: impl FnMut() -> F) -> Result<Handle, S
 where
     F: Future<Output = Result<Handle, StartError>>,
 {
-    let until = Instant::now() + LOCK_TIMEOUT;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match start().await {
-            Err(StartError::Locked { .. }) if Instant::now() < until => {
+            Err(StartError::Locked { .. }) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             started => return started,
@@ -294,21 +296,31 @@ where
     }
 }
 
+/// What a master must know about the rest of the cluster.
+struct Layout<'a> {
+    /// Empty for a new cluster, and for one with a single master.
+    saved_masters: &'a [String],
+    chunkservers: usize,
+}
+
 async fn start_master(
     dir: &Path,
     args: &DevArgs,
-    (index, known): (u16, &[String]),
-    chunkservers: usize,
-    listen: &str,
+    index: u16,
+    layout: &Layout<'_>,
     launch: Launcher,
 ) -> Result<Handle> {
+    let Layout { saved_masters, chunkservers } = *layout;
+    // Reuse the address at which the other masters expect it.
+    let listen = saved_masters.get(usize::from(index)).map(String::as_str);
+    let listen = listen.unwrap_or(if index == 0 { &args.listen } else { "127.0.0.1:0" });
     let options = MasterOptions {
-        data: make(dir.join(master_name(index)))?,
+        data: create_directory(dir.join(master_name(index)))?,
         // Only the first master creates a cluster, and only once.
-        join: index > 0 || !known.is_empty(),
-        masters: known.to_vec(),
+        join: index > 0 || !saved_masters.is_empty(),
+        masters: saved_masters.to_vec(),
         listen: listen.to_owned(),
-        closed: args.closed,
+        closed: args.secure,
         http_listen: "127.0.0.1:0".into(),
         // A development cluster restarts often and should be usable immediately.
         tuning: MasterConfig {
@@ -344,7 +356,7 @@ async fn start_chunkserver(
     invitation: Option<String>,
 ) -> Result<Handle> {
     let options = ChunkserverOptions {
-        data: vec![make(chunkserver(dir, index))?],
+        data: vec![create_directory(chunkserver_dir(dir, index))?],
         listen: "127.0.0.1:0".into(),
         http_listen: "127.0.0.1:0".into(),
         masters: masters.to_vec(),
@@ -377,7 +389,7 @@ async fn unless_failed(cluster: &Running, work: impl Future<Output = Result<()>>
     tokio::select! {
         biased;
         reason = first_failure(cluster) => Err(usage(reason)),
-        done = work => done,
+        result = work => result,
     }
 }
 
@@ -414,19 +426,21 @@ fn print_banner(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> R
     let program =
         if std::env::var_os("CARGO").is_some() { program.display().to_string() } else { "cairn".into() };
     // If this account has an identity file, commands would go to that identity's cluster by default.
-    let is_elsewhere = ClientOptions::default().identity_file().is_some();
+    let has_other_cluster = ClientOptions::default().identity_file().is_some();
     let mut export = String::new();
-    if address != "127.0.0.1:7400" || is_elsewhere {
+    if address != "127.0.0.1:7400" || has_other_cluster {
         export.push_str(&format!("  export CAIRN_MASTER={address}\n"));
     }
-    if args.closed {
-        export.push_str(&format!("  export CAIRN_IDENTITY={}\n", dir.join(IDENTITY).display()));
-    } else if is_elsewhere {
+    if args.secure {
+        export.push_str(&format!("  export CAIRN_IDENTITY={}\n", dir.join(IDENTITY_FILE).display()));
+    } else if has_other_cluster {
         export.push_str("  export CAIRN_IDENTITY=none\n");
     }
-    let after = if args.ephemeral { "the data is then deleted" } else { "the data is kept" };
+    let data_fate = if args.ephemeral { "the data is then deleted" } else { "the data is kept" };
     if let Some((gateway, key)) = s3 {
-        let (endpoint, id, secret) = (format!("http://{}", gateway.address()), &key.id, &key.secret);
+        let endpoint = format!("http://{}", gateway.address());
+        let id = &key.id;
+        let secret = &key.secret;
         text.push_str(&format!(
             "  S3             {endpoint}\n\nFor aws-cli, and programs that read its variables:\n  export AWS_ENDPOINT_URL={endpoint} \
              AWS_ACCESS_KEY_ID={id} AWS_SECRET_ACCESS_KEY={secret} AWS_DEFAULT_REGION=us-east-1\n  aws s3 mb s3://first && aws s3 cp \
@@ -437,8 +451,11 @@ fn print_banner(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> R
              ':s3,provider=Other,endpoint=\"{endpoint}\",access_key_id={id},secret_access_key={secret}:'\n"
         ));
     }
-    if let Some((at, _)) = mount {
-        text.push_str(&format!("\nThe file system is mounted at {}; try `ls -l {0}`.\n", at.display()));
+    if let Some((mount_point, _)) = mount {
+        text.push_str(&format!(
+            "\nThe file system is mounted at {}; try `ls -l {0}`.\n",
+            mount_point.display()
+        ));
     }
     if cfg!(debug_assertions) {
         text.push_str("\nThis build is not optimized. For large files or benchmarks, use `cargo run --release -- dev`.\n");
@@ -447,18 +464,18 @@ fn print_banner(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> R
     text.push_str(&format!(
         "\nStatus page: http://{page}/\nIn another terminal:\n{export}  {program} put README.md /hello\n  \
             {program} ls -l /\n  {program} cat /hello\n  {program} status\n\n\
-            Ctrl-C stops the cluster; {after}."
+            Ctrl-C stops the cluster; {data_fate}."
     ));
-    let of_servers: Vec<String> = servers.iter().map(|server| server.address().to_string()).collect();
+    let server_addresses: Vec<String> = servers.iter().map(|server| server.address().to_string()).collect();
     let value = json!({
         "dir": dir.display().to_string(), "master": address, "master_http": http(master),
         "masters": addresses, "masters_http": masters.iter().map(http).collect::<Vec<_>>(),
-        "chunkservers": of_servers, "chunkservers_http": servers.iter().map(http).collect::<Vec<_>>(),
-        "mount": mount.as_ref().map(|(at, _)| at.display().to_string()),
-        "identity": args.closed.then(|| dir.join(IDENTITY)),
+        "chunkservers": server_addresses, "chunkservers_http": servers.iter().map(http).collect::<Vec<_>>(),
+        "mount": mount.as_ref().map(|(mount_point, _)| mount_point.display().to_string()),
+        "identity": args.secure.then(|| dir.join(IDENTITY_FILE)),
         "s3": s3.as_ref().map(|(gateway, key)| json!({
             "endpoint": format!("http://{}", gateway.address()), "access_key": key.id, "secret_key": key.secret,
         })),
     });
-    out.result(&text, &value)
+    out.print_result(&text, &value)
 }

@@ -6,8 +6,10 @@
 mod args;
 mod bench;
 mod chaos;
+mod daemon;
 mod dev;
-mod processes;
+mod poll;
+mod process_stats;
 mod secure;
 
 use anyhow::Result;
@@ -15,7 +17,9 @@ use cairn_common::output::Output;
 use futures_util::future::LocalBoxFuture;
 
 pub use args::{BenchArgs, ChaosArgs, DevArgs};
+pub use daemon::{Daemon, KillOnDrop, ReservedPort};
 pub use dev::Launcher;
+pub use poll::poll_blocking;
 
 /// Runs `cairn dev` until a signal stops it.
 #[inline(never)]

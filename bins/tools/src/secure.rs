@@ -17,16 +17,16 @@ const INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 /// The master addresses and a client's credentials: none in an insecure cluster, otherwise normally those of
 /// root, which may act as any user.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct ClusterAccess {
     pub(crate) masters: Vec<String>,
     pub(crate) membership: Membership,
 }
 
-impl Entry {
-    /// Returns the entry for an insecure cluster. It ignores this account's identity file, which belongs to
+impl ClusterAccess {
+    /// Returns the access for an insecure cluster. It ignores this account's identity file, which belongs to
     /// another cluster.
-    pub(crate) fn open(masters: Vec<String>) -> Entry {
-        Entry { masters, membership: Membership::None }
+    pub(crate) fn insecure(masters: Vec<String>) -> ClusterAccess {
+        ClusterAccess { masters, membership: Membership::None }
     }
 
     /// Returns a client builder with these masters and credentials.
@@ -46,14 +46,14 @@ impl SecureBootstrap {
     /// Writes a certificate authority and root's invitation into every master's directory, because any of
     /// them may become the leader. Reuses the first directory's authority if there is one.
     pub(crate) fn new<P: AsRef<Path>>(directories: &[P]) -> Result<SecureBootstrap> {
-        let there = directories.first().map(|first| Authority::load(&first.as_ref().join(CA_FILE)));
-        let authority = match there.transpose()?.flatten() {
+        let existing = directories.first().map(|first| Authority::load(&first.as_ref().join(CA_FILE)));
+        let authority = match existing.transpose()?.flatten() {
             Some(authority) => authority,
             None => Authority::create()?,
         };
         let secret = random_secret();
-        let until = SystemTime::now().duration_since(UNIX_EPOCH)? + INVITATION_TTL;
-        let invitation = RootInvitation::new(&secret, until.as_millis() as u64);
+        let expires = SystemTime::now().duration_since(UNIX_EPOCH)? + INVITATION_TTL;
+        let invitation = RootInvitation::new(&secret, expires.as_millis() as u64);
         for directory in directories {
             std::fs::create_dir_all(directory)?;
             authority.save(&directory.as_ref().join(CA_FILE))?;
@@ -63,34 +63,35 @@ impl SecureBootstrap {
     }
 
     /// Joins as root. The first master must be running.
-    pub(crate) async fn enter(&self, masters: Vec<String>) -> Result<Identity> {
+    pub(crate) async fn join_as_root(&self, masters: Vec<String>) -> Result<Identity> {
         let invitation = Invitation { masters, authority: self.authority, secret: self.secret };
         Ok(membership::join(&invitation, None).await?.identity(&invitation))
     }
 }
 
-/// Returns the entry for a client with this identity.
-pub(crate) fn entry(masters: Vec<String>, identity: Identity) -> Result<Entry> {
+/// Returns the access for a client with this identity.
+pub(crate) fn with_identity(masters: Vec<String>, identity: Identity) -> Result<ClusterAccess> {
     let credentials = Credentials::new(identity).map_err(anyhow::Error::msg)?;
-    Ok(Entry { masters, membership: Membership::Member(credentials) })
+    Ok(ClusterAccess { masters, membership: Membership::Member(credentials) })
 }
 
 /// Returns an invitation for chunkservers.
-pub(crate) async fn invite_servers(entry: &Entry) -> Result<String> {
+pub(crate) async fn invite_servers(access: &ClusterAccess) -> Result<String> {
     let identity =
-        entry.membership.credentials().context("an insecure cluster has no invitations")?.identity();
-    let cluster = (entry.masters.clone(), identity.authority_digest());
-    let client = entry.client().connect();
+        access.membership.credentials().context("an insecure cluster has no invitations")?.identity();
+    let cluster = (access.masters.clone(), identity.authority_digest());
+    let client = access.client().connect();
     Ok(membership::invite(&client, cluster, Role::Server, Default::default(), INVITATION_TTL)
         .await?
         .to_string())
 }
 
 /// Invites a user as root, and joins as that user.
-pub(crate) async fn join_as_user(root: &Entry, name: &str) -> Result<Entry> {
+pub(crate) async fn join_as_user(root: &ClusterAccess, name: &str) -> Result<ClusterAccess> {
     let identity = root.membership.credentials().context("an insecure cluster has no users")?.identity();
     let cluster = (root.masters.clone(), identity.authority_digest());
-    let (client, user) = (root.client().connect(), (name.to_owned(), Vec::new()));
+    let client = root.client().connect();
+    let user = (name.to_owned(), Vec::new());
     let invitation = membership::invite(&client, cluster, Role::User, user, INVITATION_TTL).await?;
-    entry(root.masters.clone(), membership::join(&invitation, None).await?.identity(&invitation))
+    with_identity(root.masters.clone(), membership::join(&invitation, None).await?.identity(&invitation))
 }

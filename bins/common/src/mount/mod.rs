@@ -15,24 +15,28 @@ use rustix::mount::UnmountFlags;
 use crate::exit::{Exit, usage};
 
 /// Resolves a mount point to the path under which the kernel lists it.
-pub fn place(at: &Path) -> Result<PathBuf> {
-    table::place(at).map_err(|error| usage(format!("{}: {error}", at.display())))
+pub fn resolve_mount_point(mount_point: &Path) -> Result<PathBuf> {
+    table::place(mount_point).map_err(|error| usage(format!("{}: {error}", mount_point.display())))
 }
 
-/// Mounts at a path returned by [`place`].
-pub async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
+/// Mounts at a path returned by [`resolve_mount_point`].
+pub async fn mount_cluster_at(
+    cluster: &Cluster,
+    mount_point: &Path,
+    options: MountOptions,
+) -> Result<Mounted> {
     let namespace = options.namespace.clone();
-    namespace.enter(|| clear(at))??;
-    if !namespace.enter(|| at.is_dir())? {
-        return Err(usage(format!("{} is not a directory; create it first", at.display())));
+    namespace.enter(|| remove_dead_mount(mount_point))??;
+    if !namespace.enter(|| mount_point.is_dir())? {
+        return Err(usage(format!("{} is not a directory; create it first", mount_point.display())));
     }
-    let mounted = cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)?;
+    let mounted = cairn_mount::mount(cluster.clone(), mount_point, options).await.map_err(mount_error)?;
     // The mount also works without one.
-    let _ = watchdog::start(at, &namespace);
+    let _ = watchdog::start(mount_point, &namespace);
     Ok(mounted)
 }
 
-fn refused(error: MountError) -> anyhow::Error {
+fn mount_error(error: MountError) -> anyhow::Error {
     match error {
         MountError::Cluster(error) => error.into(),
         MountError::NotADirectory(_) => usage(error),
@@ -41,44 +45,52 @@ fn refused(error: MountError) -> anyhow::Error {
 }
 
 /// Removes a dead mount whose process was killed. Fails if a live mount is there, which must not be hidden.
-fn clear(at: &Path) -> Result<()> {
-    if table::at(at)?.is_none() {
+fn remove_dead_mount(mount_point: &Path) -> Result<()> {
+    if table::at(mount_point)?.is_none() {
         return Ok(());
     }
-    match std::fs::metadata(at) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => unmount_with_fallback(at, true),
+    match std::fs::metadata(mount_point) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => {
+            unmount_with_fallback(mount_point, true)
+        }
         _ => {
-            let text =
-                format!("{} has a cluster mounted already; unmount it with `cairn umount`", at.display());
+            let text = format!(
+                "{} has a cluster mounted already; unmount it with `cairn umount`",
+                mount_point.display()
+            );
             Err(Exit::Refused.because(text))
         }
     }
 }
 
 /// Unmounts, through `fusermount` if this user may not do so directly. With `lazy`, it detaches a mount that is in use.
-pub fn unmount_with_fallback(at: &Path, lazy: bool) -> Result<()> {
+pub fn unmount_with_fallback(mount_point: &Path, lazy: bool) -> Result<()> {
     let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
-    let busy = || {
+    let busy_error = || {
         let text = format!(
             "{} is in use; stop the programs that use it (`fuser -vm {0}`), or use --lazy",
-            at.display()
+            mount_point.display()
         );
         Exit::Refused.because(text)
     };
-    match rustix::mount::unmount(at, flags) {
+    match rustix::mount::unmount(mount_point, flags) {
         Ok(()) => return Ok(()),
-        Err(Errno::BUSY) => return Err(busy()),
+        Err(Errno::BUSY) => return Err(busy_error()),
         // Users other than root unmount through a setuid helper.
         Err(Errno::PERM) => {}
-        Err(error) => return Err(error).with_context(|| at.display().to_string()),
+        Err(error) => return Err(error).with_context(|| mount_point.display().to_string()),
     }
-    let how = if lazy { "-uz" } else { "-u" };
+    let flag = if lazy { "-uz" } else { "-u" };
     for helper in ["fusermount3", "fusermount"] {
-        match Command::new(helper).arg(how).arg("--").arg(at).output() {
-            Ok(done) if done.status.success() => return Ok(()),
-            Ok(done) => {
-                let why = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-                return Err(if why.contains("busy") { busy() } else { Exit::Failed.because(why) });
+        match Command::new(helper).arg(flag).arg("--").arg(mount_point).output() {
+            Ok(output) if output.status.success() => return Ok(()),
+            Ok(output) => {
+                let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+                return Err(if message.contains("busy") {
+                    busy_error()
+                } else {
+                    Exit::Failed.because(message)
+                });
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).context(helper),

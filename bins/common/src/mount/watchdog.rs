@@ -22,7 +22,7 @@ use super::table;
 /// The mount's process id, its device number and its mount point.
 const PROCESS_VAR: &str = "CAIRN_WATCHDOG_PROCESS";
 const DEVICE_VAR: &str = "CAIRN_WATCHDOG_DEVICE";
-const PLACE_VAR: &str = "CAIRN_WATCHDOG_PLACE";
+const MOUNT_POINT_VAR: &str = "CAIRN_WATCHDOG_PLACE";
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Whether this executable calls [`serve_if_requested`].
@@ -31,27 +31,27 @@ static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 /// Acts as a watchdog and exits, if this process was started as one. Call it first in `main`.
 pub fn serve_if_requested() {
     IS_AVAILABLE.store(true, Ordering::Relaxed);
-    let text = |name| std::env::var(name).ok();
-    if let (Some(process), Some(device), Some(at)) =
-        (text(PROCESS_VAR), text(DEVICE_VAR), std::env::var_os(PLACE_VAR))
+    let variable = |name| std::env::var(name).ok();
+    if let (Some(process), Some(device), Some(mount_point)) =
+        (variable(PROCESS_VAR), variable(DEVICE_VAR), std::env::var_os(MOUNT_POINT_VAR))
     {
-        watch(&process, &device, &PathBuf::from(at));
+        watch(&process, &device, &PathBuf::from(mount_point));
         std::process::exit(0);
     }
 }
 
 /// Starts a watchdog for this process's mount. It ends with this process.
-pub(super) fn start(at: &Path, namespace: &MountNamespace) -> io::Result<()> {
-    let Some(entry) = table::in_namespace(namespace, at)?.filter(|_| IS_AVAILABLE.load(Ordering::Relaxed))
-    else {
+pub(super) fn start(mount_point: &Path, namespace: &MountNamespace) -> io::Result<()> {
+    if !IS_AVAILABLE.load(Ordering::Relaxed) {
         return Ok(());
-    };
+    }
+    let Some(entry) = table::in_namespace(namespace, mount_point)? else { return Ok(()) };
     let mut watchdog = Command::new("/proc/self/exe")
         .arg0("cairn-watchdog")
         // The id that this process has in the mounted `/proc`, which may belong to an outer PID namespace.
         .env(PROCESS_VAR, std::fs::read_link("/proc/self")?)
         .env(DEVICE_VAR, entry.device)
-        .env(PLACE_VAR, at)
+        .env(MOUNT_POINT_VAR, mount_point)
         .current_dir("/")
         // A signal for the mount's process group must not reach it.
         .process_group(0)
@@ -59,15 +59,15 @@ pub(super) fn start(at: &Path, namespace: &MountNamespace) -> io::Result<()> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
-    let lifeline = watchdog.stdin.take();
+    let keepalive_pipe = watchdog.stdin.take();
     std::thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
         let _ = watchdog.wait();
-        drop(lifeline);
+        drop(keepalive_pipe);
     })?;
     Ok(())
 }
 
-fn watch(process: &str, device: &str, at: &Path) {
+fn watch(process: &str, device: &str, mount_point: &Path) {
     // Opened now, because the kernel reuses the numbers of connections.
     let abort = abort_file(device);
     // The pipe closes when the mount's last thread has ended, together with its connection.
@@ -82,8 +82,11 @@ fn watch(process: &str, device: &str, at: &Path) {
     match abort {
         Ok(mut abort) => drop(abort.write_all(b"1")),
         // A forced unmount also aborts the connection, even if it then fails because the mount is in use.
-        Err(_) if table::at(at).is_ok_and(|entry| entry.is_some_and(|entry| entry.device == device)) => {
-            let _ = rustix::mount::unmount(at, UnmountFlags::FORCE);
+        Err(_)
+            if table::at(mount_point)
+                .is_ok_and(|entry| entry.is_some_and(|entry| entry.device == device)) =>
+        {
+            let _ = rustix::mount::unmount(mount_point, UnmountFlags::FORCE);
         }
         Err(_) => {}
     }

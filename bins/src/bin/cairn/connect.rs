@@ -14,29 +14,30 @@ use runtime_real::config::ClientOptions;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{ClassCommand, Command, Global, QuotaCommand};
+use crate::args::{Command, Global};
 
 /// Default timeout of `status`. An operator wants to learn quickly that there is no leader, and an election
 /// takes under two seconds.
 const STATUS_TIMEOUT_MS: u64 = 5_000;
 /// How long the configured masters have to respond before the cached ones are tried.
-const HEAD_START: Duration = Duration::from_millis(200);
+const CONFIGURED_HEAD_START: Duration = Duration::from_millis(200);
 /// How long to wait for the cached masters.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of clusters in the cache.
 const MAX_CACHED_CLUSTERS: usize = 32;
 
-/// A client, and its settings.
 pub(crate) struct Connection {
     pub(crate) cluster: Cluster,
     pub(crate) options: ClientOptions,
 }
 
-/// Cache entry for one cluster: the masters as configured (`named`) and as reported by the cluster (`told`).
+/// The cache entry for one cluster.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct CachedMasters {
-    named: Vec<String>,
-    told: Vec<String>,
+    #[serde(rename = "named")]
+    configured: Vec<String>,
+    #[serde(rename = "told")]
+    reported: Vec<String>,
 }
 
 /// Connects with settings from the command line and environment, then the configuration file, then the
@@ -56,7 +57,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
     } else if matches!(command, Command::Status(args) if !args.wait) {
         tuning.operation_deadline_ms = tuning.operation_deadline_ms.min(STATUS_TIMEOUT_MS);
     }
-    tuning.stale_ms = match (only_reads(command), global.stale) {
+    tuning.stale_ms = match (command.only_reads(), global.stale) {
         (true, stale_ms) => stale_ms.unwrap_or(tuning.stale_ms),
         (false, None | Some(0)) => 0,
         (false, Some(_)) => {
@@ -67,38 +68,42 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
     };
     options.validate().map_err(usage)?;
     // Report an unusable identity at once, not after trying every master for a minute.
-    let shown = membership::of(&options);
-    if let Membership::Unusable(why) = &shown {
-        return Err(usage(why));
+    let membership_state = membership::of(&options);
+    if let Membership::Unusable(reason) = &membership_state {
+        return Err(usage(reason));
     }
     let client = |masters: &[String]| {
-        Cluster::builder().options(options.clone()).masters(masters).known_as(shown.clone()).connect()
+        Cluster::builder()
+            .options(options.clone())
+            .masters(masters)
+            .known_as(membership_state.clone())
+            .connect()
     };
     let mut cluster = client(&options.masters);
-    if let Some(CachedMasters { named, told }) =
-        read().into_iter().find(|known| known.named == options.masters)
+    if let Some(CachedMasters { configured, reported }) =
+        read_cache().into_iter().find(|entry| entry.configured == options.masters)
     {
-        let others = async {
-            sleep(HEAD_START).await;
+        let ask_cached_masters = async {
+            sleep(CONFIGURED_HEAD_START).await;
             // Another cluster may have taken over one of these addresses. It would report different masters.
-            let now = masters(&client(&told)).await?;
-            let same = now.iter().filter(|master| told.contains(master)).count();
-            (same * 2 > told.len()).then_some(now)
+            let current = fetch_masters(&client(&reported)).await?;
+            let overlap = current.iter().filter(|master| reported.contains(master)).count();
+            (overlap * 2 > reported.len()).then_some(current)
         };
         let limit = DISCOVERY_TIMEOUT.min(Duration::from_millis(options.tuning.operation_deadline_ms));
-        let found = tokio::select! {
-            _ = masters(&cluster) => None,
-            found = timeout(limit, others) => found.ok().flatten(),
+        let discovered = tokio::select! {
+            _ = fetch_masters(&cluster) => None,
+            discovered = timeout(limit, ask_cached_masters) => discovered.ok().flatten(),
         };
-        if let Some(found) = found {
+        if let Some(discovered) = discovered {
             // Put the configured masters, which did not respond, last.
-            let (gone, there): (Vec<_>, Vec<_>) =
-                found.into_iter().partition(|master| named.contains(master));
-            cluster = client(&[there, gone].concat());
+            let (unresponsive, responsive): (Vec<_>, Vec<_>) =
+                discovered.into_iter().partition(|master| configured.contains(master));
+            cluster = client(&[responsive, unresponsive].concat());
         }
     }
     // The master knows only the groups of principals, but root may act as any user.
-    if shown.credentials().is_some_and(|own| own.proof().name == "root")
+    if membership_state.credentials().is_some_and(|credentials| credentials.proof().name == "root")
         && !["", "root"].contains(&options.user.as_str())
         && cluster.identity().groups.is_empty()
         && let Ok(Ok(None)) = timeout(DISCOVERY_TIMEOUT, cluster.member(&options.user)).await
@@ -108,27 +113,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
     Ok(Connection { cluster, options })
 }
 
-/// Returns whether the command is safe with stale reads: they cannot cause it to change the cluster or to
-/// delete anything.
-pub(crate) fn only_reads(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Ls(_)
-            | Command::Stat(_)
-            | Command::Find(_)
-            | Command::Du(_)
-            | Command::Getfacl(_)
-            | Command::Quota(QuotaCommand::List { .. })
-            | Command::Cat(_)
-            | Command::Head(_)
-            | Command::Get(_)
-            | Command::Checksum(_)
-            | Command::Sha256sum(_)
-            | Command::Class(ClassCommand::Show(_) | ClassCommand::List)
-    )
-}
-
-async fn masters(cluster: &Cluster) -> Option<Vec<String>> {
+async fn fetch_masters(cluster: &Cluster) -> Option<Vec<String>> {
     match cluster.master(MasterRequest::Masters).await {
         Ok(MasterReply::Masters { masters }) => Some(masters.iter().map(ToString::to_string).collect()),
         _ => None,
@@ -137,33 +122,33 @@ async fn masters(cluster: &Cluster) -> Option<Vec<String>> {
 
 /// Caches the masters' addresses if they include any that are not configured. Failures are ignored, because
 /// the command itself succeeded.
-pub(crate) async fn remember_masters(cluster: &Cluster, named: &[String]) {
-    let Ok(Some(told)) = timeout(HEAD_START * 5, masters(cluster)).await else { return };
-    let mut all = read();
-    let before = all.iter().position(|known| known.named == named).map(|at| all.remove(at));
-    let has_others = told.len() > 1 && told.iter().any(|master| !named.contains(master));
-    let now = has_others.then(|| CachedMasters { named: named.to_vec(), told });
-    if now != before {
-        let all: Vec<CachedMasters> = now.into_iter().chain(all).take(MAX_CACHED_CLUSTERS).collect();
-        let _ = write(&all);
+pub(crate) async fn remember_masters(cluster: &Cluster, configured: &[String]) {
+    let Ok(Some(reported)) = timeout(CONFIGURED_HEAD_START * 5, fetch_masters(cluster)).await else { return };
+    let mut cache = read_cache();
+    let previous = cache.iter().position(|entry| entry.configured == configured).map(|at| cache.remove(at));
+    let has_others = reported.len() > 1 && reported.iter().any(|master| !configured.contains(master));
+    let current = has_others.then(|| CachedMasters { configured: configured.to_vec(), reported });
+    if current != previous {
+        let cache: Vec<CachedMasters> = current.into_iter().chain(cache).take(MAX_CACHED_CLUSTERS).collect();
+        let _ = write_cache(&cache);
     }
 }
 
-fn file() -> Option<PathBuf> {
+fn cache_file() -> Option<PathBuf> {
     ClientOptions::cache_home().map(|home| home.join("masters.json"))
 }
 
-fn read() -> Vec<CachedMasters> {
-    let bytes = file().and_then(|file| std::fs::read(file).ok());
+fn read_cache() -> Vec<CachedMasters> {
+    let bytes = cache_file().and_then(|file| std::fs::read(file).ok());
     bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Replaces the cache file atomically, because commands run concurrently.
-fn write(all: &[CachedMasters]) -> Result<()> {
-    let Some((file, home)) = file().zip(ClientOptions::cache_home()) else { return Ok(()) };
+fn write_cache(cache: &[CachedMasters]) -> Result<()> {
+    let Some((file, home)) = cache_file().zip(ClientOptions::cache_home()) else { return Ok(()) };
     std::fs::create_dir_all(&home)?;
     let new = tempfile::NamedTempFile::new_in(home)?;
-    serde_json::to_writer(new.as_file(), all)?;
+    serde_json::to_writer(new.as_file(), cache)?;
     new.persist(file)?;
     Ok(())
 }

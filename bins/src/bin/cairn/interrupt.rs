@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_common::exit::{Exit, exit_of};
-use rustix::process::{Signal as Number, getpid, kill_process};
+use rustix::process::{Signal as RawSignal, getpid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 /// Time limit for cleanup after a failure or a signal.
-pub(crate) const GRACE: Duration = Duration::from_secs(3);
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time from a signal until the process is forced to exit.
-const EXIT_TIMEOUT: Duration = GRACE.saturating_add(Duration::from_secs(1));
+const EXIT_TIMEOUT: Duration = CLEANUP_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 struct Signals {
     interrupt: Signal,
@@ -61,7 +61,7 @@ pub(crate) fn terminate_when_hung_up() -> Result<()> {
         tokio::spawn(async move {
             while hang_up.recv().await.is_some() {
                 // A process can always signal itself.
-                let _ = kill_process(getpid(), Number::TERM);
+                let _ = kill_process(getpid(), RawSignal::TERM);
             }
         });
     }
@@ -73,9 +73,9 @@ pub(crate) fn terminate_when_hung_up() -> Result<()> {
 pub(crate) fn force_exit_after_signal() -> Result<()> {
     let mut signals = Signals::new()?;
     tokio::spawn(async move {
-        let end = signals.next().await;
+        let signal_error = signals.next().await;
         tokio::time::sleep(EXIT_TIMEOUT).await;
-        exit_of(&end).now();
+        exit_of(&signal_error).now();
     });
     Ok(())
 }
@@ -84,40 +84,40 @@ pub(crate) fn force_exit_after_signal() -> Result<()> {
 /// killing the process.
 pub(crate) fn handle_file_size_signal() -> Result<()> {
     // Installing the handler is enough; the stream is not needed.
-    drop(signal(SignalKind::from_raw(Number::XFSZ.as_raw()))?);
+    drop(signal(SignalKind::from_raw(RawSignal::XFSZ.as_raw()))?);
     Ok(())
 }
 
 /// Runs `work`, and drops it on a signal, which also removes its child processes and temporary files.
-pub(crate) async fn dropped(work: impl Future<Output = Result<()>>) -> Result<()> {
+pub(crate) async fn cancel_on_signal(work: impl Future<Output = Result<()>>) -> Result<()> {
     let mut signals = Signals::new()?;
     tokio::select! {
         biased;
-        end = signals.next() => Err(end),
+        signal_error = signals.next() => Err(signal_error),
         result = work => result,
     }
 }
 
-/// Runs `work`, and notifies it of a signal. It then has [`GRACE`] to finish. A second signal ends it at
+/// Runs `work`, and notifies it of a signal. It then has [`CLEANUP_TIMEOUT`] to finish. A second signal ends it at
 /// once.
-pub(crate) async fn told<F>(work: impl FnOnce(Stop) -> F) -> Result<()>
+pub(crate) async fn notify_on_signal<F>(work: impl FnOnce(Stop) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>>,
 {
     let mut signals = Signals::new()?;
-    let (tell, stop) = watch::channel(false);
+    let (sender, stop) = watch::channel(false);
     let mut work = pin!(work(Stop(stop)));
-    let end = tokio::select! {
+    let signal_error = tokio::select! {
         biased;
-        end = signals.next() => end,
+        signal_error = signals.next() => signal_error,
         result = &mut work => return result,
     };
-    tell.send_replace(true);
+    sender.send_replace(true);
     tokio::select! {
         biased;
-        again = signals.next() => Err(again),
+        second_signal = signals.next() => Err(second_signal),
         // Report the signal, whatever the result of the work.
-        _ = tokio::time::timeout(GRACE, work) => Err(end),
+        _ = tokio::time::timeout(CLEANUP_TIMEOUT, work) => Err(signal_error),
     }
 }
 
@@ -128,20 +128,20 @@ pub(crate) struct Stop(watch::Receiver<bool>);
 impl Stop {
     /// Fails if a signal has arrived.
     pub(crate) fn check(&self) -> Result<()> {
-        if *self.0.borrow() { Err(stopped()) } else { Ok(()) }
+        if *self.0.borrow() { Err(interrupted_error()) } else { Ok(()) }
     }
 
     /// Runs `work` until it completes or a signal arrives.
-    pub(crate) async fn or<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let mut told = self.0.clone();
+    pub(crate) async fn unless_signalled<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut receiver = self.0.clone();
         tokio::select! {
             biased;
-            Ok(_) = told.wait_for(|told| *told) => Err(stopped()),
+            Ok(_) = receiver.wait_for(|is_signalled| *is_signalled) => Err(interrupted_error()),
             result = work => result,
         }
     }
 }
 
-fn stopped() -> anyhow::Error {
+fn interrupted_error() -> anyhow::Error {
     Exit::Interrupted.because("interrupted")
 }

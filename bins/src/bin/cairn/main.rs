@@ -7,11 +7,16 @@ mod connect;
 mod copy;
 mod interrupt;
 mod logs;
+mod modes;
 mod mount;
 mod names;
+mod operand;
 mod operate;
+mod paths;
+mod tally;
+mod waiting;
+mod walk;
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
@@ -25,39 +30,39 @@ use indicatif::HumanDuration;
 use runtime_real::client::Cluster;
 use rustix::fs::Mode;
 
-use crate::args::{
-    AdminCommand, ClassCommand, Cli, Command, DaemonCommand, FindArgs, Global, QuotaCommand, SnapshotCommand,
-};
+use crate::args::{AdminCommand, Cli, Command, DaemonCommand, FindArgs, Global};
 use crate::connect::Connection;
 use crate::copy::{cat, get, put, server_copy, sync};
 use crate::logs::{append, tail};
-use crate::names::{acl, attributes, class, edit, find, links, list, show, snapshot, times, trash};
-use crate::operate::{doctor, drain, health, keys, masters, principals, quota, recover_log, restore, stats};
-
-/// How long a master may be unresponsive before the user is notified.
-const SILENCE_NOTICE_DELAY: Duration = Duration::from_secs(2);
+use crate::names::{
+    acl, attributes, class, edit, find, links, list, mkdir, remove, rename, show, snapshot, touch, trash,
+};
+use crate::operate::{
+    df, doctor, drain, fsck, keys, masters, principals, quota, recover_log, restore, stats, status,
+};
+use crate::waiting::{report_unresponsive_master, report_waits};
 
 fn main() -> ExitCode {
     cairn_common::mount::watchdog::serve_if_requested();
     mount::close_inherited_fds();
-    complete::answer();
+    complete::complete_if_requested();
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
-    let is_helper = mount::helper::is_called(&arguments);
+    let is_helper = mount::helper::is_invoked_as_helper(&arguments);
     if is_helper {
-        arguments = match mount::helper::translated(&arguments) {
-            Ok(Some(call)) => call,
+        arguments = match mount::helper::translate_arguments(&arguments) {
+            Ok(Some(translated)) => translated,
             Ok(None) => return ExitCode::SUCCESS,
-            Err(why) => {
-                finish("mount.cairn", Err(usage(why)));
-                return mount::helper::code(false, true);
+            Err(reason) => {
+                finish("mount.cairn", Err(usage(reason)));
+                return mount::helper::exit_code(false, true);
             }
         };
     }
     let cli = match Cli::try_parse_from(FindArgs::long_options(arguments.into_iter())) {
         Ok(cli) => cli,
-        Err(said) => {
-            let code = tell(&said);
-            return if is_helper { mount::helper::code(false, true) } else { code };
+        Err(error) => {
+            let code = print_clap_message(&error);
+            return if is_helper { mount::helper::exit_code(false, true) } else { code };
         }
     };
     if matches!(cli.command, Command::Dev(_) | Command::Daemon(_)) {
@@ -70,9 +75,9 @@ fn main() -> ExitCode {
         Command::Daemon(DaemonCommand::Gateway(args)) => bins::run_gateway(args),
         Command::Mount(args) if args.acknowledge_loss => mount::loss::acknowledge(
             Output { json: cli.global.json, quiet: cli.global.quiet, only_prints: false },
-            &args.at,
+            &args.mount_point,
         ),
-        Command::Mount(args) if mount::starts_another(&args) => mount::in_background(
+        Command::Mount(args) if mount::needs_background_process(&args) => mount::mount_in_background(
             Output { json: cli.global.json, quiet: cli.global.quiet, only_prints: false },
             &args,
         ),
@@ -82,19 +87,19 @@ fn main() -> ExitCode {
         let is_usage = result.as_ref().is_err_and(|error| exit_of(error) == Exit::Usage);
         let succeeded = result.is_ok();
         finish("mount.cairn", result);
-        return mount::helper::code(succeeded, is_usage);
+        return mount::helper::exit_code(succeeded, is_usage);
     }
     finish("cairn", result)
 }
 
 /// Prints help, the version, or a usage error.
-fn tell(said: &clap::Error) -> ExitCode {
-    let printed = said.print().and_then(|()| std::io::stdout().flush());
-    if said.use_stderr() {
+fn print_clap_message(error: &clap::Error) -> ExitCode {
+    let printed = error.print().and_then(|()| std::io::stdout().flush());
+    if error.use_stderr() {
         return ExitCode::from(Exit::Usage as u8);
     }
     let out = Output { json: false, quiet: false, only_prints: true };
-    finish("cairn", out.written(printed))
+    finish("cairn", out.check_write(printed))
 }
 
 fn run(global: Global, command: Command) -> Result<()> {
@@ -105,32 +110,33 @@ fn run(global: Global, command: Command) -> Result<()> {
             .worker_threads(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)));
     }
     let runtime = runtime.enable_all().build()?;
-    let result = runtime.block_on(perform(global, command));
+    let result = runtime.block_on(dispatch(global, command));
     // A read of standard input cannot be cancelled, so do not wait for it on exit.
     runtime.shutdown_background();
-    Output::end(result)
+    Output::finish(result)
 }
 
-async fn perform(global: Global, mut command: Command) -> Result<()> {
-    let out = Output { json: global.json, quiet: global.quiet, only_prints: only_prints(&command) };
+async fn dispatch(global: Global, mut command: Command) -> Result<()> {
+    let out = Output { json: global.json, quiet: global.quiet, only_prints: command.only_prints() };
     match command {
         Command::Completions { shell } => {
             let script = complete::script(shell)?;
             let mut stdout = std::io::stdout().lock();
-            return out.written(stdout.write_all(&script).and_then(|()| stdout.flush()));
+            return out.check_write(stdout.write_all(&script).and_then(|()| stdout.flush()));
         }
-        Command::Man { directory } => return complete::manual(&directory),
+        Command::Man { directory } => return complete::write_man_pages(&directory),
         Command::Dev(args) => {
             interrupt::terminate_when_hung_up()?;
             return cairn_tools::run_dev(out, args, |options| Box::pin(bins::start_master(options))).await;
         }
         Command::Doctor(args) => return doctor::doctor(out, args).await,
         Command::Join(args) => {
-            return interrupt::dropped(principals::join(out, args, global.identity.as_deref())).await;
+            return interrupt::cancel_on_signal(principals::join(out, args, global.identity.as_deref()))
+                .await;
         }
         Command::Invite(ref mut args) => args.apply_groups_option(&global.groups),
         Command::Umount(args) => return mount::umount(out, &args),
-        Command::Bench(args) => return interrupt::dropped(cairn_tools::run_bench(out, args)).await,
+        Command::Bench(args) => return interrupt::cancel_on_signal(cairn_tools::run_bench(out, args)).await,
         Command::Chaos(args) => {
             interrupt::terminate_when_hung_up()?;
             return cairn_tools::run_chaos(out, args).await;
@@ -143,93 +149,42 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     }
     interrupt::force_exit_after_signal()?;
     interrupt::handle_file_size_signal()?;
-    let stores = matches!(command, Command::Put(_) | Command::Sync(_) | Command::Append(_));
+    let stores_data = matches!(command, Command::Put(_) | Command::Sync(_) | Command::Append(_));
     let timeout = global.timeout.map(Duration::from_secs);
     let work = async {
-        interrupt::dropped(links::resolve(&cluster, &mut command, global.literal)).await?;
+        interrupt::cancel_on_signal(links::resolve(&cluster, &mut command, global.literal)).await?;
         match command {
-            Command::Put(args) => interrupt::told(|stop| put::put(&cluster, out, args, stop)).await,
-            Command::Append(args) => interrupt::told(|stop| append::append(&cluster, out, args, stop)).await,
-            Command::Sync(args) => interrupt::told(|stop| sync::sync(&cluster, out, args, stop)).await,
-            Command::Stats(args) => interrupt::dropped(stats::stats(&cluster, &options, out, args)).await,
-            Command::Invite(args) => {
-                interrupt::dropped(principals::invite(&cluster, &options, out, args)).await
+            Command::Put(args) => {
+                interrupt::notify_on_signal(|stop| put::put(&cluster, out, args, stop)).await
             }
-            command => interrupt::dropped(client_command(&cluster, out, command, timeout)).await,
+            Command::Append(args) => {
+                interrupt::notify_on_signal(|stop| append::append(&cluster, out, args, stop)).await
+            }
+            Command::Sync(args) => {
+                interrupt::notify_on_signal(|stop| sync::sync(&cluster, out, args, stop)).await
+            }
+            Command::Stats(args) => {
+                interrupt::cancel_on_signal(stats::stats(&cluster, &options, out, args)).await
+            }
+            Command::Invite(args) => {
+                interrupt::cancel_on_signal(principals::invite(&cluster, &options, out, args)).await
+            }
+            command => interrupt::cancel_on_signal(client_command(&cluster, out, command, timeout)).await,
         }
     };
     let result = tokio::select! {
         biased;
         result = work => result,
-        failed = report_unresponsive_master(&cluster, out) => failed,
-        failed = report_waits(&cluster, out, stores) => failed,
+        result = report_unresponsive_master(&cluster, out) => result,
+        result = report_waits(&cluster, out, stores_data) => result,
     };
     if let Some(age) = cluster.oldest_answer().await {
         let age = Duration::from_secs(age.as_secs() + 1);
-        out.note(&format!("no leader: these results may be up to {} out of date", HumanDuration(age)))?;
+        out.notice(&format!("no leader: these results may be up to {} out of date", HumanDuration(age)))?;
     } else if result.is_ok() {
         connect::remember_masters(&cluster, &options.masters).await;
     }
     recover_log::name_stuck_log(&cluster, result).await
-}
-
-/// Reports each reason for which the command is blocked once, with a hint.
-async fn report_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<()> {
-    let mut told = BTreeSet::new();
-    loop {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        let Some(what) = cluster.waits_for().filter(|what| !told.contains(what)) else { continue };
-        let hint = match cluster.status().await {
-            Ok(status) if stores => match health::usable(&status) {
-                live @ 1..=2 => {
-                    format!("; use `--replication {live}` to store it on the available chunkservers")
-                }
-                _ => String::new(),
-            },
-            Ok(status) => match health::away(&status) {
-                away if away.is_empty() => String::new(),
-                away => format!("; unavailable: {}", away.join(", ")),
-            },
-            Err(_) => String::new(),
-        };
-        out.note(&format!("waiting: {what}{hint}"))?;
-        told.insert(what);
-    }
-}
-
-/// Returns whether a command has no effect other than its output.
-fn only_prints(command: &Command) -> bool {
-    match command {
-        Command::Cat(_)
-        | Command::Head(_)
-        | Command::Tail(_)
-        | Command::Ls(_)
-        | Command::Find(_)
-        | Command::Stat(_)
-        | Command::Getfacl(_)
-        | Command::Quota(QuotaCommand::List { .. })
-        | Command::Class(ClassCommand::Show(_) | ClassCommand::List)
-        | Command::Snapshot(SnapshotCommand::List { .. } | SnapshotCommand::Diff { .. }) => true,
-        Command::Du(_) | Command::Df(_) | Command::Completions { .. } => true,
-        Command::Get(args) => args.target == "-",
-        Command::Restore(args) => args.what.is_none(),
-        Command::Checksum(args) => !args.verify,
-        Command::Status(args) => !args.wait,
-        Command::Stats(args) => args.html.as_ref().is_none_or(|file| file.as_os_str() == "-"),
-        _ => false,
-    }
-}
-
-/// Reports once that the master is not responding, and why.
-async fn report_unresponsive_master(cluster: &Cluster, out: Output) -> Result<()> {
-    let (master, reason) = loop {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        if let Some(silent) = cluster.silent_for(SILENCE_NOTICE_DELAY) {
-            break silent;
-        }
-    };
-    out.note(&format!("waiting for the master at {master}: {reason}"))?;
-    std::future::pending().await
 }
 
 async fn client_command(
@@ -247,13 +202,13 @@ async fn client_command(
         Command::Tail(args) => tail::tail(cluster, out, args).await,
         Command::Ls(args) => list::ls(cluster, out, args).await,
         Command::Find(args) => find::find(cluster, out, args).await,
-        Command::Mkdir(args) => names::mkdir(cluster, out, args).await,
-        Command::Touch(args) => times::touch(cluster, out, args).await,
+        Command::Mkdir(args) => mkdir::mkdir(cluster, out, args).await,
+        Command::Touch(args) => touch::touch(cluster, out, args).await,
         Command::Truncate(args) => edit::truncate(cluster, out, args).await,
         Command::Write(args) => edit::write(cluster, out, args).await,
-        Command::Mv(args) => names::mv(cluster, out, args).await,
-        Command::Rm(args) => names::rm(cluster, out, args).await,
-        Command::Restore(args) => names::restore(cluster, out, args).await,
+        Command::Mv(args) => rename::mv(cluster, out, args).await,
+        Command::Rm(args) => remove::rm(cluster, out, args).await,
+        Command::Restore(args) => names::restore::restore(cluster, out, args).await,
         Command::Trash(args) => trash::trash(cluster, out, args).await,
         Command::Chmod(args) => attributes::chmod(cluster, out, args).await,
         Command::Chown(args) => attributes::chown(cluster, out, args).await,
@@ -266,9 +221,9 @@ async fn client_command(
         Command::Checksum(args) => show::checksum(cluster, out, args).await,
         Command::Sha256sum(args) => show::sha256sum(cluster, out, args).await,
         Command::Du(args) => names::usage::du(cluster, out, args).await,
-        Command::Df(args) => health::df(cluster, out, args).await,
-        Command::Clean(args) => operate::space::clean(cluster, out, args).await,
-        Command::Status(args) => health::status(cluster, out, args, timeout).await,
+        Command::Df(args) => df::df(cluster, out, args).await,
+        Command::Compact(args) => operate::space::compact(cluster, out, args).await,
+        Command::Status(args) => status::status(cluster, out, args, timeout).await,
         Command::Drain(args) => drain::drain(cluster, out, args, timeout).await,
         Command::Admin(AdminCommand::Masters { command }) => {
             masters::masters(cluster, out, command, timeout).await
@@ -282,8 +237,8 @@ async fn client_command(
         Command::Admin(AdminCommand::S3Lifecycle(args)) => keys::lifecycle(cluster, out, args).await,
         Command::Members => principals::members(cluster, out).await,
         Command::Revoke(args) => principals::revoke(cluster, out, args).await,
-        Command::Fsck(args) if args.strays => health::strays(cluster, out).await,
-        Command::Fsck(_) => health::fsck(cluster, out).await,
+        Command::Fsck(args) if args.strays => fsck::strays(cluster, out).await,
+        Command::Fsck(_) => fsck::fsck(cluster, out).await,
         Command::Put(_)
         | Command::Append(_)
         | Command::Sync(_)

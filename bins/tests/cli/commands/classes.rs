@@ -5,11 +5,11 @@ use super::*;
 /// Returns the medium of each replica of each chunk of a file.
 fn replicas(cluster: &Daemons, path: &str) -> Vec<Vec<String>> {
     let status = cluster.json(&["stat", path]);
-    let of = |chunk: &Value| {
-        let places = chunk["replicas"].as_array().unwrap().iter();
-        places.map(|place| place["medium"].as_str().unwrap_or_default().to_owned()).collect()
+    let media_of = |chunk: &Value| {
+        let replicas = chunk["replicas"].as_array().unwrap().iter();
+        replicas.map(|replica| replica["medium"].as_str().unwrap_or_default().to_owned()).collect()
     };
-    status["chunks"].as_array().unwrap().iter().map(of).collect()
+    status["chunks"].as_array().unwrap().iter().map(media_of).collect()
 }
 
 /// Whether each chunk of a file has `count` replicas, all of them on this medium.
@@ -21,12 +21,12 @@ fn is_on(cluster: &Daemons, path: &str, medium: &str, count: usize) -> bool {
 #[ignore = "slow"]
 fn class_raises_and_lowers_the_replica_count() {
     let cluster = Daemons::start(4);
-    let bytes = noise(5, 3 << 20);
+    let bytes = random_bytes(5, 3 << 20);
     cluster.cairn(&["mkdir", "/d"]).ok();
     cluster.put("/d/f", &bytes);
     cluster.put("/other", &bytes);
-    let shown = cluster.cairn(&["class", "show", "/d/f"]).ok();
-    assert_eq!(shown.trim(), "/d/f: standard, 3 replicas, as originally stored");
+    let report = cluster.cairn(&["class", "show", "/d/f"]).ok();
+    assert_eq!(report.trim(), "/d/f: standard, 3 replicas, as originally stored");
 
     cluster.cairn(&["class", "set", "standard", "--replicas", "4", "--wait", "/d"]).ok();
     assert!(replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 4));
@@ -40,9 +40,9 @@ fn class_raises_and_lowers_the_replica_count() {
         "the class overrides --replication"
     );
     until("the master knows both replicas", || is_on(&cluster, "/d/new", "hdd", 2));
-    let shown = cluster.cairn(&["class", "show", "/d/f", "/d"]).ok();
+    let report = cluster.cairn(&["class", "show", "/d/f", "/d"]).ok();
     assert_eq!(
-        shown,
+        report,
         "/d/f: standard, 2 replicas, inherited from /d\n/d: standard, 2 replicas, set on this path\n"
     );
     assert!(cluster.cairn(&["stat", "/d/f"]).ok().contains("class standard, 2 replicas, set on /d"));
@@ -53,11 +53,11 @@ fn class_raises_and_lowers_the_replica_count() {
         replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3)
     });
     let set = |arguments: &[&str]| cluster.cairn(&[&["class", "set"], arguments].concat());
-    set(&["standard", "--replicas", "5", "/d"]).refused(2, "at most 4 are possible");
-    set(&["hot", "/none"]).refused(2, "no such file");
-    set(&["warm", "/d"]).refused(2, "standard");
-    set(&["hot", "--replicas", "9", "/d"]).refused(2, "9");
-    cluster.cairn(&["--user", "somebody", "class", "set", "hot", "/d"]).refused(3, "ownership");
+    set(&["standard", "--replicas", "5", "/d"]).assert_error(2, "at most 4 are possible");
+    set(&["hot", "/none"]).assert_error(2, "no such file");
+    set(&["warm", "/d"]).assert_error(2, "standard");
+    set(&["hot", "--replicas", "9", "/d"]).assert_error(2, "9");
+    cluster.cairn(&["--user", "somebody", "class", "set", "hot", "/d"]).assert_error(3, "ownership");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn class_is_set_with_a_note_while_a_chunkserver_is_down() {
     cluster.wait_for("the chunkserver is dead", |status| servers(status, true) == 2);
     cluster
         .cairn(&["class", "set", "standard", "--replicas", "3", "/"])
-        .refused(0, "only 2 chunkservers are live");
+        .assert_error(0, "only 2 chunkservers are live");
     assert_eq!(cluster.json(&["class", "show", "/"])["replicas"], 3);
 }
 
@@ -77,16 +77,16 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     let mut cluster = Daemons::start(3);
     let settings = "media: [hdd, ram]\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
     for number in 0..3 {
-        let memory = cluster.directory(&format!("memory{number}"));
+        let memory = cluster.create_local_dir(&format!("memory{number}"));
         cluster.servers[number].terminate();
         cluster.servers[number].add_arguments(&["--data", memory.to_str().unwrap()]);
     }
-    cluster.local("server.yaml", settings.as_bytes());
+    cluster.write_local("server.yaml", settings.as_bytes());
     cluster.start_servers();
     cluster.cairn(&["mkdir", "/scratch"]).ok();
     cluster.cairn(&["class", "set", "scratch", "/scratch"]).ok();
     for (length, name) in [(3 << 20, "large"), (3_000, "small")] {
-        let bytes = noise(6, length);
+        let bytes = random_bytes(6, length);
         cluster.put(&format!("/scratch/{name}"), &bytes);
         cluster.put(&format!("/{name}"), &bytes);
         until("scratch is in memory", || is_on(&cluster, &format!("/scratch/{name}"), "ram", 2));
@@ -102,7 +102,7 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     assert_on_disk_after(&["cp", "/scratch/small", "/copied"], "/copied");
     assert_on_disk_after(&["mv", "/scratch/large", "/kept"], "/kept");
     for path in ["/scratch/saved", "/scratch/deleted"] {
-        cluster.put(path, &noise(7, 3 << 20));
+        cluster.put(path, &random_bytes(7, 3 << 20));
     }
     cluster.cairn(&["snapshot", "create", "/", "then"]).ok();
     assert_on_disk_after(&["cp", "/.snapshot/then/scratch/saved", "/saved"], "/saved");
@@ -110,5 +110,5 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     cluster.cairn(&["class", "unset", "/scratch"]).ok();
     assert_on_disk_after(&["restore", "/scratch/deleted"], "/scratch/deleted");
     until("the file moved out of scratch leaves memory", || is_on(&cluster, "/kept", "hdd", 3));
-    cluster.assert_has("/kept", &noise(6, 3 << 20));
+    cluster.assert_has("/kept", &random_bytes(6, 3 << 20));
 }

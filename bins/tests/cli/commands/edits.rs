@@ -1,14 +1,14 @@
-//! Files that are modified in place, and small files that share chunks.
+//! Files that are modified in place.
 
 use super::*;
 
 #[test]
 fn write_and_truncate_change_files_in_place() {
     let dev = Dev::start();
-    let mut bytes = noise(3, 3 << 20);
+    let mut bytes = random_bytes(3, 3 << 20);
     dev.cairn_with(&["put", "--chunk-size", "1MiB", "-", "/f"], &bytes).ok();
-    dev.cairn_with(&["write", "--at", "1000000", "/f"], &noise(4, 200_000)).ok();
-    bytes[1_000_000..1_200_000].copy_from_slice(&noise(4, 200_000));
+    dev.cairn_with(&["write", "--at", "1000000", "/f"], &random_bytes(4, 200_000)).ok();
+    bytes[1_000_000..1_200_000].copy_from_slice(&random_bytes(4, 200_000));
     dev.assert_has("/f", &bytes);
     dev.cairn(&["truncate", "--size", "-1MiB", "/f"]).ok();
     dev.cairn(&["truncate", "--size", "+10", "/f", "/new"]).ok();
@@ -20,9 +20,9 @@ fn write_and_truncate_change_files_in_place() {
     dev.cairn_with(&["write", "--at", "20", "/new"], b"end").ok();
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [&[0; 20][..], b"end"].concat());
     dev.cairn(&["chmod", "644", "/new"]).ok();
-    dev.cairn(&["--user", "carl", "truncate", "-s", "1", "/new"]).refused(3, "/new: permission denied");
+    dev.cairn(&["--user", "carl", "truncate", "-s", "1", "/new"]).assert_error(3, "/new: permission denied");
     dev.cairn_with(&["--user", "carl", "write", "--at", "0", "/new"], b"x")
-        .refused(3, "/new: permission denied");
+        .assert_error(3, "/new: permission denied");
     dev.cairn(&["cp", "/f", "/copy"]).ok();
     dev.cairn_with(&["write", "--at", "0", "/f"], b"other").ok();
     assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy is independent of its source");
@@ -38,48 +38,23 @@ fn write_and_truncate_change_files_in_place() {
     dev.cairn(&["checksum", "--verify", "/f"]).ok();
 
     dev.cairn(&["truncate", "-c", "-s", "5", "/none"]).ok();
-    dev.cairn_with(&["write", "--at", "5", "/none"], b"x").refused(2, "no such file");
-    dev.cairn(&["truncate", "-s", "much", "/f"]).refused(2, "is not a size");
-}
-
-#[test]
-#[ignore = "slow"]
-fn small_files_share_chunks_and_compaction_frees_dead_bytes() {
-    let dev = Dev::start();
-    let small = |number: u64| noise(number, 2_000 + number as usize);
-    for number in 0..300 {
-        dev.local(&format!("many/{number:03}"), &small(number));
-    }
-    dev.cairn(&["put", "-r", "-T", "many", "/many"]).ok();
-    let chunks = dev.json(&["status"])["chunks"].as_u64().unwrap();
-    assert!(chunks < 100, "{chunks} chunks for 300 small files");
-    dev.cairn(&["checksum", "--verify", "/many/007", "/many/299"]).ok();
-    let to_delete: Vec<String> = (0..280).map(|number| format!("/many/{number:03}")).collect();
-    dev.cairn(&[&["rm"], &to_delete.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
-    dev.cairn(&["trash", "empty"]).ok();
-    let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
-    // The pack is closed some time after its writer exits.
-    eventually("the shared chunks contain dead bytes", || dead().filter(|dead| *dead > 500_000));
-    dev.cairn(&["clean"]).ok();
-    eventually("the dead bytes are reclaimed", || dead().filter(|dead| *dead < 100_000));
-    for number in 280..300 {
-        dev.assert_has(&format!("/many/{number}"), &small(number));
-    }
+    dev.cairn_with(&["write", "--at", "5", "/none"], b"x").assert_error(2, "no such file");
+    dev.cairn(&["truncate", "-s", "much", "/f"]).assert_error(2, "is not a size");
 }
 
 #[test]
 #[ignore = "slow"]
 fn defragmentation_merges_extents_and_keeps_holes() {
     let dev = Dev::start();
-    let mut bytes = noise(5, 2 << 20);
+    let mut bytes = random_bytes(5, 2 << 20);
     dev.put("/image", &bytes);
     dev.cairn(&["truncate", "--size", "64MiB", "/image"]).ok();
     bytes.resize(64 << 20, 0);
-    ask(&dev, "root", async |cluster| {
+    with_client(&dev, "root", async |cluster| {
         let file = cluster.edit("/image").await.unwrap();
         // Overwrite every other block of the data in reverse order, and a few blocks in the hole.
         for at in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
-            let block = noise(at as u64, 4_096);
+            let block = random_bytes(at as u64, 4_096);
             bytes[at..at + 4_096].copy_from_slice(&block);
             file.write_at(at as u64, block).await.unwrap();
         }
@@ -89,9 +64,9 @@ fn defragmentation_merges_extents_and_keeps_holes() {
     let before = parts();
     // On a nearly full disk the master compacts meanwhile, and a pass skips the extents that it has moved.
     eventually("a pass has nothing left to defragment", || {
-        let said = dev.json(&["clean"]);
-        assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
-        (said["gathered_parts"] == 0 && said["left"] == 0).then_some(())
+        let output = dev.json(&["clean"]);
+        assert!(output["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{output}");
+        (output["gathered_parts"] == 0 && output["left"] == 0).then_some(())
     });
     assert!(parts() <= before - 500, "{before} extents, then {}", parts());
     dev.assert_has("/image", &bytes);

@@ -5,8 +5,8 @@ use super::*;
 #[test]
 fn multi_chunk_file_reads_back_whole_and_by_range() {
     let dev = Dev::start();
-    let bytes = noise(1, 3 * 1024 * 1024 + 12_345);
-    let source = dev.local("source", &bytes);
+    let bytes = random_bytes(1, 3 * 1024 * 1024 + 12_345);
+    let source = dev.write_local("source", &bytes);
     let put = dev.cairn(&["put", "--json", "--chunk-size", "1MiB", &source, "/file"]).json();
     assert_eq!(put[0]["length"], bytes.len());
     assert_eq!(put[0]["crc32"], format!("{:08x}", crc32fast::hash(&bytes)));
@@ -39,10 +39,10 @@ fn multi_chunk_file_reads_back_whole_and_by_range() {
 #[test]
 fn concatenated_chunk_files_equal_the_file() {
     let dev = Dev::start();
-    let bytes = noise(2, 2 * 1024 * 1024 + 777);
+    let bytes = random_bytes(2, 2 * 1024 * 1024 + 777);
     dev.cairn_with(&["put", "--chunk-size", "512KiB", "-", "/file"], &bytes).ok();
     dev.cairn(&["status", "--wait"]).ok();
-    let volume = Path::new(dev.greeting["dir"].as_str().unwrap()).join("chunkserver-2/chunks");
+    let volume = Path::new(dev.banner["dir"].as_str().unwrap()).join("chunkserver-2/chunks");
     let mut joined = Vec::new();
     for chunk in dev.json(&["stat", "/file"])["chunks"].as_array().unwrap() {
         let low_byte = chunk["chunk"].as_u64().unwrap() & 0xff;
@@ -56,7 +56,7 @@ fn concatenated_chunk_files_equal_the_file() {
 fn put_and_get_use_standard_input_and_output() {
     let dev = Dev::start();
     for (name, length) in [("/empty", 0), ("/one", 1), ("/many", 300_000)] {
-        let bytes = noise(3, length);
+        let bytes = random_bytes(3, length);
         dev.put(name, &bytes);
         assert!(dev.cairn(&["get", name, "-"]).bytes() == bytes, "{name} differs");
     }
@@ -70,10 +70,10 @@ fn put_and_get_use_standard_input_and_output() {
 #[test]
 fn put_and_get_overwrite_only_with_force() {
     let dev = Dev::start();
-    let first = dev.local("first", b"first");
-    let second = dev.local("second", b"second");
+    let first = dev.write_local("first", b"first");
+    let second = dev.write_local("second", b"second");
     dev.cairn(&["put", &first, "/file"]).ok();
-    let refused = dev.cairn(&["put", &second, "/file"]).failed(3);
+    let refused = dev.cairn(&["put", &second, "/file"]).error_with_code(3);
     insta::assert_snapshot!(refused, @"cairn: /file: already exists (use -f to replace a file)");
     assert_eq!(dev.cairn(&["cat", "/file"]).ok(), "first");
     dev.cairn(&["put", "-f", &second, "/file"]).ok();
@@ -82,7 +82,7 @@ fn put_and_get_overwrite_only_with_force() {
     dev.cairn(&["restore", "/file", "--to", "/old"]).ok();
     assert_eq!(dev.cairn(&["cat", "/old"]).ok(), "first");
 
-    let refused = dev.cairn(&["get", "/file", &first]).failed(3);
+    let refused = dev.cairn(&["get", "/file", &first]).error_with_code(3);
     insta::assert_snapshot!(dev.scrub(&refused), @"cairn: [home]/first: already exists (use -f to overwrite)");
     assert_eq!(fs::read(&first).unwrap(), b"first");
     dev.cairn(&["get", "-f", "/file", &first]).ok();
@@ -92,13 +92,15 @@ fn put_and_get_overwrite_only_with_force() {
 #[test]
 fn trees_round_trip_through_put_and_get() {
     let dev = Dev::start();
-    let tree = dev.directory("tree");
-    dev.directory("tree/empty");
-    for (name, bytes) in [("top", noise(4, 10)), ("a/one", noise(5, 100_000)), ("a/b/two", Vec::new())] {
-        dev.local(&format!("tree/{name}"), &bytes);
+    let tree = dev.create_local_dir("tree");
+    dev.create_local_dir("tree/empty");
+    for (name, bytes) in
+        [("top", random_bytes(4, 10)), ("a/one", random_bytes(5, 100_000)), ("a/b/two", Vec::new())]
+    {
+        dev.write_local(&format!("tree/{name}"), &bytes);
     }
     let tree = tree.to_str().unwrap();
-    let refused = dev.cairn(&["put", tree, "/tree"]).failed(2);
+    let refused = dev.cairn(&["put", tree, "/tree"]).error_with_code(2);
     insta::assert_snapshot!(dev.scrub(&refused), @"cairn: [home]/tree: is a directory (use -r)");
     dev.cairn(&["put", "-r", tree, "/tree"]).ok();
     // Copy into existing directories, and into new ones, with a trailing slash.
@@ -131,14 +133,14 @@ fn name_of_maximum_length_round_trips() {
 fn get_writes_zeros_as_holes() {
     let dev = Dev::start();
     let mut bytes = vec![0; 9 * MIB + 5];
-    bytes[4 * MIB..5 * MIB].copy_from_slice(&noise(7, MIB));
+    bytes[4 * MIB..5 * MIB].copy_from_slice(&random_bytes(7, MIB));
     dev.put("/image", &bytes);
     for command in [&["get", "/image", "copy"][..], &["get", "-f", "/image", "copy"]] {
         dev.cairn(command).ok();
         let copy = dev.home().join("copy");
         assert!(fs::read(&copy).unwrap() == bytes, "the copy differs");
-        let room = fs::metadata(&copy).unwrap().blocks() * 512;
-        assert!(room < 2 * MIB as u64, "{room}");
+        let allocated = fs::metadata(&copy).unwrap().blocks() * 512;
+        assert!(allocated < 2 * MIB as u64, "{allocated}");
     }
 }
 
@@ -146,8 +148,8 @@ fn get_writes_zeros_as_holes() {
 fn get_does_not_replace_a_directory_with_a_file() {
     let dev = Dev::start();
     dev.put("/file", b"bytes");
-    let inner = dev.directory("target/file");
-    let refused = dev.cairn(&["get", "-f", "/file", "target"]).failed(3);
+    let inner = dev.create_local_dir("target/file");
+    let refused = dev.cairn(&["get", "-f", "/file", "target"]).error_with_code(3);
     insta::assert_snapshot!(refused, @"cairn: target/file: is a directory; cannot replace it with a file");
     assert_eq!(fs::read_dir(inner.parent().unwrap()).unwrap().count(), 1);
 }
@@ -155,9 +157,9 @@ fn get_does_not_replace_a_directory_with_a_file() {
 #[test]
 fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     let dev = Dev::start();
-    let tree = dev.directory("tree");
-    dev.local("tree/a", b"a");
-    dev.local("tree/sub/z", b"z");
+    let tree = dev.create_local_dir("tree");
+    dev.write_local("tree/a", b"a");
+    dev.write_local("tree/sub/z", b"z");
     symlink("/no/such/file", tree.join("dangling")).unwrap();
     symlink(".", tree.join("loop")).unwrap();
     symlink("a", tree.join("named")).unwrap();
@@ -178,7 +180,7 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     dev.cairn(&["put", "tree/named", "/named"]).ok();
     assert_eq!(dev.cairn(&["cat", "/named"]).ok(), "a");
     // `.` stands for the directory itself, also where the destination needs its name.
-    let in_tree = |arguments: &[&str]| dev.cairn_command(arguments).current_dir(&tree).done();
+    let in_tree = |arguments: &[&str]| dev.cairn_command(arguments).current_dir(&tree).run_to_end();
     in_tree(&["put", "-r", ".", "/dot"]).ok();
     in_tree(&["mkdir", "/into"]).ok();
     in_tree(&["put", "-r", ".", "/into"]).ok();
@@ -190,26 +192,26 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     make_pipe(&tree.join("pipe"));
     dev.cairn(&["mkdir", "/rest"]).ok();
     dev.put("/rest/a", b"in the way");
-    let said = dev.cairn(&["put", "-rT", "tree", "/rest"]).failed(1);
-    assert!(said.contains("pipe: skipped"), "{said}");
-    assert!(said.ends_with("cairn: 1 of 8 entries were not stored; see above"), "{said}");
+    let output = dev.cairn(&["put", "-rT", "tree", "/rest"]).error_with_code(1);
+    assert!(output.contains("pipe: skipped"), "{output}");
+    assert!(output.ends_with("cairn: 1 of 8 entries were not stored; see above"), "{output}");
     assert_eq!(dev.cairn(&["ls", "/rest", "/rest/sub"]).ok(), format!("/rest:\n{links}/rest/sub:\nz\n"));
-    let said = dev.cairn(&["put", "tree/a", "tree/none", "tree/sub/z", "/into"]).failed(1);
-    assert!(said.ends_with("cairn: 1 of 3 entries were not stored; see above"), "{said}");
+    let output = dev.cairn(&["put", "tree/a", "tree/none", "tree/sub/z", "/into"]).error_with_code(1);
+    assert!(output.ends_with("cairn: 1 of 3 entries were not stored; see above"), "{output}");
     assert_eq!(dev.cairn(&["cat", "/into/a", "/into/z"]).ok(), "az");
 }
 
 #[test]
 fn put_warns_when_replication_exceeds_the_live_chunkservers() {
     let dev = Dev::start();
-    let asked = &["put", "--json", "--replication", "4", "-", "/file"];
-    let done = dev.cairn_with(asked, b"bytes");
+    let arguments = &["put", "--json", "--replication", "4", "-", "/file"];
+    let result = dev.cairn_with(arguments, b"bytes");
     assert!(
-        done.err.contains("/file: 4 replicas requested, but only 3 chunkservers are live"),
+        result.err.contains("/file: 4 replicas requested, but only 3 chunkservers are live"),
         "{}",
-        done.err
+        result.err
     );
-    assert_eq!(done.json()[0]["replicas_lacking"], 1);
+    assert_eq!(result.json()[0]["replicas_lacking"], 1);
     let quiet = dev.cairn_with(&["put", "--quiet", "--replication", "4", "-", "/quiet"], b"bytes");
     assert_eq!((quiet.code, quiet.err.as_str()), (0, ""));
     let enough = dev.cairn_with(&["put", "--json", "-", "/enough"], b"bytes");
@@ -224,18 +226,5 @@ fn put_warns_when_replication_exceeds_the_live_chunkservers() {
         let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
         waited.text().contains(headline).then_some(waited)
     });
-    waited.refused(4, "not fully replicated after");
-}
-
-#[test]
-fn dev_cluster_stops_on_ctrl_c_and_keeps_its_files() {
-    let dev = Dev::start();
-    let bytes = noise(6, 200_000);
-    dev.put("/kept", &bytes);
-    let (code, home) = dev.end(Signal::INT);
-    assert_eq!(code, 0, "{}", fs::read_to_string(home.path().join("dev.log")).unwrap_or_default());
-    let dev = Dev::start_with(home, &[]);
-    dev.assert_has("/kept", &bytes);
-    dev.cairn_with(&["put", "-f", "-", "/kept"], b"and written again").ok();
-    assert_eq!(dev.cairn(&["cat", "/kept"]).ok(), "and written again");
+    waited.assert_error(4, "not fully replicated after");
 }

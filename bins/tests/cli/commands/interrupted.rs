@@ -6,7 +6,7 @@ use super::*;
 fn put_half(cluster: &impl Target, path: &str, timeout: &str) -> (Child, std::process::ChildStdin) {
     let mut put = cluster.spawn(&["put", "--timeout", timeout, "--replication", "1", "-", path]);
     let mut stdin = put.stdin.take().unwrap();
-    stdin.write_all(&noise(1, 6 * 1024 * 1024)).unwrap();
+    stdin.write_all(&random_bytes(1, 6 * 1024 * 1024)).unwrap();
     until("the upload has chunks", || {
         let status = cluster.json(&["status"]);
         status["uploads"] == 1 && status["chunks"].as_u64() > Some(0)
@@ -17,7 +17,7 @@ fn put_half(cluster: &impl Target, path: &str, timeout: &str) -> (Child, std::pr
 #[test]
 fn interrupted_put_aborts_its_upload() {
     let dev = Dev::start();
-    for (signal, said) in
+    for (signal, message) in
         [(Signal::HUP, "hung up"), (Signal::INT, "interrupted"), (Signal::TERM, "terminated")]
     {
         let (put, stdin) = put_half(&dev, "/file", "60");
@@ -25,7 +25,7 @@ fn interrupted_put_aborts_its_upload() {
         let output = put.wait_with_output().unwrap();
         // The process must die of the signal itself, as shells expect.
         assert_eq!(output.status.signal(), Some(signal.as_raw()));
-        assert_eq!(Done::of(output).without_waiting_note().err, format!("cairn: {said}\n"));
+        assert_eq!(Finished::of(output).without_waiting_note().err, format!("cairn: {message}\n"));
         drop(stdin);
         // The command waits only a few seconds for the response. An upload that is not aborted stays for an hour.
         until("the upload is aborted", || {
@@ -59,26 +59,26 @@ fn failed_put_aborts_its_upload() {
     let (put, mut stdin) = put_half(&cluster, "/file", "10");
     // No chunkserver is left to store the bytes.
     cluster.servers[0].kill();
-    let bytes = noise(2, 1024 * 1024);
+    let bytes = random_bytes(2, 1024 * 1024);
     // The command may fail before it has read all its input.
     let _ = (0..64).try_for_each(|_| stdin.write_all(&bytes));
     drop(stdin);
-    Done::after(put).failed(4);
+    Finished::after(put).error_with_code(4);
     cluster.wait_for("the upload is aborted", |status| status["uploads"] == 0);
 }
 
 #[test]
 fn an_interrupted_get_leaves_no_temporary_file() {
     let dev = Dev::start();
-    dev.put("/file", &noise(3, 64 * MIB));
-    let local = dev.directory("local");
+    dev.put("/file", &random_bytes(3, 64 * MIB));
+    let local = dev.create_local_dir("local");
     let get = dev.spawn(&["get", "/file", local.to_str().unwrap()]);
     until("the download has created a file", || !names(&local).is_empty());
     send_signal(&get, Signal::INT);
-    let done = Done::after(get);
+    let result = Finished::after(get);
     let left = names(&local);
     if left.is_empty() {
-        assert_eq!(done.code, 130, "{}", done.err);
+        assert_eq!(result.code, 130, "{}", result.err);
     } else {
         // The signal arrived after the download was complete.
         assert_eq!(left, ["file"]);

@@ -5,8 +5,8 @@ use super::*;
 #[test]
 fn commands_on_file_contents_follow_named_links() {
     let dev = Dev::start();
-    let tree = dev.directory("tree");
-    dev.local("tree/v1/f", b"one\n");
+    let tree = dev.create_local_dir("tree");
+    dev.write_local("tree/v1/f", b"one\n");
     for (target, name) in
         [("v1", "current"), ("current/f", "latest"), ("v1/new", "later"), ("circle", "circle")]
     {
@@ -31,7 +31,7 @@ fn commands_on_file_contents_follow_named_links() {
     assert_eq!(dev.cairn(&["ls", "/t/current"]).ok(), "both\nf\nlatest\nnew\n");
     assert_eq!(dev.cairn(&["cat", "/t/v1/latest"]).ok(), "One\ntwo");
     assert_eq!(dev.json(&["stat", "/t/v1/f"])["mode"], "0600");
-    dev.cairn(&["cat", "/t/circle"]).refused(2, "or a cycle");
+    dev.cairn(&["cat", "/t/circle"]).assert_error(2, "or a cycle");
     assert_eq!(dev.cairn(&["ls", "/t/circle"]).ok(), "circle\n");
 
     dev.cairn(&["cp", "-r", "/t", "/copy"]).ok();
@@ -46,13 +46,13 @@ fn commands_on_file_contents_follow_named_links() {
 fn symlinks_do_not_redirect_changes_to_unintended_paths() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/data1/x", "/r/v2", "/r/old", "/a/old"]).ok();
-    let tree = dev.directory("tree");
+    let tree = dev.create_local_dir("tree");
     for (target, name) in [("/data*", "star"), ("/r/v2", "current"), ("current/../old", "before")] {
         symlink(target, tree.join(name)).unwrap();
     }
     dev.cairn(&["put", "-r", "-T", tree.to_str().unwrap(), "/a"]).ok();
 
-    dev.cairn(&["rm", "-r", "/a/star/x"]).refused(2, "--literal");
+    dev.cairn(&["rm", "-r", "/a/star/x"]).assert_error(2, "--literal");
     dev.cairn(&["stat", "/data1/x"]).ok();
 
     dev.cairn(&["mkdir", "/a/before/new"]).ok();
@@ -65,14 +65,14 @@ fn symlinks_do_not_redirect_changes_to_unintended_paths() {
 
     dev.cairn(&["mv", "/a/current", "/planted"]).ok();
     dev.cairn(&["--user", "root", "chown", "eve", "/plant*"]).ok();
-    dev.cairn(&["chmod", "711", "/planted"]).refused(2, "eve");
+    dev.cairn(&["chmod", "711", "/planted"]).assert_error(2, "eve");
     assert_eq!(mode(), before);
 }
 
 /// `/app` with a directory `v1`, a link `current` to it, a link `config` to a file in it, and a dangling link `previous`.
 fn releases() -> Dev {
     let dev = Dev::start();
-    dev.local("app/v1/sub/file", b"one\n");
+    dev.write_local("app/v1/sub/file", b"one\n");
     for (target, name) in [("v1", "current"), ("v1/sub/file", "config"), ("v0", "previous")] {
         symlink(target, dev.home().join("app").join(name)).unwrap();
     }
@@ -80,13 +80,9 @@ fn releases() -> Dev {
     dev
 }
 
-pub(super) fn run(dev: &Dev, command: &str) -> Done {
-    dev.cairn(&command.split(' ').collect::<Vec<_>>())
-}
-
 /// The values of one key in the JSON output of a command.
 fn values(dev: &Dev, command: &str, key: &str) -> String {
-    let lines = run(dev, &format!("--json {command}")).json();
+    let lines = dev.cairn_line(&format!("--json {command}")).json();
     lines.iter().map(|line| line[key].as_str().unwrap()).collect::<Vec<_>>().join(" ")
 }
 
@@ -119,34 +115,34 @@ fn listings_describe_named_and_matched_links_and_print_paths_as_written() {
 #[test]
 fn recursive_changes_act_on_a_named_link_and_leave_its_target_alone() {
     let dev = releases();
-    run(&dev, "mkdir /copy").ok();
-    run(&dev, "cp -r /app/* /copy").ok();
+    dev.cairn_line("mkdir /copy").ok();
+    dev.cairn_line("cp -r /app/* /copy").ok();
     assert_eq!(values(&dev, "ls /copy", "type"), "link link link directory");
-    run(&dev, "cp -r /app/current /link").ok();
-    run(&dev, "cp -r /app/current/ /directory").ok();
+    dev.cairn_line("cp -r /app/current /link").ok();
+    dev.cairn_line("cp -r /app/current/ /directory").ok();
     assert_eq!(values(&dev, "stat /link /directory", "type"), "link directory");
 
-    run(&dev, "cp -rf /app/previous /copy/config").ok();
-    run(&dev, "cp -rfT /app/previous /copy/current").ok();
+    dev.cairn_line("cp -rf /app/previous /copy/config").ok();
+    dev.cairn_line("cp -rfT /app/previous /copy/current").ok();
     assert_eq!(values(&dev, "stat /copy/config /copy/current", "target"), "v0 v0");
     dev.assert_has("/copy/v1/sub/file", b"one\n");
 
     for command in ["cp /app/config /app/previous", "put app/config /app/previous", "mkdir -p /app/previous"]
     {
-        assert_ne!(run(&dev, command).code, 0, "{command}");
+        assert_ne!(dev.cairn_line(command).code, 0, "{command}");
     }
-    run(&dev, "stat /app/v0").failed(2);
+    dev.cairn_line("stat /app/v0").error_with_code(2);
 
-    run(&dev, "chown -R ann /app/current").ok();
+    dev.cairn_line("chown -R ann /app/current").ok();
     assert_eq!(values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann root");
-    run(&dev, "chown -R bob /app/current/").ok();
+    dev.cairn_line("chown -R bob /app/current/").ok();
     assert_eq!(values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann bob");
 }
 
 #[test]
 fn backup_of_a_named_link_has_the_data_or_a_warning() {
     let dev = releases();
-    run(&dev, "mkdir /all /frozen").ok();
+    dev.cairn_line("mkdir /all /frozen").ok();
     for (command, warning) in [
         ("cp -r /app/current /plain", "write /app/current/ to copy the directory"),
         ("--quiet cp -a /app/cur* /archive", "write /app/current/ to copy the directory"),
@@ -156,19 +152,25 @@ fn backup_of_a_named_link_has_the_data_or_a_warning() {
         ("cp -r --at-once /app/* /frozen", ""),
         ("cp -r --at-once /app/current /whole", ""),
     ] {
-        let done = run(&dev, command);
-        assert_contains(&done.err, warning);
-        assert_eq!((done.code, done.err.is_empty()), (0, warning.is_empty()), "{command}: {}", done.err);
+        let result = dev.cairn_line(command);
+        assert_contains(&result.err, warning);
+        assert_eq!(
+            (result.code, result.err.is_empty()),
+            (0, warning.is_empty()),
+            "{command}: {}",
+            result.err
+        );
     }
     dev.assert_has("/whole/sub/file", b"one\n");
-    run(&dev, "cp -r --at-once /app/previous /nothing").failed(2);
+    dev.cairn_line("cp -r --at-once /app/previous /nothing").error_with_code(2);
 }
 
 #[test]
 fn link_does_not_replace_the_file_that_it_leads_to() {
     let dev = releases();
     for command in ["mv -f", "cp -rf", "cp -af"] {
-        run(&dev, &format!("{command} /app/config /app/v1/sub/file")).refused(2, "cannot replace it");
+        dev.cairn_line(&format!("{command} /app/config /app/v1/sub/file"))
+            .assert_error(2, "cannot replace it");
     }
     dev.assert_has("/app/config", b"one\n");
 }

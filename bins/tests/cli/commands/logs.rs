@@ -3,35 +3,35 @@
 use super::*;
 
 /// Closes the child's standard input and waits for it to exit.
-fn end(mut child: Child) -> Done {
+fn close_and_wait(mut child: Child) -> Finished {
     drop(child.stdin.take());
-    Done::after(child)
+    Finished::after(child)
 }
 
 #[test]
 fn records_of_many_writers_are_whole_and_survive_kills() {
     let mut cluster = Daemons::start(4);
     let mut writers: Vec<Child> = (0..4).map(|_| cluster.spawn(&["append", "-p", "/logs/all"])).collect();
-    let say = |writers: &mut Vec<Child>, from: u32| {
+    let write_lines = |writers: &mut Vec<Child>, from: u32| {
         for line in from..from + 500 {
             for (writer, child) in writers.iter_mut().enumerate() {
                 writeln!(child.stdin.as_mut().unwrap(), "writer {writer} line {line:05}").unwrap();
             }
         }
     };
-    say(&mut writers, 0);
+    write_lines(&mut writers, 0);
     until("records arrive", || {
         let text = cluster.cairn(&["cat", "/logs/all"]);
         text.code == 0 && text.out.contains(&b'\n')
     });
     cluster.servers[0].kill();
-    say(&mut writers, 500);
+    write_lines(&mut writers, 500);
     cluster.master_daemon.kill();
-    say(&mut writers, 1000);
+    write_lines(&mut writers, 1000);
     cluster.master_daemon.start();
     cluster.servers[0].start();
     for writer in writers {
-        assert_eq!(end(writer).ok(), "");
+        assert_eq!(close_and_wait(writer).ok(), "");
     }
     let text = cluster.cairn(&["cat", "/logs/all"]).ok();
     let lines: Vec<&str> = text.lines().collect();
@@ -61,7 +61,7 @@ fn a_reader_follows_what_is_appended() {
     dev.cairn(&["mv", "/log", "/old"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "six").unwrap();
     assert_eq!(read.next().unwrap(), "six");
-    end(writer).ok();
+    close_and_wait(writer).ok();
     let stat = dev.cairn(&["stat", "--json", "/old"]).json();
     assert_eq!((&stat[0]["length"], &stat[0]["growing"]), (&28.into(), &true.into()));
     dev.cairn(&["cp", "/old", "/copy"]).ok();
@@ -76,22 +76,22 @@ fn append_enforces_expected_length_and_exclusive_access() {
     };
     assert_eq!(append(&["--whole"], b"a\nb\n").json()[0]["offset"], 0);
     assert_eq!(append(&["--expect-length", "4"], b"c\nd\n").json()[0]["offset"], 4);
-    let refused = append(&["--expect-length", "4"], b"e\n").failed(3);
+    let refused = append(&["--expect-length", "4"], b"e\n").error_with_code(3);
     assert_eq!(refused, "cairn: /log has 8 bytes, which is not the expected length; nothing was appended");
     assert_eq!(append(&["--delimiter", "\\0"], b"x\0y").json()[0]["records"], 2);
 
-    let mut alone = dev.spawn(&["append", "--exclusive", "/log"]);
-    writeln!(alone.stdin.as_mut().unwrap(), "mine").unwrap();
+    let mut first_writer = dev.spawn(&["append", "--exclusive", "/log"]);
+    writeln!(first_writer.stdin.as_mut().unwrap(), "mine").unwrap();
     until("the first exclusive writer has appended", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n"));
-    append(&[], b"no\n").refused(3, "exclusive writer number 1");
+    append(&[], b"no\n").assert_error(3, "exclusive writer number 1");
     let mut next = dev.spawn(&["append", "--exclusive", "/log"]);
     writeln!(next.stdin.as_mut().unwrap(), "now mine").unwrap();
     until("the second exclusive writer has taken over", || {
         dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n")
     });
-    writeln!(alone.stdin.as_mut().unwrap(), "too late").unwrap();
-    end(alone).refused(3, "exclusive writer number 2");
-    end(next).ok();
+    writeln!(first_writer.stdin.as_mut().unwrap(), "too late").unwrap();
+    close_and_wait(first_writer).assert_error(3, "exclusive writer number 2");
+    close_and_wait(next).ok();
     append(&[], b"all\n").ok();
     assert_eq!(dev.cairn(&["cat", "/log"]).ok(), "a\nb\nc\nd\nx\0ymine\nnow mine\nall\n");
 }
@@ -105,7 +105,7 @@ fn append_keeps_whole_records_read_before_a_signal() {
     until("the first records are appended", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n"));
     writer.stdin.as_mut().unwrap().write_all(b"third\n").unwrap();
     send_signal(&writer, Signal::TERM);
-    Done::after(writer).failed(143);
+    Finished::after(writer).error_with_code(143);
     let text = dev.cairn(&["cat", "/log"]).ok();
     assert!(["first\nsecond\n", "first\nsecond\nthird\n"].contains(&&*text), "{text:?}");
 }
@@ -127,7 +127,7 @@ fn tail_follows_a_name_across_rotation() {
     dev.cairn(&["mv", "/log", "/log.1"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "two").unwrap();
     assert_eq!(read.next().unwrap(), "two");
-    end(writer).ok();
+    close_and_wait(writer).ok();
     dev.cairn_with(&["append", "/log"], b"three\nfour\n").ok();
     for line in ["three", "four"] {
         assert_eq!(read.next().unwrap(), line);
@@ -150,5 +150,5 @@ fn running_append_fails_after_losing_write_permission() {
         let _ = writeln!(eve.stdin.as_mut().unwrap(), "more");
         eve.try_wait().unwrap().map(drop)
     });
-    end(eve).refused(3, "permission denied");
+    close_and_wait(eve).assert_error(3, "permission denied");
 }

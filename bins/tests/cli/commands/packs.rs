@@ -1,4 +1,4 @@
-//! Small files of different storage classes, and what compaction does to erasure-coded ones.
+//! Small files that share chunks: their storage classes, compaction and erasure coding.
 
 use super::*;
 
@@ -9,13 +9,16 @@ fn paths(directory: &str, numbers: impl Iterator<Item = u64>) -> Vec<String> {
 }
 
 fn content(path: &str) -> Vec<u8> {
-    noise(path.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into())), LENGTH)
+    random_bytes(
+        path.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into())),
+        LENGTH,
+    )
 }
 
 /// Stores `count` files in each directory, alternating between them, from one client that exits without
 /// closing its packs.
 fn store_in_turns(cluster: &Daemons, directories: &[&str], count: u64) {
-    ask(cluster, "root", async |client| {
+    with_client(cluster, "root", async |client| {
         for n in 0..count {
             for path in directories.iter().map(|directory| format!("{directory}/{n}")) {
                 client.write(&path, content(&path)).await.unwrap();
@@ -25,7 +28,7 @@ fn store_in_turns(cluster: &Daemons, directories: &[&str], count: u64) {
 }
 
 fn assert_intact(cluster: &Daemons, paths: &[String]) {
-    ask(cluster, "root", async |client| {
+    with_client(cluster, "root", async |client| {
         for path in paths {
             assert!(client.read(path).await.unwrap() == content(path), "{path} differs");
         }
@@ -35,10 +38,10 @@ fn assert_intact(cluster: &Daemons, paths: &[String]) {
 /// Returns whether all that can be encoded is. That share varies: the master seals a pack's chunk early if a
 /// chunkserver seems slow, and a short or odd chunk stays replicated.
 fn is_encoded(cluster: &Daemons, path: &str) -> bool {
-    let shown = cluster.json(&["class", "show", path]);
-    let (encoded, rest) = (shown["coded_bytes"].as_u64().unwrap(), &shown["not_encoded_bytes"]);
+    let report = cluster.json(&["class", "show", path]);
+    let (encoded, rest) = (report["coded_bytes"].as_u64().unwrap(), &report["not_encoded_bytes"]);
     encoded > 0
-        && shown["bytes"] == encoded + rest["short"].as_u64().unwrap() + rest["unmatched"].as_u64().unwrap()
+        && report["bytes"] == encoded + rest["short"].as_u64().unwrap() + rest["unmatched"].as_u64().unwrap()
 }
 
 /// Starts a cluster that uses the 2+2 erasure code.
@@ -57,10 +60,10 @@ fn one_client_writes_new_and_changed_files_into_a_pack_for_each_class() {
     cluster.cairn(&["class", "set", "cold", "--cold-after", "30d", "/later"]).ok();
     cluster.cairn(&["class", "set", "hot", "/hot"]).ok();
     store_in_turns(&cluster, &directories, 12);
-    ask(&cluster, "root", async |client| {
+    with_client(&cluster, "root", async |client| {
         for directory in directories {
             let file = client.edit(format!("{directory}/11")).await.unwrap();
-            file.append(noise(1, 100)).await.unwrap();
+            file.append(random_bytes(1, 100)).await.unwrap();
         }
     });
     let chunks = directories.map(|directory| cluster.chunks_of(&paths(directory, 0..12)));
@@ -86,8 +89,8 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
     // The files were modified less than `cold_after_ms` ago, so only compaction can tell that their new chunks are due.
     cluster.cairn(&["rm", "/cold/*[147]", "/plain/*[147]"]).ok();
     cluster.cairn(&["trash", "empty"]).ok();
-    let left = || (0..60).filter(|n| ![1, 4, 7].contains(&(n % 10)));
-    let (cold, plain) = (paths("/cold", left()), paths("/plain", left()));
+    let remaining = || (0..60).filter(|n| ![1, 4, 7].contains(&(n % 10)));
+    let (cold, plain) = (paths("/cold", remaining()), paths("/plain", remaining()));
     let before = cluster.chunks_of(&cold[10..]);
     // A compaction skips chunks whose pack has not ended, and may return before the new chunks are encoded.
     until("the cold files have moved and are encoded again", || {
@@ -107,11 +110,11 @@ fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
     let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]);
     assert_contains_all(&set.err, &["cannot be encoded now", "in chunks shorter than `cold_least_bytes`"]);
     set.ok();
-    let shown = cluster.json(&["class", "show", "/cold"]);
+    let report = cluster.json(&["class", "show", "/cold"]);
     let [short, unmatched] =
-        ["short", "unmatched"].map(|why| shown["not_encoded_bytes"][why].as_u64().unwrap());
+        ["short", "unmatched"].map(|reason| report["not_encoded_bytes"][reason].as_u64().unwrap());
     // A file in the trash does not block encoding, and no chunk is left open.
-    assert_eq!(shown["coded_bytes"].as_u64().unwrap() + short + unmatched, 52 * LENGTH as u64, "{shown}");
+    assert_eq!(report["coded_bytes"].as_u64().unwrap() + short + unmatched, 52 * LENGTH as u64, "{report}");
 }
 
 #[test]
@@ -120,4 +123,29 @@ fn small_files_larger_than_the_default_chunk_size_are_stored() {
     cluster.cairn(&["mkdir", "/plain"]).ok();
     store_in_turns(&cluster, &["/plain"], 8);
     assert_intact(&cluster, &paths("/plain", 0..8));
+}
+
+#[test]
+#[ignore = "slow"]
+fn small_files_share_chunks_and_compaction_frees_dead_bytes() {
+    let dev = Dev::start();
+    let small = |number: u64| random_bytes(number, 2_000 + number as usize);
+    for number in 0..300 {
+        dev.write_local(&format!("many/{number:03}"), &small(number));
+    }
+    dev.cairn(&["put", "-r", "-T", "many", "/many"]).ok();
+    let chunks = dev.json(&["status"])["chunks"].as_u64().unwrap();
+    assert!(chunks < 100, "{chunks} chunks for 300 small files");
+    dev.cairn(&["checksum", "--verify", "/many/007", "/many/299"]).ok();
+    let to_delete: Vec<String> = (0..280).map(|number| format!("/many/{number:03}")).collect();
+    dev.cairn(&[&["rm"], &to_delete.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
+    dev.cairn(&["trash", "empty"]).ok();
+    let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
+    // The pack is closed some time after its writer exits.
+    eventually("the shared chunks contain dead bytes", || dead().filter(|dead| *dead > 500_000));
+    dev.cairn(&["clean"]).ok();
+    eventually("the dead bytes are reclaimed", || dead().filter(|dead| *dead < 100_000));
+    for number in 280..300 {
+        dev.assert_has(&format!("/many/{number}"), &small(number));
+    }
 }

@@ -1,4 +1,4 @@
-//! Commands obey the permission rules that hold in a mount.
+//! Commands obey the permission rules that also hold in a mount.
 
 use super::*;
 
@@ -21,8 +21,8 @@ fn owner_cannot_open_a_read_only_file_for_writing() {
     let dev = Dev::start();
     dev.cairn_with(&["--user", "ann", "put", "-", "/file"], b"data").ok();
     dev.cairn(&["chmod", "444", "/file"]).ok();
-    dev.cairn(&["--user", "ann", "truncate", "-s", "0", "/file"]).failed(3);
-    dev.cairn_with(&["--user", "ann", "write", "--create", "--at", "0", "/file"], b"x").failed(3);
+    dev.cairn(&["--user", "ann", "truncate", "-s", "0", "/file"]).error_with_code(3);
+    dev.cairn_with(&["--user", "ann", "write", "--create", "--at", "0", "/file"], b"x").error_with_code(3);
     dev.assert_has("/file", b"data");
 }
 
@@ -37,23 +37,25 @@ fn named_user_has_the_groups_of_the_account_or_of_the_invitation() {
     let local = cluster.run("/usr/bin/id", &["-gn", "sync"]).text();
     let local = local.lines().next().unwrap_or("sync");
     assert_eq!(group_of(&cluster, "sync", "/insecure"), local);
-    close(&mut cluster);
-    member(&cluster, &["ann", "--groups", "vision"]);
+    require_authentication(&mut cluster);
+    join_as_user(&cluster, &["ann", "--groups", "vision"]);
     assert_eq!(group_of(&cluster, "ann", "/invited"), "vision");
     assert_eq!(group_of(&cluster, "sync", "/secure"), local);
 }
 
 #[test]
-fn snapshot_diff_reports_the_permissions_of_the_directory_itself() {
+fn modes_are_stored_and_enforced() {
     let dev = Dev::start();
-    dev.cairn(&["mkdir", "/d"]).ok();
-    for (name, change) in [
-        ("access", &["setfacl", "-m", "u:bob:rx"][..]),
-        ("default", &["setfacl", "-m", "d:u:bob:rx"]),
-        ("owner", &["chown", "ann"]),
-    ] {
-        dev.cairn(&["snapshot", "create", "/d", name]).ok();
-        dev.cairn(&[change, &["/d"]].concat()).ok();
-        assert_eq!(dev.cairn(&["snapshot", "diff", "/d", name]).ok(), "M .\n", "{name}");
-    }
+    dev.cairn(&["mkdir", "-m", "750", "/private"]).ok();
+    dev.put("/private/file", b"secret");
+    let bob = |arguments: &[&str]| dev.cairn(&[&["--user", "bob"], arguments].concat());
+    let refused = bob(&["cat", "/private/file"]).error_with_code(3);
+    insta::assert_snapshot!(refused, @"cairn: /private: permission denied (needs search permission)");
+    bob(&["--groups", "root", "cat", "/private/file"]).ok();
+    let refused = bob(&["--groups", "root", "mkdir", "/private/mine"]).error_with_code(3);
+    insta::assert_snapshot!(refused, @"cairn: /private: permission denied (needs write and search permission)");
+    // The root directory is world-writable and sticky.
+    bob(&["mkdir", "/mine"]).ok();
+    let expected = "cairn: /mine: permission denied (needs ownership, since its directory is sticky)";
+    dev.cairn(&["--user", "eve", "rm", "-r", "/mine"]).assert_error_is(3, expected);
 }

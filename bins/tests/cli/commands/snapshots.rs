@@ -6,14 +6,14 @@ use super::*;
 fn snapshot_keeps_deleted_and_changed_files() {
     let cluster = Daemons::start(3);
     let cairn = |args: &[&str]| cluster.cairn(args);
-    let bytes = noise(7, 3 << 20);
+    let bytes = random_bytes(7, 3 << 20);
     cairn(&["mkdir", "-p", "/data/sub"]).ok();
     cluster.put("/data/sub/big", &bytes);
     cluster.put("/data/small", b"old");
     // The snapshot includes acknowledged appends, although the log's tail is still open.
     cluster.cairn_with(&["append", "/data/log"], b"a line\n").ok();
     assert_eq!(cairn(&["snapshot", "create", "/data", "first"]).ok().trim(), "/data/.snapshot/first");
-    cairn(&["snapshot", "create", "/data", "first"]).refused(3, "already exists");
+    cairn(&["snapshot", "create", "/data", "first"]).assert_error(3, "already exists");
 
     cairn(&["rm", "/data/sub/big"]).ok();
     cluster.cairn_with(&["put", "-f", "-", "/data/small"], b"new").ok();
@@ -31,15 +31,15 @@ fn snapshot_keeps_deleted_and_changed_files() {
     // A snapshot is read-only and is not deleted by accident.
     cluster
         .cairn_with(&["put", "-f", "-", "/data/.snapshot/first/small"], b"x")
-        .refused(2, "snapshots are read-only");
-    cairn(&["rm", "-r", "/data"]).refused(2, "--snapshots");
-    cairn(&["--user", "eve", "snapshot", "delete", "/data", "first"]).refused(3, "ownership");
+        .assert_error(2, "snapshots are read-only");
+    cairn(&["rm", "-r", "/data"]).assert_error(2, "--snapshots");
+    cairn(&["--user", "eve", "snapshot", "delete", "/data", "first"]).assert_error(3, "ownership");
     cairn(&["rm", "/data/sub/big"]).ok();
     cairn(&["trash", "empty"]).ok();
-    let kept = || cairn(&["df", "--json"]).json()[0]["snapshot_bytes"].as_u64().unwrap_or_default();
-    until("df reports the snapshot-only bytes", || kept() >= 9 << 20);
+    let snapshot_bytes = || cairn(&["df", "--json"]).json()[0]["snapshot_bytes"].as_u64().unwrap_or_default();
+    until("df reports the snapshot-only bytes", || snapshot_bytes() >= 9 << 20);
     cairn(&["rm", "-r", "--snapshots", "/data"]).ok();
-    until("the snapshot's space is freed", || kept() == 0);
+    until("the snapshot's space is freed", || snapshot_bytes() == 0);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn cp_at_once_copies_a_tree_from_a_temporary_snapshot() {
     }
     cairn(&["cp", "-r", "--at-once", "/a", "/b"]).ok();
     assert_eq!(cairn(&["cat", "/b/f", "/b/sub/g"]).ok(), "/a/f/a/sub/g");
-    cairn(&["cp", "-r", "--at-once", "-T", "/a", "/b"]).refused(3, "already exists");
+    cairn(&["cp", "-r", "--at-once", "-T", "/a", "/b"]).assert_error(3, "already exists");
     assert_eq!(cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
     assert_eq!(cairn(&["find", "/", "-name", "*copying*"]).ok(), "");
 
@@ -74,7 +74,7 @@ fn cp_at_once_is_all_or_nothing() {
     dev.cairn(&["chown", "ann", "/open/a/secret"]).ok();
     dev.cairn(&["chmod", "600", "/open/a/secret"]).ok();
     let copy = ["--user", "bob", "cp", "-r", "-p", "--at-once", "/open/a", "/open/b"];
-    dev.cairn(&copy).refused(3, "/open/b: was not created: 1 of 5 entries were not copied");
+    dev.cairn(&copy).assert_error(3, "/open/b: was not created: 1 of 5 entries were not copied");
     assert_eq!(dev.cairn(&["ls", "/open"]).ok(), "a/\n");
     assert_eq!(dev.cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
     assert_eq!(dev.cairn(&["trash"]).ok(), "The trash is empty.\n");
@@ -98,7 +98,7 @@ fn snapshot_restore_rolls_back_and_can_be_undone() {
     cairn(&["mv", "/data/sub", "/data/moved"]).ok();
     assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "M a\nR sub -> moved\n");
     cairn(&["sync", "--delete", "cairn:/data/.snapshot/good", "cairn:/data"])
-        .refused(2, "cairn snapshot restore /data good");
+        .assert_error(2, "cairn snapshot restore /data good");
 
     let restored = dev.json(&["snapshot", "restore", "/data", "good"]);
     assert_eq!(cairn(&["cat", "/data/a", "/data/sub/b"]).ok(), "/data/a/data/sub/b");
@@ -108,9 +108,24 @@ fn snapshot_restore_rolls_back_and_can_be_undone() {
     assert_eq!(cairn(&["cat", "/data/a", "/data/moved/b"]).ok(), "/data/a and more\n/data/sub/b");
 
     // A command that fails must not delete snapshots, because that cannot be undone.
-    cairn(&["rm", "--snapshots", "/data"]).failed(3);
-    cairn(&["rm", "-r", "--snapshots", "/data", "/typo"]).refused(2, "nothing was deleted");
+    cairn(&["rm", "--snapshots", "/data"]).error_with_code(3);
+    cairn(&["rm", "-r", "--snapshots", "/data", "/typo"]).assert_error(2, "nothing was deleted");
     assert_eq!(cairn(&["ls", "/data/.snapshot"]).ok().lines().count(), 5);
     cairn(&["rm", "-rf", "--snapshots", "/typo", "/data"]).ok();
     assert_eq!(cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
+}
+
+#[test]
+fn snapshot_diff_reports_the_permissions_of_the_directory_itself() {
+    let dev = Dev::start();
+    dev.cairn(&["mkdir", "/d"]).ok();
+    for (name, change) in [
+        ("access", &["setfacl", "-m", "u:bob:rx"][..]),
+        ("default", &["setfacl", "-m", "d:u:bob:rx"]),
+        ("owner", &["chown", "ann"]),
+    ] {
+        dev.cairn(&["snapshot", "create", "/d", name]).ok();
+        dev.cairn(&[change, &["/d"]].concat()).ok();
+        assert_eq!(dev.cairn(&["snapshot", "diff", "/d", name]).ok(), "M .\n", "{name}");
+    }
 }

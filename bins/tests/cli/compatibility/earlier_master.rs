@@ -58,12 +58,8 @@ impl EarlierMaster {
             address
         });
         let earlier = EarlierMaster { current, address, _runtime: runtime };
-        earlier.run("snapshot restore / none").refused(1, "earlier release");
+        earlier.cairn_line("snapshot restore / none").assert_error(1, "earlier release");
         earlier
-    }
-
-    fn run(&self, command: &str) -> Done {
-        self.cairn(&command.split(' ').collect::<Vec<_>>())
     }
 }
 
@@ -83,7 +79,7 @@ impl Target for EarlierMaster {
 fn snapshot_diff_by_listing_reports_what_the_master_reports() {
     let cluster = EarlierMaster::start();
     for name in ["same", "mode", "replaced", "log", "dir/stays", "dir/renamed", "gone/too"] {
-        cluster.local(&format!("d/{name}"), b"old");
+        cluster.write_local(&format!("d/{name}"), b"old");
     }
     for command in [
         "put -r d /d",
@@ -98,29 +94,29 @@ fn snapshot_diff_by_listing_reports_what_the_master_reports() {
         "mkdir -p /d/new/below",
         "snapshot create /d second",
     ] {
-        cluster.run(command).ok();
+        cluster.cairn_line(command).ok();
     }
     let sorted = |text: String| text.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
     let expected = sorted(cluster.current.cairn(&["snapshot", "diff", "/d", "first"]).ok());
     assert_eq!(expected.len(), 8, "{expected:?}");
-    assert_eq!(sorted(cluster.run("snapshot diff /d first").ok()), expected);
-    assert_eq!(sorted(cluster.run("snapshot diff /d first second").ok()), expected);
-    assert_eq!(cluster.run("snapshot diff /d second").ok(), "");
-    cluster.run("snapshot diff /d none").failed(2);
+    assert_eq!(sorted(cluster.cairn_line("snapshot diff /d first").ok()), expected);
+    assert_eq!(sorted(cluster.cairn_line("snapshot diff /d first second").ok()), expected);
+    assert_eq!(cluster.cairn_line("snapshot diff /d second").ok(), "");
+    cluster.cairn_line("snapshot diff /d none").error_with_code(2);
 }
 
 #[test]
 #[ignore = "slow"]
 fn released_commands_work_with_a_master_that_lacks_newer_requests() {
     let cluster = EarlierMaster::start();
-    cluster.run("mkdir -p /d/sub /other /scratch").ok();
+    cluster.cairn_line("mkdir -p /d/sub /other /scratch").ok();
     cluster.put("/d/sub/file", b"data");
-    cluster.run("cp -r --at-once /d /copy").ok();
+    cluster.cairn_line("cp -r --at-once /d /copy").ok();
     cluster.assert_has("/copy/sub/file", b"data");
-    assert_eq!(cluster.run("snapshot list").ok(), "There are no snapshots.\n");
+    assert_eq!(cluster.cairn_line("snapshot list").ok(), "There are no snapshots.\n");
 
-    cluster.run("class set standard --replicas 2 --wait /d /copy").ok();
-    cluster.run("class set scratch /scratch").ok();
+    cluster.cairn_line("class set standard --replicas 2 --wait /d /copy").ok();
+    cluster.cairn_line("class set scratch /scratch").ok();
     cluster.put("/scratch/file", b"data");
     for command in [
         "cp /scratch/file /a",
@@ -128,34 +124,34 @@ fn released_commands_work_with_a_master_that_lacks_newer_requests() {
         "sync cairn:/scratch cairn:/c",
         "mv /scratch/file /e",
     ] {
-        cluster.run(command).refused(0, "too old to report");
+        cluster.cairn_line(command).assert_error(0, "too old to report");
     }
     for command in ["clean", "df", "status", "stat /d/sub/file", "class list", "class show /d"] {
-        cluster.run(command).ok();
+        cluster.cairn_line(command).ok();
     }
 
     // A delete that will be rejected must not delete the snapshots first.
-    cluster.run("snapshot create /d/sub kept").ok();
-    cluster.run("rm --snapshots /d").refused(3, "not empty");
-    cluster.run("--user eve rm -r --snapshots /d").failed(3);
-    cluster.run("rm -r --snapshots /d /missing").refused(2, "nothing was deleted");
+    cluster.cairn_line("snapshot create /d/sub kept").ok();
+    cluster.cairn_line("rm --snapshots /d").assert_error(3, "not empty");
+    cluster.cairn_line("--user eve rm -r --snapshots /d").error_with_code(3);
+    cluster.cairn_line("rm -r --snapshots /d /missing").assert_error(2, "nothing was deleted");
     cluster.assert_has("/d/sub/.snapshot/kept/file", b"data");
-    cluster.run("rm -r --snapshots /d /other").refused(0, "deleted snapshot kept of /d/sub");
-    cluster.run("stat /d").failed(2);
+    cluster.cairn_line("rm -r --snapshots /d /other").assert_error(0, "deleted snapshot kept of /d/sub");
+    cluster.cairn_line("stat /d").error_with_code(2);
 }
 
 #[test]
 fn du_walks_and_quota_and_acl_commands_explain_that_the_master_is_too_old() {
     let cluster = EarlierMaster::start();
-    cluster.run("mkdir -p /d/sub").ok();
+    cluster.cairn_line("mkdir -p /d/sub").ok();
     cluster.put("/d/sub/file", b"data");
-    assert_eq!(cluster.run("du -b /d").ok(), "4  1 files  2 directories  /d\n");
-    assert_contains(&cluster.run("df /d").ok(), "live chunkservers");
-    assert_contains(&cluster.run("getfacl /d").ok(), "user::rwx");
+    assert_eq!(cluster.cairn_line("du -b /d").ok(), "4  1 files  2 directories  /d\n");
+    assert_contains(&cluster.cairn_line("df /d").ok(), "live chunkservers");
+    assert_contains(&cluster.cairn_line("getfacl /d").ok(), "user::rwx");
     for command in ["quota set /d --bytes 1", "quota list", "setfacl -m u:ann:r /d", "touch -d @-1 /d/old"] {
-        cluster.run(command).refused(1, "earlier release");
+        cluster.cairn_line(command).assert_error(1, "earlier release");
     }
-    cluster.run("stat /d/old").failed(2);
-    cluster.run("touch -d @1.0019 /d").refused(0, "rounded to milliseconds");
+    cluster.cairn_line("stat /d/old").error_with_code(2);
+    cluster.cairn_line("touch -d @1.0019 /d").assert_error(0, "rounded to milliseconds");
     assert_eq!(cluster.json(&["stat", "/d"])["modified_ms"], 1001);
 }

@@ -1,4 +1,4 @@
-//! Compares the keys and value types of `--json` output with the released ones in `tests/released/json-keys.txt`.
+//! The keys of `--json` output: those in `docs/reference/json.md`, and the released ones in `tests/released/json-keys.txt`.
 
 #[path = "../../released/listing.rs"]
 mod listing;
@@ -33,11 +33,12 @@ fn describe(value: &Value, path: &str, facts: &mut BTreeSet<String>) {
 }
 
 /// The released keys that are gone or have another type. `null` fits any type, because many values are null until they are known.
-fn breaks<'a>(released: &'a BTreeSet<String>, current: &BTreeSet<String>) -> Vec<&'a str> {
+fn incompatibilities<'a>(released: &'a BTreeSet<String>, current: &BTreeSet<String>) -> Vec<&'a str> {
     let is_kept = |fact: &str| {
         let (path, kind) = fact.rsplit_once(' ').expect("a path and a type");
-        let mut now = current.iter().filter_map(|other| other.strip_prefix(path)?.strip_prefix(' '));
-        now.any(|other| other == kind || other == "null" || kind == "null")
+        let mut current_kinds =
+            current.iter().filter_map(|other| other.strip_prefix(path)?.strip_prefix(' '));
+        current_kinds.any(|other| other == kind || other == "null" || kind == "null")
     };
     released.iter().map(String::as_str).filter(|fact| !is_kept(fact)).collect()
 }
@@ -47,9 +48,9 @@ struct Facts(BTreeSet<String>);
 
 impl Facts {
     /// Adds the output of a command. Its exit code is ignored, because `fsck` and `doctor` fail when they have findings.
-    fn add(&mut self, name: &str, done: &Done) {
-        assert!(!done.out.is_empty(), "`{name}` printed nothing: {}", done.err);
-        for line in done.text().lines() {
+    fn add(&mut self, name: &str, result: &Finished) {
+        assert!(!result.out.is_empty(), "`{name}` printed nothing: {}", result.err);
+        for line in result.text().lines() {
             describe(&serde_json::from_str(line).expect("JSON"), &format!("{name} $"), &mut self.0);
         }
     }
@@ -65,8 +66,9 @@ impl Facts {
 
 #[test]
 fn released_json_keys_are_still_printed_with_their_types() {
-    let (mut cluster, mut facts) = (Daemons::start(3), Facts::default());
-    cluster.local("tree/file", &noise(1, 3000));
+    let mut cluster = Daemons::start(3);
+    let mut facts = Facts::default();
+    cluster.write_local("tree/file", &random_bytes(1, 3000));
     symlink("file", cluster.home().join("tree/link")).unwrap();
     facts.run(
         &cluster,
@@ -135,15 +137,18 @@ fn released_json_keys_are_still_printed_with_their_types() {
     facts.add("drain", &cluster.cairn(&["--json", "drain", "--cancel", cluster.servers[0].address()]));
     facts.add("cairn-master audit", &cluster.run(MASTER, &["audit", "--json", "master"]));
 
-    let invitation = secure(&cluster);
+    let invitation = create_authority(&cluster);
     cluster.master_daemon.restart();
-    facts.add("join", &cluster.cairn(&["--json", "join", line(&invitation)]));
-    member(&cluster, &["bob"]);
+    facts.add("join", &cluster.cairn(&["--json", "join", invitation_in(&invitation)]));
+    join_as_user(&cluster, &["bob"]);
     facts.run(&cluster, &["invite ann", "members", "revoke bob"]);
 
     let released = listing::released("json-keys.txt", &facts.0);
-    let breaks = breaks(&released, &facts.0);
-    assert!(breaks.is_empty(), "released programs read these keys, which are gone or changed: {breaks:#?}");
+    let incompatibilities = incompatibilities(&released, &facts.0);
+    assert!(
+        incompatibilities.is_empty(),
+        "released programs read these keys, which are gone or changed: {incompatibilities:#?}"
+    );
 }
 
 #[test]
@@ -154,7 +159,106 @@ fn comparison_reports_removed_and_retyped_keys_but_not_added_ones() {
         facts
     };
     let released = facts(r#"{"id": 1, "list": [{"key": null}]}"#);
-    assert_eq!(breaks(&released, &facts(r#"{"id": 2, "new": 3, "list": [{"key": "a"}]}"#)), [""; 0]);
-    assert_eq!(breaks(&released, &facts(r#"{"id": "1", "list": [{"key": 1}]}"#)), ["$.id: number"]);
-    assert_eq!(breaks(&released, &facts(r#"{"id": 1, "list": [{"keys": 1}]}"#)), ["$.list[].key: null"]);
+    assert_eq!(
+        incompatibilities(&released, &facts(r#"{"id": 2, "new": 3, "list": [{"key": "a"}]}"#)),
+        [""; 0]
+    );
+    assert_eq!(
+        incompatibilities(&released, &facts(r#"{"id": "1", "list": [{"key": 1}]}"#)),
+        ["$.id: number"]
+    );
+    assert_eq!(
+        incompatibilities(&released, &facts(r#"{"id": 1, "list": [{"keys": 1}]}"#)),
+        ["$.list[].key: null"]
+    );
+}
+
+/// Returns the sorted keys of a JSON object, separated by spaces.
+fn keys(value: &Value) -> String {
+    let mut keys: Vec<&str> = value.as_object().expect("an object").keys().map(String::as_str).collect();
+    keys.sort_unstable();
+    keys.join(" ")
+}
+
+#[test]
+fn json_keys_are_the_documented_ones() {
+    let dev = Dev::start();
+    dev.cairn(&["mkdir", "/dir"]).ok();
+    let source = dev.write_local("source", b"bytes");
+    let target = dev.home().join("target");
+    let run = |arguments: &[&str]| keys(&dev.json(arguments));
+    let file = "acl changed_ns chunk_bytes crc32 default_acl extents group growing hole_bytes id length mode modified_ms modified_ns owner path \
+         replication type";
+    let put = "acl changed_ns chunk_bytes crc32 default_acl extents group growing hole_bytes id length mode modified_ms modified_ns owner path \
+         replicas_lacking replication type";
+    assert_eq!(run(&["put", &source, "/dir/file"]), put);
+    assert_eq!(run(&["ls", "/dir"]), file);
+    assert_eq!(
+        run(&["stat", "/dir/file"]),
+        "acl changed_ns chunk_bytes chunks class crc32 default_acl extents group growing hole_bytes id length mode modified_ms modified_ns \
+         owner path replication type"
+    );
+    let chunk = &dev.json(&["stat", "/dir/file"])["chunks"][0];
+    assert_eq!(keys(chunk), "chunk crc32 file_offset group index length replicas uuid version");
+    assert_eq!(keys(&chunk["replicas"][0]), "address medium rack server");
+    assert_eq!(run(&["get", "/dir/file", target.to_str().unwrap()]), "length path target");
+    assert_eq!(run(&["checksum", "/dir/file"]), "crc32 path verified");
+    assert_eq!(run(&["du", "/dir"]), "bytes directories files incomplete path replicated_bytes");
+    assert_eq!(
+        run(&["df"]),
+        "coded_bytes dead_bytes dead_member_bytes file_bytes free_bytes media other_bytes parity_bytes quarantine_bytes saved_bytes servers \
+         shared_bytes snapshot_bytes total_bytes trash_bytes \
+         trash_until_ms upload_bytes"
+    );
+    assert_eq!(run(&["rm", "/dir/file"]), "path trash");
+    assert_eq!(run(&["restore"]), "by bytes deleted_ms expires_ms path trash type");
+    assert_eq!(run(&["restore", "/dir/file"]), "path");
+    assert_eq!(run(&["mv", "/dir/file", "/moved"]), "from path");
+    assert_eq!(run(&["chmod", "600", "/moved"]), "mode path");
+    assert_eq!(run(&["chown", "ann", "/moved"]), "group owner path");
+    assert_eq!(run(&["mkdir", "/made"]), "path");
+    assert_eq!(run(&["trash", "empty"]), "bytes entries");
+    assert_eq!(
+        run(&["status"]),
+        "access awaits_finish_restore \
+         backlog bytes_to_move chunks classes_pending cluster cold dead_after_ms directories feature_level few_racks files headline health \
+         log_bytes log_full log_index lost_scratch masters missing move_rate moves open_chunks outdated over_replicated recalls reclamation repairs \
+         servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting stuck_tails trash under_replicated uploads uptime_ms \
+         usage"
+    );
+    let status = dev.json(&["status"]);
+    assert_eq!(
+        keys(&status["servers"][0]),
+        "address answer_us connected copied_bytes draining free_bytes last_heartbeat_ms live needed_for rack read_bytes replicas server slow \
+         state sync_us total_bytes volumes written_bytes"
+    );
+    assert_eq!(
+        run(&["stats"]),
+        "access at_ms awaits_finish_restore \
+         backlog bytes_to_move chunks classes_pending cluster cold copied_bytes_per_second dead_after_ms directories feature_level few_racks \
+         file_bytes files free_bytes headline health history log_bytes log_full log_index lost_scratch masters missing move_rate moves \
+         open_chunks outdated over_replicated read_bytes_per_second recalls reclamation repairs servers snapshot_bytes snapshot_trouble \
+         snapshot_trouble_since_ms snapshots starting stuck_tails total_bytes trash trash_bytes under_replicated upload_bytes uploads uptime_ms usage \
+         written_bytes_per_second"
+    );
+    assert_eq!(
+        keys(&dev.json(&["stats"])["history"]),
+        "copied_bytes_per_second ended_ms_ago minutes read_bytes_per_second step_ms total_bytes used_bytes written_bytes_per_second"
+    );
+    // Random ids are strings: as numbers they could be beyond 2^53.
+    let server = &status["servers"][0];
+    for id in [
+        &status["cluster"],
+        &server["server"],
+        &server["volumes"][0]["volume"],
+        &chunk["replicas"][0]["server"],
+    ] {
+        assert!(id.as_str().is_some_and(|id| id.parse::<u64>().is_ok()), "{id}");
+    }
+    assert_eq!(
+        keys(&dev.banner),
+        "chunkservers chunkservers_http dir identity master master_http masters masters_http mount s3"
+    );
+    dev.cairn(&["status", "--wait"]).ok();
+    assert_eq!(dev.cairn(&["--json", "fsck"]).ok(), "");
 }

@@ -23,7 +23,7 @@ fn data_of_every_release_opens_whole_and_accepts_writes() {
     for version in recorded_versions() {
         let home = tempdir().unwrap();
         let archive = format!("{}/tests/released/data-{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-        Command::new("tar").args(["-xzf", &archive]).current_dir(&home).done().ok();
+        Command::new("tar").args(["-xzf", &archive]).current_dir(&home).run_to_end().ok();
         let mut servers = 0;
         while home.path().join(format!("chunkserver-{}", servers + 1)).exists() {
             servers += 1;
@@ -49,13 +49,13 @@ fn data_of_every_release_opens_whole_and_accepts_writes() {
 /// Runs a command, and compares the checksum of its output or some keys of its first line.
 fn run_check(cluster: &Daemons, version: &str, check: &Value) {
     let words: Vec<&str> = check["command"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
-    let done = cluster.cairn(&words);
-    assert_eq!(done.code, 0, "{version}: {words:?}: {}", done.err);
+    let result = cluster.cairn(&words);
+    assert_eq!(result.code, 0, "{version}: {words:?}: {}", result.err);
     if let Some(expected) = check.get("crc32") {
-        assert_eq!(*expected, crc32fast::hash(&done.out), "{version}: {words:?}");
+        assert_eq!(*expected, crc32fast::hash(&result.out), "{version}: {words:?}");
     }
     if let Some(expected) = check["json"].as_object() {
-        let output = done.json().remove(0);
+        let output = result.json().remove(0);
         for (key, value) in expected {
             assert_eq!(output[key], *value, "{version}: {key} of {words:?}");
         }

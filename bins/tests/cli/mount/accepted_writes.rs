@@ -9,7 +9,7 @@ use super::*;
 fn appends_of_a_closed_file_are_stored_after_an_outage_longer_than_the_timeout() {
     let Some(mut cluster) = mountable_daemons() else { return };
     cluster.put("/log", b"");
-    let mount = Mount::at(&cluster, "here", &["--timeout", "5"]);
+    let mount = Mount::new(&cluster, "here", &["--timeout", "5"]);
     let mut log = appending(&mount, "log", OFlags::empty());
     cluster.kill_servers();
     log.write_all(b"accepted\n").unwrap();
@@ -36,16 +36,19 @@ fn write_that_a_new_quota_overtakes_is_stored_and_the_next_one_is_refused() {
 #[ignore = "slow"]
 fn default_mount_that_must_stop_rescues_its_buffers_and_fails() {
     let Some(mut cluster) = mountable_daemons() else { return };
-    let (mount, rescue) = (Mount::to_be(&cluster, cluster.directory("here")), cluster.directory("rescue"));
+    let (mount, rescue) = (
+        Mount::unmounted_on_drop(&cluster, cluster.create_local_dir("here")),
+        cluster.create_local_dir("rescue"),
+    );
     let options = format!("rescue={}", rescue.display());
-    let mut process = served(cluster.cairn_command(&[
+    let mut process = spawn_mount(cluster.cairn_command(&[
         "--timeout",
         "5",
         "mount",
         "-f",
         "-o",
         &options,
-        mount.at.to_str().unwrap(),
+        mount.mount_point.to_str().unwrap(),
     ]));
     cluster.kill_servers();
     fs::write(mount.path("f"), b"accepted").unwrap();
@@ -56,14 +59,14 @@ fn default_mount_that_must_stop_rescues_its_buffers_and_fails() {
 
 #[test]
 fn sendfile_sees_the_length_that_open_found() {
-    let Some((dev, there)) = mounted() else { return };
-    let here = Mount::at(&dev, "cached", &["-o", "actimeo=3600"]);
+    let Some((dev, remote)) = mounted() else { return };
+    let local = Mount::new(&dev, "cached", &["-o", "actimeo=3600"]);
     for length in [1_000, 9_000, 10, 5_000] {
-        fs::write(there.path("f"), noise(1, length)).unwrap();
-        let (source, copy) = (File::open(here.path("f")).unwrap(), dev.home().join("copy"));
+        fs::write(remote.path("f"), random_bytes(1, length)).unwrap();
+        let (source, copy) = (File::open(local.path("f")).unwrap(), dev.home().join("copy"));
         let target = File::create(&copy).unwrap();
         while sendfile(&target, &source, None, MIB).unwrap() > 0 {}
-        assert!(fs::read(copy).unwrap() == noise(1, length), "the copy of {length} bytes differs");
+        assert!(fs::read(copy).unwrap() == random_bytes(1, length), "the copy of {length} bytes differs");
     }
 }
 
@@ -86,8 +89,9 @@ fn seek_data_does_not_skip_a_dirty_mapped_page() {
 #[test]
 fn stopping_mount_stores_dirty_mapped_pages() {
     let Some(cluster) = mountable_daemons() else { return };
-    let mount = Mount::to_be(&cluster, cluster.directory("here"));
-    let mut process = served(cluster.cairn_command(&["mount", "-f", mount.at.to_str().unwrap()]));
+    let mount = Mount::unmounted_on_drop(&cluster, cluster.create_local_dir("here"));
+    let mut process =
+        spawn_mount(cluster.cairn_command(&["mount", "-f", mount.mount_point.to_str().unwrap()]));
     let file = File::create_new(mount.path("f")).unwrap();
     file.set_len(1).unwrap();
     // SAFETY: the write is within the new mapping, which nothing else uses.

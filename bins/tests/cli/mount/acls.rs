@@ -45,10 +45,10 @@ fn minimal_acl_keeps_the_special_bits_of_a_file_that_is_being_unpacked() {
 
 #[test]
 fn acls_are_stored_inherited_and_follow_the_mode() {
-    let Some(dev) = mountable() else { return };
-    let there = Mount::at(&dev, "there", &["-o", "actimeo=0"]);
+    let Some(dev) = dev_if_mountable() else { return };
+    let remote = Mount::new(&dev, "there", &["-o", "actimeo=0"]);
     for (name, options) in [("private", "rw"), ("shared", "allow_other"), ("queued", "writeback")] {
-        let mount = Mount::at(&dev, name, &["-o", options]);
+        let mount = Mount::new(&dev, name, &["-o", options]);
         let (team, file) = (mount.path(name), mount.path(name).join("file"));
         fs::create_dir(&team).unwrap();
         assert_eq!([get(&team, ACCESS), get(&team, DEFAULT)], [Err(Errno::NODATA), Err(Errno::NODATA)]);
@@ -56,7 +56,7 @@ fn acls_are_stored_inherited_and_follow_the_mode() {
         dev.run("/bin/sh", &["-c", "umask 077; : > \"$0\"", file.to_str().unwrap()]).ok();
         assert_eq!((mode(&file), get(&file, ACCESS)), (0o660, Ok(acl([6, 7, 5, 6, 0]))), "{name}");
         chmod(&file, 0o640);
-        assert_eq!(get(&there.path(name).join("file"), ACCESS), Ok(acl([6, 7, 5, 4, 0])), "{name}");
+        assert_eq!(get(&remote.path(name).join("file"), ACCESS), Ok(acl([6, 7, 5, 4, 0])), "{name}");
         set(&file, ACCESS, &acl([7, 4, 0, 5, 1])).unwrap();
         assert_eq!(mode(&file), 0o751, "{name}");
         assert_eq!(set(&file, ACCESS, &acl([7, 8, 0, 5, 1])), Err(Errno::INVAL));
@@ -74,22 +74,28 @@ fn acls_are_stored_inherited_and_follow_the_mode() {
 
 #[test]
 fn acls_decide_who_may_open_a_file() {
-    let Some(dev) = mountable() else { return };
+    let Some(dev) = dev_if_mountable() else { return };
     chmod(dev.home(), 0o755);
-    let mount = Mount::at(&dev, "here", &["--allow-other"]);
-    let own = Mount::at(&dev, "own", &["--user", &GUEST.to_string()]);
+    let mount = Mount::new(&dev, "here", &["--allow-other"]);
+    let own = Mount::new(&dev, "own", &["--user", &GUEST.to_string()]);
     let file = mount.path("file");
     fs::write(&file, b"bytes").unwrap();
-    let may = |redirection: &str| {
+    let can_open = |redirection: &str| {
         let mut shell = command("/bin/sh", dev.home());
-        shell.uid(GUEST).gid(GUEST).args(["-c", &format!("true {redirection} \"$0\"")]).arg(&file).done().code
+        shell
+            .uid(GUEST)
+            .gid(GUEST)
+            .args(["-c", &format!("true {redirection} \"$0\"")])
+            .arg(&file)
+            .run_to_end()
+            .code
             == 0
     };
     for (permissions, expected) in
         [([6, 6, 0, 6, 0], [true, true]), ([6, 6, 0, 4, 0], [true, false]), ([6, 0, 6, 6, 6], [false, false])]
     {
         set(&file, ACCESS, &acl(permissions)).unwrap();
-        assert_eq!([may("<"), may(">>")], expected, "{permissions:?}");
+        assert_eq!([can_open("<"), can_open(">>")], expected, "{permissions:?}");
         let opens =
             [fs::read(own.path("file")).is_ok(), File::options().write(true).open(own.path("file")).is_ok()];
         assert_eq!(opens, expected, "{permissions:?}");
@@ -105,7 +111,7 @@ fn quota_shows_in_statfs_and_fails_calls_with_edquot() {
     let space = statvfs(mount.path("team/half")).unwrap();
     let bytes = [space.f_blocks, space.f_bavail].map(|blocks| (blocks * space.f_frsize) as usize);
     assert_eq!((bytes, space.f_files, space.f_ffree), ([MIB, MIB / 2], 2, 1));
-    assert_ne!(statvfs(&mount.at).unwrap().f_blocks, space.f_blocks);
+    assert_ne!(statvfs(&mount.mount_point).unwrap().f_blocks, space.f_blocks);
 
     let mut file = File::create(mount.path("team/more")).unwrap();
     assert_eq!(errno_of(fs::create_dir(mount.path("team/third"))), Errno::DQUOT);

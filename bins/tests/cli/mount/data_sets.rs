@@ -7,13 +7,13 @@ const FILES: u64 = 60;
 const LONG_CACHE: &[&str] = &["-o", "actimeo=3600"];
 
 fn requests(dev: &Dev) -> u64 {
-    let metrics = page(dev.greeting["master_http"].as_str().unwrap(), "/metrics");
+    let metrics = http_get(dev.banner["master_http"].as_str().unwrap(), "/metrics");
     let line = metrics.lines().find(|line| line.starts_with("cairn_master_requests_total")).unwrap();
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 fn contents(index: u64) -> Vec<u8> {
-    noise(index, 1 + (index * index * 37) as usize)
+    random_bytes(index, 1 + (index * index * 37) as usize)
 }
 
 fn sample(mount: &Mount, index: u64) -> PathBuf {
@@ -22,7 +22,7 @@ fn sample(mount: &Mount, index: u64) -> PathBuf {
 
 /// Writes a data set through one mount, and returns it with another that has looked up all names.
 fn data_set(dev: &Dev) -> (Mount, Mount) {
-    let (writer, reader) = (Mount::at(dev, "writer", &[]), Mount::at(dev, "reader", LONG_CACHE));
+    let (writer, reader) = (Mount::new(dev, "writer", &[]), Mount::new(dev, "reader", LONG_CACHE));
     fs::create_dir(writer.path("set")).unwrap();
     (0..FILES).for_each(|index| fs::write(sample(&writer, index), contents(index)).unwrap());
     (0..FILES).for_each(|index| assert!(sample(&reader, index).exists()));
@@ -31,11 +31,12 @@ fn data_set(dev: &Dev) -> (Mount, Mount) {
 
 #[test]
 fn reading_a_small_file_takes_one_request_to_the_master() {
-    let Some(dev) = mountable() else { return };
+    let Some(dev) = dev_if_mountable() else { return };
     let (_writer, reader) = data_set(&dev);
     let before = requests(&dev);
     for index in (0..FILES).map(|index| index * 7 % FILES) {
-        let (mut file, expected) = (File::open(sample(&reader, index)).unwrap(), contents(index));
+        let mut file = File::open(sample(&reader, index)).unwrap();
+        let expected = contents(index);
         let mut read = vec![0; expected.len()];
         file.read_exact(&mut read).unwrap();
         assert!(read == expected, "file {index} differs");
@@ -47,7 +48,7 @@ fn reading_a_small_file_takes_one_request_to_the_master() {
 
 #[test]
 fn prefetched_files_show_the_changes_that_precede_their_open() {
-    let Some(dev) = mountable() else { return };
+    let Some(dev) = dev_if_mountable() else { return };
     let (writer, reader) = data_set(&dev);
     (0..5).for_each(|index| assert!(fs::read(sample(&reader, index)).unwrap() == contents(index)));
     let overwrite = |mount, index| {
@@ -94,11 +95,11 @@ fn attributes_after_a_read_show_local_changes() {
 
 #[test]
 fn unpacked_file_takes_one_record_for_its_name_and_one_for_the_rest() {
-    let Some((dev, here, there)) = mounted_twice() else { return };
+    let Some((dev, local, remote)) = mounted_twice() else { return };
     let long_ago = std::time::UNIX_EPOCH + Duration::new(1_000_000, 7);
     let unpack = |name: &str| {
         let mut file =
-            File::options().write(true).create_new(true).mode(0o600).open(here.path(name)).unwrap();
+            File::options().write(true).create_new(true).mode(0o600).open(local.path(name)).unwrap();
         file.write_all(b"bytes").unwrap();
         file.set_modified(long_ago).unwrap();
         std::os::unix::fs::fchown(&file, Some(0), Some(0)).unwrap();
@@ -108,6 +109,6 @@ fn unpacked_file_takes_one_record_for_its_name_and_one_for_the_rest() {
     (0..FILES).for_each(|index| unpack(&index.to_string()));
     let records = records(&dev) - before;
     assert!(records < 3 * FILES, "{records} records");
-    let seen = fs::metadata(there.path("9")).unwrap();
-    assert_eq!((seen.mode() & 0o777, seen.modified().unwrap(), seen.len()), (0o644, long_ago, 5));
+    let metadata = fs::metadata(remote.path("9")).unwrap();
+    assert_eq!((metadata.mode() & 0o777, metadata.modified().unwrap(), metadata.len()), (0o644, long_ago, 5));
 }

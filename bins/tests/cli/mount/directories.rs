@@ -10,37 +10,37 @@ use rustix::fs::{
 
 use super::*;
 
-fn make(directory: &File, name: &str) -> rustix::io::Result<()> {
+fn create_file(directory: &File, name: &str) -> rustix::io::Result<()> {
     openat(directory, name, OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR).map(drop)
 }
 
 #[test]
 fn programs_stay_in_their_directory_when_another_takes_its_name() {
-    let Some(dev) = mountable() else { return };
+    let Some(dev) = dev_if_mountable() else { return };
     for (path, text) in [("/top/site", "old"), ("/next/site", "new")] {
         dev.cairn(&["mkdir", "-p", path]).ok();
         dev.put(&format!("{path}/data"), text.as_bytes());
     }
-    let (mount, below) = (Mount::at(&dev, "all", &[]), Mount::at(&dev, "below", &["--path", "/top/site"]));
+    let (mount, below) = (Mount::new(&dev, "all", &[]), Mount::new(&dev, "below", &["--path", "/top/site"]));
     let site = File::open(mount.path("top/site")).unwrap();
     dev.cairn(&["mv", "/top", "/aside"]).ok();
     dev.cairn(&["mv", "/next", "/top"]).ok();
 
     let data = openat(&site, "data", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).unwrap();
     assert_eq!(io::read_to_string(File::from(data)).unwrap(), "old");
-    make(&site, "made").unwrap();
+    create_file(&site, "made").unwrap();
     mkdirat(&site, "sub", Mode::RWXU).unwrap();
     renameat(&site, "made", &site, "sub/moved").unwrap();
     unlinkat(&site, "data", AtFlags::empty()).unwrap();
     fs::write(below.path("through"), b"").unwrap();
-    assert_eq!(names(&below.at), ["sub", "through"]);
+    assert_eq!(names(&below.mount_point), ["sub", "through"]);
     assert_eq!(dev.cairn(&["ls", "/aside/site/sub"]).ok(), "moved\n");
     assert_eq!(dev.cairn(&["ls", "/top/site"]).ok(), "data\n");
 
     // A lookup by path finds the replacement of a deleted directory immediately. A handle to the deleted one
     // finds nothing.
     let deleted = File::open(mount.path("aside/site")).unwrap();
-    let other = Mount::at(&dev, "other", &[]);
+    let other = Mount::new(&dev, "other", &[]);
     let replace = || {
         fs::remove_dir_all(other.path("aside/site")).unwrap();
         fs::create_dir_all(other.path("aside/site/theirs")).unwrap();
@@ -50,7 +50,7 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
     fs::metadata(mount.path("aside/site/theirs")).unwrap();
     replace();
     fs::create_dir(mount.path("aside/site/again")).unwrap();
-    assert_eq!(make(&deleted, "lost"), Err(Errno::NOENT));
+    assert_eq!(create_file(&deleted, "lost"), Err(Errno::NOENT));
     assert_eq!(mkdirat(&deleted, "lost", Mode::RWXU), Err(Errno::NOENT));
     assert_eq!(unlinkat(&deleted, "theirs", AtFlags::REMOVEDIR), Err(Errno::NOENT));
     until("the directory's link count is 0", || deleted.metadata().unwrap().nlink() == 0);
@@ -70,28 +70,28 @@ fn snapshots_are_listed_and_read_and_never_changed() {
     }
     assert_eq!(names(&mount.path("p/.snapshot")), ["monday", "tuesday"]);
     assert_eq!(names(&mount.path("p/.snapshot/monday/sub")), ["changes", "stays"]);
-    let then = |snapshot: &str, name: &str| mount.path(&format!("p/.snapshot/{snapshot}/{name}"));
-    assert_eq!(fs::read(then("monday", "sub/changes")).unwrap(), b"one");
+    let in_snapshot = |snapshot: &str, name: &str| mount.path(&format!("p/.snapshot/{snapshot}/{name}"));
+    assert_eq!(fs::read(in_snapshot("monday", "sub/changes")).unwrap(), b"one");
 
-    let numbers = |name: &str| {
-        [then("monday", name), then("tuesday", name), mount.path("p").join(name)]
+    let inode_numbers = |name: &str| {
+        [in_snapshot("monday", name), in_snapshot("tuesday", name), mount.path("p").join(name)]
             .map(|path| fs::metadata(path).unwrap().ino())
     };
-    let [monday, tuesday, now] = numbers("sub/stays");
+    let [monday, tuesday, now] = inode_numbers("sub/stays");
     assert!(monday == tuesday && monday != now, "{monday} {tuesday} {now}");
     for name in ["sub", "sub/changes"] {
-        let [monday, tuesday, now] = numbers(name);
+        let [monday, tuesday, now] = inode_numbers(name);
         assert!(monday != tuesday && tuesday != now, "`diff` would not compare {name}");
     }
 
-    let file = then("monday", "sub/stays");
+    let file = in_snapshot("monday", "sub/stays");
     flock(File::open(&file).unwrap(), FlockOperation::LockShared).unwrap();
     for refused in [
         errno_of(File::options().write(true).open(&file)),
         errno_of(fs::remove_file(&file)),
         errno_of(fs::set_permissions(&file, fs::metadata(&file).unwrap().permissions())),
         errno_of(fs::rename(&file, mount.path("p/back"))),
-        errno_of(fs::write(then("monday", "new"), b"")),
+        errno_of(fs::write(in_snapshot("monday", "new"), b"")),
         errno_of(fs::create_dir(mount.path("p/.snapshot/wednesday"))),
         errno_of(fs::remove_dir(mount.path("p/.snapshot"))),
     ] {
@@ -104,12 +104,12 @@ fn snapshots_are_listed_and_read_and_never_changed() {
 /// This is how SQLite uses its journal: any process that can open the file rolls it back.
 #[test]
 fn open_fails_for_a_file_that_another_mount_just_deleted() {
-    let Some((_dev, here, there)) = mounted_twice() else { return };
+    let Some((_dev, local, remote)) = mounted_twice() else { return };
     for _ in 0..10 {
-        fs::write(there.path("journal"), b"hot").unwrap();
-        fs::metadata(here.path("journal")).unwrap();
-        fs::remove_file(there.path("journal")).unwrap();
-        assert_eq!(errno_of(File::open(here.path("journal"))), Errno::NOENT);
+        fs::write(remote.path("journal"), b"hot").unwrap();
+        fs::metadata(local.path("journal")).unwrap();
+        fs::remove_file(remote.path("journal")).unwrap();
+        assert_eq!(errno_of(File::open(local.path("journal"))), Errno::NOENT);
     }
 }
 
@@ -156,7 +156,7 @@ fn a_small_buffer_and_seeks_skip_no_entry_while_listed_files_are_deleted() {
     let directory = File::open(mount.path("d")).unwrap();
     // More than one page of the master's listing.
     let created: Vec<String> = (0..1_020).map(|number| format!("{number:0200}")).collect();
-    created.iter().for_each(|name| make(&directory, name).unwrap());
+    created.iter().for_each(|name| create_file(&directory, name).unwrap());
 
     let directory = File::open(mount.path("d")).unwrap();
     let mut listed: Vec<(String, u64)> = Vec::new();
@@ -187,8 +187,8 @@ fn save(directory: &Path, step: u32) {
 }
 
 /// Calls `publish` with each new step, and opens `latest` in a different way after each.
-fn assert_every_open_sees_the_latest(here: &Path, there: &Path, publish: impl Fn(u32)) {
-    let shard = here.join("latest/shard");
+fn assert_every_open_sees_the_latest(local: &Path, remote: &Path, publish: impl Fn(u32)) {
+    let shard = local.join("latest/shard");
     for step in 0..10 {
         publish(step);
         match step % 5 {
@@ -197,7 +197,7 @@ fn assert_every_open_sees_the_latest(here: &Path, there: &Path, publish: impl Fn
             2 => assert_eq!(names(&shard), ["model".to_owned(), format!("only-{step}")]),
             3 => {
                 fs::write(shard.join("result"), b"").unwrap();
-                File::open(there.join("latest/shard/result")).unwrap();
+                File::open(remote.join("latest/shard/result")).unwrap();
             }
             _ => assert_eq!(errno_of(File::open(shard.join(format!("only-{}", step - 1)))), Errno::NOENT),
         }
@@ -208,18 +208,18 @@ fn assert_every_open_sees_the_latest(here: &Path, there: &Path, publish: impl Fn
 
 #[test]
 fn open_sees_a_directory_or_link_that_another_mount_has_just_replaced() {
-    let Some((dev, there)) = mounted() else { return };
+    let Some((dev, remote)) = mounted() else { return };
     for (mode, options) in [("default", &[][..]), ("writeback", &["-o", "writeback"])] {
-        let here = Mount::at(&dev, mode, &[&LONG_CACHE, options].concat());
+        let local = Mount::new(&dev, mode, &[&LONG_CACHE, options].concat());
         let (renamed, linked) = (format!("{mode}-renamed"), format!("{mode}-linked"));
-        let run = there.path(&renamed);
-        assert_every_open_sees_the_latest(&here.path(&renamed), &run, |step| {
+        let run = remote.path(&renamed);
+        assert_every_open_sees_the_latest(&local.path(&renamed), &run, |step| {
             save(&run.join("next"), step);
             let _ = fs::rename(run.join("latest"), run.join(format!("before-{step}")));
             fs::rename(run.join("next"), run.join("latest")).unwrap();
         });
-        let run = there.path(&linked);
-        assert_every_open_sees_the_latest(&here.path(&linked), &run, |step| {
+        let run = remote.path(&linked);
+        assert_every_open_sees_the_latest(&local.path(&linked), &run, |step| {
             save(&run.join(step.to_string()), step);
             symlink(step.to_string(), run.join("next")).unwrap();
             fs::rename(run.join("next"), run.join("latest")).unwrap();
@@ -229,31 +229,31 @@ fn open_sees_a_directory_or_link_that_another_mount_has_just_replaced() {
 
 #[test]
 fn open_sees_the_replacement_of_any_cached_hard_link() {
-    let Some((dev, there)) = mounted() else { return };
-    let here = Mount::at(&dev, "cached", &LONG_CACHE);
-    fs::write(there.path("first"), b"1").unwrap();
-    fs::hard_link(there.path("first"), there.path("latest")).unwrap();
+    let Some((dev, remote)) = mounted() else { return };
+    let local = Mount::new(&dev, "cached", &LONG_CACHE);
+    fs::write(remote.path("first"), b"1").unwrap();
+    fs::hard_link(remote.path("first"), remote.path("latest")).unwrap();
     for name in ["latest", "first"] {
-        fs::metadata(here.path(name)).unwrap();
+        fs::metadata(local.path(name)).unwrap();
     }
-    fs::write(there.path("next"), b"2").unwrap();
-    fs::rename(there.path("next"), there.path("latest")).unwrap();
-    assert_eq!(fs::read(here.path("latest")).unwrap(), b"2");
+    fs::write(remote.path("next"), b"2").unwrap();
+    fs::rename(remote.path("next"), remote.path("latest")).unwrap();
+    assert_eq!(fs::read(local.path("latest")).unwrap(), b"2");
 }
 
 #[test]
 fn renamed_working_directory_accepts_names_that_its_successor_has() {
-    let Some((dev, there)) = mounted() else { return };
-    let here = Mount::at(&dev, "cached", &LONG_CACHE);
-    fs::create_dir(here.path("current")).unwrap();
-    let old = File::open(here.path("current")).unwrap();
-    fs::rename(there.path("current"), there.path("old")).unwrap();
-    ["d", "f", "g"].iter().for_each(|name| fs::create_dir_all(there.path("current").join(name)).unwrap());
+    let Some((dev, remote)) = mounted() else { return };
+    let local = Mount::new(&dev, "cached", &LONG_CACHE);
+    fs::create_dir(local.path("current")).unwrap();
+    let old = File::open(local.path("current")).unwrap();
+    fs::rename(remote.path("current"), remote.path("old")).unwrap();
+    ["d", "f", "g"].iter().for_each(|name| fs::create_dir_all(remote.path("current").join(name)).unwrap());
     mkdirat(&old, "d", Mode::RWXU).unwrap();
-    make(&old, "f").unwrap();
+    create_file(&old, "f").unwrap();
     renameat(&old, "f", &old, "g").unwrap();
     assert_eq!(openat(&old, "f", OFlags::CLOEXEC, Mode::empty()).map(drop), Err(Errno::NOENT));
-    assert_eq!(names(&there.path("old")), ["d", "g"]);
+    assert_eq!(names(&remote.path("old")), ["d", "g"]);
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn listing_does_not_move_a_directory_back_to_its_old_name() {
     let Some((_dev, mount)) = mounted() else { return };
     fs::create_dir_all(mount.path("d/old")).unwrap();
     let directory = File::open(mount.path("d")).unwrap();
-    (0..40).for_each(|number| make(&directory, &format!("{number:0200}")).unwrap());
+    (0..40).for_each(|number| create_file(&directory, &format!("{number:0200}")).unwrap());
     let directory = File::open(mount.path("d")).unwrap();
     let mut entries = read_entries(&directory);
     fs::rename(mount.path("d/old"), mount.path("d/renamed")).unwrap();
@@ -277,31 +277,31 @@ fn listing_does_not_move_a_directory_back_to_its_old_name() {
 
 /// Runs a test in a new directory of a mount in each mode. The second path is that directory in another mount.
 fn in_both_modes(test: impl Fn(&Path, &Path)) {
-    let Some((dev, there)) = mounted() else { return };
+    let Some((dev, remote)) = mounted() else { return };
     for (mode, options) in [("default", &[][..]), ("writeback", &["-o", "writeback"])] {
-        let here = Mount::at(&dev, mode, options);
-        fs::create_dir(here.path(mode)).unwrap();
-        test(&here.path(mode), &there.path(mode));
+        let local = Mount::new(&dev, mode, options);
+        fs::create_dir(local.path(mode)).unwrap();
+        test(&local.path(mode), &remote.path(mode));
     }
 }
 
 #[test]
 fn names_and_link_targets_can_have_any_bytes() {
-    in_both_modes(|here, there| {
+    in_both_modes(|local, remote| {
         let all =
             [&b"caf\xe9"[..], b"line\nbreak", "\u{91}E9".as_bytes(), &[0xff; 255]].map(OsStr::from_bytes);
         for (index, name) in all.into_iter().enumerate() {
-            fs::write(here.join("new"), name.as_bytes()).unwrap();
-            fs::rename(here.join("new"), here.join(name)).unwrap();
-            symlink(name, here.join(index.to_string())).unwrap();
+            fs::write(local.join("new"), name.as_bytes()).unwrap();
+            fs::rename(local.join("new"), local.join(name)).unwrap();
+            symlink(name, local.join(index.to_string())).unwrap();
         }
-        let too_long = here.join(OsStr::from_bytes(&[0xff; 256]));
+        let too_long = local.join(OsStr::from_bytes(&[0xff; 256]));
         assert_eq!(errno_of(fs::write(&too_long, b"")), Errno::NAMETOOLONG);
         for length in [1_024, 4_095] {
             let target = vec![0xff; length];
-            assert_eq!(errno_of(symlink(OsStr::from_bytes(&target), here.join("long"))), Errno::NAMETOOLONG);
+            assert_eq!(errno_of(symlink(OsStr::from_bytes(&target), local.join("long"))), Errno::NAMETOOLONG);
         }
-        for directory in [here, there] {
+        for directory in [local, remote] {
             let listed: Vec<_> =
                 fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             assert!(listed.len() == 8 && all.iter().all(|name| listed.contains(&name.into())), "{listed:?}");
@@ -312,19 +312,19 @@ fn names_and_link_targets_can_have_any_bytes() {
                 assert_eq!(fs::read(&link).unwrap(), name.as_bytes());
             }
         }
-        all.into_iter().for_each(|name| fs::remove_file(here.join(name)).unwrap());
+        all.into_iter().for_each(|name| fs::remove_file(local.join(name)).unwrap());
     });
 }
 
 #[test]
 fn exchange_swaps_a_file_and_a_directory() {
-    in_both_modes(|here, there| {
-        let exchange = |a, b| renameat_with(CWD, here.join(a), CWD, here.join(b), RenameFlags::EXCHANGE);
-        fs::create_dir_all(here.join("d/sub")).unwrap();
-        let mut open = File::create(here.join("f")).unwrap();
+    in_both_modes(|local, remote| {
+        let exchange = |a, b| renameat_with(CWD, local.join(a), CWD, local.join(b), RenameFlags::EXCHANGE);
+        fs::create_dir_all(local.join("d/sub")).unwrap();
+        let mut open = File::create(local.join("f")).unwrap();
         open.write_all(b"buffered").unwrap();
         exchange("f", "d").unwrap();
-        for directory in [here, there] {
+        for directory in [local, remote] {
             assert_eq!(fs::read(directory.join("d")).unwrap(), b"buffered");
             assert_eq!(names(&directory.join("f")), ["sub"]);
         }
@@ -335,19 +335,19 @@ fn exchange_swaps_a_file_and_a_directory() {
 
 #[test]
 fn rename_and_link_advance_ctime_and_other_mounts_see_the_same_times() {
-    in_both_modes(|here, there| {
+    in_both_modes(|local, remote| {
         let times = |path: PathBuf| {
-            let it = File::open(path).unwrap().metadata().unwrap();
-            ((it.mtime(), it.mtime_nsec()), (it.ctime(), it.ctime_nsec()))
+            let metadata = File::open(path).unwrap().metadata().unwrap();
+            ((metadata.mtime(), metadata.mtime_nsec()), (metadata.ctime(), metadata.ctime_nsec()))
         };
-        fs::write(here.join("a"), b"x").unwrap();
-        let written = times(here.join("a"));
-        fs::rename(here.join("a"), here.join("b")).unwrap();
-        let (renamed, directory) = (times(here.join("b")), times(here.into()));
+        fs::write(local.join("a"), b"x").unwrap();
+        let written = times(local.join("a"));
+        fs::rename(local.join("a"), local.join("b")).unwrap();
+        let (renamed, directory) = (times(local.join("b")), times(local.into()));
         assert!(renamed.0 == written.0 && renamed.1 > written.1, "{written:?} {renamed:?}");
-        assert_eq!((times(there.join("b")), times(there.into())), (renamed, directory));
-        fs::hard_link(here.join("b"), here.join("c")).unwrap();
-        let linked = times(here.join("c"));
+        assert_eq!((times(remote.join("b")), times(remote.into())), (renamed, directory));
+        fs::hard_link(local.join("b"), local.join("c")).unwrap();
+        let linked = times(local.join("c"));
         assert!(linked.0 == written.0 && linked.1 > renamed.1, "{renamed:?} {linked:?}");
     });
 }

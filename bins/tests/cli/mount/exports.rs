@@ -13,7 +13,9 @@ use super::*;
 type Handle = [u32; 34];
 
 fn handle_of(path: &Path) -> Handle {
-    let (path, mut handle, mut mount) = (CString::new(path.as_os_str().as_bytes()).unwrap(), [128; 34], 0);
+    let path = CString::new(path.as_os_str().as_bytes()).unwrap();
+    let mut handle = [128; 34];
+    let mut mount = 0;
     // SAFETY: the buffer has the size that it states.
     let result = unsafe {
         libc::syscall(
@@ -30,7 +32,7 @@ fn handle_of(path: &Path) -> Handle {
 }
 
 fn open(mount: &Mount, handle: &Handle) -> io::Result<File> {
-    let root = File::open(&mount.at)?;
+    let root = File::open(&mount.mount_point)?;
     // SAFETY: the kernel filled in the handle, and the new descriptor has no other owner.
     unsafe {
         match libc::syscall(libc::SYS_open_by_handle_at, root.as_raw_fd(), handle.as_ptr(), libc::O_CLOEXEC) {
@@ -42,40 +44,44 @@ fn open(mount: &Mount, handle: &Handle) -> io::Result<File> {
 
 #[test]
 fn handles_open_uncached_files_unless_they_are_deleted_or_outside_the_mount() {
-    let Some((dev, here)) = mounted() else { return };
+    let Some((dev, local)) = mounted() else { return };
     dev.cairn(&["mkdir", "-p", "/top/a/b", "/topic"]).ok();
     for path in ["/top/a/file", "/top/gone", "/topic/outside"] {
         dev.put(path, b"bytes");
     }
     let [file, directory, gone, outside] =
-        ["top/a/file", "top/a/b", "top/gone", "topic/outside"].map(|name| handle_of(&here.path(name)));
-    fs::rename(here.path("top/a"), here.path("top/moved")).unwrap();
-    fs::remove_file(here.path("top/gone")).unwrap();
+        ["top/a/file", "top/a/b", "top/gone", "topic/outside"].map(|name| handle_of(&local.path(name)));
+    fs::rename(local.path("top/a"), local.path("top/moved")).unwrap();
+    fs::remove_file(local.path("top/gone")).unwrap();
 
-    let there = Mount::at(&dev, "there", &["--path", "/top"]);
-    let file = match open(&there, &file) {
+    let remote = Mount::new(&dev, "there", &["--path", "/top"]);
+    let file = match open(&remote, &file) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             return drop(writeln!(io::stderr(), "skipped: this user is not permitted to open file handles"));
         }
         opened => opened.unwrap(),
     };
     assert_eq!(io::read_to_string(file).unwrap(), "bytes");
-    let directory = open(&there, &directory).unwrap();
+    let directory = open(&remote, &directory).unwrap();
     assert_eq!(
         fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd())).unwrap(),
-        there.path("moved/b")
+        remote.path("moved/b")
     );
-    assert_eq!([gone, outside].map(|handle| errno_of(open(&there, &handle))), [Errno::STALE; 2]);
+    assert_eq!([gone, outside].map(|handle| errno_of(open(&remote, &handle))), [Errno::STALE; 2]);
 }
 
 #[test]
 fn set_id_bits_and_devices_take_effect_only_on_request() {
-    let Some(dev) = mountable() else { return };
+    let Some(dev) = dev_if_mountable() else { return };
     let (no_set_id, no_devices) = (StatVfsMountFlags::NOSUID, StatVfsMountFlags::NODEV);
     for (options, expected) in
         [("rw", no_set_id | no_devices), ("suid,dev,nodev", no_devices), ("dev", no_set_id)]
     {
-        let mount = Mount::at(&dev, options, &["-o", options]);
-        assert_eq!(statvfs(&mount.at).unwrap().f_flag & (no_set_id | no_devices), expected, "-o {options}");
+        let mount = Mount::new(&dev, options, &["-o", options]);
+        assert_eq!(
+            statvfs(&mount.mount_point).unwrap().f_flag & (no_set_id | no_devices),
+            expected,
+            "-o {options}"
+        );
     }
 }

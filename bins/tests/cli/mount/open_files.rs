@@ -7,8 +7,8 @@ use super::*;
 
 #[test]
 fn open_file_stays_usable_when_its_own_mount_takes_permissions_away() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "here", &["--user", "ann"]);
+    let Some(dev) = dev_if_mountable() else { return };
+    let mount = Mount::new(&dev, "here", &["--user", "ann"]);
     for (name, change) in [("file", "file/f"), ("directory", "directory"), ("created", "")] {
         fs::create_dir(mount.path(name)).unwrap();
         let mut options = File::options();
@@ -18,7 +18,7 @@ fn open_file_stays_usable_when_its_own_mount_takes_permissions_away() {
             chmod(&mount.path(change), 0);
         }
         // Too much for the mount to answer the read from its recent writes.
-        let bytes = noise(3, 9 * MIB);
+        let bytes = random_bytes(3, 9 * MIB);
         file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()).unwrap();
         let mut read = vec![0; bytes.len()];
         file.read_exact_at(&mut read, 0).unwrap();
@@ -29,11 +29,11 @@ fn open_file_stays_usable_when_its_own_mount_takes_permissions_away() {
 
 #[test]
 fn held_file_survives_a_change_of_mode_and_the_trash() {
-    let Some(dev) = mountable() else { return };
-    let bytes = noise(4, 2 * MIB);
+    let Some(dev) = dev_if_mountable() else { return };
+    let bytes = random_bytes(4, 2 * MIB);
     dev.put("/data", &bytes);
     dev.cairn(&["chmod", "644", "/data"]).ok();
-    let mount = Mount::at(&dev, "here", &["--user", "ann"]);
+    let mount = Mount::new(&dev, "here", &["--user", "ann"]);
     let mut file = File::open(mount.path("data")).unwrap();
     // Creating an unreadable file makes the mount hold all its open files at once.
     let _other = File::options().write(true).create_new(true).mode(0o0).open(mount.path("other")).unwrap();
@@ -48,9 +48,9 @@ fn held_file_survives_a_change_of_mode_and_the_trash() {
 
 #[test]
 fn unnamed_file_appears_only_when_it_is_linked() {
-    let Some(dev) = mountable() else { return };
+    let Some(dev) = dev_if_mountable() else { return };
     for (name, options) in [("direct", "rw"), ("queued", "writeback")] {
-        let mount = Mount::at(&dev, name, &["-o", options]);
+        let mount = Mount::new(&dev, name, &["-o", options]);
         let (directory, flags) = (mount.path(name), OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC);
         fs::create_dir(&directory).unwrap();
         let mut file = File::from(rustix::fs::open(&directory, flags, Mode::RUSR | Mode::WUSR).unwrap());
@@ -65,14 +65,14 @@ fn unnamed_file_appears_only_when_it_is_linked() {
 
 #[test]
 fn lock_is_free_on_another_host_when_close_returns() {
-    let Some((dev, here, there)) = mounted_twice() else { return };
+    let Some((dev, local, remote)) = mounted_twice() else { return };
     dev.put("/results", b"");
     let take_turns = || {
         // A process that another test is spawning would keep a copy of the descriptor, and so the lock.
         // SAFETY: this thread gets its own table, and uses no descriptor from the old one.
         let closed = unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
         assert_eq!(closed, 0);
-        for (turn, mount) in [&here, &there].into_iter().cycle().take(200).enumerate() {
+        for (turn, mount) in [&local, &remote].into_iter().cycle().take(200).enumerate() {
             let file = File::open(mount.path("results")).unwrap();
             assert_eq!(flock(&file, FlockOperation::NonBlockingLockExclusive), Ok(()), "turn {turn}");
         }

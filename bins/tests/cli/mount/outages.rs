@@ -3,12 +3,14 @@
 use super::*;
 
 /// Far longer than any test, so that only a kill can end a call.
-const FOR_EVER: &str = "3000";
+const ENDLESS_TIMEOUT: &str = "3000";
 
 /// Kills a program that has unsent writes in several files, and one that waits in a lookup.
 fn kill_waiting_programs(cluster: &Daemons, mount: &Mount) {
     let mut writer = command("/bin/sh", cluster.home());
-    writer.args(["-c", "exec 3>\"$0/a\" 4>\"$0/b\"; echo open; read _; exec cat >&3"]).arg(&mount.at);
+    writer
+        .args(["-c", "exec 3>\"$0/a\" 4>\"$0/b\"; echo open; read _; exec cat >&3"])
+        .arg(&mount.mount_point);
     let mut writer = KillOnDrop(writer.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
     assert_eq!(lines(writer.0.stdout.take()).next().unwrap(), "open");
     let input = writer.0.stdin.as_mut().unwrap();
@@ -25,8 +27,8 @@ fn kill_waiting_programs(cluster: &Daemons, mount: &Mount) {
     until("stat is waiting", || is_asleep(waiter.0.id(), "stat"));
     for program in [&mut writer, &mut waiter] {
         send_signal(&program.0, Signal::KILL);
-        let ended = eventually("the program has ended", || program.0.try_wait().unwrap());
-        assert_eq!(ended.signal(), Some(Signal::KILL.as_raw()));
+        let status = eventually("the program has ended", || program.0.try_wait().unwrap());
+        assert_eq!(status.signal(), Some(Signal::KILL.as_raw()));
     }
     cluster.master_daemon.signal(Signal::CONT);
     until("the mount has stored the writes", || cluster.json(&["stat", "/a"])["length"].as_u64() > Some(0));
@@ -35,29 +37,29 @@ fn kill_waiting_programs(cluster: &Daemons, mount: &Mount) {
 #[test]
 fn killed_programs_end_during_an_outage() {
     let Some(cluster) = mountable_daemons() else { return };
-    kill_waiting_programs(&cluster, &Mount::at(&cluster, "here", &["--timeout", FOR_EVER]));
+    kill_waiting_programs(&cluster, &Mount::new(&cluster, "here", &["--timeout", ENDLESS_TIMEOUT]));
 }
 
 #[test]
 fn killed_programs_end_although_the_mount_cannot_see_them() {
     let Some(cluster) = mountable_daemons() else { return };
-    let mount = Mount::to_be(&cluster, cluster.directory("here"));
+    let mount = Mount::unmounted_on_drop(&cluster, cluster.create_local_dir("here"));
     let mut unshare = command("unshare", cluster.home());
     unshare.args(["--pid", "--fork", "--kill-child", CAIRN, "--master", cluster.master()]);
-    unshare.args(["--timeout", FOR_EVER, "mount", "-f"]).arg(&mount.at);
-    let _process = served(unshare);
+    unshare.args(["--timeout", ENDLESS_TIMEOUT, "mount", "-f"]).arg(&mount.mount_point);
+    let _process = spawn_mount(unshare);
     kill_waiting_programs(&cluster, &mount);
 }
 
 #[test]
 fn exec_that_waits_for_a_flush_does_not_hang_the_mount() {
     let Some(cluster) = mountable_daemons() else { return };
-    let mount = Mount::at(&cluster, "here", &["--timeout", "3"]);
+    let mount = Mount::new(&cluster, "here", &["--timeout", "3"]);
     let mut file = File::create(mount.path("f")).unwrap();
     cluster.master_daemon.signal(Signal::STOP);
     file.write_all(b"buffered").unwrap();
     // The child closes its copy of the descriptor during `exec`, and that flush runs into the timeout.
-    command("true", cluster.home()).done().ok();
+    command("true", cluster.home()).run_to_end().ok();
     cluster.master_daemon.signal(Signal::CONT);
     until("the write is stored", || file.sync_all().is_ok());
     cluster.assert_has("/f", b"buffered");
@@ -68,7 +70,7 @@ fn calls_that_queue_behind_each_other_share_one_timeout() {
     const TIMEOUT: Duration = Duration::from_secs(8);
     let Some(cluster) = mountable_daemons() else { return };
     cluster.put("/f", b"bytes");
-    let mount = Mount::at(&cluster, "here", &["--timeout", &TIMEOUT.as_secs().to_string()]);
+    let mount = Mount::new(&cluster, "here", &["--timeout", &TIMEOUT.as_secs().to_string()]);
     let files: Vec<File> = (0..8).map(|_| File::open(mount.path("f")).unwrap()).collect();
     cluster.master_daemon.signal(Signal::STOP);
     let began = Instant::now();
@@ -77,21 +79,26 @@ fn calls_that_queue_behind_each_other_share_one_timeout() {
             scope.spawn(move || flock(file, FlockOperation::LockShared).unwrap_err());
         }
     });
-    let took = began.elapsed();
+    let elapsed = began.elapsed();
     cluster.master_daemon.signal(Signal::CONT);
-    assert!((TIMEOUT..4 * TIMEOUT).contains(&took), "{took:?}");
+    assert!((TIMEOUT..4 * TIMEOUT).contains(&elapsed), "{elapsed:?}");
 }
 
 /// The mount invalidates the pages of a growing file while programs read them, and so often waits for a read.
 #[test]
 fn killed_mount_exits_while_it_invalidates_pages() {
-    let Some((dev, there)) = mounted() else { return };
-    let log = File::create(there.path("log")).unwrap();
-    log.write_all_at(&noise(1, MIB), 0).unwrap();
+    let Some((dev, remote)) = mounted() else { return };
+    let log = File::create(remote.path("log")).unwrap();
+    log.write_all_at(&random_bytes(1, MIB), 0).unwrap();
     for round in 0..6 {
-        let mount = Mount::to_be(&dev, dev.directory(&format!("here{round}")));
-        let mut process =
-            served(dev.cairn_command(&["mount", "-f", "-o", "actimeo=0", mount.at.to_str().unwrap()]));
+        let mount = Mount::unmounted_on_drop(&dev, dev.create_local_dir(&format!("here{round}")));
+        let mut process = spawn_mount(dev.cairn_command(&[
+            "mount",
+            "-f",
+            "-o",
+            "actimeo=0",
+            mount.mount_point.to_str().unwrap(),
+        ]));
         let reads = std::sync::atomic::AtomicU32::new(0);
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -109,4 +116,38 @@ fn killed_mount_exits_while_it_invalidates_pages() {
             eventually("the mount has exited", || process.0.try_wait().unwrap());
         });
     }
+}
+
+#[test]
+fn nothing_hangs_on_a_dead_cluster() {
+    let Some(dev) = dev_if_mountable() else { return };
+    let mount_point = dev.create_local_dir("mnt");
+    dev.put("/file", b"here");
+    let process = in_foreground(&dev, &mount_point, "6");
+    let (_, _home) = dev.end(Signal::KILL);
+    let started = Instant::now();
+    // The call that `df` makes.
+    assert!(rustix::fs::statvfs(&mount_point).is_err());
+    let error = fs::read(mount_point.join("file")).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()), "{error}");
+    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
+    send_signal(&process.0, Signal::TERM);
+    until("the mount is gone", || {
+        fs::metadata(mount_point.join("file")).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    });
+}
+
+#[test]
+fn read_of_unavailable_bytes_fails_after_one_timeout_despite_kernel_retries() {
+    // Long enough that a stall of a busy machine does not look like a second timeout.
+    const TIMEOUT: Duration = Duration::from_secs(12);
+    let Some(mut cluster) = mountable_daemons() else { return };
+    cluster.put("/f", &random_bytes(1, 2 * MIB));
+    let mount = Mount::new(&cluster, "here", &["--timeout", &TIMEOUT.as_secs().to_string()]);
+    let mut file = File::open(mount.path("f")).unwrap();
+    cluster.kill_servers();
+    let began = Instant::now();
+    assert_eq!(errno_of(file.read(&mut [0; 4_096])), Errno::IO);
+    // Each of the kernel's retries adds a second.
+    assert!((TIMEOUT..2 * TIMEOUT).contains(&began.elapsed()), "{:?}", began.elapsed());
 }

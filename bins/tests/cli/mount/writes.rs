@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn writes_through_a_mount_are_visible_to_other_clients() {
     let Some((dev, mount)) = mounted() else { return };
-    let (text, large) = (mount.path("text"), noise(5, 2_500_000));
+    let (text, large) = (mount.path("text"), random_bytes(5, 2_500_000));
     fs::write(&text, b"one two three").unwrap();
     assert_eq!(dev.cairn(&["cat", "/text"]).ok(), "one two three");
     let file = File::options().read(true).write(true).open(&text).unwrap();
@@ -75,16 +75,16 @@ fn open_files_survive_link_and_unlink() {
 
 #[test]
 fn two_mounts_lock_and_append_to_one_file() {
-    let Some((dev, here, there)) = mounted_twice() else { return };
+    let Some((dev, local, remote)) = mounted_twice() else { return };
     let open = |mount: &Mount| appending(mount, "log", OFlags::empty());
-    let (mut one, mut other) = (open(&here), open(&there));
+    let (mut one, mut other) = (open(&local), open(&remote));
     flock(&one, FlockOperation::LockExclusive).unwrap();
     let refused = flock(&other, FlockOperation::NonBlockingLockExclusive);
     assert_eq!(refused, Err(Errno::WOULDBLOCK));
     one.write_all(b"here\n").unwrap();
     flock(&one, FlockOperation::Unlock).unwrap();
     flock(&other, FlockOperation::LockExclusive).unwrap();
-    assert_eq!(fs::read(there.path("log")).unwrap(), b"here\n", "writes under the lock are visible");
+    assert_eq!(fs::read(remote.path("log")).unwrap(), b"here\n", "writes under the lock are visible");
     other.write_all(b"there\n").unwrap();
     drop(other);
     eventually("closing the file releases its lock", || {

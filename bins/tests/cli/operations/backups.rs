@@ -6,7 +6,7 @@ use super::*;
 const HALF: usize = 600_000;
 
 fn store(cluster: &Daemons, name: &str, bytes: &[u8]) {
-    cluster.cairn(&["put", &cluster.local("file", bytes), name]).ok();
+    cluster.cairn(&["put", &cluster.write_local("file", bytes), name]).ok();
 }
 
 #[test]
@@ -21,10 +21,13 @@ fn cluster_recovers_from_a_backup_of_its_running_master() {
     for number in 0..30 {
         cluster.cairn(&["mkdir", "-p", &format!("/a/directory/with/a/longer/name/{number}")]).ok();
         let backup = format!("backup-{number}");
-        let said = cluster.run(MASTER, &["backup", "master", &backup]).ok();
-        assert!(said.contains("2 files") && said.contains(&format!("{} directories", number + 7)), "{said}");
+        let output = cluster.run(MASTER, &["backup", "master", &backup]).ok();
+        assert!(
+            output.contains("2 files") && output.contains(&format!("{} directories", number + 7)),
+            "{output}"
+        );
     }
-    cluster.run(MASTER, &["backup", "master", "backup-29"]).refused(2, "already exists");
+    cluster.run(MASTER, &["backup", "master", "backup-29"]).assert_error(2, "already exists");
     store(&cluster, "/after", b"stored after the backup");
     // Two replicas acknowledge a write, but all three must exist to become strays.
     cluster.wait_settled();
@@ -45,7 +48,7 @@ fn cluster_recovers_from_a_backup_of_its_running_master() {
     cluster.master_daemon.start();
     cluster.wait_settled();
     assert_eq!(cluster.cairn(&["cat", "/before"]).ok(), "stored before");
-    cluster.cairn(&["stat", "/after"]).failed(2);
+    cluster.cairn(&["stat", "/after"]).error_with_code(2);
     // Records appended to that chunk after the backup survive, and appending still works.
     cluster.cairn_with(&["append", "/log"], b"after the backup\n").ok();
     let log = cluster.cairn(&["cat", "/log"]).ok();
@@ -87,7 +90,7 @@ fn restored_log_without_replicas_waits_until_the_restore_is_finished() {
     cluster.wait_for("the status names the command", |status| {
         status["headline"].as_str().unwrap().contains("cairn admin finish-restore")
     });
-    cluster.cairn(&["--user", "ann", "admin", "finish-restore"]).refused(3, "root");
+    cluster.cairn(&["--user", "ann", "admin", "finish-restore"]).assert_error(3, "root");
     cluster.cairn(&["admin", "finish-restore"]).ok();
     cluster.cairn_with(&["append", "/log"], b"after the restore\n").ok();
     assert_eq!(cluster.cairn(&["cat", "/log"]).ok(), "after the restore\n");
@@ -98,9 +101,9 @@ fn corrupt_backup_is_reported_and_not_restored() {
     let cluster = Daemons::start(1);
     cluster.run(MASTER, &["backup", "master", "backup"]).ok();
     flip_bit(&cluster.data(&format!("backup/master-{:020}.log", 1)), 70);
-    cluster.run(MASTER, &["restore", "backup", "again"]).refused_all(1, &["master-0", "byte"]);
+    cluster.run(MASTER, &["restore", "backup", "again"]).assert_error_has_all(1, &["master-0", "byte"]);
     assert!(!cluster.data("again/cairn-master").exists(), "no master must start on it");
-    cluster.run(MASTER, &["restore", "file", "again"]).refused(2, "specify the directory of a master");
+    cluster.run(MASTER, &["restore", "file", "again"]).assert_error(2, "specify the directory of a master");
 }
 
 #[test]
@@ -118,8 +121,8 @@ fn backup_of_a_secure_cluster_includes_its_certificate_authority() {
     );
 
     fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
-    let said = cluster.run(MASTER, &["restore", "backup", "master"]).ok();
-    assert_contains(&said, "cairn-master --data master --secure --accept-backup");
+    let output = cluster.run(MASTER, &["restore", "backup", "master"]).ok();
+    assert_contains(&output, "cairn-master --data master --secure --accept-backup");
     let accept =
         ["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "", "--secure", "--accept-backup"];
     cluster.run(MASTER, &accept).ok();

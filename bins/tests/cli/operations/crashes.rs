@@ -6,7 +6,7 @@ use super::*;
 fn nothing_acknowledged_is_lost_when_all_daemons_die_at_once() {
     let mut cluster = Daemons::start(3);
     let files: Vec<(String, Vec<u8>)> =
-        (0..6).map(|i| (format!("/f{i}"), noise(i, 1 << (12 + 2 * i)))).collect();
+        (0..6).map(|i| (format!("/f{i}"), random_bytes(i, 1 << (12 + 2 * i)))).collect();
     for (path, bytes) in &files {
         cluster.put(path, bytes);
     }
@@ -27,12 +27,12 @@ fn a_killed_chunkserver_is_shown_at_once() {
     // Two of three replicas acknowledge a write. Without the third, the loss would be shown as DEGRADED.
     cluster.wait_settled();
     cluster.servers[1].kill();
-    let shown = ["SILENT: 1 chunkserver is not connected (", "; its chunks are copied after another "];
-    let is_shown = |text: &String| shown.iter().all(|words| text.contains(words));
+    let fragments = ["SILENT: 1 chunkserver is not connected (", "; its chunks are copied after another "];
+    let is_shown = |text: &String| fragments.iter().all(|fragment| text.contains(fragment));
     let text = eventually("the loss is shown", || Some(cluster.cairn(&["status"]).ok()).filter(is_shown));
     assert_contains_all(&text, &["2 live of 3", "LOST"]);
     assert!(!text.contains("fully replicated"), "{text}");
-    cluster.cairn(&["status", "--wait", "--timeout", "1"]).failed(4);
+    cluster.cairn(&["status", "--wait", "--timeout", "1"]).error_with_code(4);
     cluster.servers[1].start();
     cluster.cairn(&["status", "--wait", "--timeout", "60"]).ok();
 }
@@ -40,19 +40,19 @@ fn a_killed_chunkserver_is_shown_at_once() {
 #[test]
 fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself() {
     let mut cluster = Daemons::start(4);
-    let bytes = noise(7, 24 * 1024 * 1024);
+    let bytes = random_bytes(7, 24 * 1024 * 1024);
     let mut put = cluster.spawn(&["put", "-", "/file"]);
     let mut stdin = put.stdin.take().unwrap();
     // Kill a chunkserver that holds replicas when half of the file has been written to open chunks.
     stdin.write_all(&bytes[..bytes.len() / 2]).unwrap();
     let victim = eventually("a server has replicas", || {
-        let (cs, replicas) = cluster.busiest(&cluster.status()?)?;
-        (replicas > 1).then_some(cs)
+        let (index, replicas) = cluster.busiest_server(&cluster.status()?)?;
+        (replicas > 1).then_some(index)
     });
     cluster.servers[victim].kill();
     stdin.write_all(&bytes[bytes.len() / 2..]).unwrap();
     drop(stdin);
-    Done::after(put).ok();
+    Finished::after(put).ok();
     cluster.assert_has("/file", &bytes);
 
     // The remaining chunkservers re-replicate the lost replicas.
@@ -60,8 +60,8 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
         is_replicated(status) && servers(status, false) > 0
     });
     // The lost chunkserver is no longer needed, so the status names it once and has no table row for it.
-    let status_with = |cluster: &Daemons, words: &str| {
-        eventually(words, || Some(cluster.cairn(&["status"]).ok()).filter(|text| text.contains(words)))
+    let status_with = |cluster: &Daemons, fragment: &str| {
+        eventually(fragment, || Some(cluster.cairn(&["status"]).ok()).filter(|text| text.contains(fragment)))
     };
     let lost = cluster.servers[victim].address();
     let text = status_with(&cluster, &format!("3 live of 4; dead and no longer needed: {lost}\n"));
@@ -83,10 +83,10 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
 fn a_client_that_dies_leaves_no_file() {
     let cluster = Daemons::start(3);
     let mut put = cluster.spawn(&["put", "-", "/file"]);
-    put.stdin.as_mut().unwrap().write_all(&noise(8, 3 * 1024 * 1024)).unwrap();
+    put.stdin.as_mut().unwrap().write_all(&random_bytes(8, 3 * 1024 * 1024)).unwrap();
     cluster.wait_for("the upload has started", |status| status["uploads"] == 1);
     drop(KillOnDrop(put));
-    cluster.cairn(&["stat", "/file"]).failed(2);
+    cluster.cairn(&["stat", "/file"]).error_with_code(2);
     cluster.put("/file", b"the name is free");
     assert_eq!(cluster.cairn(&["cat", "/file"]).ok(), "the name is free");
 }
@@ -94,7 +94,7 @@ fn a_client_that_dies_leaves_no_file() {
 #[test]
 fn daemons_shut_down_cleanly_and_restart() {
     let mut cluster = Daemons::start(3);
-    let bytes = noise(9, 100_000);
+    let bytes = random_bytes(9, 100_000);
     cluster.put("/file", &bytes);
     for server in &mut cluster.servers {
         assert_eq!(server.terminate(), 0);
@@ -113,7 +113,7 @@ fn write_fails_with_too_few_chunkservers() {
     cluster.wait_for("the master declares both dead", |status| servers(status, true) == 1);
     until("the master gives the reason within the timeout", || {
         let put = cluster.cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes");
-        put.failed(4).contains("not enough chunkservers")
+        put.error_with_code(4).contains("not enough chunkservers")
     });
-    cluster.cairn(&["stat", "/file"]).failed(2);
+    cluster.cairn(&["stat", "/file"]).error_with_code(2);
 }

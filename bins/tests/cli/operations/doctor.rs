@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn doctor(home: &Path) -> Done {
+fn doctor(home: &Path) -> Finished {
     let settings = ["--master-settings", "master.yaml", "--chunkserver-settings", "chunkserver.yaml"];
-    command(CAIRN, home).args(["--json", "doctor"]).args(settings).done()
+    command(CAIRN, home).args(["--json", "doctor"]).args(settings).run_to_end()
 }
 
 /// Returns the findings with this state, each as `about: finding`.
-fn found(done: &Done, state: &str) -> Vec<String> {
-    let lines = done.text();
+fn findings_with_state(result: &Finished, state: &str) -> Vec<String> {
+    let lines = result.text();
     let findings = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let text = |finding: Value| {
         assert!(state == "good" || finding["remedy"].is_string(), "{finding}");
@@ -23,9 +23,9 @@ fn doctor_reports_each_problem_with_a_remedy() {
     // Avoid the system's temporary directory, which may be a tmpfs.
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let master = TcpListener::bind("127.0.0.1:0").unwrap();
-    let write = |name: &str, text: String| drop(home.local(name, text.as_bytes()));
+    let write = |name: &str, text: String| drop(home.write_local(name, text.as_bytes()));
     for directory in ["master", "disk"] {
-        home.directory(directory);
+        home.create_local_dir(directory);
     }
     let address = master.local_addr().unwrap();
     write("master.yaml", "data: master\nlisten: 127.0.0.1:0\nhttp_listen: ''\n".into());
@@ -35,22 +35,22 @@ fn doctor_reports_each_problem_with_a_remedy() {
         )
     };
     write("chunkserver.yaml", chunkserver("disk", &address.to_string()));
-    let done = doctor(home.path());
-    assert_eq!((done.code, found(&done, "problem")), (0, Vec::new()), "{}", done.err);
-    assert!(found(&done, "good").iter().any(|found| found.contains("can be reached")));
+    let result = doctor(home.path());
+    assert_eq!((result.code, findings_with_state(&result, "problem")), (0, Vec::new()), "{}", result.err);
+    assert!(findings_with_state(&result, "good").iter().any(|found| found.contains("can be reached")));
 
     // Nothing listens at the master's address, a disk is not mounted, and another process has the master's
     // port.
-    let closed = ReservedPort::new();
+    let closed = ReservedPort::new().unwrap();
     let address = closed.address();
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = other.local_addr().unwrap();
     let masters = format!("masters: ['{taken}', '{address}']");
     write("master.yaml", format!("data: master\nlisten: {taken}\n{masters}\nhttp_listen: ''\n"));
     write("chunkserver.yaml", chunkserver("disk, missing", &address));
-    let done = doctor(home.path());
-    let problems = found(&done, "problem");
-    assert_eq!(done.code, 1, "{problems:?}");
+    let result = doctor(home.path());
+    let problems = findings_with_state(&result, "problem");
+    assert_eq!(result.code, 1, "{problems:?}");
     let expected = [
         format!("master: listen {taken}: "),
         format!("master: the master at {address} is unreachable"),
@@ -63,7 +63,7 @@ fn doctor_reports_each_problem_with_a_remedy() {
     }
 
     write("chunkserver.yaml", "dta: [disk]\n".into());
-    let problems = found(&doctor(home.path()), "problem");
+    let problems = findings_with_state(&doctor(home.path()), "problem");
     let is_named = |problem: &String| problem.contains("chunkserver.yaml") && problem.contains("dta");
     assert!(problems.iter().any(is_named), "{problems:?}");
 }

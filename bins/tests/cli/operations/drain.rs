@@ -5,15 +5,15 @@ use super::*;
 #[test]
 fn drained_chunkserver_can_be_removed_without_repair() {
     let mut cluster = Daemons::start(4);
-    let bytes = noise(3, 3 * 1024 * 1024);
+    let bytes = random_bytes(3, 3 * 1024 * 1024);
     cluster.put("/file", &bytes);
     cluster.wait_settled();
-    let (leaver, replicas) = cluster.busiest(&cluster.status().unwrap()).unwrap();
+    let (drained_index, replicas) = cluster.busiest_server(&cluster.status().unwrap()).unwrap();
     assert!(replicas > 0);
-    let address = cluster.servers[leaver].address().to_owned();
+    let address = cluster.servers[drained_index].address().to_owned();
 
-    cluster.cairn(&["--user", "somebody", "drain", &address]).failed(3);
-    cluster.cairn(&["--user", "root", "drain", "127.0.0.1:1"]).failed(2);
+    cluster.cairn(&["--user", "somebody", "drain", &address]).error_with_code(3);
+    cluster.cairn(&["--user", "root", "drain", "127.0.0.1:1"]).error_with_code(2);
     cluster.cairn(&["--user", "root", "drain", &address]).ok();
     cluster.cairn(&["--user", "root", "drain", &address, "--cancel"]).ok();
     let drained = cluster.json(&["--user", "root", "--timeout", "60", "drain", &address, "--wait"]);
@@ -21,8 +21,8 @@ fn drained_chunkserver_can_be_removed_without_repair() {
     assert!(cluster.cairn(&["status"]).ok().contains("can go"));
 
     // No repair is needed after this, because all its replicas have already been copied.
-    cluster.servers[leaver].kill();
-    fs::remove_dir_all(cluster.data(&format!("cs{}", leaver + 1))).unwrap();
+    cluster.servers[drained_index].kill();
+    fs::remove_dir_all(cluster.data(&format!("cs{}", drained_index + 1))).unwrap();
     cluster.assert_has("/file", &bytes);
     eventually("the chunkserver is removed from the status", || {
         let status = cluster.status()?;

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn inspect(directory: &Path, arguments: &[&str]) -> Done {
-    command(MASTER, directory).args(arguments).arg(directory).done()
+fn inspect(directory: &Path, arguments: &[&str]) -> Finished {
+    command(MASTER, directory).args(arguments).arg(directory).run_to_end()
 }
 
 fn checkpoints(directory: &Path) -> Vec<PathBuf> {
@@ -17,7 +17,7 @@ fn checkpoints_and_logs_are_printed_and_verified() {
         Daemons::start_with(3, "dead_after_ms: 1500, checkpoint_bytes: 4096, log_segment_bytes: 2048");
     let directory = cluster.data("master");
     assert!(inspect(&directory, &["log"]).ok().contains("Format"));
-    cluster.cairn(&["put", &cluster.local("file", b"four"), "/kept file"]).ok();
+    cluster.cairn(&["put", &cluster.write_local("file", b"four"), "/kept file"]).ok();
     // Every change eventually reaches a checkpoint, after which the older log segments are deleted.
     until("two checkpoints exist and the first log segment is deleted", || {
         cluster.cairn(&["mkdir", "-p", "/some/directory/that/is/removed"]).ok();
@@ -27,13 +27,13 @@ fn checkpoints_and_logs_are_printed_and_verified() {
     });
     assert_contains(&inspect(&directory, &["image"]).ok(), "/kept");
     let lines = inspect(&directory, &["image", "--json"]).json();
-    let kept = lines.iter().find(|line| line["path"] == "/kept file").expect("the file");
-    assert_eq!((&kept["length"], &kept["extents"][0]["length"]), (&Value::from(4), &Value::from(4)));
+    let entry = lines.iter().find(|line| line["path"] == "/kept file").expect("the file");
+    assert_eq!((&entry["length"], &entry["extents"][0]["length"]), (&Value::from(4), &Value::from(4)));
     assert!(inspect(&directory, &["log", "--json"]).json().iter().all(|record| record["index"].is_u64()));
 
     assert_eq!(cluster.master_daemon.terminate(), 0);
     flip_bit(&checkpoints(&directory).pop().unwrap(), 100);
-    inspect(&directory, &["image"]).refused_all(1, &["checkpoint-", "at byte"]);
+    inspect(&directory, &["image"]).assert_error_has_all(1, &["checkpoint-", "at byte"]);
     // The previous checkpoint and the log together contain every change.
     cluster.master_daemon.start();
     cluster.wait_settled();

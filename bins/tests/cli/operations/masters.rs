@@ -6,36 +6,37 @@ fn leader(masters: &[Value]) -> &str {
     masters.iter().find(|master| master["leads"] == true).unwrap()["address"].as_str().unwrap()
 }
 
-fn nth<'a>(cluster: &'a mut Daemons, others: &'a mut [Daemon; 2], at: usize) -> &'a mut Daemon {
-    if at == 0 { &mut cluster.master_daemon } else { &mut others[at - 1] }
+fn master_at<'a>(cluster: &'a mut Daemons, others: &'a mut [Daemon; 2], index: usize) -> &'a mut Daemon {
+    if index == 0 { &mut cluster.master_daemon } else { &mut others[index - 1] }
 }
 
 #[test]
 fn cluster_survives_the_loss_of_any_master() {
     let mut cluster = Daemons::start(3);
-    let bytes = noise(5, 3_000_000);
+    let bytes = random_bytes(5, 3_000_000);
     cluster.put("/file", &bytes);
-    let mut others = cluster.more_masters();
+    let mut others = cluster.start_more_masters();
     let addresses = others.each_ref().map(|master| master.address().to_owned());
-    cluster.cairn(&["--user", "somebody", "admin", "masters", "add", &addresses[0]]).failed(3);
+    cluster.cairn(&["--user", "somebody", "admin", "masters", "add", &addresses[0]]).error_with_code(3);
     for address in &addresses {
-        let said = cluster.cairn(&["admin", "masters", "add", address]).ok();
-        assert_eq!(said, format!("{address} has caught up and is a voter.\n"));
+        let output = cluster.cairn(&["admin", "masters", "add", address]).ok();
+        assert_eq!(output, format!("{address} has caught up and is a voter.\n"));
     }
 
     // Each round kills the leader. Every other round also wipes its disk.
     for round in 0..4 {
         let lost = leader(&cluster.await_voters(3)).to_owned();
-        let at = (0..3).find(|at| *nth(&mut cluster, &mut others, *at).address() == lost).unwrap();
-        nth(&mut cluster, &mut others, at).kill();
+        let index =
+            (0..3).find(|index| *master_at(&mut cluster, &mut others, *index).address() == lost).unwrap();
+        master_at(&mut cluster, &mut others, index).kill();
         cluster.cairn(&["mkdir", &format!("/{round}")]).ok();
         cluster.assert_has("/file", &bytes);
         if round % 2 == 1 {
-            let data = cluster.data(["master", "m2", "m3"][at]);
+            let data = cluster.data(["master", "m2", "m3"][index]);
             fs::remove_dir_all(&data).unwrap();
             fs::create_dir(&data).unwrap();
         }
-        nth(&mut cluster, &mut others, at).start();
+        master_at(&mut cluster, &mut others, index).start();
     }
     let masters = cluster.await_voters(3);
     assert_eq!(cluster.cairn(&["ls", "/"]).ok(), "0/\n1/\n2/\n3/\nfile\n");
@@ -43,7 +44,7 @@ fn cluster_survives_the_loss_of_any_master() {
     let first = leader(&masters).to_owned();
     cluster.cairn(&["admin", "masters", "remove", &first]).ok();
     assert!(cluster.await_voters(2).iter().all(|master| master["address"] != *first));
-    cluster.cairn(&["admin", "masters", "remove", &first]).refused(2, "is not one of the masters");
+    cluster.cairn(&["admin", "masters", "remove", &first]).assert_error(2, "is not one of the masters");
     cluster.cairn(&["mkdir", "/after"]).ok();
 }
 
@@ -61,7 +62,7 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     // Replace the master's disk. Stop the chunkserver first, because it would reject a different cluster.
     cluster.servers[0].kill();
     cluster.master_daemon.kill();
-    cluster.master_daemon.drop_argument("--new-cluster");
+    cluster.master_daemon.remove_flag("--new-cluster");
     let (data, away) = (cluster.data("master"), cluster.data("away"));
     fs::rename(&data, &away).unwrap();
     fs::create_dir(&data).unwrap();
@@ -69,7 +70,7 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     let waits = "this master waits to be taken into a cluster";
     until("the master logs that it is waiting", || cluster.master_daemon.log().contains(waits));
     until("the master responds within the timeout", || {
-        cluster.cairn(&["--timeout", "1", "status"]).failed(4).contains(waits)
+        cluster.cairn(&["--timeout", "1", "status"]).error_with_code(4).contains(waits)
     });
     assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
     assert!(!data.join("cairn-master").exists());
@@ -90,7 +91,7 @@ fn command_discovers_other_masters_and_reads_stale_without_a_leader() {
     let mut cluster = Daemons::start(3);
     let first = cluster.master().to_owned();
     let mut others = cluster.add_masters();
-    let bytes = noise(6, 3_000_000);
+    let bytes = random_bytes(6, 3_000_000);
     cluster.cairn_with(&["--master", &first, "put", "-", "/file"], &bytes).ok();
     // A command gives the master only a second to name the others.
     until("a command has cached the addresses of all masters", || {
@@ -99,20 +100,20 @@ fn command_discovers_other_masters_and_reads_stale_without_a_leader() {
     });
     cluster.master_daemon.kill();
     cluster.cairn(&["--master", &first, "mkdir", "/found"]).ok();
-    cluster.cairn(&["--stale", "5s", "rm", "/file"]).refused(2, "only read");
-    cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "give a time");
+    cluster.cairn(&["--stale", "5s", "rm", "/file"]).assert_error(2, "only read");
+    cluster.cairn(&["--stale", "soon", "ls", "/"]).assert_error(2, "give a time");
 
     // A later change ensures that the surviving master knows that /found is committed.
     cluster.cairn(&["chmod", "700", "/found"]).ok();
     others[0].kill();
-    let said = eventually("the command reports that there is no leader", || {
+    let output = eventually("the command reports that there is no leader", || {
         let listed = cluster.cairn(&["--stale", "1s", "ls", "/"]);
         assert_eq!(listed.text(), "file\nfound/\n");
         listed.err.contains("no leader").then_some(listed.err)
     });
-    assert_contains(&said, "these results may be up to");
+    assert_contains(&output, "these results may be up to");
     assert!(cluster.cairn(&["--quiet", "--stale", "1s", "cat", "/file"]).bytes() == bytes);
-    cluster.cairn(&["--timeout", "1", "ls", "/"]).failed(4);
+    cluster.cairn(&["--timeout", "1", "ls", "/"]).error_with_code(4);
 }
 
 /// A master at a new address may be a clone, whose original forms a majority with the master that is cut off.
@@ -122,35 +123,36 @@ fn moved_master_counts_only_after_the_other_masters_have_logged_the_move() {
     let mut others = cluster.add_masters();
     let first = leader(&cluster.await_voters(3)).to_owned();
     let followers: Vec<usize> =
-        (0..3).filter(|at| nth(&mut cluster, &mut others, *at).address() != first).collect();
+        (0..3).filter(|index| master_at(&mut cluster, &mut others, *index).address() != first).collect();
     let (moved, frozen) = (followers[0], followers[1]);
-    nth(&mut cluster, &mut others, moved).kill();
+    master_at(&mut cluster, &mut others, moved).kill();
     cluster.wait_for("the master is missed", |status| {
         status["masters"]
             .as_array()
             .is_some_and(|masters| masters.iter().any(|master| master["live"] == false))
     });
 
-    nth(&mut cluster, &mut others, frozen).signal(Signal::STOP);
-    let address = nth(&mut cluster, &mut others, moved).start_elsewhere();
-    cluster.cairn(&["--timeout", "3", "mkdir", "/early"]).failed(4);
+    master_at(&mut cluster, &mut others, frozen).signal(Signal::STOP);
+    let moved = master_at(&mut cluster, &mut others, moved);
+    moved.reserve_port().unwrap();
+    moved.start();
+    let address = moved.address().to_owned();
+    cluster.cairn(&["--timeout", "3", "mkdir", "/early"]).error_with_code(4);
 
-    nth(&mut cluster, &mut others, frozen).signal(Signal::CONT);
+    master_at(&mut cluster, &mut others, frozen).signal(Signal::CONT);
     until("the move is logged", || cluster.await_voters(3).iter().any(|master| master["address"] == address));
 }
 
 #[test]
 fn every_master_serves_the_status_with_the_feature_level() {
     let mut cluster = Daemons::start(1);
-    let _others = cluster.add_masters();
+    let others = cluster.add_masters();
     let level = cairn_core::master::levels::LATEST;
     assert!(cluster.await_voters(3).iter().all(|master| master["feature_level"] == level));
     assert_contains(&cluster.cairn(&["status"]).ok(), &format!("\nfeature level {level}\n"));
-    for name in ["master", "m2", "m3"] {
-        let ports = fs::read_to_string(cluster.home().join(format!("{name}.ports"))).unwrap();
-        let address = ports.lines().find_map(|line| line.strip_prefix("http=")).unwrap();
-        let body = eventually(&format!("{name} serves the status"), || {
-            try_page(address, "/status.json?minutes=180").ok()
+    for master in others.iter().chain([&cluster.master_daemon]) {
+        let body = eventually(&format!("{} serves the status", master.name()), || {
+            try_http_get(master.http_address(), "/status.json?minutes=180").ok()
         });
         let status: Value = serde_json::from_str(&body).unwrap();
         assert_eq!((&status["feature_level"], &status["history"]["minutes"]), (&level.into(), &180.into()));

@@ -8,8 +8,8 @@ mod inspect;
 mod invitations;
 mod masters;
 mod packages;
-pub(crate) mod secure;
-mod starts;
+mod secure;
+mod startup;
 mod stats;
 
 use super::*;

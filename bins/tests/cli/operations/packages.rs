@@ -19,10 +19,14 @@ fn systemd_does_not_restart_a_daemon_with_an_invalid_configuration() {
         let start = value("ExecStart").unwrap().strip_prefix(&format!("/usr/bin/{name} ")).unwrap();
         let arguments =
             start.split(' ').map(|word| if word.ends_with(".yaml") { "wrong.yaml" } else { word });
-        let done = command(program, home.path()).args(arguments).done();
-        assert!(done.err.contains("wrong.yaml: line 1"), "{}", done.err);
+        let result = command(program, home.path()).args(arguments).run_to_end();
+        assert!(result.err.contains("wrong.yaml: line 1"), "{}", result.err);
         let final_codes = value("RestartPreventExitStatus").unwrap();
-        assert!(final_codes.split(' ').any(|code| code == done.code.to_string()), "{name}: {}", done.code);
+        assert!(
+            final_codes.split(' ').any(|code| code == result.code.to_string()),
+            "{name}: {}",
+            result.code
+        );
         assert_eq!(value("ExecStartPre"), None, "{name}");
     }
 }
@@ -30,14 +34,14 @@ fn systemd_does_not_restart_a_daemon_with_an_invalid_configuration() {
 #[test]
 fn purge_removes_the_links_of_enabled_units() {
     let root = tempdir().unwrap();
-    let wants = root.directory("etc/systemd/system/multi-user.target.wants");
+    let wants = root.create_local_dir("etc/systemd/system/multi-user.target.wants");
     for unit in ["cairn-master.service", "cairn-gateway.service", "cron.service"] {
         symlink(format!("/usr/lib/systemd/system/{unit}"), wants.join(unit)).unwrap();
     }
     let left = |action: &str| {
         let mut script = Command::new("sh");
         script.arg(source("packaging/debian/postrm")).arg(action).env("DPKG_ROOT", root.path());
-        script.done().ok();
+        script.run_to_end().ok();
         fs::read_dir(&wants).unwrap().count()
     };
     assert_eq!((left("remove"), left("purge")), (3, 1));
@@ -48,19 +52,19 @@ fn purge_removes_the_links_of_enabled_units() {
 #[test]
 fn packages_contain_the_pages_that_the_readme_links_to() {
     let home = tempdir().unwrap();
-    let programs = home.directory("programs");
+    let programs = home.create_local_dir("programs");
     let stub_script = "#!/bin/sh\ncase $1 in man) echo page > $2/cairn.1;; completions) echo $2;; --version) echo cairn 0.0.1;; esac\n";
     for name in ["cairn", "cairn-master", "cairn-chunkserver", "cairn-gateway"] {
         fs::write(programs.join(name), stub_script).unwrap();
         chmod(&programs.join(name), 0o755);
     }
     let out = home.path().join("out");
-    let built = Command::new(source("packaging/build")).args([&programs, &out]).done();
+    let built = Command::new(source("packaging/build")).args([&programs, &out]).run_to_end();
     let mut listings = Vec::new();
     for entry in fs::read_dir(&out).unwrap().map(|entry| entry.unwrap().path()) {
         let is_deb = entry.extension().is_some_and(|extension| extension == "deb");
         let (program, list) = if is_deb { ("dpkg-deb", "--contents") } else { ("tar", "-tzf") };
-        listings.push(Command::new(program).arg(list).arg(&entry).done().ok());
+        listings.push(Command::new(program).arg(list).arg(&entry).run_to_end().ok());
     }
     // Without `dpkg-deb`, only the tarball is built.
     let has_dpkg = Command::new("dpkg-deb").arg("--version").output().is_ok();

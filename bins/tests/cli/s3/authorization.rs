@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::calls::{MANUAL, Row, make_with, rows};
+use super::operations::{MANUAL, Row, rows, send_row_with};
 use super::policies::{scoped, set_policy, statement};
 use super::*;
 
@@ -37,7 +37,7 @@ fn variants(row: &Row) -> BTreeMap<String, BTreeSet<Need>> {
 }
 
 fn requests() -> Vec<Row> {
-    rows().into_iter().filter(|row| row.is_done && row.said != "Any access key").collect()
+    rows().into_iter().filter(|row| row.is_supported && row.expected != "Any access key").collect()
 }
 
 fn start_with_sources() -> (Daemons, Daemon, Client) {
@@ -53,8 +53,8 @@ fn prepare(row: &Row, client: &Client) -> String {
     if !row.target.contains("uploadId") {
         return String::new();
     }
-    let upload = client.begin("key", &[]);
-    client.part("key", &upload, 1, b"");
+    let upload = client.begin_upload("key", &[]);
+    client.upload_part("key", &upload, 1, b"");
     upload
 }
 
@@ -82,7 +82,7 @@ fn policy_must_allow_every_action_of_a_request_and_deny_none() {
         for (feature, needs) in variants(row) {
             set_policy(&ann, std::slice::from_ref(&everything));
             let (upload, name) = (prepare(row, &bob), row.name);
-            let send = |client| make_with(row, client, &upload, &feature);
+            let send = |client| send_row_with(row, client, &upload, &feature);
             for (action, resource, _) in &needs {
                 let others = all_needs.iter().filter(|other| (&other.0, &other.1) != (action, resource));
                 set_policy(&ann, &others.map(allow).collect::<Vec<_>>());
@@ -110,7 +110,7 @@ fn scoped_key_needs_every_right_of_a_request_and_no_other() {
                 let new = |rights: &String| {
                     Client::new(&gateway, "team", Some(&scoped(&cluster, &["--allow", rights])))
                 };
-                make_with(row, clients.entry(rights.join(",")).or_insert_with_key(new), &upload, &feature)
+                send_row_with(row, clients.entry(rights.join(",")).or_insert_with_key(new), &upload, &feature)
             };
             let rights: BTreeSet<_> =
                 needs.iter().map(|need| &*need.2).filter(|right| *right != "Any").collect();

@@ -15,7 +15,7 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
     let (full, composite) = (("x-amz-checksum-type", "FULL_OBJECT"), ("x-amz-checksum-type", "COMPOSITE"));
     let (crc32, sha1) = (|sum| ("x-amz-checksum-crc32", sum), |sum| ("x-amz-checksum-sha1", sum));
     let counted = format!("{OF_SHA1}-1");
-    for (begun, right, wrong) in [
+    for (initial_headers, right, wrong) in [
         (&[][..], crc32(CRC32[0]), crc32(CRC32[1])),
         (&[], sha1(&*counted), sha1(SHA1[1])),
         (&[algorithm("CRC32"), full], crc32(CRC32[0]), sha1(SHA1[1])),
@@ -23,8 +23,8 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
         (&[algorithm("SHA1")], sha1(OF_SHA1), sha1(SHA1[0])),
     ] {
         client.put("k", "", b"old");
-        let upload = client.begin("k", begun);
-        client.part("k", &upload, 1, b"hello");
+        let upload = client.begin_upload("k", initial_headers);
+        client.upload_part("k", &upload, 1, b"hello");
         let complete = |[crc32, sha1]: [&str; 2], whole| {
             let sums = format!("<ChecksumCRC32>{crc32}</ChecksumCRC32><ChecksumSHA1>{sha1}</ChecksumSHA1>");
             let body = format!(
@@ -32,11 +32,11 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
             );
             client.call("POST", &format!("/sums/k?uploadId={upload}"), &[whole], body.as_bytes()).code()
         };
-        assert_eq!(complete([CRC32[1], SHA1[0]], right), "400 InvalidPart", "{begun:?}");
-        assert_eq!(complete([CRC32[0], SHA1[1]], right), "400 InvalidPart", "{begun:?}");
-        assert_eq!(complete([CRC32[0], SHA1[0]], wrong), "400 BadDigest", "{begun:?} {wrong:?}");
+        assert_eq!(complete([CRC32[1], SHA1[0]], right), "400 InvalidPart", "{initial_headers:?}");
+        assert_eq!(complete([CRC32[0], SHA1[1]], right), "400 InvalidPart", "{initial_headers:?}");
+        assert_eq!(complete([CRC32[0], SHA1[0]], wrong), "400 BadDigest", "{initial_headers:?} {wrong:?}");
         assert_eq!(client.get("k").1, b"old");
-        assert_eq!(complete([CRC32[0], SHA1[0]], right), "200", "{begun:?} {right:?}");
+        assert_eq!(complete([CRC32[0], SHA1[0]], right), "200", "{initial_headers:?} {right:?}");
         assert_eq!(client.get("k").1, b"hello");
     }
     for (impossible, code) in [("SHA1", "400 InvalidRequest"), ("CRC7", "400 InvalidArgument")] {

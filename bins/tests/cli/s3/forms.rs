@@ -1,6 +1,10 @@
 //! Browser form uploads and chunked request bodies, signed as the SDKs sign them.
 
+use std::ops::Range;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{DateTime, TimeDelta, Utc};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 
 use super::*;
@@ -9,24 +13,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let four = |three: &[u8]| {
-        let number = (0..3).fold(0, |sum, at| sum << 8 | three.get(at).map_or(0, |byte| usize::from(*byte)));
-        let symbol = |at: usize| match at <= three.len() {
-            true => char::from(ALPHABET[number >> (18 - 6 * at) & 63]),
-            false => '=',
-        };
-        [0, 1, 2, 3].map(symbol)
-    };
-    bytes.chunks(3).flat_map(four).collect()
-}
-
 fn hmac(key: &[u8], text: &[u8]) -> Vec<u8> {
-    let mut block = [0; 64];
-    block[..key.len()].copy_from_slice(key);
-    let with = |pad: u8, text: &[u8]| Sha256::digest([&block.map(|byte| byte ^ pad)[..], text].concat());
-    with(0x5c, &with(0x36, text)).to_vec()
+    Hmac::<Sha256>::new_from_slice(key).unwrap().chain_update(text).finalize().into_bytes().to_vec()
 }
 
 fn scope(date: &str) -> String {
@@ -39,21 +27,27 @@ fn signature(key: &Credentials, date: &str, text: &str) -> String {
     hex(&hmac(&key, text.as_bytes()))
 }
 
-fn amz(time: DateTime<Utc>) -> String {
+fn amz_date(time: DateTime<Utc>) -> String {
     time.format("%Y%m%dT%H%M%SZ").to_string()
 }
 
-/// Builds the signed head of a chunked PUT. `sent` is the `x-amz-content-sha256` value, and `more` holds
+/// Builds the signed head of a chunked PUT. `content_sha256` is the `x-amz-content-sha256` value, and `unsigned_headers` holds
 /// unsigned headers.
-fn in_chunks(gateway: &Daemon, key: &Credentials, path: &str, (sent, more): (&str, &str)) -> String {
-    let (host, date) = (gateway.address(), amz(Utc::now()));
+fn chunked_put_head(
+    gateway: &Daemon,
+    key: &Credentials,
+    path: &str,
+    content_sha256: &str,
+    unsigned_headers: &str,
+) -> String {
+    let (host, date) = (gateway.address(), amz_date(Utc::now()));
     let signed = "host;x-amz-content-sha256;x-amz-date";
-    let headers = format!("host:{host}\nx-amz-content-sha256:{sent}\nx-amz-date:{date}\n");
-    let canonical = Sha256::digest(format!("PUT\n{path}\n\n{headers}\n{signed}\n{sent}"));
+    let headers = format!("host:{host}\nx-amz-content-sha256:{content_sha256}\nx-amz-date:{date}\n");
+    let canonical = Sha256::digest(format!("PUT\n{path}\n\n{headers}\n{signed}\n{content_sha256}"));
     let text = format!("AWS4-HMAC-SHA256\n{date}\n{}\n{}", scope(&date), hex(&canonical));
-    let (caller, signature) = (format!("{}/{}", key.key(), scope(&date)), signature(key, &date, &text));
+    let (credential, signature) = (format!("{}/{}", key.key(), scope(&date)), signature(key, &date, &text));
     format!(
-        "PUT {path} HTTP/1.1\r\nConnection: close\r\n{}{more}Authorization: AWS4-HMAC-SHA256 Credential={caller}, \
+        "PUT {path} HTTP/1.1\r\nConnection: close\r\n{}{unsigned_headers}Authorization: AWS4-HMAC-SHA256 Credential={credential}, \
          SignedHeaders={signed}, Signature={signature}\r\n\r\n",
         headers.replace('\n', "\r\n")
     )
@@ -61,18 +55,16 @@ fn in_chunks(gateway: &Daemon, key: &Credentials, path: &str, (sent, more): (&st
 
 /// Posts a form with these fields and a file named `cat.jpg`. The policy allows any field values and a file
 /// of 1 to 9 bytes.
-fn post(
-    client: &Client,
-    (signed_at, ends_at): (DateTime<Utc>, DateTime<Utc>),
-    fields: &[(&str, &str)],
-    file: &str,
-) -> Reply {
-    let (date, ends, bucket) = (amz(signed_at), ends_at.format("%Y-%m-%dT%H:%M:%SZ"), client.bucket.name());
+fn post(client: &Client, validity: Range<DateTime<Utc>>, fields: &[(&str, &str)], file: &str) -> Reply {
+    let date = amz_date(validity.start);
+    let expiration = validity.end.format("%Y-%m-%dT%H:%M:%SZ");
+    let bucket = client.bucket.name();
     let credential = format!("{}/{}", client.key.as_ref().map_or("", Credentials::key), scope(&date));
-    let free: String = fields.iter().map(|(name, _)| format!(r#"["starts-with","${name}",""],"#)).collect();
-    let policy = base64(
+    let conditions: String =
+        fields.iter().map(|(name, _)| format!(r#"["starts-with","${name}",""],"#)).collect();
+    let policy = BASE64_STANDARD.encode(
         format!(
-            r#"{{"expiration":"{ends}","conditions":[{{"bucket":"{bucket}"}},{free}
+            r#"{{"expiration":"{expiration}","conditions":[{{"bucket":"{bucket}"}},{conditions}
                 {{"x-amz-algorithm":"AWS4-HMAC-SHA256"}},{{"x-amz-credential":"{credential}"}},
                 {{"x-amz-date":"{date}"}},["content-length-range",1,9]]}}"#
         )
@@ -94,21 +86,20 @@ fn post(
         fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", part(name))).collect();
     form += &format!("{}; filename=\"cat.jpg\"\r\n\r\n{file}\r\n--xYz--\r\n", part("file"));
     let kind = ("content-type", "multipart/form-data; boundary=xYz");
-    let browser = Client { at: client.at.clone(), bucket: client.bucket.clone(), key: None };
+    let browser = Client { address: client.address.clone(), bucket: client.bucket.clone(), key: None };
     browser.call("POST", &format!("/{bucket}"), &[kind], form.as_bytes())
 }
 
 /// Posts a form whose policy is currently valid.
 pub(super) fn post_now(client: &Client, fields: &[(&str, &str)]) -> Reply {
-    post(client, (Utc::now(), Utc::now() + TimeDelta::hours(1)), fields, "a cat")
+    post(client, Utc::now()..Utc::now() + TimeDelta::hours(1), fields, "a cat")
 }
 
 #[test]
 fn form_upload_is_accepted_only_within_its_policy() {
     let (_cluster, _gateway, album) = start_with_bucket("album");
-    let post = |signed_at, ends_at, file: &str| {
-        post(&album, (signed_at, ends_at), &[("key", "in/${filename}")], file)
-    };
+    let post =
+        |signed_at, ends_at, file: &str| post(&album, signed_at..ends_at, &[("key", "in/${filename}")], file);
     let (now, hours) = (Utc::now(), TimeDelta::hours(5));
     let reply = post(now - hours, now + hours, "a cat");
     assert_eq!(reply.status, 204, "{reply:?}");
@@ -126,18 +117,25 @@ fn form_upload_is_accepted_only_within_its_policy() {
 fn chunked_upload_is_streamed_and_its_trailer_verified() {
     let (_cluster, gateway, ann) = start();
     let client = new_bucket(&gateway, "chunks", &ann);
-    let bytes = noise(5, 3_000_000);
+    let bytes = random_bytes(5, 3_000_000);
     let put = |sum: u32| {
-        let trailer = format!("0\r\nx-amz-checksum-crc32:{}\r\n\r\n", base64(&sum.to_be_bytes()));
+        let trailer =
+            format!("0\r\nx-amz-checksum-crc32:{}\r\n\r\n", BASE64_STANDARD.encode(sum.to_be_bytes()));
         let body =
             [format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n", trailer.as_bytes()].concat();
-        let more = format!(
+        let unsigned_headers = format!(
             "Content-Length: {}\r\nx-amz-decoded-content-length: {}\r\nx-amz-trailer: x-amz-checksum-crc32\r\n\
              x-amz-sdk-checksum-algorithm: CRC32\r\n",
             body.len(),
             bytes.len()
         );
-        let head = in_chunks(&gateway, &ann, "/chunks/one", ("STREAMING-UNSIGNED-PAYLOAD-TRAILER", &more));
+        let head = chunked_put_head(
+            &gateway,
+            &ann,
+            "/chunks/one",
+            "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+            &unsigned_headers,
+        );
         early_status(connect(gateway.address(), &[head.as_bytes(), &body].concat()))
     };
     // The checksum in the trailer is verified.
@@ -146,14 +144,21 @@ fn chunked_upload_is_streamed_and_its_trailer_verified() {
     assert!(client.get("one") == (200, bytes.clone()));
 
     // An oversized signed chunk is rejected, because it would have to be buffered whole.
-    let more = "Content-Length: 90000000\r\nx-amz-decoded-content-length: 80000000\r\n";
-    let head = in_chunks(&gateway, &ann, "/chunks/two", ("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", more));
+    let unsigned_headers = "Content-Length: 90000000\r\nx-amz-decoded-content-length: 80000000\r\n";
+    let head = chunked_put_head(
+        &gateway,
+        &ann,
+        "/chunks/two",
+        "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
+        unsigned_headers,
+    );
     let chunk = format!("{head}4c4b400;chunk-signature={}\r\nabc", "0".repeat(64));
     assert_eq!(early_status(connect(gateway.address(), chunk.as_bytes())), "HTTP/1.1 400");
 
     // HTTP/2 is not offered, because a client could make the gateway hold responses indefinitely.
     let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    let (mut answer, mut stream) = (Vec::new(), connect(gateway.address(), settings));
-    let _ = Read::take(&mut stream, 9).read_to_end(&mut answer);
-    assert!(answer.is_empty() || answer.starts_with(b"HTTP/1"), "{answer:?}");
+    let mut response = Vec::new();
+    let mut stream = connect(gateway.address(), settings);
+    let _ = Read::take(&mut stream, 9).read_to_end(&mut response);
+    assert!(response.is_empty() || response.starts_with(b"HTTP/1"), "{response:?}");
 }

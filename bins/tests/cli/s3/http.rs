@@ -18,13 +18,13 @@ fn next_head(connection: &mut BufReader<TcpStream>) -> String {
 fn connection_gets_100_continue_or_is_closed() {
     let (_cluster, _gateway, client) = start_with_bucket("site");
     let connect = || {
-        let stream = TcpStream::connect(&client.at).unwrap();
+        let stream = TcpStream::connect(&client.address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(50))).unwrap();
         BufReader::new(stream)
     };
-    let begin = |connection: &mut BufReader<TcpStream>, target: &str, length: usize, more: &str| {
+    let begin = |connection: &mut BufReader<TcpStream>, target: &str, length: usize, extra: &str| {
         let line = client.request_line("PUT", target, &[]);
-        write!(connection.get_mut(), "{line}Content-Length: {length}\r\n{more}\r\n").unwrap();
+        write!(connection.get_mut(), "{line}Content-Length: {length}\r\n{extra}\r\n").unwrap();
     };
     let expect = "Expect: 100-continue\r\n";
     for (target, length, status) in [
@@ -42,15 +42,16 @@ fn connection_gets_100_continue_or_is_closed() {
     }
 
     // The connection stays usable across all these requests.
-    let (mut connection, body) = (connect(), vec![7; 3 << 20]);
-    for (target, more, status) in [
+    let mut connection = connect();
+    let body = vec![7; 3 << 20];
+    for (target, extra, status) in [
         ("/site/some", expect, "200"),
         ("/missing/some", "", "404"),
         ("/site/some?partNumber=1&uploadId=none", "", "404"),
         ("/site/some", "", "200"),
     ] {
-        begin(&mut connection, target, body.len(), more);
-        assert!(more.is_empty() || next_head(&mut connection).starts_with("HTTP/1.1 100"));
+        begin(&mut connection, target, body.len(), extra);
+        assert!(extra.is_empty() || next_head(&mut connection).starts_with("HTTP/1.1 100"));
         connection.get_mut().write_all(&body).unwrap();
         let head = next_head(&mut connection);
         assert!(head[9..].starts_with(status) && !head.contains("connection: close"), "{target}: {head}");
@@ -66,17 +67,17 @@ fn preconditions_apply_to_every_object_read_and_change() {
     let etag = put().header("etag").unwrap().to_owned();
     let (several, weak) = (format!("\"x\", {etag}"), format!("W/{etag}"));
     let long_ago = "Sunday, 06-Nov-94 08:49:37 GMT";
-    for (method, done, known) in
+    for (method, success, when_matched) in
         [("GET", 200, 304), ("HEAD", 200, 304), ("PUT", 200, 412), ("DELETE", 204, 412)]
     {
         let body: &[u8] = if method == "PUT" { b"0123456789" } else { b"" };
         for (headers, status) in [
-            (&[("if-none-match", &*several)][..], known),
-            (&[("if-match", &*several), ("if-none-match", &*weak)], known),
+            (&[("if-none-match", &*several)][..], when_matched),
+            (&[("if-match", &*several), ("if-none-match", &*weak)], when_matched),
             (&[("if-match", "\"x\", \"y\"")], 412),
             (&[("if-match", &*weak)], 412),
             (&[("if-unmodified-since", long_ago)], 412),
-            (&[("if-match", &*several), ("if-modified-since", "no date")], done),
+            (&[("if-match", &*several), ("if-modified-since", "no date")], success),
         ] {
             let reply = client.call(method, "/site/page", headers, body);
             assert_eq!(reply.status, status, "{method} {headers:?}");
@@ -92,32 +93,73 @@ fn preconditions_apply_to_every_object_read_and_change() {
     assert_eq!(client.call("DELETE", "/site/page?tagging", &[("if-match", "\"x\"")], b"").status, 412);
 
     let head = client.call("HEAD", "/site/page?response-content-type=a/b", &[("range", "bytes=2-4")], b"");
-    let told = ["content-length", "content-range", "content-type"].map(|name| head.header(name).unwrap());
-    assert_eq!((head.status, told), (206, ["3", "bytes 2-4/10", "a/b"]));
+    let values = ["content-length", "content-range", "content-type"].map(|name| head.header(name).unwrap());
+    assert_eq!((head.status, values), (206, ["3", "bytes 2-4/10", "a/b"]));
 }
 
 #[test]
 fn invalid_keys_and_headers_are_client_errors() {
     let (_cluster, _gateway, client) = start_with_bucket("site");
-    let told =
+    let code_of =
         |method, target: &str, headers: &[(&str, &str)]| client.call(method, target, headers, b"").code();
     client.put("file", "", b"bytes");
-    assert_eq!(told("POST", "/site/a%0Ab?uploads", &[]), "400 InvalidArgument");
-    assert_eq!(told("PUT", "/site/file/", &[]), "400 InvalidRequest");
-    assert_eq!(told("DELETE", "/site/file/below", &[]), "204");
+    assert_eq!(code_of("POST", "/site/a%0Ab?uploads", &[]), "400 InvalidArgument");
+    assert_eq!(code_of("PUT", "/site/file/", &[]), "400 InvalidRequest");
+    assert_eq!(code_of("DELETE", "/site/file/below", &[]), "204");
     for prefix in ["\t/".to_owned(), "a/".repeat(3000)] {
-        assert_eq!(told("GET", &format!("/site?prefix={prefix}"), &[]), "200");
+        assert_eq!(code_of("GET", &format!("/site?prefix={prefix}"), &[]), "200");
     }
-    assert_eq!(told("GET", "/site?encoding-type=other", &[]), "400 InvalidArgument");
+    assert_eq!(code_of("GET", "/site?encoding-type=other", &[]), "400 InvalidArgument");
     let long = "x".repeat(9000);
     for (method, target) in [("PUT", "/site/k"), ("PUT", "/site/k/"), ("POST", "/site/k?uploads")] {
-        assert_eq!(told(method, target, &[("cache-control", &long)]), "400 MetadataTooLarge", "{target}");
+        assert_eq!(code_of(method, target, &[("cache-control", &long)]), "400 MetadataTooLarge", "{target}");
     }
 
     // A copy gets exactly the requested key, with or without a trailing slash.
-    let copy = |from, to: &str| told("PUT", to, &[("x-amz-copy-source", from)]);
+    let copy = |from, to: &str| code_of("PUT", to, &[("x-amz-copy-source", from)]);
     assert_eq!(copy("/site/file", "/site/marker/"), "400 InvalidArgument");
-    assert_eq!(told("PUT", "/site/marker/", &[]), "200");
+    assert_eq!(code_of("PUT", "/site/marker/", &[]), "200");
     assert_eq!([copy("/site/marker/", "/site/empty"), copy("/site/empty", "/site/again/")], ["200"; 2]);
     assert_eq!(["empty", "again/", "empty/", "again"].map(|name| client.get(name).0), [200, 200, 404, 404]);
+}
+
+#[test]
+fn unsigned_or_unsupported_requests_are_rejected_early() {
+    let (cluster, gateway, ann) = start();
+    let notes = bucket_of_ann(&cluster, &gateway, "notes", &ann);
+    assert_eq!(notes.put("kept", "", b"kept").0, 200);
+    // A presigned upload URL cannot be used to read through a copy.
+    assert_eq!(notes.put("mine", "x-amz-copy-source: /notes/kept\r\n", b"").0, 403);
+    assert_eq!(notes.get("mine").0, 404);
+    assert_eq!(notes.put("kept", "x-amz-write-offset-bytes: 4\r\n", b"more").0, 501);
+    assert_eq!(notes.get("kept"), (200, b"kept".to_vec()));
+
+    let response = |request: &str| early_status(connect(gateway.address(), request.as_bytes()));
+    let rename = "PUT /notes/kept?renameObject HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
+    assert_eq!(response(rename), "HTTP/1.1 501");
+    // An anonymous form is rejected once its fields have arrived, without waiting for the file.
+    let field = |name: &str| format!("--x\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
+    let head = "Host: a\r\nContent-Type: multipart/form-data; boundary=x\r\nContent-Length: 700000000";
+    let form = format!("POST /notes HTTP/1.1\r\n{head}\r\n\r\n{}a\r\n{}", field("key"), field("file"));
+    assert_eq!(response(&form), "HTTP/1.1 403");
+    let delete = "POST /notes?delete HTTP/1.1\r\nHost: a\r\nContent-Length: 7000000\r\n\r\n<Delete>";
+    assert_eq!(response(delete), "HTTP/1.1 403");
+
+    // An object that cannot be stored is also rejected without waiting for its body.
+    let eve = key(&cluster, "eve");
+    let early = |key: &Credentials, name: &str, headers: &str| {
+        let action = notes.bucket.put_object(Some(key), name);
+        early_status(send(
+            &notes.address,
+            &action,
+            &format!("Content-Length: 700000000\r\n{headers}"),
+            b"some",
+        ))
+    };
+    assert_eq!(early(&eve, "hers", ""), "HTTP/1.1 403");
+    assert_eq!(early(&eve, "some/where/else", ""), "HTTP/1.1 403");
+    assert_eq!(early(&ann, "kept", "If-None-Match: *\r\n"), "HTTP/1.1 412");
+    assert_eq!(early(&ann, "kept/below", ""), "HTTP/1.1 400");
+    let upload = notes.bucket.create_multipart_upload(Some(&eve), "hers");
+    assert_eq!(notes.send_signed(upload, &[], b"").status, 403);
 }

@@ -33,8 +33,10 @@ fn pass_moves_what_the_preview_lists_to_the_trash() {
     let (cluster, mut gateway, ann) = start_with_bucket("logs");
     ann.put_all(&["old/a", "old/b/c", "older", "month/new"]);
     cluster.put("/logs/month/copied", b"dated 1970");
-    ask(&cluster, "ann", async |client| client.symlink("../older", "/logs/old/link").await.unwrap());
-    ask(&cluster, "root", async |client| client.set_modified("/logs/month/copied", UnixMs(1)).await.unwrap());
+    with_client(&cluster, "ann", async |client| client.symlink("../older", "/logs/old/link").await.unwrap());
+    with_client(&cluster, "root", async |client| {
+        client.set_modified("/logs/month/copied", UnixMs(1)).await.unwrap()
+    });
     let rules = [("old/", LONG_AGO), ("month/", "<Expiration><Days>30000</Days></Expiration>")];
     assert_eq!(put_rules(&ann, "Disabled", &rules).status, 200);
     assert_eq!(report(&cluster, &["--dry-run"])["dry_run"]["due"], json!([]));
@@ -57,7 +59,7 @@ fn pass_moves_what_the_preview_lists_to_the_trash() {
     cluster.cairn(&["chown", "bob", "/logs"]).ok();
     cluster.put("/logs/old/bobs", b"");
     until("the rules are void", || {
-        report(&cluster, &[])["stopped"].as_str().is_some_and(|why| why.contains("void"))
+        report(&cluster, &[])["stopped"].as_str().is_some_and(|reason| reason.contains("void"))
     });
     cluster.assert_has("/logs/old/bobs", b"");
 }
@@ -67,7 +69,7 @@ fn pass_spares_open_files_and_removes_incomplete_uploads() {
     let (cluster, mut gateway, ann) = start_with_bucket("logs");
     gateway.restart_with(&SHORT_DAY);
     let ann = Client::new(&gateway, "logs", ann.key.as_ref());
-    let [stale, kept] = ["tmp/a", "b"].map(|key| ann.begin(key, &[]));
+    let [stale, surviving] = ["tmp/a", "b"].map(|key| ann.begin_upload(key, &[]));
     let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>";
     let noncurrent =
         "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
@@ -82,12 +84,12 @@ fn pass_spares_open_files_and_removes_incomplete_uploads() {
     until("a pass has skipped the file", || {
         let append =
             async |client: Cluster| client.append("/logs/open").await?.append(b"record".to_vec()).await;
-        ask(&cluster, "ann", append).is_ok() && report(&cluster, &[])["last"]["skipped"] == 1
+        with_client(&cluster, "ann", append).is_ok() && report(&cluster, &[])["last"]["skipped"] == 1
     });
     until("the upload is removed", || {
         ann.code("GET", &format!("/logs/tmp/a?uploadId={stale}")) == "404 NoSuchUpload"
     });
-    assert_eq!(ann.code("GET", &format!("/logs/b?uploadId={kept}")), "200");
+    assert_eq!(ann.code("GET", &format!("/logs/b?uploadId={surviving}")), "200");
     assert_eq!(
         ann.call("POST", "/logs/tmp/b?uploads", &[], b"").header("x-amz-abort-rule-id"),
         Some("for%20tmp/")
@@ -104,7 +106,7 @@ fn pass_of_a_dead_gateway_is_resumed_at_its_cursor() {
     ann.put_all(&["a", "b", "c"]);
     gateway.kill();
     let file = settings_file(&cluster, "logs") + ".lifecycle";
-    ask(&cluster, "root", async |client| {
+    with_client(&cluster, "root", async |client| {
         let mut progress: Value = serde_json::from_str(&client.stat(&file).await.unwrap().notes).unwrap();
         (progress["worker"], progress["cursor"]) = (json!("dead"), json!("a"));
         progress["current"] = json!({ "started_ms": progress["last"]["started_ms"], "scanned": 100 });
@@ -124,10 +126,11 @@ fn transition_sets_a_class_on_its_directory_unless_an_operator_has() {
     let gateway = cluster.gateway_with("gateway", &SHORT_DAY);
     let ann = new_bucket(&gateway, "logs", &key(&cluster, "ann"));
     ann.put_all(&["a/1", "hot/1"]);
-    ask(&cluster, "root", async |client| {
+    with_client(&cluster, "root", async |client| {
         client.set_class("/logs/hot", Some(StorageClass::Hot), 0).await.unwrap()
     });
-    let class = |path: &str| ask(&cluster, "root", async |client| client.class_of(path).await.unwrap());
+    let class =
+        |path: &str| with_client(&cluster, "root", async |client| client.class_of(path).await.unwrap());
     assert_eq!(put_rules(&ann, "Enabled", &rules).status, 200);
     until("the class is set", || class("/logs/a").cold_after_ms == Some(30_000));
     cluster.cairn(&["rm", "-r", "/logs/a"]).ok();
@@ -145,9 +148,9 @@ fn file_is_not_due_while_it_is_held_for_writing() {
     ann.put_all(&["a"]);
     assert_eq!(put_rules(&ann, "Disabled", &[("", LONG_AGO)]).status, 200);
     for (is_writable, due) in [(false, 1), (true, 0)] {
-        ask(&cluster, "ann", async |client| {
-            let begun = client.master(MasterRequest::BeginPack { options: Default::default() }).await;
-            let Ok(MasterReply::Pack(pack)) = begun else { panic!("{begun:?}") };
+        with_client(&cluster, "ann", async |client| {
+            let reply = client.master(MasterRequest::BeginPack { options: Default::default() }).await;
+            let Ok(MasterReply::Pack(pack)) = reply else { panic!("{reply:?}") };
             let hold = Hold { file: client.stat("/logs/a").await.unwrap().node, is_writable };
             assert!(client.hold_files(pack.file, vec![hold], Vec::new()).await.unwrap().is_empty());
             assert_eq!(
@@ -163,14 +166,14 @@ fn every_kind_of_restore_resets_the_age_but_not_the_modification_time() {
     let (cluster, _gateway, ann) = start_with_bucket("logs");
     ann.put_all(&["a/b/c"]);
     cluster.cairn(&["snapshot", "create", "/logs", "daily"]).ok();
-    let stat = |path: &str| ask(&cluster, "ann", async |client| client.stat(path).await.unwrap());
+    let stat = |path: &str| with_client(&cluster, "ann", async |client| client.stat(path).await.unwrap());
     let modified = stat("/logs/a/b/c").modified_at();
     for (path, is_from_snapshot) in [("/logs/a/b/c", false), ("/logs/a", false), ("/logs/a", true)] {
         cluster.cairn(&["rm", "-r", path]).ok();
         ann.put_all(&["clock"]);
         let before = stat("/logs/clock").modified;
         match is_from_snapshot {
-            true => ask(&cluster, "root", async |client| {
+            true => with_client(&cluster, "root", async |client| {
                 client.restore_snapshot("/logs", "daily", "undo").await.unwrap()
             }),
             false => drop(cluster.cairn(&["restore", path]).ok()),
@@ -202,7 +205,9 @@ fn owner_and_rules_reach_other_writers_objects_only_inside_the_bucket() {
 
     cluster.cairn(&["mkdir", "/outside"]).ok();
     cluster.put("/outside/a", b"kept");
-    ask(&cluster, "bob", async |client| client.symlink("/outside", "/logs/bob/private/link").await.unwrap());
+    with_client(&cluster, "bob", async |client| {
+        client.symlink("/outside", "/logs/bob/private/link").await.unwrap()
+    });
     ann.code("DELETE", "/logs/bob/private/link/a");
     cluster.assert_has("/outside/a", b"kept");
     assert_eq!(ann.code("DELETE", "/logs/bob/private/link"), "204");

@@ -8,7 +8,7 @@ const MIB: usize = 40;
 /// Returns the log records that hold or release files.
 fn hold_records(cluster: &Daemons) -> Vec<Value> {
     let data = cluster.data("master");
-    let log = command(MASTER, cluster.home()).args(["log", "--json"]).arg(data).done().text();
+    let log = command(MASTER, cluster.home()).args(["log", "--json"]).arg(data).run_to_end().text();
     let records = log.lines().filter(|line| line.contains("HoldFiles"));
     records.map(|line| serde_json::from_str::<Value>(line).unwrap()["change"]["HoldFiles"].take()).collect()
 }
@@ -25,10 +25,10 @@ async fn empty_trash(client: &Cluster) {
 #[test]
 fn readers_of_every_interface_outlast_the_trash() {
     let (cluster, gateway, ann) = start();
-    let s3 = hers(&cluster, &gateway, "data", &ann);
-    let block = noise(1, 1 << 20);
+    let s3 = bucket_of_ann(&cluster, &gateway, "data", &ann);
+    let block = random_bytes(1, 1 << 20);
     let paths = ["/data/library", "/data/cat", "/data/get", "/data/s3"];
-    ask(&cluster, "ann", async |client| {
+    with_client(&cluster, "ann", async |client| {
         let mut files = Vec::new();
         // Each file has a chunk of its own, so that no hold protects another reader.
         for path in paths {
@@ -45,7 +45,7 @@ fn readers_of_every_interface_outlast_the_trash() {
         let reader = client.open(paths[0]).await.unwrap();
         client.delete(paths[0], false).await.unwrap();
         let commands = [cluster.spawn(&["cat", paths[1]]), cluster.spawn(&["get", paths[2], "-"])];
-        let download = send(&s3.at, &s3.bucket.get_object(Some(&ann), "s3"), "", b"");
+        let download = send(&s3.address, &s3.bucket.get_object(Some(&ann), "s3"), "", b"");
         until("the files are held", || {
             let records = hold_records(&cluster);
             files.iter().all(|file| is_held(&records, *file))
@@ -68,7 +68,7 @@ fn readers_of_every_interface_outlast_the_trash() {
         // The holds of a program that has exited last until they expire.
         until("the files of closed readers are freed", || chunks() <= before - 3);
         for command in commands {
-            assert!(Done::after(command).bytes() == expected);
+            assert!(Finished::after(command).bytes() == expected);
         }
     });
 }

@@ -20,8 +20,8 @@ fn cdata_and_references_are_read_correctly_in_every_xml_body() {
     assert_eq!(ann.call("PUT", "/site/log?tagging", &[], tags.as_bytes()).status, 200);
     assert_contains(&ann.call("GET", "/site/log?tagging", &[], b"").text(), "<Key>ab</Key><Value>cd</Value>");
 
-    let upload = ann.begin("parts", &[]);
-    let etag = ann.part("parts", &upload, 12, b"part");
+    let upload = ann.begin_upload("parts", &[]);
+    let etag = ann.upload_part("parts", &upload, 12, b"part");
     let parts = format!(
         "<CompleteMultipartUpload><Part><PartNumber>1<![CDATA[2]]></PartNumber><ETag><![CDATA[{etag}]]></ETag></Part>\
          </CompleteMultipartUpload>"
@@ -44,8 +44,8 @@ fn expires_is_stored_and_returned_in_any_form() {
         assert_eq!(expires("HEAD", "/site/copy").as_deref(), Some(value));
         assert_eq!(expires("GET", "/site/a?response-expires=-1").as_deref(), Some("-1"));
     }
-    let upload = ann.begin("parts", &[("expires", "0")]);
-    let etag = ann.part("parts", &upload, 1, b"part");
+    let upload = ann.begin_upload("parts", &[("expires", "0")]);
+    let etag = ann.upload_part("parts", &upload, 1, b"part");
     ann.complete("parts", &upload, &[&etag], &[]);
     assert_eq!(expires("HEAD", "/site/parts").as_deref(), Some("0"));
 }

@@ -71,7 +71,7 @@ fn scoped_key_does_only_what_its_scope_names() {
     assert_eq!([copy(&all, "/team/out", "/team/in/c"), copy(&all, "/team/in/a", "/team/c")], [DENIED; 2]);
     assert_eq!(["out", "in/form"].map(|key| post_now(&all, &[("key", key)]).status), [403, 204]);
     assert_contains_all(&delete_all(&all, &["in/b", "out"]), &["<Deleted><Key>in/b<", "AccessDenied"]);
-    ask(&cluster, "ann", async |client| client.symlink("../out", "/team/in/link").await.unwrap());
+    with_client(&cluster, "ann", async |client| client.symlink("../out", "/team/in/link").await.unwrap());
     assert_eq!([all.get("in/link").0, ann.get("in/link").0, ann.get("out").0], [404, 200, 200]);
     assert_eq!([within("read").get("in/missing").0, all.get("in/missing").0], [403, 404]);
 
@@ -86,11 +86,11 @@ fn scoped_key_does_only_what_its_scope_names() {
     }
     let escapable =
         ["admin", "s3-key", "create", "ann", "--bucket", "team", "--prefix", "in/", "--allow", "admin"];
-    cluster.cairn(&escapable).refused(2, "admin cannot be limited to a prefix");
+    cluster.cairn(&escapable).assert_error(2, "admin cannot be limited to a prefix");
 }
 
 #[test]
-fn allow_lends_the_owners_permissions_for_the_named_keys_only() {
+fn allow_grants_the_owners_permissions_for_the_named_keys_only() {
     let (cluster, gateway, ann) = start_with_bucket("team");
     let [bob, eve] = ["bob", "eve"].map(|user| Client::new(&gateway, "team", Some(&key(&cluster, user))));
     let anonymous = Client::new(&gateway, "team", None);
@@ -109,7 +109,7 @@ fn allow_lends_the_owners_permissions_for_the_named_keys_only() {
     assert_eq!([&bob, &eve].map(|client| client.put("home/bob/a", "", b"bob's").0), [200, 403]);
     assert_eq!(cluster.json(&["stat", "/team/home/bob/a"])["owner"], "ann");
 
-    ask(&cluster, "ann", async |client| {
+    with_client(&cluster, "ann", async |client| {
         client.symlink("../secret", "/team/www/soft").await.unwrap();
         client.symlink("page", "/team/www/alias").await.unwrap();
         client.hard_link(client.stat("/team/secret").await.unwrap().node, "/team/www/hard").await.unwrap();
@@ -132,8 +132,8 @@ fn allow_lends_the_owners_permissions_for_the_named_keys_only() {
         [DENIED; 2]
     );
 
-    let (upload, anns) = (bob.begin("drop/big", &[]), ann.begin("drop/anns", &[]));
-    let etag = bob.part("drop/big", &upload, 1, b"part");
+    let (upload, anns) = (bob.begin_upload("drop/big", &[]), ann.begin_upload("drop/anns", &[]));
+    let etag = bob.upload_part("drop/big", &upload, 1, b"part");
     let listed = bob.call("GET", "/team?uploads", &[], b"").text();
     assert!(listed.contains(&upload) && !listed.contains(&anns), "{listed}");
     assert_eq!(eve.code("DELETE", &format!("/team/drop/big?uploadId={upload}")), DENIED);
@@ -163,7 +163,7 @@ fn deny_binds_everyone_through_every_name() {
     let (cluster, gateway, ann) = start_with_bucket("team");
     let root = Client::new(&gateway, "team", Some(&key(&cluster, "root")));
     ann.put_all(&["kept/a", "free"]);
-    ask(&cluster, "ann", async |client| {
+    with_client(&cluster, "ann", async |client| {
         client.symlink("kept/a", "/team/link").await.unwrap();
         client.create_snapshot("/team", "daily").await.unwrap();
     });
@@ -193,7 +193,7 @@ fn deny_binds_everyone_through_every_name() {
 }
 
 #[test]
-fn address_and_tls_conditions_believe_only_trusted_proxies() {
+fn address_and_tls_conditions_use_only_trusted_proxies() {
     let (cluster, direct, ann) = start_with_bucket("team");
     ann.put_all(&["a"]);
     let mut allow = statement("Allow", "*", "s3:GetObject", "/*");
@@ -251,7 +251,7 @@ fn snapshots_are_public_only_through_the_actions_for_versions() {
     let (cluster, gateway, ann) = start_with_bucket("team");
     let anonymous = Client::new(&gateway, "team", None);
     ann.put_all(&["secret", "no.snapshot/a"]);
-    ask(&cluster, "ann", async |client| {
+    with_client(&cluster, "ann", async |client| {
         client.create_snapshot("/team", "daily").await.unwrap();
         client.symlink(".snapshot/daily/secret", "/team/link").await.unwrap();
     });

@@ -8,32 +8,34 @@ pub(super) const CORS: &str = "<CORSConfiguration><CORSRule><AllowedOrigin>https
 
 /// Returns the path of the file that holds a bucket's settings.
 pub(super) fn settings_file(cluster: &Daemons, bucket: &str) -> String {
-    let status = ask(cluster, "root", async |client| client.stat(format!("/{bucket}")).await.unwrap());
+    let status =
+        with_client(cluster, "root", async |client| client.stat(format!("/{bucket}")).await.unwrap());
     format!("/.s3/buckets/{}", status.node.0)
 }
 
 #[test]
 fn settings_are_shared_by_gateways_and_end_with_their_bucket() {
-    let (cluster, _gateway, here) = start_with_bucket("site");
+    let (cluster, _gateway, first_client) = start_with_bucket("site");
     let other = cluster.gateway("other");
-    let there = Client::new(&other, "site", here.key.as_ref());
+    let second_client = Client::new(&other, "site", first_client.key.as_ref());
     // These tags exceed the size of object metadata.
     let tag = |number| format!("<Tag><Key>k{number}</Key><Value>{}</Value></Tag>", "v".repeat(256));
     let tags = format!("<Tagging><TagSet>{}</TagSet></Tagging>", (0..50).map(tag).collect::<String>());
     std::thread::scope(|scope| {
-        scope.spawn(|| assert_eq!(here.call("PUT", "/site?cors", &[], CORS.as_bytes()).status, 200));
-        assert_eq!(there.call("PUT", "/site?tagging", &[], tags.as_bytes()).status / 100, 2);
+        scope.spawn(|| assert_eq!(first_client.call("PUT", "/site?cors", &[], CORS.as_bytes()).status, 200));
+        assert_eq!(second_client.call("PUT", "/site?tagging", &[], tags.as_bytes()).status / 100, 2);
     });
-    for client in [&here, &there] {
+    for client in [&first_client, &second_client] {
         assert_contains(&client.call("GET", "/site?cors", &[], b"").text(), "https://*.example");
         assert_contains(&client.call("GET", "/site?tagging", &[], b"").text(), "<Key>k49<");
     }
-    let unknown = here.call("PUT", "/site?cors", &[], CORS.replace("ExposeHeader", "HideHeader").as_bytes());
+    let unknown =
+        first_client.call("PUT", "/site?cors", &[], CORS.replace("ExposeHeader", "HideHeader").as_bytes());
     assert_contains_all(&unknown.text(), &["MalformedXML", "HideHeader"]);
-    assert_eq!(here.call("HEAD", "/site", &[], b"").header("x-amz-bucket-region"), Some("us-east-1"));
+    assert_eq!(first_client.call("HEAD", "/site", &[], b"").header("x-amz-bucket-region"), Some("us-east-1"));
 
-    assert_eq!([here.code("DELETE", "/site"), here.code("PUT", "/site")], ["204", "200"]);
-    assert_eq!(there.code("GET", "/site?tagging"), "404 NoSuchTagSet");
+    assert_eq!([first_client.code("DELETE", "/site"), first_client.code("PUT", "/site")], ["204", "200"]);
+    assert_eq!(second_client.code("GET", "/site?tagging"), "404 NoSuchTagSet");
     assert_eq!(cluster.cairn(&["ls", "/.s3/buckets"]).ok(), "");
 }
 
@@ -58,8 +60,9 @@ fn cors_rules_of_a_bucket_replace_the_gateways_origins() {
     let (ann, browser) =
         (new_bucket(&gateway, "site", &key(&cluster, "ann")), Client::new(&gateway, "site", None));
     let preflight = |origin, method, names| {
-        let asks = [("access-control-request-method", method), ("access-control-request-headers", names)];
-        browser.call("OPTIONS", "/site/a", &[("origin", origin), asks[0], asks[1]], b"").status
+        let requested =
+            [("access-control-request-method", method), ("access-control-request-headers", names)];
+        browser.call("OPTIONS", "/site/a", &[("origin", origin), requested[0], requested[1]], b"").status
     };
     assert_eq!(
         ["https://all.test", "https://a.example"].map(|origin| preflight(origin, "PUT", "")),
@@ -120,7 +123,7 @@ fn mistyped_settings_are_rejected_but_stored_ones_load_with_a_warning() {
     cluster.put(&settings_file(&cluster, "team"), stored.to_string().as_bytes());
     let other = cluster.gateway("other");
     until("both are reported", || {
-        ["unknown user", "Filter is missing"].iter().all(|why| other.log().contains(why))
+        ["unknown user", "Filter is missing"].iter().all(|warning| other.log().contains(warning))
     });
     assert_eq!(ann.call("PUT", "/team?cors", &[], CORS.as_bytes()).status, 200);
     assert!(ann.call("PUT", "/team/a", &[], b"").header("x-amz-expiration").is_some());
@@ -142,7 +145,8 @@ fn tags_of_a_new_bucket_and_the_minimum_object_size_are_read_back() {
     assert_eq!([create(""), create("team")], ["400 InvalidTag", "200"]);
     assert_contains(&ann.call("GET", "/new?tagging", &[], b"").text(), "<Key>team</Key><Value>a&amp;b<");
     let header = "x-amz-transition-default-minimum-object-size";
-    let put = |size| ann.call("PUT", "/new?lifecycle", &[(header, size)], super::calls::LIFECYCLE.as_bytes());
+    let put =
+        |size| ann.call("PUT", "/new?lifecycle", &[(header, size)], super::operations::LIFECYCLE.as_bytes());
     for size in ["varies_by_storage_class", "all_storage_classes_128K"] {
         assert_eq!(put(size).header(header), Some(size));
         assert_eq!(ann.call("GET", "/new?lifecycle", &[], b"").header(header), Some(size));

@@ -18,10 +18,10 @@ pub(super) const RECORD: usize = 256;
 /// Number of concurrent writers.
 const WRITERS: u32 = 64;
 /// Rounds of the concurrent benchmark and its baseline. Odd, so that there is a median.
-const ROUNDS: u32 = 3;
+const CONCURRENT_ROUNDS: u32 = 3;
 /// Rounds of the single-writer benchmark and its baseline. There are many short ones, because a single
 /// fdatasync is sensitive to other load on the machine.
-const TURNS: u32 = 20;
+const SEQUENTIAL_ROUNDS: u32 = 20;
 /// The single writer appends one record for every `SEQUENTIAL_DIVISOR` records of the concurrent writers.
 const SEQUENTIAL_DIVISOR: u32 = 20;
 
@@ -34,22 +34,25 @@ pub(super) async fn measure(
 ) -> Result<()> {
     let dir = &dir.join("ceiling");
     run.step("appending records from many writers");
-    let limit = run.limit.part(ROUNDS);
-    run.add(concurrent_appends(cluster, storage, dir, records.div_ceil(ROUNDS), limit).await?)?;
+    let limit = run.limit.divided_by(CONCURRENT_ROUNDS);
+    run.add(concurrent_appends(cluster, storage, dir, records.div_ceil(CONCURRENT_ROUNDS), limit).await?)?;
     run.step("appending one record at a time");
-    let limit = run.limit.part(TURNS);
+    let limit = run.limit.divided_by(SEQUENTIAL_ROUNDS);
     let appender = open(cluster, storage).await?;
     let count = records.div_ceil(SEQUENTIAL_DIVISOR);
-    let (mut ours, mut bare) = (Vec::new(), Vec::new());
+    let (mut cairn_result, mut baseline_result) = (Vec::new(), Vec::new());
     // Alternate with the baseline, so that both see the same noise.
-    for _ in 0..TURNS {
-        let (dir, count) = (dir.clone(), count.div_ceil(TURNS) as usize);
-        bare.extend(blocking(move || log_baseline::alone(&dir, count, RECORD, limit)).await?);
-        ours.extend(one_by_one(&appender, count, limit).await?);
+    for _ in 0..SEQUENTIAL_ROUNDS {
+        let dir = dir.clone();
+        let count = count.div_ceil(SEQUENTIAL_ROUNDS) as usize;
+        baseline_result
+            .extend(blocking(move || log_baseline::sequential_syncs(&dir, count, RECORD, limit)).await?);
+        cairn_result.extend(sequential_latencies(&appender, count, limit).await?);
     }
-    for (name, of_100) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
-        let (ours, bare) = (percentile(&mut ours, of_100), percentile(&mut bare, of_100));
-        run.add(Measurement::new(name, ours, "µs").beside(bare))?;
+    for (name, percent) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
+        let (cairn_result, baseline_result) =
+            (percentile(&mut cairn_result, percent), percentile(&mut baseline_result, percent));
+        run.add(Measurement::new(name, cairn_result, "µs").with_baseline(baseline_result))?;
     }
     appender.close().await?;
     cluster.delete(LOG, false).await?;
@@ -75,9 +78,9 @@ async fn concurrent_appends(
     records: u32,
     limit: Limit,
 ) -> Result<Measurement> {
-    let each = u64::from(records.div_ceil(WRITERS));
-    let (mut ours, mut bare) = (Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
+    let records_per_writer = u64::from(records.div_ceil(WRITERS));
+    let (mut cairn_result, mut baseline_result) = (Vec::new(), Vec::new());
+    for _ in 0..CONCURRENT_ROUNDS {
         let opening: Vec<_> = (0..WRITERS).map(|_| open(cluster, storage)).collect();
         let writers =
             futures_util::future::join_all(opening).await.into_iter().collect::<Result<Vec<_>>>()?;
@@ -86,7 +89,7 @@ async fn concurrent_appends(
         for writer in writers {
             tasks.spawn(async move {
                 let mut appended = 0;
-                while appended < each && timer.allows(appended) {
+                while appended < records_per_writer && timer.allows_more(appended) {
                     writer.append(record()).await?;
                     appended += 1;
                 }
@@ -95,21 +98,23 @@ async fn concurrent_appends(
         }
         let writers = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
         let records = writers.iter().map(|(_, appended)| appended).sum();
-        ours.push(timer.rate(records));
+        cairn_result.push(timer.rate(records));
         for (writer, _) in writers {
             writer.close().await?;
         }
         let dir = dir.to_path_buf();
-        bare.push(blocking(move || log_baseline::grouped(&dir, records, RECORD, WRITERS.into())).await?);
+        baseline_result
+            .push(blocking(move || log_baseline::group_commit(&dir, records, RECORD, WRITERS.into())).await?);
     }
     let name = format!("append {RECORD}-byte records, {WRITERS} writers at once");
-    Ok(Measurement::new(name, median(ours), "records/s").beside(median(bare)))
+    Ok(Measurement::new(name, median(cairn_result), "records/s").with_baseline(median(baseline_result)))
 }
 
 /// Appends up to `count` records sequentially and returns the latency of each.
-async fn one_by_one(appender: &FileAppender, count: usize, limit: Limit) -> Result<Vec<Duration>> {
-    let (timer, mut times) = (limit.start(), Vec::new());
-    while times.len() < count && timer.allows(times.len() as u64) {
+async fn sequential_latencies(appender: &FileAppender, count: usize, limit: Limit) -> Result<Vec<Duration>> {
+    let timer = limit.start();
+    let mut times = Vec::new();
+    while times.len() < count && timer.allows_more(times.len() as u64) {
         let started = Instant::now();
         appender.append(record()).await?;
         times.push(started.elapsed());
@@ -118,10 +123,10 @@ async fn one_by_one(appender: &FileAppender, count: usize, limit: Limit) -> Resu
 }
 
 /// Returns the given percentile of `times`, in microseconds.
-pub(super) fn percentile(times: &mut [Duration], of_100: usize) -> f64 {
+pub(super) fn percentile(times: &mut [Duration], percent: usize) -> f64 {
     times.sort_unstable();
-    let place = (times.len() * of_100).div_ceil(100).saturating_sub(1);
-    times.get(place).map_or(0.0, |time| time.as_secs_f64() * 1e6)
+    let index = (times.len() * percent).div_ceil(100).saturating_sub(1);
+    times.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e6)
 }
 
 #[cfg(test)]
@@ -131,7 +136,10 @@ mod tests {
     #[test]
     fn percentile_returns_a_measured_sample() {
         let mut times: Vec<Duration> = (1..=200).rev().map(Duration::from_micros).collect();
-        assert_eq!([50, 99, 100].map(|of_100| percentile(&mut times, of_100).round()), [100.0, 198.0, 200.0]);
+        assert_eq!(
+            [50, 99, 100].map(|percent| percentile(&mut times, percent).round()),
+            [100.0, 198.0, 200.0]
+        );
         assert_eq!(percentile(&mut [Duration::from_micros(7)], 99).round(), 7.0);
     }
 }

@@ -15,7 +15,7 @@ use cairn_core::rng::Rng;
 use cairn_node::buffer::Pool;
 use rustix::fs::OFlags;
 
-use super::SMALL;
+use super::SMALL_BYTES;
 use super::run::Limit;
 use super::work::{PATTERN, pieces};
 
@@ -42,17 +42,19 @@ pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(
     let buffers: Vec<bytes::Bytes> = (0..DIRECT_BYTES / BUFFER).map(filled).collect();
     let path = |number: u32| dir.join(format!("direct-{number}"));
     let measure = |flags: OFlags| {
-        let (timer, total) = (limit.start(), AtomicU64::new(0));
+        let timer = limit.start();
+        let total = AtomicU64::new(0);
         in_threads(files, |number| {
             let mut options = File::options();
             options.write(true).create(true).truncate(true).custom_flags(flags.bits() as i32);
-            let (mut file, mut written) = (options.open(path(number))?, 0);
-            while written < bytes && timer.allows(written) {
+            let mut file = options.open(path(number))?;
+            let mut written = 0;
+            while written < bytes && timer.allows_more(written) {
                 let length =
                     ((bytes - written).min(DIRECT_BYTES as u64) as usize).next_multiple_of(ALIGNMENT);
                 let mut slices = Vec::new();
-                for (buffer, at) in buffers.iter().zip((0..length).step_by(BUFFER)) {
-                    slices.push(IoSlice::new(&buffer[..BUFFER.min(length - at)]));
+                for (buffer, offset) in buffers.iter().zip((0..length).step_by(BUFFER)) {
+                    slices.push(IoSlice::new(&buffer[..BUFFER.min(length - offset)]));
                 }
                 let accepted = file.write_vectored(&slices)?;
                 anyhow::ensure!(accepted > 0, "the disk accepts no data");
@@ -88,22 +90,25 @@ pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) ->
         pairs.push([client, server]);
     }
     let serve = |mut stream: &TcpStream| {
-        let (mut offset, mut block) = ([0; 8], [0; SMALL]);
+        let mut offset = [0; 8];
+        let mut block = [0; SMALL_BYTES];
         while stream.read_exact(&mut offset).is_ok() {
             file.read_exact_at(&mut block, u64::from_le_bytes(offset))?;
             stream.write_all(&block)?;
         }
         Ok(())
     };
-    let (timer, next, done) = (limit.start(), AtomicU64::new(0), AtomicU64::new(0));
+    let timer = limit.start();
+    let next = AtomicU64::new(0);
+    let done = AtomicU64::new(0);
     let request = |mut stream: &TcpStream| loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        if number >= u64::from(count) || !timer.allows(number) {
+        if number >= u64::from(count) || !timer.allows_more(number) {
             return Ok(());
         }
-        let offset = Rng::new(number).below(SMALL_READS_BYTES / SMALL as u64) * SMALL as u64;
+        let offset = Rng::new(number).below(SMALL_READS_BYTES / SMALL_BYTES as u64) * SMALL_BYTES as u64;
         stream.write_all(&offset.to_le_bytes())?;
-        stream.read_exact(&mut [0; SMALL])?;
+        stream.read_exact(&mut [0; SMALL_BYTES])?;
         done.fetch_add(1, Ordering::Relaxed);
     };
     in_threads(2 * readers, |number| {
@@ -177,19 +182,20 @@ pub(super) fn small_files(dir: &Path, count: u32, bytes: usize, limit: Limit) ->
         std::fs::create_dir_all(dir)?;
     }
     let data = vec![7; bytes];
-    let (timer, mut made) = (limit.start(), 0);
-    while made < u64::from(count) && timer.allows(made) {
-        made += 1;
+    let timer = limit.start();
+    let mut created = 0;
+    while created < u64::from(count) && timer.allows_more(created) {
+        created += 1;
         for dir in &dirs {
             let temporary = dir.join("temporary");
             let mut file = File::create(&temporary)?;
             file.write_all(&data)?;
             file.sync_data()?;
-            std::fs::rename(&temporary, dir.join(made.to_string()))?;
+            std::fs::rename(&temporary, dir.join(created.to_string()))?;
             File::open(dir)?.sync_all()?;
         }
     }
-    let rate = timer.rate(made);
+    let rate = timer.rate(created);
     for dir in &dirs {
         std::fs::remove_dir_all(dir)?;
     }
@@ -228,7 +234,7 @@ pub(super) fn connect(port: u16) -> Result<TcpStream> {
 }
 
 fn write_pattern(to: &mut impl Write, bytes: u64) -> Result<()> {
-    Ok(pieces(bytes).try_for_each(|piece| to.write_all(&piece))?)
+    Ok(pieces(bytes).try_for_each(|buffer| to.write_all(&buffer))?)
 }
 
 #[cfg(test)]

@@ -16,19 +16,21 @@ use runtime_real::client::Cluster;
 use runtime_real::status::usable;
 use serde_json::json;
 
-use super::{Measurement, READ_ROUNDS, blocking, connect, finish, median, read_all, report, store};
-use crate::processes::Daemon;
-use crate::secure::Entry;
+use super::work::store;
+use super::{Measurement, READ_ROUNDS, blocking, connect, median, read_all, report, stop_cluster};
+use crate::daemon::Daemon;
+use crate::poll::poll;
+use crate::secure::ClusterAccess;
 
 /// Enough for the code 4+2.
 const SERVERS: u16 = 7;
-const TERMS: u64 = 4;
+const DATA_SHARDS: u64 = 4;
 /// Chunks in the file: four stripes.
-const CHUNKS: u64 = 4 * TERMS;
+const CHUNKS: u64 = 4 * DATA_SHARDS;
 /// Chunkservers and clients encode or decode this many bytes of each shard at a time.
-const PIECE: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 /// Chunk sizes are a multiple of this.
-const UNIT: u64 = 64 * 1024;
+const CHUNK_ALIGNMENT: u64 = 64 * 1024;
 const PATH: &str = "/cold";
 /// Timeout for every wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -40,109 +42,120 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=4 << 30).contains(&size) {
         return Err(usage("--size must be between 1MiB and 4GiB"));
     }
-    let chunk = size / CHUNKS / UNIT * UNIT;
+    let chunk = size / CHUNKS / CHUNK_ALIGNMENT * CHUNK_ALIGNMENT;
     let size = chunk * CHUNKS;
-    let mut figures = blocking(move || Ok(encode_rates(chunk as usize))).await?;
-    let mut row = |name: &str, value, ceiling| {
-        figures.push(Measurement { name: name.into(), value, unit: "B/s", ceiling })
+    let mut measurements = blocking(move || Ok(encode_rates(chunk as usize))).await?;
+    let mut row = |name: &str, value, baseline_value| {
+        measurements.push(Measurement { name: name.into(), value, unit: "B/s", baseline_value })
     };
     let (mut daemons, cluster) = start(dir).await?;
 
     let upload = store(cluster.create(PATH).chunk_bytes(chunk), size).await?;
-    until(&cluster, "three replicas", |status| status.under_replicated + status.open_chunks == 0).await?;
+    wait_for_status(&cluster, "three replicas", |status| status.under_replicated + status.open_chunks == 0)
+        .await?;
     let replicated = hot_read(&cluster, size).await?;
     cluster.set_class(PATH, Some(StorageClass::Cold), 0).await?;
-    let begun = until(&cluster, "coding", |status| {
+    let started = wait_for_status(&cluster, "coding", |status| {
         status.cold.as_ref().is_some_and(|cold| cold.making + cold.groups > 0)
     })
     .await?;
-    let encoded =
-        until(&cluster, "coding", |status| status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size))
-            .await?;
-    row("erasure coding 4+2 (baseline: upload)", size as f64 / (encoded - begun).as_secs_f64(), Some(upload));
-    while cluster.class_progress(PATH, None).await?.pending > 0 {
-        anyhow::ensure!(
-            encoded.elapsed() < WAIT_TIMEOUT,
-            "timed out waiting for surplus replicas to be dropped"
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let whole = hot_read(&cluster, size).await?;
-    row("hot read (baseline: replicated file)", whole, Some(replicated));
+    let encoded = wait_for_status(&cluster, "coding", |status| {
+        status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size)
+    })
+    .await?;
+    row(
+        "erasure coding 4+2 (baseline: upload)",
+        size as f64 / (encoded - started).as_secs_f64(),
+        Some(upload),
+    );
+    poll(WAIT_TIMEOUT, async || Ok((cluster.class_progress(PATH, None).await?.pending == 0).then_some(())))
+        .await?
+        .context("timed out waiting for surplus replicas to be dropped")?;
+    let encoded_rate = hot_read(&cluster, size).await?;
+    row("hot read (baseline: replicated file)", encoded_rate, Some(replicated));
 
-    let all = extents(&cluster, PATH, size).await?;
-    let on = |at: &Address| -> Vec<&ExtentPlan> {
-        all.iter().filter(|extent| extent.replicas.iter().any(|r| r.address == *at)).collect()
+    let extents_of_file = extents(&cluster, PATH, size).await?;
+    let extents_on = |address: &Address| -> Vec<&ExtentPlan> {
+        extents_of_file
+            .iter()
+            .filter(|extent| extent.replicas.iter().any(|replica| replica.address == *address))
+            .collect()
     };
     let servers = cluster.status().await?.servers;
     let busiest = servers
         .iter()
-        .max_by_key(|server| on(&server.address).len())
+        .max_by_key(|server| extents_on(&server.address).len())
         .context("the cluster has no chunkserver")?;
-    let victim = daemons.iter_mut().find(|daemon| daemon.is_at(&busiest.address));
+    let victim = daemons.iter_mut().find(|daemon| daemon.address() == &*busiest.address.0);
     let victim = victim.context("cannot find the chunkserver's process")?;
     // Asking the master for an unavailable chunk triggers its repair, so this reader fetches all locations
     // before the failure.
     let reader = cluster.open(PATH).await?;
-    let its = on(&busiest.address);
-    let read_its = async || {
+    let victim_extents = extents_on(&busiest.address);
+    let read_victim_extents = async || {
         let started = Instant::now();
-        for extent in &its {
-            for at in (0..extent.length).step_by(8 * PIECE) {
+        for extent in &victim_extents {
+            for offset in (0..extent.length).step_by(8 * BUFFER_BYTES) {
                 reader
-                    .read_at(extent.file_offset + at, (8 * PIECE).min((extent.length - at) as usize))
+                    .read_at(
+                        extent.file_offset + offset,
+                        (8 * BUFFER_BYTES).min((extent.length - offset) as usize),
+                    )
                     .await?;
             }
         }
-        anyhow::Ok((its.len() as u64 * chunk) as f64 / started.elapsed().as_secs_f64())
+        anyhow::Ok((victim_extents.len() as u64 * chunk) as f64 / started.elapsed().as_secs_f64())
     };
-    let there = read_its().await?;
-    victim.kill().await?;
-    row("degraded read, one server down (baseline: server up)", read_its().await?, Some(there));
+    let healthy_rate = read_victim_extents().await?;
+    victim.kill();
+    row(
+        "degraded read, one server down (baseline: server up)",
+        read_victim_extents().await?,
+        Some(healthy_rate),
+    );
 
     // Let the cluster recover from that failure, then time the repair after a second one, with no reads in
     // progress.
-    victim.start().await?;
-    let is_whole = |status: &ClusterStatus| {
-        let members: u64 =
+    victim.launch().await?;
+    let is_repaired = |status: &ClusterStatus| {
+        let replicas: u64 =
             status.servers.iter().filter(|server| server.live).map(|server| server.replicas).sum();
-        members == status.chunks
+        replicas == status.chunks
             && status.under_replicated + status.missing + status.over_replicated + status.repairs == 0
     };
-    until(&cluster, "the chunkserver to return", |status| {
-        usable(status) == usize::from(SERVERS) && is_whole(status)
+    wait_for_status(&cluster, "the chunkserver to return", |status| {
+        usable(status) == usize::from(SERVERS) && is_repaired(status)
     })
     .await?;
     let servers = cluster.status().await?.servers;
     let fullest =
         servers.iter().max_by_key(|server| server.replicas).context("the cluster has no chunkserver")?;
-    let is_it = |daemon: &Daemon| daemon.is_at(&fullest.address);
+    let is_fullest = |daemon: &Daemon| daemon.address() == &*fullest.address.0;
     daemons
-        .remove(daemons.iter().position(is_it).context("cannot find the chunkserver's process")?)
-        .kill()
-        .await?;
+        .remove(daemons.iter().position(is_fullest).context("cannot find the chunkserver's process")?)
+        .kill();
     let is_dead = |status: &ClusterStatus| {
         !status.servers.iter().any(|server| server.server == fullest.server && server.live)
     };
-    let dead = until(&cluster, "the chunkserver to be declared dead", is_dead).await?;
-    let repaired = until(&cluster, "the repair", is_whole).await?;
+    let dead = wait_for_status(&cluster, "the chunkserver to be declared dead", is_dead).await?;
+    let repaired = wait_for_status(&cluster, "the repair", is_repaired).await?;
     row(
         "repair of a lost server (baseline: upload)",
         (fullest.replicas * chunk) as f64 / (repaired - dead).as_secs_f64(),
         Some(upload),
     );
     read_all(&cluster, PATH, size).await?;
-    report(out, "BESIDE", &figures, &finish(daemons).await?)
+    report(out, "BESIDE", &measurements, &stop_cluster(daemons)?)
 }
 
 /// Measures the input bytes per second that one core encodes, compared with a memory copy.
 fn encode_rates(chunk: usize) -> Vec<Measurement> {
-    let terms: Vec<Vec<u8>> = (1..=TERMS as u8).map(|term| vec![term; chunk]).collect();
+    let terms: Vec<Vec<u8>> = (1..=DATA_SHARDS as u8).map(|term| vec![term; chunk]).collect();
     let rate = |work: &dyn Fn(&Terms<'_>)| {
         let once = |_| {
             let started = Instant::now();
-            for from in (0..chunk).step_by(PIECE) {
-                let pieces = terms.iter().map(|term| &term[from..chunk.min(from + PIECE)]);
+            for from in (0..chunk).step_by(BUFFER_BYTES) {
+                let pieces = terms.iter().map(|term| &term[from..chunk.min(from + BUFFER_BYTES)]);
                 work(&(2..).zip(pieces).collect::<Vec<_>>());
             }
             (terms.len() * chunk) as f64 / started.elapsed().as_secs_f64()
@@ -150,11 +163,11 @@ fn encode_rates(chunk: usize) -> Vec<Measurement> {
         median((0..READ_ROUNDS).map(once).collect())
     };
     let copy = rate(&|terms| terms.iter().for_each(|(_, bytes)| drop(black_box(bytes.to_vec()))));
-    let row = |(how, adder): (&str, Option<GfKernel>)| {
-        let adder = adder?;
-        let value = rate(&|terms| drop(black_box(adder.sum(terms, terms[0].1.len()))));
-        let name = format!("encode {TERMS} chunks, {how} (baseline: memory copy)");
-        Some(Measurement::new(name, value, "B/s").beside(copy))
+    let row = |(kernel_name, kernel): (&str, Option<GfKernel>)| {
+        let kernel = kernel?;
+        let value = rate(&|terms| drop(black_box(kernel.sum(terms, terms[0].1.len()))));
+        let name = format!("encode {DATA_SHARDS} chunks, {kernel_name} (baseline: memory copy)");
+        Some(Measurement::new(name, value, "B/s").with_baseline(copy))
     };
     [("vector instructions", cairn_node::gf_simd::vector()), ("plain", Some(GfKernel::PLAIN))]
         .into_iter()
@@ -166,23 +179,25 @@ fn encode_rates(chunk: usize) -> Vec<Measurement> {
 async fn start(dir: &Path) -> Result<(Vec<Daemon>, Cluster)> {
     let master = json!({ "tuning": {
         "heartbeat_ms": 100, "dead_after_ms": 2_000, "lease_ms": 2_000, "startup_grace_ms": 500, "repair_delay_ms": 0,
-        "cold_repair_delay_ms": 0, "cold_least_bytes": UNIT, "background_bytes_per_second": "1TiB", "min_free_bytes": "64MiB",
+        "cold_repair_delay_ms": 0, "cold_least_bytes": CHUNK_ALIGNMENT, "background_bytes_per_second": "1TiB", "min_free_bytes": "64MiB",
     } });
     let server = json!({ "media": "hdd", "tuning": { "reserve_bytes": "64MiB" } });
     let configs = [dir.join("master.yaml"), dir.join("chunkserver.yaml")];
     std::fs::write(&configs[0], master.to_string())?;
     std::fs::write(&configs[1], server.to_string())?;
     let mut daemons = vec![Daemon::master(dir, "master", Some(&configs[0]))?];
-    let master = daemons[0].listen().to_owned();
+    let master = daemons[0].reserved_address();
     for index in 1..=SERVERS {
         daemons.push(Daemon::chunkserver(dir, index, &master, Some(&configs[1]))?);
     }
     for daemon in &mut daemons {
-        daemon.start().await?;
+        daemon.launch().await?;
     }
-    let cluster = connect(&Entry::open(vec![master])).await?;
-    until(&cluster, "all chunkservers", |status| usable(status) == usize::from(SERVERS) && !status.starting)
-        .await?;
+    let cluster = connect(&ClusterAccess::insecure(vec![master])).await?;
+    wait_for_status(&cluster, "all chunkservers", |status| {
+        usable(status) == usize::from(SERVERS) && !status.starting
+    })
+    .await?;
     Ok((daemons, cluster))
 }
 
@@ -195,19 +210,13 @@ async fn hot_read(cluster: &Cluster, size: u64) -> Result<f64> {
 }
 
 /// Waits until the cluster status satisfies a condition, and returns the time at which it did.
-pub(super) async fn until(
+pub(super) async fn wait_for_status(
     cluster: &Cluster,
     what: &str,
     condition: impl Fn(&ClusterStatus) -> bool,
 ) -> Result<Instant> {
-    let start = Instant::now();
-    while !condition(&cluster.status().await?) {
-        anyhow::ensure!(
-            start.elapsed() < WAIT_TIMEOUT,
-            "timed out waiting for {what} after {} s",
-            WAIT_TIMEOUT.as_secs()
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    Ok(Instant::now())
+    let reached_at = poll(WAIT_TIMEOUT, async || Ok(condition(&cluster.status().await?).then(Instant::now)));
+    reached_at
+        .await?
+        .with_context(|| format!("timed out waiting for {what} after {} s", WAIT_TIMEOUT.as_secs()))
 }

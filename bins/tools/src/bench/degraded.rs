@@ -12,18 +12,18 @@ use runtime_real::client::{Cluster, FileReader};
 use runtime_real::status::usable;
 use serde_json::json;
 
-use super::cold::until;
-use super::work::PATTERN;
-use super::{Measurement, READ_ROUNDS, finish, median, report, store};
-use crate::processes::Daemon;
-use crate::secure::{self, Entry, SecureBootstrap};
+use super::cold::wait_for_status;
+use super::work::{PATTERN, store};
+use super::{Measurement, READ_ROUNDS, median, report, stop_cluster};
+use crate::daemon::Daemon;
+use crate::secure::{self, ClusterAccess, SecureBootstrap};
 
 /// Enough for the code 4+2.
 const SERVERS: u16 = 7;
 /// The file is one stripe, so a quarter of it is decoded. With 256 MiB, its chunks have the default size.
 const CHUNKS: u64 = 4;
 /// Chunk sizes are a multiple of this.
-const UNIT: u64 = 64 * 1024;
+const CHUNK_ALIGNMENT: u64 = 64 * 1024;
 const PATH: &str = "/cold";
 const UPLOAD_ATTEMPTS: usize = 5;
 
@@ -31,17 +31,19 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=2 << 30).contains(&size) {
         return Err(usage("--size must be between 1MiB and 2GiB"));
     }
-    let chunk = size / CHUNKS / UNIT * UNIT;
+    let chunk = size / CHUNKS / CHUNK_ALIGNMENT * CHUNK_ALIGNMENT;
     let size = chunk * CHUNKS;
-    let (mut daemons, entry) = start(dir).await?;
-    let root = entry.client().connect();
-    until(&root, "all chunkservers", |status| usable(status) == usize::from(SERVERS) && !status.starting)
-        .await?;
-    let user = join(&entry, "reader").await?;
+    let (mut daemons, access) = start(dir).await?;
+    let root = access.client().connect();
+    wait_for_status(&root, "all chunkservers", |status| {
+        usable(status) == usize::from(SERVERS) && !status.starting
+    })
+    .await?;
+    let user = join(&access, "reader").await?;
 
     store_whole_chunks(&root, chunk).await?;
     root.set_class(PATH, Some(StorageClass::Cold), 0).await?;
-    until(&root, "erasure coding", |status| {
+    wait_for_status(&root, "erasure coding", |status| {
         let is_encoded = status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size);
         is_encoded && status.servers.iter().map(|server| server.replicas).sum::<u64>() == status.chunks
     })
@@ -54,9 +56,9 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         &all.first().and_then(|extent| extent.replicas.first()).context("the file has no replica")?.address;
     let victim = daemons
         .iter()
-        .position(|daemon| daemon.is_at(holder))
+        .position(|daemon| daemon.address() == &*holder.0)
         .context("cannot find the chunkserver's process")?;
-    daemons.remove(victim).kill().await?;
+    daemons.remove(victim).kill();
 
     // The readers take turns, so that both see the same noise.
     let mut rates = [Vec::new(), Vec::new()];
@@ -69,9 +71,10 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let reconstructed = root.status().await?.cold.map_or(0, |cold| cold.derived);
     ensure!(reconstructed == 0, "the shard was reconstructed during the measurement; run it again");
     let [user, root] = rates.map(median);
-    let figure =
-        Measurement::new("degraded read by an ordinary user, 4+2, one server down", user, "B/s").beside(root);
-    report(out, "ROOT", &[figure], &finish(daemons).await?)
+    let measurement =
+        Measurement::new("degraded read by an ordinary user, 4+2, one server down", user, "B/s")
+            .with_baseline(root);
+    report(out, "ROOT", &[measurement], &stop_cluster(daemons)?)
 }
 
 /// Stores the file in exactly one stripe's chunks. A slow chunkserver makes the client seal a chunk early, and the
@@ -105,33 +108,33 @@ async fn verify(reader: &mut FileReader) -> Result<()> {
 }
 
 /// Starts a secure cluster that repairs nothing during the measurement.
-async fn start(dir: &Path) -> Result<(Vec<Daemon>, Entry)> {
+async fn start(dir: &Path) -> Result<(Vec<Daemon>, ClusterAccess)> {
     let master = json!({ "tuning": {
         "heartbeat_ms": 100, "dead_after_ms": "1h", "startup_grace_ms": 500, "repair_delay_ms": 0,
-        "cold_least_bytes": UNIT, "background_bytes_per_second": "1TiB", "min_free_bytes": "64MiB",
+        "cold_least_bytes": CHUNK_ALIGNMENT, "background_bytes_per_second": "1TiB", "min_free_bytes": "64MiB",
     } });
     let server = json!({ "media": "hdd", "tuning": { "reserve_bytes": "64MiB" } });
     let configs = [dir.join("master.yaml"), dir.join("chunkserver.yaml")];
     std::fs::write(&configs[0], master.to_string())?;
     std::fs::write(&configs[1], server.to_string())?;
-    let founded = SecureBootstrap::new(&[dir.join("master")])?;
+    let bootstrap = SecureBootstrap::new(&[dir.join("master")])?;
     let mut master = Daemon::master(dir, "master", Some(&configs[0]))?.with_flag("--closed");
-    master.start().await?;
-    let masters = vec![master.listen().to_owned()];
-    let entry = secure::entry(masters.clone(), founded.enter(masters).await?)?;
-    let invitation = secure::invite_servers(&entry).await?;
+    master.launch().await?;
+    let masters = vec![master.reserved_address()];
+    let access = secure::with_identity(masters.clone(), bootstrap.join_as_root(masters).await?)?;
+    let invitation = secure::invite_servers(&access).await?;
     let mut daemons = vec![master];
     for index in 1..=SERVERS {
-        let server = Daemon::chunkserver(dir, index, &entry.masters[0], Some(&configs[1]))?;
-        let mut server = server.with_argument("--join", &invitation);
-        server.start().await?;
+        let server = Daemon::chunkserver(dir, index, &access.masters[0], Some(&configs[1]))?;
+        let mut server = server.with_option("--join", &invitation);
+        server.launch().await?;
         daemons.push(server);
     }
-    Ok((daemons, entry))
+    Ok((daemons, access))
 }
 
 /// Returns a client with the certificate of a new user.
-async fn join(root: &Entry, name: &str) -> Result<Cluster> {
-    let entry = secure::join_as_user(root, name).await?;
-    Ok(entry.client().identity(Identity { user: name.into(), groups: Vec::new() }).connect())
+async fn join(root: &ClusterAccess, name: &str) -> Result<Cluster> {
+    let access = secure::join_as_user(root, name).await?;
+    Ok(access.client().identity(Identity { user: name.into(), groups: Vec::new() }).connect())
 }

@@ -5,90 +5,107 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
-use cairn_common::storage::StorageArgs;
 use cairn_core::id::Durability;
 use cairn_core::rng::Rng;
 use runtime_real::client::{Cluster, File};
 
 use super::appends::percentile;
 use super::run::{Limit, Run};
-use super::work::{store_within, warm};
-use super::{Measurement, SMALL, baseline, blocking, log_baseline, median, read_all, reads_again, store};
+use super::work::{store, store_within, warm};
+use super::{
+    Measurement, SMALL_BYTES, baseline, blocking, log_baseline, median, needs_another_read, read_all,
+};
+use crate::args::BenchArgs;
 
 /// Maximum file length. The number of extents matters here, not the size.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 /// One individually synced write is measured for every `SEQUENTIAL_DIVISOR` writes that are synced together.
 const SEQUENTIAL_DIVISOR: u32 = 20;
-/// The file that is overwritten. `WHOLE` is an unmodified file for comparison.
-const CHANGED: &str = "/changed";
-const WHOLE: &str = "/whole";
+
+const OVERWRITTEN: &str = "/changed";
+const UNMODIFIED: &str = "/whole";
 
 pub(super) async fn measure(
     run: &mut Run<'_>,
     cluster: &Cluster,
     dir: &Path,
-    (bytes, writes): (u64, u32),
-    storage: StorageArgs,
+    args: &BenchArgs,
 ) -> Result<()> {
+    let BenchArgs { size, writes, storage, .. } = *args;
     run.step("overwriting a file at random places");
-    let (dir, limit) = (dir.join("ceiling"), run.limit);
+    let dir = dir.join("ceiling");
+    let limit = run.limit;
     let create = |path| storage.apply(cluster.create(path)).durability(Durability::Sync);
-    let wanted = (bytes.min(MAX_FILE_BYTES) / SMALL as u64).max(1) * SMALL as u64;
-    let (length, _) = store_within(create(CHANGED), wanted, limit.part(2)).await?;
-    store(create(WHOLE), length).await?;
+    let wanted = (size.0.min(MAX_FILE_BYTES) / SMALL_BYTES as u64).max(1) * SMALL_BYTES as u64;
+    let (length, _) = store_within(create(OVERWRITTEN), wanted, limit.divided_by(2)).await?;
+    store(create(UNMODIFIED), length).await?;
     let mut rng = Rng::new(1);
-    let mut place = || rng.below(length / SMALL as u64) * SMALL as u64;
+    let mut random_offset = || rng.below(length / SMALL_BYTES as u64) * SMALL_BYTES as u64;
 
-    let file = cluster.edit(CHANGED).quorum(storage.quorum.unwrap_or(0)).await?;
-    let (timer, mut offsets) = (limit.start(), Vec::new());
-    while offsets.len() < writes as usize && timer.allows(offsets.len() as u64) {
-        let offset = place();
+    let file = cluster.edit(OVERWRITTEN).quorum(storage.quorum.unwrap_or(0)).await?;
+    let timer = limit.start();
+    let mut offsets = Vec::new();
+    while offsets.len() < writes as usize && timer.allows_more(offsets.len() as u64) {
+        let offset = random_offset();
         file.write_at(offset, block()).await?;
         offsets.push(offset);
     }
     file.sync().await?;
-    let (ours, into) = (timer.rate(offsets.len() as u64), dir.clone());
-    let bare = blocking(move || baseline::scattered(&into, length, &offsets, SMALL)).await?;
+    let cairn_result = timer.rate(offsets.len() as u64);
+    let baseline_dir = dir.clone();
+    let baseline_result =
+        blocking(move || baseline::scattered(&baseline_dir, length, &offsets, SMALL_BYTES)).await?;
     let name = "write 4 KiB at random places of a file, one sync at the end";
-    run.add(Measurement::new(name, ours, "writes/s").beside(bare))?;
+    run.add(Measurement::new(name, cairn_result, "writes/s").with_baseline(baseline_result))?;
 
     let count = writes.div_ceil(SEQUENTIAL_DIVISOR) as usize;
-    let mut bare = blocking(move || log_baseline::alone(&dir, count, SMALL, limit.part(2))).await?;
-    let mut ours = one_by_one(&file, place, count, limit).await?;
+    let mut baseline_result =
+        blocking(move || log_baseline::sequential_syncs(&dir, count, SMALL_BYTES, limit.divided_by(2)))
+            .await?;
+    let mut cairn_result = sequential_latencies(&file, random_offset, count, limit).await?;
     file.close().await?;
-    let (ours, bare) = (percentile(&mut ours, 50), percentile(&mut bare, 50));
-    run.add(Measurement::new("the same, a sync after each, median", ours, "µs").beside(bare))?;
+    let (cairn_result, baseline_result) =
+        (percentile(&mut cairn_result, 50), percentile(&mut baseline_result, 50));
+    run.add(
+        Measurement::new("the same, a sync after each, median", cairn_result, "µs")
+            .with_baseline(baseline_result),
+    )?;
 
-    warm(cluster, WHOLE).await?;
-    warm(cluster, CHANGED).await?;
-    let (timer, mut changed, mut whole) = (limit.start(), Vec::new(), Vec::new());
+    warm(cluster, UNMODIFIED).await?;
+    warm(cluster, OVERWRITTEN).await?;
+    let timer = limit.start();
+    let mut overwritten_rates = Vec::new();
+    let mut unmodified_rates = Vec::new();
     // Alternate with the baseline, so that both see the same noise.
-    while reads_again(timer, changed.len()) {
-        whole.push(read_all(cluster, WHOLE, length).await?);
-        changed.push(read_all(cluster, CHANGED, length).await?);
+    while needs_another_read(timer, overwritten_rates.len()) {
+        unmodified_rates.push(read_all(cluster, UNMODIFIED, length).await?);
+        overwritten_rates.push(read_all(cluster, OVERWRITTEN, length).await?);
     }
     let name = "hot read of that file (baseline: unmodified file of the same length)";
-    run.add(Measurement::new(name, median(changed), "B/s").beside(median(whole)))?;
-    cluster.delete(CHANGED, false).await?;
-    cluster.delete(WHOLE, false).await?;
+    run.add(
+        Measurement::new(name, median(overwritten_rates), "B/s").with_baseline(median(unmodified_rates)),
+    )?;
+    cluster.delete(OVERWRITTEN, false).await?;
+    cluster.delete(UNMODIFIED, false).await?;
     Ok(())
 }
 
 fn block() -> Bytes {
-    Bytes::from_static(&[7; SMALL])
+    Bytes::from_static(&[7; SMALL_BYTES])
 }
 
 /// Returns the latency of each write until it is durable and visible to all clients.
-async fn one_by_one(
+async fn sequential_latencies(
     file: &File,
-    mut place: impl FnMut() -> u64,
+    mut random_offset: impl FnMut() -> u64,
     count: usize,
     limit: Limit,
 ) -> Result<Vec<Duration>> {
-    let (timer, mut times) = (limit.start(), Vec::new());
-    while times.len() < count && timer.allows(times.len() as u64) {
+    let timer = limit.start();
+    let mut times = Vec::new();
+    while times.len() < count && timer.allows_more(times.len() as u64) {
         let started = Instant::now();
-        file.write_at(place(), block()).await?;
+        file.write_at(random_offset(), block()).await?;
         file.sync().await?;
         times.push(started.elapsed());
     }

@@ -19,7 +19,7 @@ const LOGS: usize = 3;
 /// Returns the records per second of group commit to [`LOGS`] files. Each file has its own thread, which does
 /// one write and one fdatasync for all pending records. Each of `writers` has one record in flight, and sends
 /// the next when all files have synced it.
-pub(super) fn grouped(dir: &Path, records: u64, bytes: usize, writers: u64) -> Result<f64> {
+pub(super) fn group_commit(dir: &Path, records: u64, bytes: usize, writers: u64) -> Result<f64> {
     std::fs::create_dir_all(dir)?;
     let shared = Shared { records, writers, synced: Mutex::default(), changed: Condvar::new() };
     let started = Instant::now();
@@ -29,7 +29,7 @@ pub(super) fn grouped(dir: &Path, records: u64, bytes: usize, writers: u64) -> R
             scope.spawn(move || {
                 let written = shared.write(log, &dir.join(format!("log-{log}")), bytes);
                 // Unblock the other threads if this one failed.
-                shared.has_synced(log, records);
+                shared.record_synced(log, records);
                 written
             })
         };
@@ -43,7 +43,7 @@ pub(super) fn grouped(dir: &Path, records: u64, bytes: usize, writers: u64) -> R
     Ok(records as f64 / seconds)
 }
 
-/// State shared by the threads of [`grouped`].
+/// State shared by the threads of [`group_commit`].
 struct Shared {
     records: u64,
     writers: u64,
@@ -55,30 +55,30 @@ struct Shared {
 impl Shared {
     fn write(&self, log: usize, path: &Path, bytes: usize) -> Result<()> {
         let mut file = File::create(path)?;
-        let group = vec![7; self.writers as usize * bytes];
+        let batch = vec![7; self.writers as usize * bytes];
         let mut written = 0;
         while written < self.records {
-            let sent = self.sent_beyond(written);
-            file.write_all(&group[..(sent - written) as usize * bytes])?;
+            let sent = self.wait_for_records(written);
+            file.write_all(&batch[..(sent - written) as usize * bytes])?;
             file.sync_data()?;
             written = sent;
-            self.has_synced(log, written);
+            self.record_synced(log, written);
         }
         Ok(())
     }
 
     /// Waits until the writers have sent more than `written` records, and returns the total sent.
-    fn sent_beyond(&self, written: u64) -> u64 {
+    fn wait_for_records(&self, written: u64) -> u64 {
         let sent = |synced: &[u64; LOGS]| {
-            let everywhere = synced.iter().min().copied().unwrap_or(0);
-            (everywhere + self.writers).min(self.records)
+            let synced_everywhere = synced.iter().min().copied().unwrap_or(0);
+            (synced_everywhere + self.writers).min(self.records)
         };
         let synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.changed.wait_while(synced, |synced| sent(synced) <= written);
         sent(&waited.unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn has_synced(&self, log: usize, records: u64) {
+    fn record_synced(&self, log: usize, records: u64) {
         self.synced.lock().unwrap_or_else(PoisonError::into_inner)[log] = records;
         self.changed.notify_all();
     }
@@ -86,7 +86,12 @@ impl Shared {
 
 /// Returns the latencies of up to `count` records, each of which makes two TCP round trips on loopback and is then
 /// written and fdatasynced once.
-pub(super) fn alone(dir: &Path, count: usize, bytes: usize, limit: Limit) -> Result<Vec<Duration>> {
+pub(super) fn sequential_syncs(
+    dir: &Path,
+    count: usize,
+    bytes: usize,
+    limit: Limit,
+) -> Result<Vec<Duration>> {
     std::fs::create_dir_all(dir)?;
     let path = dir.join("alone");
     let mut file = File::create(&path)?;
@@ -103,8 +108,9 @@ pub(super) fn alone(dir: &Path, count: usize, bytes: usize, limit: Limit) -> Res
     });
     let mut stream = connect(port)?;
     let mut record = vec![7; bytes];
-    let (timer, mut times) = (limit.start(), Vec::new());
-    while times.len() < count && timer.allows(times.len() as u64) {
+    let timer = limit.start();
+    let mut times = Vec::new();
+    while times.len() < count && timer.allows_more(times.len() as u64) {
         let started = Instant::now();
         for _ in 0..2 {
             stream.write_all(&record)?;
@@ -125,8 +131,8 @@ mod tests {
     #[test]
     fn baselines_return_positive_results_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(super::grouped(dir.path(), 1_001, 10, 64).unwrap() > 0.0);
-        let times = super::alone(dir.path(), 3, 10, super::Limit::NONE).unwrap();
+        assert!(super::group_commit(dir.path(), 1_001, 10, 64).unwrap() > 0.0);
+        let times = super::sequential_syncs(dir.path(), 3, 10, super::Limit::NONE).unwrap();
         assert!(times.len() == 3 && times.iter().all(|time| !time.is_zero()));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

@@ -19,7 +19,7 @@ mod work;
 pub(crate) use mount::Call;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -32,17 +32,19 @@ use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
 use self::run::{Limit, Progress, Run, Timer};
-use self::work::{read_all, store, store_within, warm};
-use crate::args::{BenchArgs, BenchOf};
-use crate::processes::{Daemon, peak_memory};
-use crate::secure::{self, Entry, SecureBootstrap};
+use self::work::{read_all, store_within, warm};
+use crate::args::{BenchArgs, BenchCommand};
+use crate::daemon::Daemon;
+use crate::poll::poll;
+use crate::process_stats::peak_memory;
+use crate::secure::{self, ClusterAccess, SecureBootstrap};
 
 /// Number of chunkservers in the temporary cluster.
 const SERVERS: u16 = 3;
 /// Size of a small file in bytes.
-const SMALL: usize = 4096;
+const SMALL_BYTES: usize = 4096;
 /// Number of small files or directories that are created concurrently.
-const PARALLEL: u32 = 16;
+const CONCURRENCY: u32 = 16;
 /// Number of hot reads of the large file. Odd, because the median is reported.
 const READ_ROUNDS: usize = 5;
 
@@ -50,49 +52,50 @@ struct Measurement {
     name: String,
     value: f64,
     unit: &'static str,
-    ceiling: Option<f64>,
+    baseline_value: Option<f64>,
 }
 
 impl Measurement {
     fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Measurement {
-        Measurement { name: name.into(), value, unit, ceiling: None }
+        Measurement { name: name.into(), value, unit, baseline_value: None }
     }
 
-    fn beside(self, ceiling: f64) -> Measurement {
-        Measurement { ceiling: Some(ceiling), ..self }
+    fn with_baseline(self, baseline_value: f64) -> Measurement {
+        Measurement { baseline_value: Some(baseline_value), ..self }
     }
 
     fn ratio(&self) -> Option<f64> {
-        self.ceiling.map(|ceiling| self.value / ceiling)
+        self.baseline_value.map(|baseline_value| self.value / baseline_value)
     }
 
     /// Returns the name, the value, the baseline and the ratio as text.
     fn cells(&self) -> [String; 4] {
-        let show = |value: f64| match self.unit {
+        let format_value = |value: f64| match self.unit {
             "B/s" => format!("{}/s", output::size(value as u64)),
             unit => format!("{value:.0} {unit}"),
         };
         [
             self.name.clone(),
-            show(self.value),
-            self.ceiling.map_or_else(|| "-".into(), show),
+            format_value(self.value),
+            self.baseline_value.map_or_else(|| "-".into(), format_value),
             self.ratio().map_or_else(|| "-".into(), |ratio| format!("{:.0} %", ratio * 100.0)),
         ]
     }
 }
 
 pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
-    if let Some(BenchOf::Calls { call, dir, amount }) = args.of {
-        let seconds = blocking(move || call.make(&dir, amount)).await?.as_secs_f64();
-        return out.result(&seconds.to_string(), &json!(seconds));
+    if let Some(BenchCommand::Calls { call, dir, amount }) = args.command {
+        let seconds = blocking(move || call.run(&dir, amount)).await?.as_secs_f64();
+        return out.print_result(&seconds.to_string(), &json!(seconds));
     }
-    if let Some(BenchOf::ReadTree { dir, readers, limit_ms }) = args.of {
+    if let Some(BenchCommand::ReadTree { dir, readers, limit_ms }) = args.command {
         let rate =
-            blocking(move || reads::read_tree(&dir, readers.min(PARALLEL), Limit::from_ms(limit_ms))).await?;
-        return out.result(&rate.to_string(), &json!(rate));
+            blocking(move || reads::read_tree(&dir, readers.min(CONCURRENCY), Limit::from_ms(limit_ms)))
+                .await?;
+        return out.print_result(&rate.to_string(), &json!(rate));
     }
     if cfg!(debug_assertions) {
-        out.note("warning: this build is not optimized; measure with `cargo run --release -- bench`")?;
+        out.notice("warning: this build is not optimized; measure with `cargo run --release -- bench`")?;
     }
     let temporary = match &args.dir {
         Some(dir) => {
@@ -102,69 +105,71 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         None => tempfile::Builder::new().prefix("cairn-bench-").tempdir()?,
     };
     let dir = temporary.path();
-    if let Some(BenchOf::Cold { size }) = args.of {
+    if let Some(BenchCommand::Cold { size }) = args.command {
         return cold::measure(out, dir, size.0).await;
     }
-    if let Some(BenchOf::Degraded { size }) = args.of {
+    if let Some(BenchCommand::Degraded { size }) = args.command {
         return degraded::measure(out, dir, size.0).await;
     }
-    if let Some(BenchOf::Metadata { files, packed, snapshots, copies }) = args.of {
+    if let Some(BenchCommand::Metadata { files, packed, snapshots, copies }) = args.command {
         let spec = metadata::CatalogSpec { files, packed, snapshots, copies };
         return metadata::measure(out, dir, spec).await;
     }
     let progress = Progress::new(out);
     progress.step("starting a cluster");
     if args.tls {
-        let (figures, daemons) = tls::measure(&progress, dir, &args).await?;
+        let (measurements, daemons) = tls::measure(&progress, dir, &args).await?;
         drop(progress);
-        return report(out, "INSECURE CLUSTER", &figures, &finish(daemons).await?);
+        return report(out, "INSECURE CLUSTER", &measurements, &stop_cluster(daemons)?);
     }
-    let (mut daemons, entry) = start(dir, false).await?;
-    let cluster = connect(&entry).await?;
+    let (mut daemons, access) = start(dir, false).await?;
+    let cluster = connect(&access).await?;
     if args.mount {
-        let figures = mount::measure(&progress, &cluster, dir, &entry, &args).await?;
+        let measurements = mount::measure(&progress, &cluster, dir, &access, &args).await?;
         drop(progress);
-        let beside = args.beside.map_or_else(|| "CLIENT LIBRARY".into(), |dir| dir.display().to_string());
-        return report(out, &beside, &figures, &finish(daemons).await?);
+        let baseline_title = args
+            .compare_dir
+            .as_ref()
+            .map_or_else(|| "CLIENT LIBRARY".into(), |dir| dir.display().to_string());
+        return report(out, &baseline_title, &measurements, &stop_cluster(daemons)?);
     }
     if args.s3 {
-        let (figures, gateway) =
-            s3::measure(&progress, &cluster, dir, &entry, (args.size.0, args.files), args.storage).await?;
+        let (measurements, gateway) = s3::measure(&progress, &cluster, dir, &access, &args).await?;
         drop(progress);
         daemons.push(gateway);
-        return report(out, "NATIVE CLIENT", &figures, &finish(daemons).await?);
+        return report(out, "NATIVE CLIENT", &measurements, &stop_cluster(daemons)?);
     }
     let mut run = Run::printing(&progress, Limit::from_ms(args.row_ms));
     let (size, storage) = (args.size.0, args.storage);
     large_files(&mut run, &cluster, dir, size, storage).await.context("large files")?;
     if args.reads > 0 && size > 0 {
-        reads::random(&mut run, &cluster, dir, (size, args.reads), storage).await.context("random reads")?;
+        reads::random(&mut run, &cluster, dir, &args).await.context("random reads")?;
     }
     small_files(&mut run, &cluster, dir, args.files, storage).await.context("small files")?;
     if args.files > 0 {
-        reads::data_set(&mut run, (&cluster, &entry), dir, args.files, storage).await.context("data set")?;
+        reads::data_set(&mut run, &cluster, &access, dir, &args).await.context("data set")?;
     }
     listing(&mut run, &cluster, args.entries).await.context("listing")?;
     // The baselines of these benchmarks sync, so they are comparable only in `sync` mode.
     let is_synced = storage.durability.is_none_or(|only| Durability::from(only) == Durability::Sync);
     if args.writes > 0 && is_synced {
-        edits::measure(&mut run, &cluster, dir, (size, args.writes), storage).await.context("overwrites")?;
+        edits::measure(&mut run, &cluster, dir, &args).await.context("overwrites")?;
     }
     if args.records > 0 && is_synced {
         appends::measure(&mut run, &cluster, dir, args.records, storage).await.context("appends")?;
     }
-    let memory = finish(daemons).await?;
+    let memory = stop_cluster(daemons)?;
     // Fewer calls give no meaningful 99th percentile.
     if args.records >= slow::MIN_RECORDS && is_synced {
         slow::measure(&mut run, dir, args.records.div_ceil(20), storage).await.context("slow chunkserver")?;
     }
-    let figures = run.figures;
+    let measurements = run.measurements;
     drop(progress);
-    summary(out, "", &figures, &memory)
+    print_summary(out, "", &measurements, &memory)
 }
 
 /// Stops the cluster, and returns the peak memory of each process.
-async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
+fn stop_cluster(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
     let mut memory: Vec<(String, u64)> =
         vec![("client".into(), peak_memory(std::process::id()).unwrap_or(0))];
     for daemon in &mut daemons {
@@ -172,56 +177,55 @@ async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
         anyhow::ensure!(
             daemon.is_running(),
             "{} exited unexpectedly: {}",
-            daemon.name,
-            daemon.last_log_line()?
+            daemon.name(),
+            daemon.last_log_line()
         );
-        memory.push((daemon.name.clone(), daemon.pid().and_then(peak_memory).unwrap_or(0)));
-        daemon.kill().await?;
+        memory.push((daemon.name().to_owned(), daemon.pid().and_then(peak_memory).unwrap_or(0)));
+        daemon.kill();
     }
     Ok(memory)
 }
 
-/// Starts a cluster, which is secure if `closed` is set.
-async fn start(dir: &Path, closed: bool) -> Result<(Vec<Daemon>, Entry)> {
+async fn start(dir: &Path, secure: bool) -> Result<(Vec<Daemon>, ClusterAccess)> {
     std::fs::create_dir_all(dir)?;
     let config = dir.join("chunkserver.yaml");
     // The temporary directory may be on a small file system, so lower the space reserve.
     std::fs::write(&config, json!({ "tuning": { "reserve_bytes": 64 * 1024 * 1024 } }).to_string())?;
-    let founded = if closed { Some(SecureBootstrap::new(&[dir.join("master")])?) } else { None };
+    let bootstrap = if secure { Some(SecureBootstrap::new(&[dir.join("master")])?) } else { None };
     let mut master = Daemon::master(dir, "master", None)?;
-    if closed {
+    if secure {
         master = master.with_flag("--closed");
     }
-    master.start().await?;
-    let masters = vec![master.listen().to_owned()];
-    let (entry, line) = match founded {
-        None => (Entry::open(masters), None),
-        Some(founded) => {
-            let entry = secure::entry(masters.clone(), founded.enter(masters).await?)?;
-            let line = secure::invite_servers(&entry).await?;
-            (entry, Some(line))
+    master.launch().await?;
+    let masters = vec![master.reserved_address()];
+    let (access, invitation) = match bootstrap {
+        None => (ClusterAccess::insecure(masters), None),
+        Some(bootstrap) => {
+            let access = secure::with_identity(masters.clone(), bootstrap.join_as_root(masters).await?)?;
+            let invitation = secure::invite_servers(&access).await?;
+            (access, Some(invitation))
         }
     };
     let mut daemons = vec![master];
     for index in 1..=SERVERS {
-        let mut server = Daemon::chunkserver(dir, index, daemons[0].listen(), Some(&config))?;
-        if let Some(line) = &line {
-            server = server.with_argument("--join", line);
+        let mut server = Daemon::chunkserver(dir, index, daemons[0].address(), Some(&config))?;
+        if let Some(invitation) = &invitation {
+            server = server.with_option("--join", invitation);
         }
-        server.start().await?;
+        server.launch().await?;
         daemons.push(server);
     }
-    Ok((daemons, entry))
+    Ok((daemons, access))
 }
 
-async fn connect(entry: &Entry) -> Result<Cluster> {
+async fn connect(access: &ClusterAccess) -> Result<Cluster> {
     let identity = Identity { user: "bench".into(), groups: vec!["bench".into()] };
-    let cluster = entry.client().identity(identity).connect();
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while cluster.status().await?.servers.iter().filter(|server| server.live).count() < usize::from(SERVERS) {
-        anyhow::ensure!(Instant::now() < deadline, "the chunkservers did not register within 60 s");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let cluster = access.client().identity(identity).connect();
+    let registered = poll(Duration::from_secs(60), async || {
+        let live = cluster.status().await?.servers.iter().filter(|server| server.live).count();
+        Ok((live >= usize::from(SERVERS)).then_some(()))
+    });
+    registered.await?.context("the chunkservers did not register within 60 s")?;
     Ok(cluster)
 }
 
@@ -236,10 +240,11 @@ async fn large_files(
         return Ok(());
     }
     run.step("measuring the disk");
-    let (ceilings, limit) = (dir.join("ceiling"), run.limit);
+    let baseline_root = dir.join("ceiling");
+    let limit = run.limit;
     let replicas = storage.replication.map_or(SERVERS.into(), u32::from).min(SERVERS.into());
-    let into = ceilings.clone();
-    let (disk, is_direct) = blocking(move || baseline::disk(&into, bytes, replicas, limit)).await?;
+    let baseline_dir = baseline_root.clone();
+    let (disk, is_direct) = blocking(move || baseline::disk(&baseline_dir, bytes, replicas, limit)).await?;
     let name = if is_direct {
         "the disk alone, direct writes"
     } else {
@@ -253,26 +258,30 @@ async fn large_files(
         run.step(&format!("writing and reading a large file, {durability}"));
         let path = format!("/bench-{durability}");
         let create = storage.apply(cluster.create(&path)).durability(durability);
-        let (bytes, ours) = store_within(create, bytes, limit).await?;
+        let (bytes, cairn_result) = store_within(create, bytes, limit).await?;
         // All replicas are on this one disk.
-        let ceiling = disk / f64::from(replicas);
+        let baseline_value = disk / f64::from(replicas);
         run.add(
-            Measurement::new(format!("upload, RF {replicas}, {durability}"), ours, "B/s").beside(ceiling),
+            Measurement::new(format!("upload, RF {replicas}, {durability}"), cairn_result, "B/s")
+                .with_baseline(baseline_value),
         )?;
 
         warm(cluster, &path).await?;
         // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
-        let into = ceilings.clone();
-        let file = blocking(move || baseline::stream_file(&into, bytes)).await?;
-        let (timer, mut ours, mut bare) = (limit.start(), Vec::new(), Vec::new());
-        while reads_again(timer, ours.len()) {
+        let baseline_dir = baseline_root.clone();
+        let file = blocking(move || baseline::stream_file(&baseline_dir, bytes)).await?;
+        let timer = limit.start();
+        let mut cairn_result = Vec::new();
+        let mut baseline_result = Vec::new();
+        while needs_another_read(timer, cairn_result.len()) {
             let source = file.clone();
-            bare.push(blocking(move || baseline::stream(&source, bytes)).await?);
-            ours.push(read_all(cluster, &path, bytes).await?);
+            baseline_result.push(blocking(move || baseline::stream(&source, bytes)).await?);
+            cairn_result.push(read_all(cluster, &path, bytes).await?);
         }
         std::fs::remove_file(file)?;
         run.add(
-            Measurement::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)),
+            Measurement::new(format!("hot read, {durability}"), median(cairn_result), "B/s")
+                .with_baseline(median(baseline_result)),
         )?;
         cluster.delete(&path, false).await?;
         // Otherwise the writeback of an `async` upload competes with the next measurement for the disk.
@@ -283,8 +292,8 @@ async fn large_files(
 }
 
 /// Whether a hot read gets another round. It gets at least two, because one may still come from the disk.
-fn reads_again(timer: Timer, rounds: usize) -> bool {
-    rounds < READ_ROUNDS && timer.allows(rounds.saturating_sub(1) as u64)
+fn needs_another_read(timer: Timer, rounds: usize) -> bool {
+    rounds < READ_ROUNDS && timer.allows_more(rounds.saturating_sub(1) as u64)
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -292,17 +301,24 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Pairs the medians of two alternating series of rounds by name. `others` is the baseline and may lack some
+/// Pairs the medians of two alternating series of rounds by name. The baseline may lack some
 /// rows.
-fn compare(ours: &[Vec<Measurement>], others: &[Vec<Measurement>]) -> Vec<Measurement> {
-    let of = |rounds: &[Vec<Measurement>], name: &str| {
-        let found = rounds.iter().flatten().filter(|figure| figure.name == name);
-        Some(found.map(|figure| figure.value).collect::<Vec<f64>>()).filter(|all| !all.is_empty()).map(median)
+fn compare(cairn_result: &[Vec<Measurement>], baseline_rounds: &[Vec<Measurement>]) -> Vec<Measurement> {
+    let median_of = |rounds: &[Vec<Measurement>], name: &str| {
+        let found = rounds.iter().flatten().filter(|measurement| measurement.name == name);
+        Some(found.map(|measurement| measurement.value).collect::<Vec<f64>>())
+            .filter(|all| !all.is_empty())
+            .map(median)
     };
     let row = |Measurement { name, unit, .. }: &Measurement| {
-        Some(Measurement { name: name.clone(), value: of(ours, name)?, unit, ceiling: of(others, name) })
+        Some(Measurement {
+            name: name.clone(),
+            value: median_of(cairn_result, name)?,
+            unit,
+            baseline_value: median_of(baseline_rounds, name),
+        })
     };
-    ours.first().into_iter().flatten().filter_map(row).collect()
+    cairn_result.first().into_iter().flatten().filter_map(row).collect()
 }
 
 async fn small_files(
@@ -316,22 +332,24 @@ async fn small_files(
         return Ok(());
     }
     run.step("creating small files");
-    let (dir, limit) = (dir.join("ceiling"), run.limit);
-    let best = blocking(move || baseline::small_files(&dir, count, SMALL, limit.part(2))).await?;
+    let dir = dir.join("ceiling");
+    let limit = run.limit;
+    let baseline_rate =
+        blocking(move || baseline::small_files(&dir, count, SMALL_BYTES, limit.divided_by(2))).await?;
     cluster.mkdir("/small", true, 0o755).await?;
     let timer = limit.start();
-    let made = parallel(count, PARALLEL, timer, |number| {
+    let created = parallel(count, CONCURRENCY, timer, |number| {
         let cluster = cluster.clone();
         async move {
             let mut writer = storage.apply(cluster.create(format!("/small/{number:08}"))).await?;
-            writer.write_bytes(Bytes::from(vec![7; SMALL])).await?;
+            writer.write_bytes(Bytes::from(vec![7; SMALL_BYTES])).await?;
             writer.close().await?;
             Ok(())
         }
     })
     .await?;
-    let name = format!("create 4 KiB files, {PARALLEL} at once");
-    run.add(Measurement::new(name, timer.rate(made.into()), "files/s").beside(best))
+    let name = format!("create 4 KiB files, {CONCURRENCY} at once");
+    run.add(Measurement::new(name, timer.rate(created.into()), "files/s").with_baseline(baseline_rate))
 }
 
 async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<()> {
@@ -341,7 +359,7 @@ async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<(
     run.step("creating and listing directories");
     cluster.mkdir("/names", true, 0o755).await?;
     let timer = run.limit.start();
-    let entries = parallel(entries, PARALLEL, timer, |number| {
+    let entries = parallel(entries, CONCURRENCY, timer, |number| {
         let cluster = cluster.clone();
         async move {
             cluster.mkdir(format!("/names/{number:08}"), false, 0o755).await?;
@@ -350,12 +368,13 @@ async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<(
     })
     .await?;
     run.add(Measurement::new(
-        format!("make directories, {PARALLEL} at once"),
+        format!("make directories, {CONCURRENCY} at once"),
         timer.rate(entries.into()),
         "dirs/s",
     ))?;
-    let (timer, mut listed) = (Limit::NONE.start(), 0);
-    cairn_common::query::pages(cluster, "/names", |page| {
+    let timer = Limit::NONE.start();
+    let mut listed = 0;
+    cairn_common::query::for_each_page(cluster, "/names", |page| {
         listed += page.len();
         Ok(())
     })
@@ -370,18 +389,19 @@ where
     F: FnMut(u32) -> T,
     T: Future<Output = Result<()>> + Send + 'static,
 {
-    let (mut tasks, mut started) = (tokio::task::JoinSet::new(), 0);
-    while started < count && timer.allows(started.into()) {
+    let mut tasks = tokio::task::JoinSet::new();
+    let mut started = 0;
+    while started < count && timer.allows_more(started.into()) {
         if started >= width
-            && let Some(done) = tasks.join_next().await
+            && let Some(result) = tasks.join_next().await
         {
-            done??;
+            result??;
         }
         tasks.spawn(work(started));
         started += 1;
     }
-    while let Some(done) = tasks.join_next().await {
-        done??;
+    while let Some(result) = tasks.join_next().await {
+        result??;
     }
     Ok(started)
 }
@@ -391,27 +411,37 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
 }
 
 /// Prints the rows of a benchmark that knows them only at its end.
-fn report(out: Output, beside: &str, figures: &[Measurement], memory: &[(String, u64)]) -> Result<()> {
-    let rows = figures.iter().map(|figure| figure.cells().into()).collect();
-    let table = output::table(&["", "CAIRN", beside, "RATIO"], rows, &[1, 2, 3]);
-    summary(out, &format!("{table}\n"), figures, memory)
+fn report(
+    out: Output,
+    baseline_title: &str,
+    measurements: &[Measurement],
+    memory: &[(String, u64)],
+) -> Result<()> {
+    let rows = measurements.iter().map(|measurement| measurement.cells().into()).collect();
+    let table = output::table(&["", "CAIRN", baseline_title, "RATIO"], rows, &[1, 2, 3]);
+    print_summary(out, &format!("{table}\n"), measurements, memory)
 }
 
 /// Prints `table` and the peak memory, or with `--json` all results.
-fn summary(out: Output, table: &str, figures: &[Measurement], memory: &[(String, u64)]) -> Result<()> {
+fn print_summary(
+    out: Output,
+    table: &str,
+    measurements: &[Measurement],
+    memory: &[(String, u64)],
+) -> Result<()> {
     let peaks: Vec<String> =
         memory.iter().map(|(name, bytes)| format!("{name} {}", output::size(*bytes))).collect();
     let text = format!("{table}peak memory: {}", peaks.join(", "));
-    let values: Vec<Value> = figures
+    let values: Vec<Value> = measurements
         .iter()
-        .map(|figure| {
+        .map(|measurement| {
             json!({
-                "name": figure.name, "value": figure.value, "unit": figure.unit, "ceiling": figure.ceiling,
-                "ratio": figure.ratio(),
+                "name": measurement.name, "value": measurement.value, "unit": measurement.unit, "ceiling": measurement.baseline_value,
+                "ratio": measurement.ratio(),
             })
         })
         .collect();
     let memory: serde_json::Map<String, Value> =
         memory.iter().map(|(name, bytes)| (name.clone(), (*bytes).into())).collect();
-    out.result(&text, &json!({ "figures": values, "peak_memory_bytes": memory }))
+    out.print_result(&text, &json!({ "figures": values, "peak_memory_bytes": memory }))
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Result, ensure};
-use cairn_common::storage::StorageArgs;
 use cairn_core::rng::Rng;
 use cairn_mount::CommitMode;
 use runtime_real::client::Cluster;
@@ -14,8 +13,9 @@ use tokio::process::Command;
 use super::mount::{Mount, run_program};
 use super::run::{Limit, Run};
 use super::work::{PATTERN, get, store, store_within, warm};
-use super::{Measurement, PARALLEL, SMALL, baseline, blocking, connect, parallel};
-use crate::secure::Entry;
+use super::{CONCURRENCY, Measurement, SMALL_BYTES, baseline, blocking, connect, parallel};
+use crate::args::BenchArgs;
+use crate::secure::ClusterAccess;
 
 const DATA_SET: &str = "/data-set";
 const FILES_PER_DIRECTORY: u32 = 20;
@@ -30,7 +30,7 @@ fn directory_of(number: u32) -> String {
 
 /// Returns the length of a file of the data set: up to 8 KiB, and 4 KiB on average.
 fn length_of(number: u32) -> u64 {
-    Rng::new(number.into()).between(1, 2 * SMALL as u64)
+    Rng::new(number.into()).between(1, 2 * SMALL_BYTES as u64)
 }
 
 /// Orders the files for this number of readers: one reader takes them by name, and several at random.
@@ -43,13 +43,14 @@ fn arrange<T: Ord>(files: &mut [T], readers: u32) {
 
 pub(super) async fn data_set(
     run: &mut Run<'_>,
-    (cluster, entry): (&Cluster, &Entry),
+    cluster: &Cluster,
+    access: &ClusterAccess,
     dir: &Path,
-    files: u32,
-    storage: StorageArgs,
+    args: &BenchArgs,
 ) -> Result<()> {
+    let BenchArgs { files, storage, .. } = *args;
     run.step("writing a data set");
-    let files = parallel(files, PARALLEL, run.limit.start(), |number| {
+    let files = parallel(files, CONCURRENCY, run.limit.start(), |number| {
         let cluster = cluster.clone();
         async move {
             let path = format!("{}/{number:08}", directory_of(number));
@@ -64,21 +65,26 @@ pub(super) async fn data_set(
     {
         let name = format!("read a data set of small files {order}");
         run.step(&name);
-        let (dir, limit) = (dir.join("ceiling"), run.limit);
-        let bare = blocking(move || baseline::small_reads(&dir, files, readers, limit.part(2))).await?;
+        let dir = dir.join("ceiling");
+        let limit = run.limit;
+        let baseline_result =
+            blocking(move || baseline::small_reads(&dir, files, readers, limit.divided_by(2))).await?;
         // A new client and a new mount have nothing cached, like those of another host.
-        let ours = read_by_library(&connect(entry).await?, files, readers, limit).await?;
-        run.add(Measurement::new(&name, ours, "files/s").beside(bare))?;
+        let cairn_result = read_by_library(&connect(access).await?, files, readers, limit).await?;
+        run.add(Measurement::new(&name, cairn_result, "files/s").with_baseline(baseline_result))?;
         if !may_mount {
             continue;
         }
-        match Mount::new(entry, false, CommitMode::OnClose).await {
+        match Mount::new(access, false, CommitMode::OnClose).await {
             Ok(mount) => {
                 let mut reader = Command::new(std::env::current_exe()?);
                 reader.args(["bench", "read-tree"]).arg(mount.path().join(&DATA_SET[1..]));
                 reader.args([readers.to_string(), limit.ms().to_string()]);
-                let ours = run_program(&mut reader).await?.trim().parse()?;
-                run.add(Measurement::new(format!("{name}, through a mount"), ours, "files/s").beside(bare))?;
+                let cairn_result = run_program(&mut reader).await?.trim().parse()?;
+                run.add(
+                    Measurement::new(format!("{name}, through a mount"), cairn_result, "files/s")
+                        .with_baseline(baseline_result),
+                )?;
             }
             Err(error) => {
                 may_mount = false;
@@ -95,8 +101,9 @@ async fn read_by_library(cluster: &Cluster, files: u32, readers: u32, limit: Lim
     let mut numbers: Vec<u32> = (0..files).collect();
     arrange(&mut numbers, readers);
     let timer = limit.start();
-    let read = parallel(files, readers, timer, |at| {
-        let (cluster, number) = (cluster.clone(), numbers[at as usize]);
+    let read = parallel(files, readers, timer, |index| {
+        let cluster = cluster.clone();
+        let number = numbers[index as usize];
         async move {
             let length = get(&cluster, &format!("{}/{number:08}", directory_of(number))).await?;
             ensure!(length == length_of(number), "read {length} of {} bytes", length_of(number));
@@ -108,7 +115,8 @@ async fn read_by_library(cluster: &Cluster, files: u32, readers: u32, limit: Lim
 
 /// Lists the subdirectories of `top`, reads their files, and returns the files per second.
 pub(super) fn read_tree(top: &Path, readers: u32, limit: Limit) -> Result<f64> {
-    let (timer, mut files) = (limit.start(), Vec::<PathBuf>::new());
+    let timer = limit.start();
+    let mut files = Vec::<PathBuf>::new();
     for directory in std::fs::read_dir(top)? {
         for file in std::fs::read_dir(directory?.path())? {
             files.push(file?.path());
@@ -118,8 +126,11 @@ pub(super) fn read_tree(top: &Path, readers: u32, limit: Limit) -> Result<f64> {
     let (next, read) = (AtomicU64::new(0), AtomicU64::new(0));
     baseline::in_threads(readers, |_| {
         loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(file) = files.get(at as usize).filter(|_| timer.allows(at)) else { return Ok(()) };
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let Some(file) = files.get(index as usize) else { return Ok(()) };
+            if !timer.allows_more(index) {
+                return Ok(());
+            }
             let bytes = std::fs::read(file)?;
             ensure!(!bytes.is_empty() && PATTERN.starts_with(&bytes), "{} has wrong bytes", file.display());
             read.fetch_add(1, Ordering::Relaxed);
@@ -128,34 +139,39 @@ pub(super) fn read_tree(top: &Path, readers: u32, limit: Limit) -> Result<f64> {
     Ok(timer.rate(read.into_inner()))
 }
 
-pub(super) async fn random(
-    run: &mut Run<'_>,
-    cluster: &Cluster,
-    dir: &Path,
-    (bytes, reads): (u64, u32),
-    storage: StorageArgs,
-) -> Result<()> {
+pub(super) async fn random(run: &mut Run<'_>, cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<()> {
+    let BenchArgs { size, reads, storage, .. } = *args;
     run.step("writing a file for random reads");
-    let bytes = bytes.clamp(SMALL as u64, MAX_FILE_BYTES);
-    let (length, _) = store_within(storage.apply(cluster.create(LARGE)), bytes, run.limit.part(2)).await?;
+    let bytes = size.0.clamp(SMALL_BYTES as u64, MAX_FILE_BYTES);
+    let (length, _) =
+        store_within(storage.apply(cluster.create(LARGE)), bytes, run.limit.divided_by(2)).await?;
     warm(cluster, LARGE).await?;
-    let (file, mut rng) = (Arc::new(cluster.open(LARGE).await?), Rng::new(1));
-    for (readers, how) in [(1, "one at a time".to_owned()), (PARALLEL, format!("{PARALLEL} at once"))] {
-        let name = format!("read 4 KiB at random places of a file, {how}");
+    let file = Arc::new(cluster.open(LARGE).await?);
+    let mut rng = Rng::new(1);
+    for (readers, concurrency) in
+        [(1, "one at a time".to_owned()), (CONCURRENCY, format!("{CONCURRENCY} at once"))]
+    {
+        let name = format!("read 4 KiB at random places of a file, {concurrency}");
         run.step(&name);
-        let (dir, limit) = (dir.join("ceiling"), run.limit);
-        let bare = blocking(move || baseline::small_reads(&dir, reads, readers, limit.part(2))).await?;
+        let dir = dir.join("ceiling");
+        let limit = run.limit;
+        let baseline_result =
+            blocking(move || baseline::small_reads(&dir, reads, readers, limit.divided_by(2))).await?;
         let timer = limit.start();
-        let done = parallel(reads, readers, timer, |_| {
-            let (file, offset) = (file.clone(), rng.below(length / SMALL as u64) * SMALL as u64);
+        let completed = parallel(reads, readers, timer, |_| {
+            let file = file.clone();
+            let offset = rng.below(length / SMALL_BYTES as u64) * SMALL_BYTES as u64;
             async move {
-                let expected = &PATTERN[(offset % PATTERN.len() as u64) as usize..][..SMALL];
-                ensure!(file.read_at(offset, SMALL).await? == expected, "wrong bytes at offset {offset}");
+                let expected = &PATTERN[(offset % PATTERN.len() as u64) as usize..][..SMALL_BYTES];
+                ensure!(
+                    file.read_at(offset, SMALL_BYTES).await? == expected,
+                    "wrong bytes at offset {offset}"
+                );
                 Ok(())
             }
         });
-        let ours = timer.rate(done.await?.into());
-        run.add(Measurement::new(name, ours, "reads/s").beside(bare))?;
+        let cairn_result = timer.rate(completed.await?.into());
+        run.add(Measurement::new(name, cairn_result, "reads/s").with_baseline(baseline_result))?;
     }
     cluster.delete(LARGE, false).await?;
     Ok(())

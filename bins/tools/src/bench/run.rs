@@ -30,7 +30,7 @@ impl Limit {
     }
 
     /// Returns the limit for each of `parts` equal parts of a measurement.
-    pub(super) fn part(self, parts: u32) -> Limit {
+    pub(super) fn divided_by(self, parts: u32) -> Limit {
         Limit(self.0.map(|limit| limit / parts))
     }
 
@@ -47,9 +47,9 @@ pub(super) struct Timer {
 }
 
 impl Timer {
-    /// Whether another operation may start after `done` of them. The first always may, so every row has a value.
-    pub(super) fn allows(self, done: u64) -> bool {
-        done == 0 || self.limit.0.is_none_or(|limit| self.started.elapsed() < limit)
+    /// Whether another operation may start after `completed` of them. The first always may, so every row has a value.
+    pub(super) fn allows_more(self, completed: u64) -> bool {
+        completed == 0 || self.limit.0.is_none_or(|limit| self.started.elapsed() < limit)
     }
 
     /// Returns `amount` per second since the start.
@@ -77,10 +77,10 @@ impl Progress {
         Progress { out, spinner }
     }
 
-    pub(super) fn step(&self, what: &str) {
+    pub(super) fn step(&self, step_name: &str) {
         match &self.spinner {
-            Some(spinner) => spinner.set_message(what.to_owned()),
-            None => drop(self.out.note(what)),
+            Some(spinner) => spinner.set_message(step_name.to_owned()),
+            None => drop(self.out.notice(step_name)),
         }
     }
 
@@ -93,30 +93,30 @@ impl Progress {
     }
 
     pub(super) fn note(&self, text: &str) -> Result<()> {
-        self.print(|out| out.note(text))
+        self.print(|out| out.notice(text))
     }
 }
 
 pub(super) struct Run<'a> {
     pub(super) limit: Limit,
-    pub(super) figures: Vec<Measurement>,
+    pub(super) measurements: Vec<Measurement>,
     progress: Option<&'a Progress>,
 }
 
 impl<'a> Run<'a> {
     /// Starts a run that prints each row as soon as it is known.
     pub(super) fn printing(progress: &'a Progress, limit: Limit) -> Run<'a> {
-        Run { limit, figures: Vec::new(), progress: Some(progress) }
+        Run { limit, measurements: Vec::new(), progress: Some(progress) }
     }
 
     /// Starts one of several rounds whose medians are reported. It has no time limit and prints nothing.
     pub(super) fn round() -> Run<'a> {
-        Run { limit: Limit::NONE, figures: Vec::new(), progress: None }
+        Run { limit: Limit::NONE, measurements: Vec::new(), progress: None }
     }
 
-    pub(super) fn step(&self, what: &str) {
+    pub(super) fn step(&self, step_name: &str) {
         if let Some(progress) = self.progress {
-            progress.step(what);
+            progress.step(step_name);
         }
     }
 
@@ -124,18 +124,19 @@ impl<'a> Run<'a> {
         self.progress.map_or(Ok(()), |progress| progress.note(text))
     }
 
-    pub(super) fn add(&mut self, figure: Measurement) -> Result<()> {
+    pub(super) fn add(&mut self, measurement: Measurement) -> Result<()> {
         let header = ["", "CAIRN", "BASELINE", "RATIO"].map(str::to_owned);
         for [name, value, baseline, ratio] in
-            self.figures.is_empty().then_some(header).into_iter().chain([figure.cells()])
+            self.measurements.is_empty().then_some(header).into_iter().chain([measurement.cells()])
         {
             let line =
                 format!("{name:NAME_WIDTH$} {value:>VALUE_WIDTH$} {baseline:>VALUE_WIDTH$} {ratio:>7}");
             // With `--json`, standard output holds only the final document.
-            let print = |out: Output| if out.json { out.note(&line) } else { out.result(&line, &().into()) };
+            let print =
+                |out: Output| if out.json { out.notice(&line) } else { out.print_result(&line, &().into()) };
             self.progress.map_or(Ok(()), |progress| progress.print(print))?;
         }
-        self.figures.push(figure);
+        self.measurements.push(measurement);
         Ok(())
     }
 }
@@ -147,8 +148,8 @@ mod tests {
     #[test]
     fn expired_timer_allows_only_the_first_operation() {
         let expired = Limit(Some(Duration::ZERO)).start();
-        assert!(expired.allows(0) && !expired.allows(1));
-        assert!(Limit::from_ms(0).part(3).start().allows(1));
-        assert_eq!(Limit::from_ms(1).part(3).ms(), 1, "a short limit must not turn into none");
+        assert!(expired.allows_more(0) && !expired.allows_more(1));
+        assert!(Limit::from_ms(0).divided_by(3).start().allows_more(1));
+        assert_eq!(Limit::from_ms(1).divided_by(3).ms(), 1, "a short limit must not turn into none");
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use cairn_common::storage::StorageArgs;
 use cairn_gateway::{AccessKey, Keys};
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
@@ -20,9 +19,10 @@ use tokio::net::TcpStream;
 
 use super::run::Progress;
 use super::work::{Times, get, pieces, store};
-use super::{Measurement, SMALL};
-use crate::processes::Daemon;
-use crate::secure::Entry;
+use super::{Measurement, SMALL_BYTES};
+use crate::args::BenchArgs;
+use crate::daemon::Daemon;
+use crate::secure::ClusterAccess;
 
 /// Number of rounds with the large file. Odd, because medians are reported.
 const ROUNDS: usize = 5;
@@ -57,12 +57,14 @@ impl Client {
         };
         let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
         let host = url.host_str().map(|host| format!("{host}:{}", url.port().unwrap_or(80)));
-        let frames = stream::iter(pieces(length)).map(|piece| Ok(Frame::data(piece))).boxed();
+        let frames = stream::iter(pieces(length)).map(|buffer| Ok(Frame::data(buffer))).boxed();
         let request = Request::builder().method(method).uri(target).header("host", host.unwrap_or_default());
         let request = request.header("content-length", length).body(StreamBody::new(frames))?;
         self.connection.ready().await?;
-        let answer = self.connection.send_request(request).await?;
-        let (status, mut body, mut read) = (answer.status(), answer.into_body(), 0);
+        let response = self.connection.send_request(request).await?;
+        let status = response.status();
+        let mut body = response.into_body();
+        let mut read = 0;
         while let Some(frame) = body.frame().await {
             read += frame?.data_ref().map_or(0, Bytes::len) as u64;
         }
@@ -75,57 +77,66 @@ pub(super) async fn measure(
     progress: &Progress,
     cluster: &Cluster,
     dir: &Path,
-    entry: &Entry,
-    (bytes, files): (u64, u32),
-    storage: StorageArgs,
+    access: &ClusterAccess,
+    args: &BenchArgs,
 ) -> Result<(Vec<Measurement>, Daemon)> {
-    let mut gateway = Daemon::gateway(dir, &entry.masters.join(","))?;
-    gateway.start().await?;
+    let BenchArgs { size, files, storage, .. } = *args;
+    let bytes = size.0;
+    let mut gateway = Daemon::gateway(dir, &access.masters.join(","))?;
+    gateway.launch().await?;
     let root = cluster.with_identity(cairn_common::root());
     let key = Keys::new(root, "/").create("bench", &["bench".into()]).await?;
-    let mut client = Client::connect(&gateway.address()?.to_string(), &key)
-        .await
-        .context("cannot connect to the gateway")?;
+    let mut client =
+        Client::connect(gateway.address(), &key).await.context("cannot connect to the gateway")?;
     cluster.mkdir("/bench", true, 0o755).await?;
 
     let put = |path: &str, length| store(storage.apply(cluster.create(path)), length);
     let mut times = Times::default();
     for round in 1..=ROUNDS {
         progress.step(&format!("round {round} of {ROUNDS}: a large object"));
-        times.of("put", put("/bench/native", bytes)).await?;
-        times.of("s3 put", client.request(Method::PUT, "s3", bytes)).await?;
-        let read = times.of("get", get(cluster, "/bench/native")).await?;
-        let read = (read, times.of("s3 get", client.request(Method::GET, "s3", 0)).await?);
+        times.record("put", put("/bench/native", bytes)).await?;
+        times.record("s3 put", client.request(Method::PUT, "s3", bytes)).await?;
+        let read = times.record("get", get(cluster, "/bench/native")).await?;
+        let read = (read, times.record("s3 get", client.request(Method::GET, "s3", 0)).await?);
         anyhow::ensure!(read == (bytes, bytes), "read {read:?} of {bytes} bytes");
         // The disk may not have space for the files of all rounds.
-        let old = [cluster.delete("/bench/native", false).await?, cluster.delete("/bench/s3", false).await?];
-        cluster.purge_trash(&old).await?;
+        let trash_entries =
+            [cluster.delete("/bench/native", false).await?, cluster.delete("/bench/s3", false).await?];
+        cluster.purge_trash(&trash_entries).await?;
     }
     progress.step("small objects");
     for number in 0..files {
-        times.of("round trip", cluster.stat("/bench")).await?;
-        times.of("small put", put(&format!("/bench/native-{number}"), SMALL as u64)).await?;
-        times.of("s3 small put", client.request(Method::PUT, &format!("s3-{number}"), SMALL as u64)).await?;
+        times.record("round trip", cluster.stat("/bench")).await?;
+        times.record("small put", put(&format!("/bench/native-{number}"), SMALL_BYTES as u64)).await?;
+        times
+            .record("s3 small put", client.request(Method::PUT, &format!("s3-{number}"), SMALL_BYTES as u64))
+            .await?;
     }
     // Read in a separate pass: right after a put, chunkservers may still be writing out data that they
     // acknowledged from their journals.
     for number in 0..files {
-        times.of("small get", get(cluster, &format!("/bench/native-{number}"))).await?;
-        times.of("s3 small get", client.request(Method::GET, &format!("s3-{number}"), 0)).await?;
+        times.record("small get", get(cluster, &format!("/bench/native-{number}"))).await?;
+        times.record("s3 small get", client.request(Method::GET, &format!("s3-{number}"), 0)).await?;
     }
 
-    let both = |name: &str| times.median(&format!("s3 {name}")).zip(times.median(name));
-    let mut figures = Vec::new();
-    for what in ["put", "get"] {
-        let Some((ours, native)) = both(what) else { continue };
-        figures.push(Measurement::new(what, bytes as f64 / ours, "B/s").beside(bytes as f64 / native));
+    let medians = |name: &str| times.median(&format!("s3 {name}")).zip(times.median(name));
+    let mut measurements = Vec::new();
+    for operation in ["put", "get"] {
+        let Some((cairn_result, native)) = medians(operation) else { continue };
+        measurements.push(
+            Measurement::new(operation, bytes as f64 / cairn_result, "B/s")
+                .with_baseline(bytes as f64 / native),
+        );
     }
-    for what in ["put", "get"] {
-        let Some((ours, native)) = both(&format!("small {what}")) else { continue };
-        figures.push(Measurement::new(format!("{what} of 4 KiB"), ours * 1e6, "µs").beside(native * 1e6));
+    for operation in ["put", "get"] {
+        let Some((cairn_result, native)) = medians(&format!("small {operation}")) else { continue };
+        measurements.push(
+            Measurement::new(format!("{operation} of 4 KiB"), cairn_result * 1e6, "µs")
+                .with_baseline(native * 1e6),
+        );
     }
-    if let Some(trip) = times.median("round trip") {
-        figures.push(Measurement::new("round trip to the master", trip * 1e6, "µs"));
+    if let Some(round_trip) = times.median("round trip") {
+        measurements.push(Measurement::new("round trip to the master", round_trip * 1e6, "µs"));
     }
-    Ok((figures, gateway))
+    Ok((measurements, gateway))
 }

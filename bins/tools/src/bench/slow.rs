@@ -16,8 +16,9 @@ use rustix::process::Signal;
 use super::appends::{RECORD, percentile, record};
 use super::run::{Limit, Run};
 use super::work::get;
-use super::{Measurement, SERVERS, SMALL, connect, finish, start};
-use crate::processes::Daemon;
+use super::{Measurement, SERVERS, SMALL_BYTES, connect, start, stop_cluster};
+use crate::daemon::Daemon;
+use crate::poll::poll;
 
 /// The benchmark is skipped with fewer records.
 pub(super) const MIN_RECORDS: u32 = 2_000;
@@ -33,14 +34,14 @@ const TIMEOUT_MS: u64 = 10_000;
 /// The replicas of a file's tail, in pipeline order.
 const REPLICA_ROLES: [&str; SERVERS as usize] = ["primary", "second replica", "third replica"];
 /// The workloads, in the order in which they run.
-const WORK: [Work; 3] = [Work::Append, Work::Put, Work::Get];
+const WORKLOADS: [Workload; 3] = [Workload::Append, Workload::Put, Workload::Get];
 const LOG: &str = "/slow-log";
 const FILES: &str = "/slow-files";
 /// Number of small files that are created in advance for the read workload.
 const PRECREATED_FILES: u32 = 32;
 
 #[derive(Clone, Copy)]
-enum Work {
+enum Workload {
     Append,
     Put,
     Get,
@@ -48,14 +49,14 @@ enum Work {
 
 /// Uses a new cluster for each position in the pipeline, because a slow flag takes a minute to clear.
 pub(super) async fn measure(run: &mut Run<'_>, dir: &Path, count: u32, storage: StorageArgs) -> Result<()> {
-    for (place, role) in
+    for (position, role) in
         REPLICA_ROLES.iter().enumerate().take(storage.replication.map_or(usize::MAX, usize::from))
     {
         run.step(&format!("slowing down the {role}"));
-        let dir = dir.join(format!("slow-{place}"));
-        let (daemons, entry) = start(&dir, false).await?;
-        measure_at(run, &connect(&entry).await?, &daemons, place, count, storage).await?;
-        finish(daemons).await?;
+        let dir = dir.join(format!("slow-{position}"));
+        let (daemons, access) = start(&dir, false).await?;
+        measure_at(run, &connect(&access).await?, &daemons, position, count, storage).await?;
+        stop_cluster(daemons)?;
     }
     Ok(())
 }
@@ -64,114 +65,114 @@ async fn measure_at(
     run: &mut Run<'_>,
     cluster: &Cluster,
     daemons: &[Daemon],
-    place: usize,
+    position: usize,
     count: u32,
     storage: StorageArgs,
 ) -> Result<()> {
     let open = storage.apply_to_log(cluster.append(LOG)).durability(Durability::Sync);
-    let user = User { cluster, appender: open.await?, storage };
+    let workloads = Workloads { cluster, appender: open.await?, storage };
     cluster.mkdir(FILES, true, 0o755).await?;
     for number in 0..PRECREATED_FILES {
-        user.put(&format!("{FILES}/{number}")).await?;
+        workloads.put(&format!("{FILES}/{number}")).await?;
     }
-    let Some(daemon) = user.member(place, daemons).await? else { return Ok(()) };
-    let limit =
-        if run.limit.ms() == 0 { Limit::from_ms(TIMEOUT_MS) } else { run.limit.part(WORK.len() as u32) };
-    let healthy = user.all(count, limit).await?;
+    let Some(daemon) = workloads.replica_daemon(position, daemons).await? else { return Ok(()) };
+    let limit = if run.limit.ms() == 0 {
+        Limit::from_ms(TIMEOUT_MS)
+    } else {
+        run.limit.divided_by(WORKLOADS.len() as u32)
+    };
+    let healthy = workloads.latencies(count, limit).await?;
     let slow = tokio::select! {
         failed = slow_down(daemon) => failed.map(|never| match never {}),
-        times = async { user.warm_up().await?; user.all(count, limit).await } => times,
+        times = async { workloads.warm_up().await?; workloads.latencies(count, limit).await } => times,
     };
-    daemon.signal(Signal::CONT)?;
-    for ((work, slow), healthy) in WORK.iter().zip(slow?).zip(healthy) {
-        let what = match work {
-            Work::Append => format!("append {RECORD} bytes"),
-            Work::Put => "create a 4 KiB file".to_owned(),
-            Work::Get => "read a 4 KiB file".to_owned(),
+    daemon.send_signal(Signal::CONT)?;
+    for ((workload, slow), healthy) in WORKLOADS.iter().zip(slow?).zip(healthy) {
+        let operation = match workload {
+            Workload::Append => format!("append {RECORD} bytes"),
+            Workload::Put => "create a 4 KiB file".to_owned(),
+            Workload::Get => "read a 4 KiB file".to_owned(),
         };
-        let name = format!("{what}, 99th percentile, {} slow (baseline: none slow)", REPLICA_ROLES[place]);
-        run.add(Measurement::new(name, slow, "µs").beside(healthy))?;
+        let name =
+            format!("{operation}, 99th percentile, {} slow (baseline: none slow)", REPLICA_ROLES[position]);
+        run.add(Measurement::new(name, slow, "µs").with_baseline(healthy))?;
     }
     Ok(())
 }
 
-struct User<'a> {
+struct Workloads<'a> {
     cluster: &'a Cluster,
     appender: FileAppender,
     storage: StorageArgs,
 }
 
-impl User<'_> {
+impl Workloads<'_> {
     /// Runs the workloads until the master has flagged a slow server, and once more for the client to avoid it.
     async fn warm_up(&self) -> Result<()> {
-        let (started, mut is_detected) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut is_detected = false;
         while !is_detected {
             is_detected = started.elapsed() >= DETECTION_TIME
                 || self.cluster.status().await?.servers.iter().any(|server| server.slow);
-            self.all(u32::MAX, Limit::from_ms(WARM_UP_MS)).await?;
+            self.latencies(u32::MAX, Limit::from_ms(WARM_UP_MS)).await?;
         }
         Ok(())
     }
 
     /// Returns the 99th percentile latency in microseconds of up to `count` operations of each workload.
-    async fn all(&self, count: u32, limit: Limit) -> Result<Vec<f64>> {
-        let mut all = Vec::new();
-        for work in WORK {
-            let (timer, mut times) = (limit.start(), Vec::new());
-            while times.len() < count as usize && timer.allows(times.len() as u64) {
+    async fn latencies(&self, count: u32, limit: Limit) -> Result<Vec<f64>> {
+        let mut latencies = Vec::new();
+        for workload in WORKLOADS {
+            let timer = limit.start();
+            let mut times = Vec::new();
+            while times.len() < count as usize && timer.allows_more(times.len() as u64) {
                 let number = times.len() as u32;
                 let started = Instant::now();
-                match work {
-                    Work::Append => drop(self.appender.append(record()).await?),
-                    Work::Put => self.put(&format!("{FILES}/new")).await?,
-                    Work::Get => {
+                match workload {
+                    Workload::Append => drop(self.appender.append(record()).await?),
+                    Workload::Put => self.put(&format!("{FILES}/new")).await?,
+                    Workload::Get => {
                         get(self.cluster, &format!("{FILES}/{}", number % PRECREATED_FILES)).await?;
                     }
                 }
                 times.push(started.elapsed());
             }
-            all.push(percentile(&mut times, 99));
+            latencies.push(percentile(&mut times, 99));
         }
-        Ok(all)
+        Ok(latencies)
     }
 
     async fn put(&self, path: &str) -> Result<()> {
         let create = self.storage.apply(self.cluster.create(path)).replace(true);
         let mut writer = create.durability(Durability::Sync).await?;
-        writer.write_bytes(Bytes::from(vec![7; SMALL])).await?;
+        writer.write_bytes(Bytes::from(vec![7; SMALL_BYTES])).await?;
         writer.close().await?;
         Ok(())
     }
 
-    /// Returns the daemon at position `place` in the pipeline of the log's tail, once the tail has all its
+    /// Returns the daemon at `position` in the pipeline of the log's tail, once the tail has all its
     /// replicas. Returns `None` if the pipeline is shorter.
-    async fn member<'a>(&self, place: usize, daemons: &'a [Daemon]) -> Result<Option<&'a Daemon>> {
-        let members = usize::from(self.cluster.stat(LOG).await?.replication).min(SERVERS.into());
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
+    async fn replica_daemon<'a>(&self, position: usize, daemons: &'a [Daemon]) -> Result<Option<&'a Daemon>> {
+        let replica_count = usize::from(self.cluster.stat(LOG).await?.replication).min(SERVERS.into());
+        let replicas = poll(Duration::from_secs(60), async || {
             self.appender.append(record()).await?;
             let tail = locate(self.cluster, LOG, 0, 0).await?.tail;
-            let replicas = tail.map(|tail| tail.replicas).unwrap_or_default();
-            if replicas.len() >= members {
-                let Some(replica) = replicas.get(place) else { return Ok(None) };
-                let daemon = daemons.iter().find(|daemon| daemon.is_at(&replica.address));
-                return daemon.context("a replica is on an unknown chunkserver").map(Some);
-            }
-            anyhow::ensure!(
-                Instant::now() < deadline,
-                "{LOG} has {} of {members} replicas after 60 s",
-                replicas.len()
-            );
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+            Ok(tail.map(|tail| tail.replicas).filter(|replicas| replicas.len() >= replica_count))
+        });
+        let replicas = replicas
+            .await?
+            .with_context(|| format!("{LOG} has fewer than {replica_count} replicas after 60 s"))?;
+        let Some(replica) = replicas.get(position) else { return Ok(None) };
+        let daemon = daemons.iter().find(|daemon| daemon.address() == &*replica.address.0);
+        daemon.context("a replica is on an unknown chunkserver").map(Some)
     }
 }
 
 async fn slow_down(daemon: &Daemon) -> Result<Infallible> {
     loop {
-        daemon.signal(Signal::STOP)?;
+        daemon.send_signal(Signal::STOP)?;
         tokio::time::sleep(STOPPED).await;
-        daemon.signal(Signal::CONT)?;
+        daemon.send_signal(Signal::CONT)?;
         tokio::time::sleep(RUNNING).await;
     }
 }

@@ -17,10 +17,10 @@ pub(super) static PATTERN: LazyLock<Bytes> =
 
 /// Yields `length` bytes of the pattern, one write buffer at a time.
 pub(super) fn pieces(length: u64) -> impl Iterator<Item = Bytes> + Send + 'static {
-    let piece = PATTERN.clone();
+    let buffer = PATTERN.clone();
     (0..length)
-        .step_by(piece.len())
-        .map(move |at| piece.slice(..(length - at).min(piece.len() as u64) as usize))
+        .step_by(buffer.len())
+        .map(move |offset| buffer.slice(..(length - offset).min(buffer.len() as u64) as usize))
 }
 
 /// Writes a file and returns the bytes per second.
@@ -30,15 +30,16 @@ pub(super) async fn store(create: CreateFile, bytes: u64) -> Result<f64> {
 
 /// Writes up to `bytes`, and returns the file's length and the bytes per second, including the time to close it.
 pub(super) async fn store_within(create: CreateFile, bytes: u64, limit: Limit) -> Result<(u64, f64)> {
-    let (pieces, mut written) = (pieces(bytes), 0);
+    let pieces = pieces(bytes);
+    let mut written = 0;
     let timer = limit.start();
     let mut writer = create.await?;
-    for piece in pieces {
-        if !timer.allows(written) {
+    for buffer in pieces {
+        if !timer.allows_more(written) {
             break;
         }
-        written += piece.len() as u64;
-        writer.write_bytes(piece).await?;
+        written += buffer.len() as u64;
+        writer.write_bytes(buffer).await?;
     }
     writer.close().await?;
     Ok((written, timer.rate(written)))
@@ -79,11 +80,11 @@ async fn drain(reader: &mut FileReader) -> Result<u64> {
 pub(super) struct Times(BTreeMap<&'static str, Vec<f64>>);
 
 impl Times {
-    pub(super) async fn of<T>(&mut self, name: &'static str, work: impl Future<Output = T>) -> T {
-        let begun = Instant::now();
-        let done = work.await;
-        self.0.entry(name).or_default().push(begun.elapsed().as_secs_f64());
-        done
+    pub(super) async fn record<T>(&mut self, name: &'static str, work: impl Future<Output = T>) -> T {
+        let started = Instant::now();
+        let result = work.await;
+        self.0.entry(name).or_default().push(started.elapsed().as_secs_f64());
+        result
     }
 
     /// Returns the median in seconds, or `None` if there is no sample.

@@ -17,7 +17,7 @@ use workload::operation::{Operation, Outcome};
 use workload::perform::{PARTS, perform};
 use workload::violation::Violations;
 
-use super::cluster::Processes;
+use super::cluster::ChaosCluster;
 use super::damage::files_below;
 use super::stripes;
 use super::workloads::users::User;
@@ -29,93 +29,95 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Statistics of a check.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Checked {
+pub(super) struct CheckStats {
     pub(super) files: usize,
     pub(super) bytes: u64,
     pub(super) replicas: usize,
     /// Number of stripes whose parity was verified.
-    pub(super) groups: usize,
+    pub(super) stripe_count: usize,
     pub(super) coded_bytes: u64,
     /// Seconds until the cluster converged.
-    pub(super) after: f64,
+    pub(super) convergence_seconds: f64,
 }
 
-impl Checked {
+impl CheckStats {
     /// Adds the counts of another check, and keeps the longer convergence time.
-    pub(super) fn add(&mut self, other: Checked) {
+    pub(super) fn add(&mut self, other: CheckStats) {
         self.files += other.files;
         self.bytes += other.bytes;
         self.replicas += other.replicas;
-        self.groups += other.groups;
+        self.stripe_count += other.stripe_count;
         self.coded_bytes += other.coded_bytes;
-        self.after = self.after.max(other.after);
+        self.convergence_seconds = self.convergence_seconds.max(other.convergence_seconds);
     }
 }
 
 /// The expected content of a file.
-pub(super) trait Written {
+pub(super) trait ExpectedContent {
     fn length(&self) -> u64;
-    fn part(&self, offset: u64, length: u64) -> Bytes;
+    fn range(&self, offset: u64, length: u64) -> Bytes;
 }
 
-impl Written for Content {
+impl ExpectedContent for Content {
     fn length(&self) -> u64 {
         self.length.into()
     }
 
-    fn part(&self, offset: u64, length: u64) -> Bytes {
+    fn range(&self, offset: u64, length: u64) -> Bytes {
         self.bytes(offset, length)
     }
 }
 
-impl Written for Bytes {
+impl ExpectedContent for Bytes {
     fn length(&self) -> u64 {
         self.len() as u64
     }
 
-    fn part(&self, offset: u64, length: u64) -> Bytes {
+    fn range(&self, offset: u64, length: u64) -> Bytes {
         self.slice(offset as usize..(offset + length) as usize)
     }
 }
 
 /// Waits until the master reports every chunk at its replication target, compares each user's files with the
 /// model, and verifies every replica on disk. The timeout counts from `start`.
-pub(super) async fn whole(
-    cluster: &Processes,
+pub(super) async fn verify_cluster(
+    cluster: &ChaosCluster,
     start: Instant,
     users: &mut [User],
     violations: &Violations,
-) -> Checked {
-    let (client, operator) = (cluster.client(), cluster.operator());
+) -> CheckStats {
+    let client = cluster.client();
+    let operator = cluster.root_client();
     let servers = cluster.volumes().len();
-    if let Err(text) = until(start, || healthy(&operator, servers)).await {
+    if let Err(text) = until(start, || check_health(&operator, servers)).await {
         violations.add("convergence", text);
-        return Checked::default();
+        return CheckStats::default();
     }
     for user in &mut *users {
         namespace::check(&client, user.number, &mut user.model, violations).await;
         user.model.discard_pending();
     }
     let files: Vec<(String, Content)> = users.iter().flat_map(|user| user.model.certain_files()).collect();
-    on_disks(cluster, start, &files, violations).await
+    verify_replicas(cluster, start, &files, violations).await
 }
 
 /// Verifies every replica of `files` on disk.
-pub(super) async fn on_disks<W: Written>(
-    cluster: &Processes,
+pub(super) async fn verify_replicas<W: ExpectedContent>(
+    cluster: &ChaosCluster,
     start: Instant,
     files: &[(String, W)],
     violations: &Violations,
-) -> Checked {
+) -> CheckStats {
     // In a secure cluster, only root is guaranteed to see all shards of a stripe.
-    let (client, volumes) = (cluster.operator(), cluster.volumes());
-    let bytes = files.iter().map(|(_, written)| written.length()).sum();
-    let mut checked = Checked { files: files.len(), bytes, ..Checked::default() };
-    match until(start, || replicas(&client, &volumes, files)).await {
+    let client = cluster.root_client();
+    let volumes = cluster.volumes();
+    let bytes = files.iter().map(|(_, expected)| expected.length()).sum();
+    let mut checked = CheckStats { files: files.len(), bytes, ..CheckStats::default() };
+    match until(start, || verify_files(&client, &volumes, files)).await {
         Ok(found) => checked.add(found),
         Err(text) => violations.add("replication", text),
     }
-    checked.after = start.elapsed().as_secs_f64();
+    checked.convergence_seconds = start.elapsed().as_secs_f64();
     checked
 }
 
@@ -130,13 +132,13 @@ pub(super) async fn until<T, F: Future<Output = Result<T, String>>>(
                 return Err(format!("{} s after healing: {text}", CONVERGENCE_TIMEOUT.as_secs()));
             }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            done => return done,
+            result => return result,
         }
     }
 }
 
 /// Checks what an operator sees: `status` and `fsck`.
-async fn healthy(client: &Cluster, servers: usize) -> Result<(), String> {
+async fn check_health(client: &Cluster, servers: usize) -> Result<(), String> {
     health::check_healthy(&health::status(client).await?, servers)?;
     let mut scan = client.fsck();
     while let Some(findings) = scan.next_page().await.map_err(|error| error.to_string())? {
@@ -148,63 +150,65 @@ async fn healthy(client: &Cluster, servers: usize) -> Result<(), String> {
 }
 
 /// Verifies every replica of `files` on disk, and the other shards of their stripes. Returns the counts.
-async fn replicas<W: Written>(
+async fn verify_files<W: ExpectedContent>(
     client: &Cluster,
     volumes: &[(String, PathBuf)],
     files: &[(String, W)],
-) -> Result<Checked, String> {
+) -> Result<CheckStats, String> {
     let cluster = health::status(client).await?.cluster;
-    let (mut found, mut groups) = (Checked::default(), BTreeSet::new());
-    for (path, written) in files {
+    let mut found = CheckStats::default();
+    let mut seen_stripes = BTreeSet::new();
+    for (path, expected) in files {
         let status = client.stat(path).await.map_err(|error| format!("{path}: {error}"))?;
-        let goal = usize::from(status.replication).min(volumes.len());
-        let extents = cairn_common::query::extents(client, path, written.length());
+        let target = usize::from(status.replication).min(volumes.len());
+        let extents = cairn_common::query::extents(client, path, expected.length());
         for extent in extents.await.map_err(|error| format!("{path}: {error:#}"))? {
             // A shard that no longer depends on its stripe is fully replicated.
             let is_encoded = extent.group.is_some() && extent.replicas.len() == 1;
-            let compare = || {
+            let verify = || {
                 // Identify a stripe by its last parity chunk, which is unique to it.
-                let is_new =
-                    |group: &&GroupPlan| groups.insert(group.members.last().map(|parity| parity.chunk.chunk));
+                let is_new = |group: &&GroupPlan| {
+                    seen_stripes.insert(group.members.last().map(|parity| parity.chunk.chunk))
+                };
                 if let Some(group) = extent.group.as_deref().filter(is_new) {
                     stripes::compare(cluster, volumes, group)?;
                 }
-                compare(cluster, volumes, written, &extent, if is_encoded { 1 } else { goal })
+                verify_chunk(cluster, volumes, expected, &extent, if is_encoded { 1 } else { target })
             };
-            let good = tokio::task::block_in_place(compare);
-            found.replicas += good.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
+            let verified = tokio::task::block_in_place(verify);
+            found.replicas += verified.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
             found.coded_bytes += if is_encoded { extent.length } else { 0 };
         }
     }
-    Ok(Checked { groups: groups.len(), ..found })
+    Ok(CheckStats { stripe_count: seen_stripes.len(), ..found })
 }
 
 /// Verifies all replicas of a chunk, which must be on exactly the servers that the master lists.
-fn compare(
+fn verify_chunk(
     cluster: ClusterId,
     volumes: &[(String, PathBuf)],
-    written: &impl Written,
+    expected: &impl ExpectedContent,
     extent: &ExtentPlan,
-    goal: usize,
+    target: usize,
 ) -> Result<usize, String> {
     let id = extent.chunk.chunk;
     let name = format!("chunks/{:02x}/chunk-{}", id.0 & 0xff, ChunkUuid::new(cluster, id));
-    let wanted = written.part(extent.file_offset, extent.length);
+    let expected_bytes = expected.range(extent.file_offset, extent.length);
     let mut holders = Vec::new();
     for (address, volume) in volumes {
         let Ok(bytes) = std::fs::read(volume.join(&name)) else { continue };
         let (start, end) = (extent.chunk_offset as usize, (extent.chunk_offset + extent.length) as usize);
-        if bytes.len() as u64 != extent.chunk.length || bytes.get(start..end) != Some(&wanted[..]) {
+        if bytes.len() as u64 != extent.chunk.length || bytes.get(start..end) != Some(&expected_bytes[..]) {
             return Err(format!("the replica in {} differs from the written data", volume.display()));
         }
         holders.push(address.as_str());
     }
-    let mut named: Vec<&str> = extent.replicas.iter().map(|replica| &*replica.address.0).collect();
-    named.sort_unstable();
+    let mut listed: Vec<&str> = extent.replicas.iter().map(|replica| &*replica.address.0).collect();
+    listed.sort_unstable();
     holders.sort_unstable();
-    if holders != named || holders.len() != goal {
+    if holders != listed || holders.len() != target {
         return Err(format!(
-            "the master lists {named:?}, replicas are on {holders:?}, and the target is {goal}"
+            "the master lists {listed:?}, replicas are on {holders:?}, and the target is {target}"
         ));
     }
     Ok(holders.len())
@@ -230,36 +234,40 @@ pub(super) async fn delete_parts(client: &Cluster, violations: &Violations) {
     }
 }
 
-/// Checks that no disk holds a chunk once everything is deleted and `undelete` has passed. The chunkservers
-/// in `keepers` had a corrupt journal, so they may retain `.keep` files for the operator.
-pub(super) async fn empty(
-    cluster: &Processes,
+/// Checks that no disk holds a chunk once everything is deleted and `undelete` has passed. A chunkserver
+/// whose journal was corrupt may retain `.keep` files for the operator.
+pub(super) async fn verify_no_leaks(
+    cluster: &ChaosCluster,
     undelete: Duration,
-    keepers: &BTreeSet<usize>,
+    servers_with_corrupt_journal: &BTreeSet<usize>,
     violations: &Violations,
 ) {
-    let client = cluster.operator();
+    let client = cluster.root_client();
     let volumes = cluster.volumes();
     tokio::time::sleep(undelete).await;
-    if let Err(text) = until(Instant::now(), || nothing_left(&client, &volumes, keepers)).await {
+    if let Err(text) =
+        until(Instant::now(), || check_empty(&client, &volumes, servers_with_corrupt_journal)).await
+    {
         violations.add("leaks", text);
     }
 }
 
-async fn nothing_left(
+async fn check_empty(
     client: &Cluster,
     volumes: &[(String, PathBuf)],
-    keepers: &BTreeSet<usize>,
+    servers_with_corrupt_journal: &BTreeSet<usize>,
 ) -> Result<(), String> {
     let status = health::status(client).await?;
-    let left = [("files", status.files), ("trash entries", status.trash), ("chunks", status.chunks)];
-    if let Some((what, count)) = left.iter().find(|(_, count)| *count > 0) {
-        return Err(format!("the catalog still has {count} {what}"));
+    let remaining = [("files", status.files), ("trash entries", status.trash), ("chunks", status.chunks)];
+    if let Some((kind, count)) = remaining.iter().find(|(_, count)| *count > 0) {
+        return Err(format!("the catalog still has {count} {kind}"));
     }
     for (server, (_, volume)) in volumes.iter().enumerate() {
-        for place in ["chunks", "staging", "quarantine"] {
-            let mut files = files_below(&volume.join(place));
-            files.retain(|file| !(keepers.contains(&server) && file.extension() == Some("keep".as_ref())));
+        for directory in ["chunks", "staging", "quarantine"] {
+            let mut files = files_below(&volume.join(directory));
+            files.retain(|file| {
+                !(servers_with_corrupt_journal.contains(&server) && file.extension() == Some("keep".as_ref()))
+            });
             if let Some(file) = files.first() {
                 return Err(format!("{} was not deleted", file.display()));
             }

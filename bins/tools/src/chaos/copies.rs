@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::arena::{clear, copy};
-use super::cluster::Processes;
+use super::cluster::ChaosCluster;
 use super::damage::master_id;
+use super::run_dir::{clear, copy};
 
 /// Interval between copies of each disk.
 const COPY_INTERVAL: Duration = Duration::from_secs(4);
@@ -17,43 +17,44 @@ const COPY_INTERVAL: Duration = Duration::from_secs(4);
 const MAX_COPIES: usize = 16;
 
 /// One copy of a master's disk.
-struct Copied {
+struct DiskCopy {
     master: usize,
-    at: Instant,
-    place: PathBuf,
+    taken_at: Instant,
+    path: PathBuf,
 }
 
 /// All retained copies, oldest first.
 pub(super) struct Copies {
-    home: PathBuf,
-    taken: VecDeque<Copied>,
-    next: Instant,
+    directory: PathBuf,
+    retained: VecDeque<DiskCopy>,
+    next_due: Instant,
     number: u64,
 }
 
 impl Copies {
-    /// Stores the copies in `home`, which is created with the first one.
-    pub(super) fn new(home: PathBuf) -> Copies {
-        Copies { home, taken: VecDeque::new(), next: Instant::now(), number: 0 }
+    /// Stores the copies in `directory`, which is created with the first one.
+    pub(super) fn new(directory: PathBuf) -> Copies {
+        Copies { directory, retained: VecDeque::new(), next_due: Instant::now(), number: 0 }
     }
 
     /// Copies the disks of `masters` if the interval has elapsed. Each master is stopped while its disk is
     /// copied.
-    pub(super) async fn take(&mut self, cluster: &Processes, masters: &[usize]) -> Result<()> {
-        if Instant::now() < self.next {
+    pub(super) async fn take(&mut self, cluster: &ChaosCluster, masters: &[usize]) -> Result<()> {
+        if Instant::now() < self.next_due {
             return Ok(());
         }
-        self.next = Instant::now() + COPY_INTERVAL;
+        self.next_due = Instant::now() + COPY_INTERVAL;
         for master in masters {
-            let (disk, place) = (cluster.log_of(*master), self.home.join(self.number.to_string()));
+            let disk = cluster.master_dir(*master);
+            let path = self.directory.join(self.number.to_string());
             self.number += 1;
-            cluster.while_stopped(*master, || copy(disk, &place)).await??;
-            self.taken.push_back(Copied { master: *master, at: Instant::now(), place });
-            if self.taken.iter().filter(|copied| copied.master == *master).count() > MAX_COPIES
-                && let Some(oldest) = self.taken.iter().position(|copied| copied.master == *master)
-                && let Some(oldest) = self.taken.remove(oldest)
+            cluster.while_stopped(*master, || copy(disk, &path)).await??;
+            self.retained.push_back(DiskCopy { master: *master, taken_at: Instant::now(), path });
+            if self.retained.iter().filter(|disk_copy| disk_copy.master == *master).count() > MAX_COPIES
+                && let Some(oldest) = self.retained.iter().position(|disk_copy| disk_copy.master == *master)
+                && let Some(oldest) = self.retained.remove(oldest)
             {
-                std::fs::remove_dir_all(oldest.place)?;
+                std::fs::remove_dir_all(oldest.path)?;
             }
         }
         Ok(())
@@ -63,13 +64,19 @@ impl Copies {
     /// age of the copy. Returns `None` if no copy has the same master id, which changes when a disk is wiped.
     pub(super) fn roll_back(&self, master: usize, disk: &Path, age: Duration) -> Result<Option<Duration>> {
         let id = master_id(disk);
-        let of_it =
-            self.taken.iter().filter(|copied| copied.master == master && master_id(&copied.place) == id);
-        let (old, young): (Vec<&Copied>, Vec<&Copied>) = of_it.partition(|copied| copied.at.elapsed() >= age);
-        let Some(copied) = old.last().or(young.first()).filter(|_| id.is_some()) else { return Ok(None) };
+        if id.is_none() {
+            return Ok(None);
+        }
+        let candidates = self
+            .retained
+            .iter()
+            .filter(|disk_copy| disk_copy.master == master && master_id(&disk_copy.path) == id);
+        let (old, young): (Vec<&DiskCopy>, Vec<&DiskCopy>) =
+            candidates.partition(|disk_copy| disk_copy.taken_at.elapsed() >= age);
+        let Some(disk_copy) = old.last().or(young.first()) else { return Ok(None) };
         clear(disk)?;
-        copy(&copied.place, disk)?;
-        Ok(Some(copied.at.elapsed()))
+        copy(&disk_copy.path, disk)?;
+        Ok(Some(disk_copy.taken_at.elapsed()))
     }
 }
 
@@ -79,29 +86,29 @@ mod tests {
 
     #[test]
     fn rollback_uses_newest_old_enough_copy_of_the_same_master() {
-        let home = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let disk = |name: &str, id: u8| {
-            let place = home.path().join(name);
-            std::fs::create_dir(&place).unwrap();
-            std::fs::write(place.join("master-vote"), [id; 40]).unwrap();
-            std::fs::write(place.join("is"), name).unwrap();
-            place
+            let path = directory.path().join(name);
+            std::fs::create_dir(&path).unwrap();
+            std::fs::write(path.join("master-vote"), [id; 40]).unwrap();
+            std::fs::write(path.join("is"), name).unwrap();
+            path
         };
-        let mut copies = Copies::new(home.path().join("copies"));
+        let mut copies = Copies::new(directory.path().join("copies"));
         let now = Instant::now();
         for (name, id, seconds) in [("another", 2, 50), ("oldest", 1, 40), ("old", 1, 20), ("young", 1, 5)] {
-            let at = now.checked_sub(Duration::from_secs(seconds)).unwrap();
-            copies.taken.push_back(Copied { master: 0, at, place: disk(name, id) });
+            let taken_at = now.checked_sub(Duration::from_secs(seconds)).unwrap();
+            copies.retained.push_back(DiskCopy { master: 0, taken_at, path: disk(name, id) });
         }
         for (age, wanted) in [(1, "young"), (10, "old"), (30, "oldest"), (60, "oldest")] {
             let now = disk(&format!("now-{age}"), 1);
-            let back = copies.roll_back(0, &now, Duration::from_secs(age)).unwrap().unwrap();
+            let age_of_copy = copies.roll_back(0, &now, Duration::from_secs(age)).unwrap().unwrap();
             assert_eq!(std::fs::read_to_string(now.join("is")).unwrap(), wanted);
-            assert!(back >= Duration::from_secs(5));
+            assert!(age_of_copy >= Duration::from_secs(5));
         }
         let other = disk("other", 3);
         assert_eq!(copies.roll_back(0, &other, Duration::ZERO).unwrap(), None);
-        assert_eq!(copies.roll_back(1, &home.path().join("old"), Duration::ZERO).unwrap(), None);
+        assert_eq!(copies.roll_back(1, &directory.path().join("old"), Duration::ZERO).unwrap(), None);
         assert!(other.join("is").exists());
     }
 }

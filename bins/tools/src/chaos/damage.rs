@@ -76,16 +76,16 @@ fn flip_below(path: &Path, length: u64, rng: &mut Rng) -> Result<Option<String>>
     if length == 0 {
         return Ok(None);
     }
-    let (at, bit) = (rng.below(length), rng.below(8));
+    let (offset, bit) = (rng.below(length), rng.below(8));
     let flip = || {
         let file = File::options().read(true).write(true).open(path)?;
         let mut byte = [0];
-        file.read_exact_at(&mut byte, at)?;
+        file.read_exact_at(&mut byte, offset)?;
         byte[0] ^= 1 << bit;
-        file.write_all_at(&byte, at)
+        file.write_all_at(&byte, offset)
     };
     match flip() {
-        Ok(()) => Ok(Some(format!("bit {bit} of byte {at} of {}", path.display()))),
+        Ok(()) => Ok(Some(format!("bit {bit} of byte {offset} of {}", path.display()))),
         // The chunkserver dropped or truncated the file meanwhile.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(None),
         Err(error) => Err(error).with_context(|| format!("flipping a bit of {}", path.display())),

@@ -15,7 +15,7 @@ use cairn_core::master::checkpoint::{self, CheckpointReader};
 use cairn_core::master::{check_segment, identity, read_record, segment_index};
 use workload::violation::Violations;
 
-use super::cluster::Processes;
+use super::cluster::ChaosCluster;
 use super::deadline::Deadline;
 use super::participant::Participant;
 
@@ -34,14 +34,14 @@ struct History {
 }
 
 /// Waits until all masters agree, and returns the index of the last record compared.
-pub(super) async fn check(cluster: &Processes, violations: &Violations) -> Result<u64> {
+pub(super) async fn check(cluster: &ChaosCluster, violations: &Violations) -> Result<u64> {
     let deadline = Deadline::after(AGREEMENT_TIMEOUT);
     loop {
         let mut histories = Vec::new();
         for master in 0..cluster.masters() {
-            let disk = cluster.log_of(master);
-            let files = cluster.while_stopped(master, || files(disk)).await??;
-            histories.push(tokio::task::block_in_place(|| read(files)));
+            let disk = cluster.master_dir(master);
+            let files = cluster.while_stopped(master, || read_files(disk)).await??;
+            histories.push(tokio::task::block_in_place(|| parse_history(files)));
         }
         match histories.into_iter().collect::<Result<Vec<_>, String>>().and_then(|all| compare(&all)) {
             Ok(last) => return Ok(last),
@@ -58,7 +58,7 @@ pub(super) async fn check(cluster: &Processes, violations: &Violations) -> Resul
 type Files = Vec<(String, Vec<u8>)>;
 
 /// Reads a master's identity, log and checkpoint files. The master must be stopped.
-fn files(disk: &Path) -> std::io::Result<Files> {
+fn read_files(disk: &Path) -> std::io::Result<Files> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(disk)? {
         let entry = entry?;
@@ -71,7 +71,7 @@ fn files(disk: &Path) -> std::io::Result<Files> {
     Ok(files)
 }
 
-fn read(files: Files) -> Result<History, String> {
+fn parse_history(files: Files) -> Result<History, String> {
     let identity = files.iter().find(|(name, _)| name == "cairn-master").ok_or("a master has no log yet")?;
     let cluster = identity::decode(&identity.1)?;
     let mut catalog = Catalog::default();
@@ -130,7 +130,11 @@ fn compare(all: &[History]) -> Result<u64, String> {
     for (master, other) in all.iter().enumerate().skip(1) {
         let names = format!("{} and {}", Participant::Master(0), Participant::Master(master));
         if let Some(index) = first.records.iter().find_map(|(index, record)| {
-            other.records.get(index).is_some_and(|there| there != record && *index <= last).then_some(index)
+            other
+                .records
+                .get(index)
+                .is_some_and(|other_record| other_record != record && *index <= last)
+                .then_some(index)
         }) {
             return Err(format!("{names} have different records under the number {index}"));
         }
@@ -163,8 +167,8 @@ mod tests {
     #[test]
     fn lagging_history_agrees_and_diverged_history_does_not() {
         assert_eq!(compare(&[history(&[5, 6, 7]), history(&[5, 6])]), Ok(3));
-        let said = compare(&[history(&[5, 6, 7]), history(&[5, 9, 7])]).unwrap_err();
-        assert_eq!(said, "master and master2 have different records under the number 3");
+        let output = compare(&[history(&[5, 6, 7]), history(&[5, 9, 7])]).unwrap_err();
+        assert_eq!(output, "master and master2 have different records under the number 3");
         // The difference is now only in the checkpoints.
         let (mut one, mut other) = (history(&[5, 6, 7]), history(&[5, 9, 7]));
         for history in [&mut one, &mut other] {
@@ -173,7 +177,7 @@ mod tests {
             }
             history.records = history.records.split_off(&4);
         }
-        let said = compare(&[one, other]).unwrap_err();
-        assert_eq!(said, "master and master2 have different catalogs after record 4");
+        let output = compare(&[one, other]).unwrap_err();
+        assert_eq!(output, "master and master2 have different catalogs after record 4");
     }
 }

@@ -14,14 +14,14 @@ use rustix::process::Signal;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::arena::clear;
-use super::cluster::Processes;
+use super::cluster::ChaosCluster;
 use super::copies::Copies;
 use super::damage;
 use super::log::Log;
 use super::network::NetworkFault;
 use super::participant::Participant;
 use super::plan::{Fault, Injection};
+use super::run_dir::clear;
 
 /// Interval between checks for daemons that have exited unexpectedly.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -56,7 +56,7 @@ enum Undo {
     StartThrottled(usize, Duration),
     /// Switches a throttled master, which is running if the flag is set, to its other phase. From the given
     /// time on it runs normally.
-    Turn(usize, bool, Instant),
+    ToggleThrottle(usize, bool, Instant),
     Continue(Participant),
     /// Reconnects a vanished machine and resumes its process.
     ReviveMachine(Participant, u64),
@@ -70,12 +70,12 @@ enum Undo {
 pub(super) struct Injector {
     rng: Rng,
     /// A separate stream for throttling phases, because their number depends on the machine's timing.
-    turns: Rng,
+    throttle_rng: Rng,
     active: Vec<(Instant, Undo)>,
     /// Chunkservers whose journals were corrupted, with their volume ids at that time.
     corrupted: Vec<(usize, Option<u64>)>,
     /// All chunkservers whose journals were corrupted during this run.
-    keepers: BTreeSet<usize>,
+    servers_with_corrupt_journal: BTreeSet<usize>,
     /// The mount point of the small file system.
     small: Option<PathBuf>,
     /// The mount points of the masters' disks, if `full-log` is enabled.
@@ -97,10 +97,10 @@ impl Injector {
     ) -> Injector {
         Injector {
             rng: Rng::stream(seed, "damage"),
-            turns: Rng::stream(seed, "turns"),
+            throttle_rng: Rng::stream(seed, "turns"),
             active: Vec::new(),
             corrupted: Vec::new(),
-            keepers: BTreeSet::new(),
+            servers_with_corrupt_journal: BTreeSet::new(),
             small: small.map(Path::to_owned),
             disks: disks.to_vec(),
             copies,
@@ -111,40 +111,41 @@ impl Injector {
 
     /// Injects the scheduled faults for `length`, and reverts those that expire. Longer ones are left to
     /// [`Injector::heal`]. Notifying one of `clients` kills that client.
-    pub(super) async fn chaos(
+    pub(super) async fn inject_for(
         &mut self,
-        cluster: &mut Processes,
+        cluster: &mut ChaosCluster,
         injections: &[Injection],
         length: Duration,
         clients: &[Arc<Notify>],
         log: &mut Log,
     ) -> Result<()> {
         let start = Instant::now();
-        let mut coming = injections.iter().peekable();
+        let mut scheduled = injections.iter().peekable();
         while start.elapsed() < length {
             let now = Instant::now();
             if let Some(i) = self.active.iter().position(|(end, _)| *end <= now) {
                 let (_, undo) = self.active.remove(i);
                 self.undo(cluster, undo, log).await?;
-            } else if let Some(injection) = coming.next_if(|injection| start + injection.at <= now) {
+            } else if let Some(injection) = scheduled.next_if(|injection| start + injection.at <= now) {
                 log.injection(injection)?;
-                let undo = self.injection(cluster, injection, clients, log).await;
+                let undo = self.inject(cluster, injection, clients, log).await;
                 let undo = undo.with_context(|| injection.to_string())?;
                 // Use the planned end time, however long the injection took: a later fault on the same
                 // process relies on it.
-                self.active.push((start + injection.at + injection.lasts, undo));
+                self.active.push((start + injection.at + injection.duration, undo));
             } else {
                 self.copy_disks(cluster).await?;
                 let expected =
-                    [self.down(), self.cloned_master.map(Participant::Master).into_iter().collect()].concat();
-                for party in cluster.exited(&expected) {
+                    [self.down_daemons(), self.cloned_master.map(Participant::Master).into_iter().collect()]
+                        .concat();
+                for participant in cluster.exited(&expected) {
                     // A chunkserver may exit if its disk was unmounted while it was starting.
-                    if !self.lacks_disk(party) || !cluster.found_no_disk(party)? {
-                        bail!("{party} exited unexpectedly");
+                    if !self.lacks_disk(participant) || !cluster.found_no_disk(participant) {
+                        bail!("{participant} exited unexpectedly");
                     }
                 }
                 let ends = self.active.iter().map(|(end, _)| *end);
-                let next = ends.chain(coming.peek().map(|injection| start + injection.at)).min();
+                let next = ends.chain(scheduled.peek().map(|injection| start + injection.at)).min();
                 let wait =
                     next.map_or(POLL_INTERVAL, |next| next.saturating_duration_since(now).min(POLL_INTERVAL));
                 tokio::time::sleep(wait).await;
@@ -154,42 +155,42 @@ impl Injector {
     }
 
     /// Reverts all active faults.
-    pub(super) async fn heal(&mut self, cluster: &mut Processes, log: &mut Log) -> Result<()> {
+    pub(super) async fn heal(&mut self, cluster: &mut ChaosCluster, log: &mut Log) -> Result<()> {
         for (_, undo) in std::mem::take(&mut self.active) {
-            let at_once = match undo {
+            let final_undo = match undo {
                 Undo::SwapOld { behind, .. } => Undo::Continue(behind),
                 Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => {
                     Undo::Start(Participant::Master(master))
                 }
-                Undo::Turn(master, ..) => Undo::Continue(Participant::Master(master)),
+                Undo::ToggleThrottle(master, ..) => Undo::Continue(Participant::Master(master)),
                 undo => undo,
             };
-            self.undo(cluster, at_once, log).await?;
+            self.undo(cluster, final_undo, log).await?;
         }
         cluster.network.heal().await?;
         let Some(master) = self.cloned_master.take() else { return Ok(()) };
-        let counts = if cluster.stop_clone(master).await? { "the clone" } else { "the original" };
-        log.note(&format!("    {} was cloned; {counts} is the voter", Participant::Master(master)))
+        let voter = if cluster.stop_clone(master).await? { "the clone" } else { "the original" };
+        log.record(&format!("    {} was cloned; {voter} is the voter", Participant::Master(master)))
     }
 
     /// Returns the chunkservers that have read a corrupt journal since the last call but kept their volume
     /// id, which violates invariant 31.
-    pub(super) fn undetected_corruption(&mut self, cluster: &Processes) -> Vec<Participant> {
+    pub(super) fn undetected_corruption(&mut self, cluster: &ChaosCluster) -> Vec<Participant> {
         let corrupted = std::mem::take(&mut self.corrupted).into_iter();
-        let same = corrupted.filter(|(server, id)| damage::volume_id(&cluster.disk(*server)) == *id);
-        same.map(|(server, _)| Participant::Server(server)).collect()
+        let unchanged = corrupted.filter(|(server, id)| damage::volume_id(&cluster.disk(*server)) == *id);
+        unchanged.map(|(server, _)| Participant::Server(server)).collect()
     }
 
     /// Returns the chunkservers that may permanently retain files that their corrupt journals no longer
     /// describe.
-    pub(super) fn keepers(&self) -> &BTreeSet<usize> {
-        &self.keepers
+    pub(super) fn servers_with_corrupt_journal(&self) -> &BTreeSet<usize> {
+        &self.servers_with_corrupt_journal
     }
 
     /// Returns the daemons that are down because of a fault.
-    fn down(&self) -> Vec<Participant> {
+    fn down_daemons(&self) -> Vec<Participant> {
         let down = self.active.iter().filter_map(|(_, undo)| match undo {
-            Undo::Start(party) => Some(*party),
+            Undo::Start(participant) => Some(*participant),
             Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => {
                 Some(Participant::Master(*master))
             }
@@ -200,21 +201,24 @@ impl Injector {
 
     /// Returns the masters that are down or stopped because of a fault. A throttled master counts as
     /// available.
-    fn held_masters(&self) -> Vec<Participant> {
-        let held = self.active.iter().filter_map(|(_, undo)| match undo {
-            Undo::Continue(party) | Undo::ReviveMachine(party, _) | Undo::SwapOld { behind: party, .. } => {
-                Some(*party)
-            }
+    fn unavailable_masters(&self) -> Vec<Participant> {
+        let unavailable = self.active.iter().filter_map(|(_, undo)| match undo {
+            Undo::Continue(participant)
+            | Undo::ReviveMachine(participant, _)
+            | Undo::SwapOld { behind: participant, .. } => Some(*participant),
             _ => None,
         });
-        held.chain(self.down()).filter(|party| matches!(party, Participant::Master(_))).collect()
+        unavailable
+            .chain(self.down_daemons())
+            .filter(|participant| matches!(participant, Participant::Master(_)))
+            .collect()
     }
 
     /// Returns the leader if all masters are available. Otherwise losing it could cost the majority.
-    async fn leader(&self, cluster: &Processes, log: &mut Log) -> Result<Option<Participant>> {
-        let leader = if self.held_masters().is_empty() { cluster.leader().await } else { None };
+    async fn leader(&self, cluster: &ChaosCluster, log: &mut Log) -> Result<Option<Participant>> {
+        let leader = if self.unavailable_masters().is_empty() { cluster.leader().await } else { None };
         if leader.is_none() {
-            log.note("    skipped: there is no leader, or a master is already unavailable")?;
+            log.record("    skipped: there is no leader, or a master is already unavailable")?;
         }
         Ok(leader)
     }
@@ -224,22 +228,24 @@ impl Injector {
     pub(super) async fn failovers(&mut self) -> [Vec<Duration>; 2] {
         let mut all = std::mem::take(&mut self.failovers).join_all().await;
         all.sort_unstable();
-        [false, true].map(|vanished| all.iter().filter(|one| one.0 == vanished).map(|one| one.1).collect())
+        [false, true].map(|vanished| {
+            all.iter().filter(|failover| failover.0 == vanished).map(|failover| failover.1).collect()
+        })
     }
 
     /// Takes the leader out with `lose`, and measures how long writes are then unavailable.
     async fn lose_leader<T>(
         &mut self,
-        cluster: &mut Processes,
+        cluster: &mut ChaosCluster,
         vanishes: bool,
-        lose: impl AsyncFnOnce(&mut Processes) -> Result<T>,
+        lose: impl AsyncFnOnce(&mut ChaosCluster) -> Result<T>,
     ) -> Result<T> {
-        let client = cluster.operator();
+        let client = cluster.root_client();
         let root = tokio::time::timeout(POLL_INTERVAL, client.stat("/")).await.ok().and_then(Result::ok);
         // A throttled master may be needed for the majority, which would distort the measurement.
-        let is_fair = !self.active.iter().any(|(_, undo)| matches!(undo, Undo::Turn(..)));
+        let is_measurable = !self.active.iter().any(|(_, undo)| matches!(undo, Undo::ToggleThrottle(..)));
         let lost = lose(cluster).await?;
-        if let Some(mode) = root.map(|root| root.mode).filter(|_| is_fair) {
+        if is_measurable && let Some(mode) = root.map(|root| root.mode) {
             self.failovers.spawn(async move {
                 let died = Instant::now();
                 // An ordinary logged change that has no lasting effect.
@@ -252,13 +258,15 @@ impl Injector {
 
     /// Periodically copies the masters' disks for later rollbacks, skipping masters that a fault currently
     /// affects.
-    async fn copy_disks(&mut self, cluster: &Processes) -> Result<()> {
-        let held = self.held_masters();
+    async fn copy_disks(&mut self, cluster: &ChaosCluster) -> Result<()> {
+        let unavailable = self.unavailable_masters();
         let slow = |master| {
-            self.active.iter().any(|(_, undo)| matches!(undo, Undo::Turn(slow, ..) if *slow == master))
+            self.active
+                .iter()
+                .any(|(_, undo)| matches!(undo, Undo::ToggleThrottle(slow, ..) if *slow == master))
         };
         let free: Vec<usize> = (0..cluster.masters())
-            .filter(|master| !held.contains(&Participant::Master(*master)) && !slow(*master))
+            .filter(|master| !unavailable.contains(&Participant::Master(*master)) && !slow(*master))
             .collect();
         match &mut self.copies {
             Some(copies) => copies.take(cluster, &free).await,
@@ -270,24 +278,28 @@ impl Injector {
     /// disks by then, so none may be lost.
     async fn start_old(
         &mut self,
-        cluster: &mut Processes,
-        (master, age): (usize, Duration),
+        cluster: &mut ChaosCluster,
+        master: usize,
+        age: Duration,
         log: &mut Log,
     ) -> Result<()> {
-        let leader =
-            if self.held_masters().is_empty() { cluster.wait_caught_up_except(master).await } else { None };
-        let back = match (&self.copies, leader) {
-            (Some(copies), Some(_)) => copies.roll_back(master, cluster.log_of(master), age)?,
+        let leader = if self.unavailable_masters().is_empty() {
+            cluster.wait_caught_up_except(master).await
+        } else {
+            None
+        };
+        let copy_age = match (&self.copies, leader) {
+            (Some(copies), Some(_)) => copies.roll_back(master, cluster.master_dir(master), age)?,
             _ => None,
         };
         let name = Participant::Master(master);
-        let disk = match (back, leader) {
-            (Some(back), _) => format!("a copy that is {:.1} s old", back.as_secs_f64()),
+        let disk = match (copy_age, leader) {
+            (Some(copy_age), _) => format!("a copy that is {:.1} s old", copy_age.as_secs_f64()),
             (None, Some(_)) => "its own disk: there is no copy of it yet".to_owned(),
             (None, None) => "its own disk: another master is unavailable or lagging".to_owned(),
         };
-        log.note(&format!("    {name} is back on {disk}"))?;
-        cluster.up(name).await
+        log.record(&format!("    {name} is back on {disk}"))?;
+        cluster.start_daemon(name).await
     }
 
     /// Stops a third master, so that it misses what the leader and `master` commit from now on. Returns the
@@ -295,14 +307,15 @@ impl Injector {
     /// unavailable.
     async fn leave_behind(
         &self,
-        cluster: &mut Processes,
+        cluster: &mut ChaosCluster,
         master: usize,
     ) -> Result<Option<(Participant, Participant)>> {
-        let leader = if self.held_masters().is_empty() { cluster.leader().await } else { None };
+        let leader = if self.unavailable_masters().is_empty() { cluster.leader().await } else { None };
         let Some(leader) = leader.filter(|leader| *leader != Participant::Master(master)) else {
             return Ok(None);
         };
-        let is_third = |party: &Participant| *party != leader && *party != Participant::Master(master);
+        let is_third =
+            |participant: &Participant| *participant != leader && *participant != Participant::Master(master);
         let Some(behind) = (0..cluster.masters()).map(Participant::Master).find(is_third) else {
             return Ok(None);
         };
@@ -310,45 +323,50 @@ impl Injector {
         Ok(Some((leader, behind)))
     }
 
-    fn lacks_disk(&self, party: Participant) -> bool {
-        self.active
-            .iter()
-            .any(|(_, undo)| matches!(undo, Undo::Mount(server) if Participant::Server(*server) == party))
+    fn lacks_disk(&self, participant: Participant) -> bool {
+        self.active.iter().any(
+            |(_, undo)| matches!(undo, Undo::Mount(server) if Participant::Server(*server) == participant),
+        )
     }
 
-    async fn injection(
+    async fn inject(
         &mut self,
-        cluster: &mut Processes,
-        Injection { fault, lasts, .. }: &Injection,
+        cluster: &mut ChaosCluster,
+        Injection { fault, duration, .. }: &Injection,
         clients: &[Arc<Notify>],
         log: &mut Log,
     ) -> Result<Undo> {
         match fault {
-            Fault::Kill(party) => {
-                cluster.down(*party).await?;
-                return Ok(Undo::Start(*party));
+            Fault::Kill(participant) => {
+                cluster.kill_daemon(*participant);
+                return Ok(Undo::Start(*participant));
             }
             Fault::KillLeader => {
                 let Some(leader) = self.leader(cluster, log).await? else { return Ok(Undo::Nothing) };
-                self.lose_leader(cluster, false, async |cluster| cluster.down(leader).await).await?;
+                let kill = async |cluster: &mut ChaosCluster| {
+                    cluster.kill_daemon(leader);
+                    anyhow::Ok(())
+                };
+                self.lose_leader(cluster, false, kill).await?;
                 return Ok(Undo::Start(leader));
             }
             Fault::Vanish => {
                 let Some(leader) = self.leader(cluster, log).await? else { return Ok(Undo::Nothing) };
-                let vanish = async |cluster: &mut Processes| {
-                    let others = cluster.parties().into_iter().chain([Participant::Users]);
-                    let others = others.filter(|party| *party != leader).collect();
-                    let cut = NetworkFault::Cut { some: vec![leader], others, one_way: false };
-                    let number = cluster.network.begin(cut).await?;
+                let vanish = async |cluster: &mut ChaosCluster| {
+                    let receivers = cluster.participants().into_iter().chain([Participant::Users]);
+                    let receivers = receivers.filter(|participant| *participant != leader).collect();
+                    let cut = NetworkFault::Cut { senders: vec![leader], receivers, one_way: false };
+                    let number = cluster.network.add_fault(cut).await?;
                     cluster.signal(leader, Signal::STOP)?;
                     anyhow::Ok(number)
                 };
                 return Ok(Undo::ReviveMachine(leader, self.lose_leader(cluster, true, vanish).await?));
             }
-            Fault::Unreached(by) => {
+            Fault::Unreached(cut_off) => {
                 let Some(leader) = self.leader(cluster, log).await? else { return Ok(Undo::Nothing) };
-                let cut = NetworkFault::Cut { some: vec![leader], others: by.clone(), one_way: false };
-                return Ok(Undo::EndNetworkFault(cluster.network.begin(cut).await?));
+                let cut =
+                    NetworkFault::Cut { senders: vec![leader], receivers: cut_off.clone(), one_way: false };
+                return Ok(Undo::EndNetworkFault(cluster.network.add_fault(cut).await?));
             }
             Fault::OldDisk { master, age, freezes } => {
                 let (master, age) = (*master, *age);
@@ -357,22 +375,23 @@ impl Injector {
                     && cluster.masters() == 3
                     && let Some((leader, behind)) = self.leave_behind(cluster, master).await?
                 {
-                    log.note(&format!("    {leader} is the leader, and {behind} is stopped"))?;
+                    log.record(&format!("    {leader} is the leader, and {behind} is stopped"))?;
                     return Ok(Undo::SwapOld { master, age, leader, behind });
                 }
-                cluster.down(Participant::Master(master)).await?;
+                cluster.kill_daemon(Participant::Master(master));
                 return Ok(Undo::StartOld { master, age });
             }
             Fault::CopiedDisk { master, hangs } => {
                 if *hangs {
-                    self.active.push((Instant::now() + *lasts, Undo::Continue(Participant::Master(*master))));
+                    self.active
+                        .push((Instant::now() + *duration, Undo::Continue(Participant::Master(*master))));
                 }
                 cluster.start_clone(*master, *hangs).await?;
                 self.cloned_master = Some(*master);
             }
             Fault::SlowCopy(master) => {
-                cluster.down(Participant::Master(*master)).await?;
-                return Ok(Undo::StartThrottled(*master, *lasts));
+                cluster.kill_daemon(Participant::Master(*master));
+                return Ok(Undo::StartThrottled(*master, *duration));
             }
             Fault::FullLog => {
                 let is_full = self.active.iter().any(|(_, undo)| matches!(undo, Undo::FreeLog(_)));
@@ -383,13 +402,13 @@ impl Injector {
                 return Ok(Undo::FreeLog(leader));
             }
             Fault::WipeMaster(master) => {
-                cluster.down(Participant::Master(*master)).await?;
-                replace_disk(cluster.log_of(*master))?;
+                cluster.kill_daemon(Participant::Master(*master));
+                replace_disk(cluster.master_dir(*master))?;
                 return Ok(Undo::Start(Participant::Master(*master)));
             }
-            Fault::Pause(party) => {
-                cluster.signal(*party, Signal::STOP)?;
-                return Ok(Undo::Continue(*party));
+            Fault::Pause(participant) => {
+                cluster.signal(*participant, Signal::STOP)?;
+                return Ok(Undo::Continue(*participant));
             }
             Fault::FullDisk(server) => {
                 if let Some(small) = &self.small {
@@ -398,112 +417,118 @@ impl Injector {
                 return Ok(Undo::FreeDisk(*server));
             }
             Fault::Wipe(server) => {
-                cluster.down(Participant::Server(*server)).await?;
+                cluster.kill_daemon(Participant::Server(*server));
                 replace_disk(&cluster.disk(*server))?;
                 return Ok(Undo::Start(Participant::Server(*server)));
             }
             Fault::Unmount(server) => {
-                cluster.volume(*server).take_away()?;
+                cluster.volume(*server).detach()?;
                 return Ok(Undo::Mount(*server));
             }
             Fault::FlipJournal(server) => {
-                cluster.down(Participant::Server(*server)).await?;
+                cluster.kill_daemon(Participant::Server(*server));
                 let disk = cluster.disk(*server);
                 let flipped = tokio::task::block_in_place(|| damage::flip_journal(&disk, &mut self.rng))?;
                 if flipped.is_some() {
                     self.corrupted.push((*server, damage::volume_id(&disk)));
-                    self.keepers.insert(*server);
+                    self.servers_with_corrupt_journal.insert(*server);
                 }
-                tell(flipped.as_slice(), log)?;
+                log_flips(flipped.as_slice(), log)?;
                 return Ok(Undo::Start(Participant::Server(*server)));
             }
             Fault::Flip { server, bits } => {
-                tell(&damage::flip(&cluster.disk(*server), *bits, &mut self.rng)?, log)?;
+                log_flips(&damage::flip(&cluster.disk(*server), *bits, &mut self.rng)?, log)?;
             }
             Fault::Client(user) => clients[*user].notify_one(),
-            Fault::Reset(one, other) => cluster.network.reset(*one, *other),
+            Fault::Reset(failover, other) => cluster.network.reset(*failover, *other),
             Fault::Slow(..) | Fault::Garble(..) | Fault::Cut { .. } => {}
         }
-        let troubles = match fault {
-            Fault::Slow(party, delay) => NetworkFault::Slow(*party, *delay),
-            Fault::Garble(party, of) => NetworkFault::Garbled(*party, *of),
-            Fault::Cut { some, others, one_way } => {
-                NetworkFault::Cut { some: some.clone(), others: others.clone(), one_way: *one_way }
-            }
+        let network_fault = match fault {
+            Fault::Slow(participant, delay) => NetworkFault::Slow(*participant, *delay),
+            Fault::Garble(participant, one_in) => NetworkFault::Garbled(*participant, *one_in),
+            Fault::Cut { senders, receivers, one_way } => NetworkFault::Cut {
+                senders: senders.clone(),
+                receivers: receivers.clone(),
+                one_way: *one_way,
+            },
             _ => return Ok(Undo::Nothing),
         };
-        Ok(Undo::EndNetworkFault(cluster.network.begin(troubles).await?))
+        Ok(Undo::EndNetworkFault(cluster.network.add_fault(network_fault).await?))
     }
 
-    async fn undo(&mut self, cluster: &mut Processes, undo: Undo, log: &mut Log) -> Result<()> {
+    async fn undo(&mut self, cluster: &mut ChaosCluster, undo: Undo, log: &mut Log) -> Result<()> {
         match undo {
             Undo::Nothing => {}
-            Undo::Start(party) => cluster.up(party).await?,
-            Undo::StartOld { master, age } => self.start_old(cluster, (master, age), log).await?,
+            Undo::Start(participant) => cluster.start_daemon(participant).await?,
+            Undo::StartOld { master, age } => self.start_old(cluster, master, age, log).await?,
             Undo::SwapOld { master, age, leader, behind } => {
                 let name = Participant::Master(master);
                 // Without witnesses, no running node would know that the other two masters are outdated.
                 if !cluster.has_witnesses(leader).await {
-                    log.note(&format!("    {name} keeps its disk: too few chunkservers reach {leader}"))?;
+                    log.record(&format!("    {name} keeps its disk: too few chunkservers reach {leader}"))?;
                     return cluster.signal(behind, Signal::CONT);
                 }
                 // The changes acknowledged meanwhile remain on the leader's disk.
                 cluster.signal(leader, Signal::STOP)?;
                 self.active.push((Instant::now() + FROZEN, Undo::Continue(leader)));
-                cluster.down(name).await?;
-                let back = match &self.copies {
-                    Some(copies) => copies.roll_back(master, cluster.log_of(master), age)?,
+                cluster.kill_daemon(name);
+                let copy_age = match &self.copies {
+                    Some(copies) => copies.roll_back(master, cluster.master_dir(master), age)?,
                     None => None,
                 };
-                let back = back.unwrap_or_default().as_secs_f64();
-                log.note(&format!(
-                    "    {name} is back on a copy that is {back:.1} s old, {leader} is stopped"
+                let copy_age = copy_age.unwrap_or_default().as_secs_f64();
+                log.record(&format!(
+                    "    {name} is back on a copy that is {copy_age:.1} s old, {leader} is stopped"
                 ))?;
                 cluster.signal(behind, Signal::CONT)?;
-                cluster.up(name).await?;
+                cluster.start_daemon(name).await?;
             }
-            Undo::StartThrottled(master, lasts) => {
-                cluster.up(Participant::Master(master)).await?;
+            Undo::StartThrottled(master, duration) => {
+                cluster.start_daemon(Participant::Master(master)).await?;
                 let now = Instant::now();
-                self.active.push((now, Undo::Turn(master, true, now + lasts)));
+                self.active.push((now, Undo::ToggleThrottle(master, true, now + duration)));
             }
-            Undo::Turn(master, runs, until) => {
+            Undo::ToggleThrottle(master, is_running, until) => {
                 // Switch between running and stopped.
-                let stands = runs && Instant::now() < until;
-                cluster
-                    .signal(Participant::Master(master), if stands { Signal::STOP } else { Signal::CONT })?;
+                let should_stop = is_running && Instant::now() < until;
+                cluster.signal(
+                    Participant::Master(master),
+                    if should_stop { Signal::STOP } else { Signal::CONT },
+                )?;
                 if Instant::now() < until {
-                    let pause =
-                        Duration::from_millis(1 + self.turns.below(THROTTLE_MS[usize::from(!stands)]));
-                    self.active.push((Instant::now() + pause, Undo::Turn(master, !runs, until)));
+                    let pause = Duration::from_millis(
+                        1 + self.throttle_rng.below(THROTTLE_MS[usize::from(!should_stop)]),
+                    );
+                    self.active
+                        .push((Instant::now() + pause, Undo::ToggleThrottle(master, !is_running, until)));
                 }
             }
-            Undo::Continue(party) => cluster.signal(party, Signal::CONT)?,
-            Undo::ReviveMachine(party, cut) => {
-                cluster.signal(party, Signal::CONT)?;
-                cluster.network.end(cut).await?;
+            Undo::Continue(participant) => cluster.signal(participant, Signal::CONT)?,
+            Undo::ReviveMachine(participant, cut) => {
+                cluster.signal(participant, Signal::CONT)?;
+                cluster.network.remove_fault(cut).await?;
             }
             Undo::FreeLog(master) => {
                 damage::free(self.disks.get(master).context("the master has no small disk")?)?
             }
-            Undo::EndNetworkFault(number) => cluster.network.end(number).await?,
+            Undo::EndNetworkFault(number) => cluster.network.remove_fault(number).await?,
             Undo::Mount(server) => {
-                let strange = cluster.volume(server).put_back()?;
-                let party = Participant::Server(server);
-                if let Some(path) = strange.first() {
-                    bail!("{party} wrote {} while its disk was unmounted", path.display());
+                let stray_files = cluster.volume(server).reattach()?;
+                let participant = Participant::Server(server);
+                if let Some(path) = stray_files.first() {
+                    bail!("{participant} wrote {} while its disk was unmounted", path.display());
                 }
                 // A volume that went out of service stays so until its server is restarted.
-                cluster.down(party).await?;
-                cluster.up(party).await?;
+                cluster.kill_daemon(participant);
+                cluster.start_daemon(participant).await?;
             }
             Undo::FreeDisk(server) => {
                 if let Some(small) = &self.small {
                     damage::free(small)?;
                 }
                 // A volume that had an error stays out of service until its server is restarted.
-                cluster.down(Participant::Server(server)).await?;
-                cluster.up(Participant::Server(server)).await?;
+                cluster.kill_daemon(Participant::Server(server));
+                cluster.start_daemon(Participant::Server(server)).await?;
             }
         }
         Ok(())
@@ -511,20 +536,21 @@ impl Injector {
 }
 
 /// Records the flipped bits in `events.log`.
-fn tell(flipped: &[String], log: &mut Log) -> Result<()> {
+fn log_flips(flipped: &[String], log: &mut Log) -> Result<()> {
     if flipped.is_empty() {
-        return log.note("    no data to corrupt");
+        return log.record("    no data to corrupt");
     }
-    flipped.iter().try_for_each(|what| log.note(&format!("    flipped {what}")))
+    flipped.iter().try_for_each(|description| log.record(&format!("    flipped {description}")))
 }
 
 /// Empties a directory except for the credentials of a secure cluster, which an operator would put on the new
 /// disk.
 fn replace_disk(directory: &Path) -> Result<()> {
-    let kept = [CA_FILE, IDENTITY].map(|name| directory.join(name));
-    let kept: Vec<_> = kept.into_iter().filter_map(|file| Some((std::fs::read(&file).ok()?, file))).collect();
+    let credentials = [CA_FILE, IDENTITY].map(|name| directory.join(name));
+    let credentials: Vec<_> =
+        credentials.into_iter().filter_map(|file| Some((std::fs::read(&file).ok()?, file))).collect();
     clear(directory)?;
-    for (bytes, file) in kept {
+    for (bytes, file) in credentials {
         std::fs::write(&file, bytes)?;
         std::fs::set_permissions(&file, Permissions::from_mode(0o600))?;
     }

@@ -25,13 +25,13 @@ impl Log {
         Ok(Log { out, file, start: Instant::now(), injections: BTreeMap::new() })
     }
 
-    pub(super) fn say(&mut self, text: &str) -> Result<()> {
-        self.note(text)?;
-        self.out.say(&self.stamped(text))
+    pub(super) fn announce(&mut self, text: &str) -> Result<()> {
+        self.record(text)?;
+        self.out.print_text(&self.stamped(text))
     }
 
     /// Writes a line to `events.log` only.
-    pub(super) fn note(&mut self, text: &str) -> Result<()> {
+    pub(super) fn record(&mut self, text: &str) -> Result<()> {
         let line = self.stamped(text);
         Ok(writeln!(self.file, "{line}")?)
     }
@@ -42,7 +42,7 @@ impl Log {
 
     pub(super) fn injection(&mut self, injection: &Injection) -> Result<()> {
         *self.injections.entry(injection.fault.kind()).or_default() += 1;
-        self.say(&format!("  {injection}"))
+        self.announce(&format!("  {injection}"))
     }
 
     /// Returns the seconds since the run began.

@@ -5,7 +5,6 @@
 //! A run is a series of rounds. In each, the workloads run while faults are injected. All faults are then
 //! healed, and the cluster must converge.
 
-mod arena;
 mod check;
 mod cluster;
 mod copies;
@@ -19,6 +18,7 @@ mod network;
 mod participant;
 mod plan;
 mod report;
+mod run_dir;
 mod sockets;
 mod stripes;
 mod switch;
@@ -37,28 +37,29 @@ use tokio::signal::unix::{SignalKind, signal};
 use workload::generate::Habits;
 use workload::violation::Violations;
 
-use self::arena::RunDir;
-use self::cluster::Processes;
+use self::cluster::{ChaosCluster, StorageSetup};
 use self::copies::Copies;
 use self::injection::Injector;
 use self::log::Log;
 use self::namespaces::Isolation;
-pub(crate) use self::namespaces::{NetworkArg, Reentry};
 use self::participant::Participant;
-pub(crate) use self::plan::Kind;
 use self::plan::RoundConfig;
 use self::report::Report;
+use self::run_dir::RunDir;
 use self::switch::Switch;
 use self::transport::Transport;
-use self::workloads::archive::ColdWorkload;
+use self::workloads::cold_files::ColdWorkload;
 use self::workloads::editors::{EDITORS, EditedFiles, Editors};
 use self::workloads::fill_up::FillWorkload;
-use self::workloads::mounts::{Hosts, Work};
-use self::workloads::shared_dir::{Record, SharedDirWorkload};
+use self::workloads::mounts::{MountHistory, MountWorkload};
+use self::workloads::shared_dir::{SharedDirHistory, SharedDirWorkload};
 use self::workloads::team::Round;
 use self::workloads::users::{FileWorkload, USERS, User};
 use self::workloads::writers::{Logs, WRITERS, Writers};
 use crate::args::ChaosArgs;
+
+pub(crate) use self::namespaces::{NetworkArg, Reentry};
+pub(crate) use self::plan::Kind;
 
 /// Duration of fault injection in one round.
 const ROUND: Duration = Duration::from_secs(25);
@@ -76,43 +77,43 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
     if !(args.minutes > 0.0 && args.minutes <= 24.0 * 60.0) {
         return Err(usage("--minutes must be greater than 0 and at most 1440"));
     }
-    let Some(enclosure) = namespaces::enter(args.network, &args.told).await? else { return Ok(()) };
-    if args.mount && !enclosure.mounts {
+    let Some(isolation) = namespaces::enter(args.network, &args.reentry).await? else { return Ok(()) };
+    if args.mount && !isolation.mounts {
         return Err(usage("--mount needs a mount namespace: run this as root"));
     }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut arena = RunDir::new(args.dir.as_deref(), enclosure.mounts)?;
-    let mut log = Log::new(out, arena.dir())?;
+    let mut run_dir = RunDir::new(args.dir.as_deref(), isolation.mounts)?;
+    let mut log = Log::new(out, run_dir.dir())?;
     let mut cluster = None;
-    let told = tokio::select! {
+    let outcome = tokio::select! {
         biased;
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
-        told = run_cluster(&args, &enclosure, &mut arena, &mut log, &mut cluster) => Some(told),
+        outcome = run_cluster(&args, &isolation, &mut run_dir, &mut log, &mut cluster) => Some(outcome),
     };
     // Stop all writers before the directories are removed.
     if let Some(cluster) = &mut cluster {
-        cluster.kill_all().await?;
+        cluster.kill_all();
     }
-    let Some(told) = told else {
+    let Some(outcome) = outcome else {
         return Err(Exit::Failed.because("interrupted"));
     };
-    if args.keep || !told.as_ref().is_ok_and(Report::is_clean) {
-        arena.keep();
+    if args.keep || !outcome.as_ref().is_ok_and(Report::is_clean) {
+        run_dir.keep();
     }
-    let kept = format!("directories and logs are kept in {}", arena.dir().display());
-    let report = told.map_err(|error| error.context(kept.clone()))?;
-    out.result(&report.text(&log), &report.json(args.seed, &log))?;
+    let kept_notice = format!("directories and logs are kept in {}", run_dir.dir().display());
+    let report = outcome.map_err(|error| error.context(kept_notice.clone()))?;
+    out.print_result(&report.text(&log), &report.json(args.seed, &log))?;
     if report.is_clean() {
         return Ok(());
     }
-    let again = format!("{kept}; to repeat the run: {}", command(&args, report.network));
-    Err(Exit::Failed.because(again))
+    let message = format!("{kept_notice}; to repeat the run: {}", command_line(&args, report.network));
+    Err(Exit::Failed.because(message))
 }
 
 /// Returns the command line that selects the same faults. Their timing still depends on the machine.
-fn command(args: &ChaosArgs, network: &str) -> String {
+fn command_line(args: &ChaosArgs, network: &str) -> String {
     let mut text = format!(
         "cairn chaos --minutes {} --seed {} --chunkservers {} --network {network}",
         args.minutes, args.seed, args.chunkservers
@@ -121,7 +122,7 @@ fn command(args: &ChaosArgs, network: &str) -> String {
         text.push_str(&format!(" --masters {}", args.masters));
     }
     for (is_given, flag) in
-        [(args.closed, " --secure"), (args.fill_up, " --fill-up"), (args.mount, " --mount")]
+        [(args.secure, " --secure"), (args.fill_up, " --fill-up"), (args.mount, " --mount")]
     {
         text.extend(is_given.then_some(flag));
     }
@@ -134,58 +135,56 @@ fn command(args: &ChaosArgs, network: &str) -> String {
 
 async fn run_cluster(
     args: &ChaosArgs,
-    enclosure: &Isolation,
-    arena: &mut RunDir,
+    isolation: &Isolation,
+    run_dir: &mut RunDir,
     log: &mut Log,
-    cluster: &mut Option<Processes>,
+    cluster: &mut Option<ChaosCluster>,
 ) -> Result<Report> {
-    let (mut kinds, left_out) = plan::kinds(&args.faults, args.masters, args.fill_up);
+    let (mut kinds, skipped_notices) = plan::kinds(&args.faults, args.masters, args.fill_up);
     if args.fill_up {
-        arena
+        run_dir
             .mount_small_disks(args.chunkservers)
             .map_err(|error| usage(format!("--fill-up needs small disks: {error}")))?;
     }
-    let wires = wires(enclosure, args, arena).await?;
-    let network = wires.name();
-    log.say(&format!("{} in {}", command(args, network), arena.dir().display()))?;
-    if let Some(why) = &enclosure.denied {
-        log.say(&format!("proxies on loopback: network namespaces are not permitted ({why})"))?;
+    let transport = build_transport(isolation, args, run_dir).await?;
+    let network = transport.name();
+    log.announce(&format!("{} in {}", command_line(args, network), run_dir.dir().display()))?;
+    if let Some(reason) = &isolation.denied {
+        log.announce(&format!("proxies on loopback: network namespaces are not permitted ({reason})"))?;
     }
-    left_out.iter().try_for_each(|line| log.say(line))?;
-    let small = small(&kinds, arena, log)?;
-    let disks = disks(&mut kinds, args.masters, arena, log)?;
+    skipped_notices.iter().try_for_each(|line| log.announce(line))?;
+    let small = mount_small_disk(&kinds, run_dir, log)?;
+    let disks = mount_master_disks(&mut kinds, args.masters, run_dir, log)?;
     let log_bytes = if kinds.contains(&Kind::SlowCopy) { SMALL_LOG_BYTES } else { LOG_BYTES };
-    let copies = kinds.contains(&Kind::OldDisk).then(|| Copies::new(arena.dir().join("copies")));
+    let copies = kinds.contains(&Kind::OldDisk).then(|| Copies::new(run_dir.dir().join("copies")));
     let restores = Rng::stream(args.seed, "trash").chance(1, 2);
     let undelete = UNDELETE[usize::from(restores)];
     let undelete_ms = undelete.as_millis() as u64;
-    let started = Processes::start(
-        arena,
-        wires,
-        (small.as_deref(), &disks),
-        (args.masters, args.chunkservers, args.closed),
-        args.seed,
-        (undelete_ms, log_bytes),
-    );
-    let cluster = cluster.insert(started.await?);
+    let storage = StorageSetup { small_disk: small.as_deref(), master_disks: &disks, undelete_ms, log_bytes };
+    let cluster = cluster.insert(ChaosCluster::start(run_dir, transport, args, storage).await?);
     let servers = usize::from(args.chunkservers);
     let length = ROUND.min(Duration::from_secs_f64(args.minutes * 60.0));
-    let (users, small_disk) = (USERS + WRITERS + EDITORS, small.as_ref().map(|_| servers - 1));
+    let users = USERS + WRITERS + EDITORS;
+    let small_disk = small.as_ref().map(|_| servers - 1);
     let masters = usize::from(args.masters);
-    let stage = RoundConfig { kinds, masters, servers, users, small: small_disk, length };
+    let round_config = RoundConfig { kinds, masters, servers, users, small: small_disk, length };
     let mut chaos = ChaosRun {
         args,
-        stage,
+        round_config,
         habits: workloads::users::habits(args.seed, args.chunkservers, restores),
         injector: Injector::new(args.seed, small.as_deref(), &disks, copies),
-        hoard: if args.fill_up { Some(FillWorkload::new(cluster.entry(), args.seed).await?) } else { None },
-        archive: None,
+        fill_workload: if args.fill_up {
+            Some(FillWorkload::new(cluster.access(), args.seed).await?)
+        } else {
+            None
+        },
+        cold_workload: None,
         users: Vec::new(),
         logs: Vec::new(),
         edited_files: Vec::new(),
         shared_history: None,
-        places: args.mount.then(|| arena.dir().to_owned()),
-        worked: None,
+        mount_parent: args.mount.then(|| run_dir.dir().to_owned()),
+        mount_history: None,
         violations: Violations::default(),
         report: Report { network, ..Report::default() },
         log,
@@ -199,43 +198,49 @@ async fn run_cluster(
 
 /// Builds the transport under the proxies: a virtual switch if there are network namespaces, or else
 /// loopback.
-async fn wires(enclosure: &Isolation, args: &ChaosArgs, arena: &mut RunDir) -> Result<Transport> {
-    if !enclosure.network {
+async fn build_transport(isolation: &Isolation, args: &ChaosArgs, run_dir: &mut RunDir) -> Result<Transport> {
+    if !isolation.network {
         return Ok(Transport::Loopback);
     }
-    let mut parties = vec![Participant::Users];
+    let mut participants = vec![Participant::Users];
     // Add a spare machine for the clone of a master.
-    parties.extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Participant::Master));
-    parties.extend((0..usize::from(args.chunkservers)).map(Participant::Server));
-    Ok(Transport::Switch(Switch::build(&arena.mount_names()?, parties).await?))
+    participants
+        .extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Participant::Master));
+    participants.extend((0..usize::from(args.chunkservers)).map(Participant::Server));
+    Ok(Transport::Switch(Switch::build(&run_dir.mount_namespaces_dir()?, participants).await?))
 }
 
 /// Mounts the small file system if a fault needs it.
-fn small(kinds: &[Kind], arena: &mut RunDir, log: &mut Log) -> Result<Option<PathBuf>> {
+fn mount_small_disk(kinds: &[Kind], run_dir: &mut RunDir, log: &mut Log) -> Result<Option<PathBuf>> {
     if !kinds.contains(&Kind::FullDisk) {
         return Ok(None);
     }
-    match arena.mount_small() {
-        Ok(place) => Ok(Some(place)),
+    match run_dir.mount_small() {
+        Ok(mount_point) => Ok(Some(mount_point)),
         Err(error) => {
-            log.say(&format!("no full disks: mounting a small file system is not permitted ({error})"))?;
+            log.announce(&format!("no full disks: mounting a small file system is not permitted ({error})"))?;
             Ok(None)
         }
     }
 }
 
 /// Mounts a small file system for each master if the `full-log` fault is enabled.
-fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut RunDir, log: &mut Log) -> Result<Vec<PathBuf>> {
+fn mount_master_disks(
+    kinds: &mut Vec<Kind>,
+    masters: u16,
+    run_dir: &mut RunDir,
+    log: &mut Log,
+) -> Result<Vec<PathBuf>> {
     if !kinds.contains(&Kind::FullLog) {
         return Ok(Vec::new());
     }
     let mounted =
-        (0..usize::from(masters)).map(|master| arena.mount_log(&Participant::Master(master).to_string()));
+        (0..usize::from(masters)).map(|master| run_dir.mount_log(&Participant::Master(master).to_string()));
     match mounted.collect() {
         Ok(disks) => Ok(disks),
         Err(error) => {
             kinds.retain(|kind| *kind != Kind::FullLog);
-            log.say(&format!(
+            log.announce(&format!(
                 "no full disks of masters: mounting a small file system is not permitted ({error})"
             ))?;
             Ok(Vec::new())
@@ -246,23 +251,23 @@ fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut RunDir, log: &mut Log)
 /// The state of a chaos run, apart from the daemons.
 struct ChaosRun<'a> {
     args: &'a ChaosArgs,
-    stage: RoundConfig,
+    round_config: RoundConfig,
     habits: Habits,
     injector: Injector,
     /// The workload of `--fill-up`, which replaces all others.
-    hoard: Option<FillWorkload>,
+    fill_workload: Option<FillWorkload>,
     /// The cold-file workload, if the cluster can erasure-code.
-    archive: Option<ColdWorkload>,
+    cold_workload: Option<ColdWorkload>,
     users: Vec<User>,
     /// The append logs of each round, retained as long as that round's users.
     logs: Vec<Logs>,
     /// The overwritten files of each round, retained likewise.
     edited_files: Vec<EditedFiles>,
     /// The last round's history of the shared directory, until it is checked.
-    shared_history: Option<Record>,
+    shared_history: Option<SharedDirHistory>,
     /// The parent directory of the mounts, if `--mount` is given.
-    places: Option<PathBuf>,
-    worked: Option<Work>,
+    mount_parent: Option<PathBuf>,
+    mount_history: Option<MountHistory>,
     violations: Violations,
     report: Report,
     log: &'a mut Log,
@@ -270,17 +275,17 @@ struct ChaosRun<'a> {
 
 impl ChaosRun<'_> {
     /// Runs rounds until the time is up, then kills and restarts all daemons at once.
-    async fn run_rounds(&mut self, cluster: &mut Processes) -> Result<()> {
-        if self.hoard.is_none() {
-            self.archive = ColdWorkload::new(cluster, self.args.seed).await?;
+    async fn run_rounds(&mut self, cluster: &mut ChaosCluster) -> Result<()> {
+        if self.fill_workload.is_none() {
+            self.cold_workload = ColdWorkload::new(cluster, self.args.seed).await?;
         }
         let end = self.log.seconds() + self.args.minutes * 60.0;
         while self.log.seconds() < end && !self.violations.any() {
-            match self.hoard.take() {
-                Some(hoard) => self.fill_up(cluster, hoard).await?,
+            match self.fill_workload.take() {
+                Some(fill_workload) => self.fill_up(cluster, fill_workload).await?,
                 None => self.round(cluster).await?,
             }
-            self.settle(cluster).await?;
+            self.converge_and_check(cluster).await?;
             if self.users.len() > RETAINED_ROUNDS * USERS {
                 self.delete(cluster, USERS).await;
             }
@@ -288,119 +293,130 @@ impl ChaosRun<'_> {
         if self.violations.any() {
             return Ok(());
         }
-        self.log.say("kill -9 all daemons at once")?;
-        cluster.kill_all().await?;
-        for party in cluster.parties() {
-            cluster.up(party).await?;
+        self.log.announce("kill -9 all daemons at once")?;
+        cluster.kill_all();
+        for participant in cluster.participants() {
+            cluster.start_daemon(participant).await?;
         }
-        self.settle(cluster).await
+        self.converge_and_check(cluster).await
     }
 
     /// Runs new workloads while injecting faults, then heals the faults.
-    async fn round(&mut self, cluster: &mut Processes) -> Result<()> {
-        let (round, seed) = (self.report.rounds, self.args.seed);
-        let injections = self.stage.draw(&mut Rng::stream(seed, &format!("round {round}")));
-        self.log.say(&format!("round {round}"))?;
+    async fn round(&mut self, cluster: &mut ChaosCluster) -> Result<()> {
+        let round = self.report.rounds;
+        let seed = self.args.seed;
+        let injections = self.round_config.draw(&mut Rng::stream(seed, &format!("round {round}")));
+        self.log.announce(&format!("round {round}"))?;
         let (habits, violations) = (&self.habits, &self.violations);
-        let round = Round { entry: cluster.entry(), seed, number: round, habits, violations };
-        let hosts = match &self.places {
-            Some(at) => Some(Hosts::start(&round, at).await?),
+        let round = Round { access: cluster.access(), seed, number: round, habits, violations };
+        let mounts = match &self.mount_parent {
+            Some(parent) => Some(MountWorkload::start(&round, parent).await?),
             None => None,
         };
-        let crowd = FileWorkload::start(&round);
-        let meeting = SharedDirWorkload::start(&round).await;
+        let file_workload = FileWorkload::start(&round);
+        let shared_dir = SharedDirWorkload::start(&round).await;
         let writers = Writers::start(&round);
         let editors = Editors::start(&round).await;
-        let (end, violations) = (Instant::now() + self.stage.length, self.violations.clone());
-        let archiving =
-            self.archive.take().map(|archive| tokio::spawn(archive.run_with_faults(end, violations)));
+        let end = Instant::now() + self.round_config.length;
+        let violations = self.violations.clone();
+        let cold_task = self
+            .cold_workload
+            .take()
+            .map(|cold_workload| tokio::spawn(cold_workload.run_with_faults(end, violations)));
         self.report.rounds += 1;
-        let clients = [&crowd.killers[..], writers.killers(), editors.killers()].concat();
-        let struck = self.injector.chaos(cluster, &injections, self.stage.length, &clients, self.log).await;
+        let clients =
+            [&file_workload.kill_switches[..], writers.kill_switches(), editors.kill_switches()].concat();
+        let injected = self
+            .injector
+            .inject_for(cluster, &injections, self.round_config.length, &clients, self.log)
+            .await;
         let healed = self.injector.heal(cluster, self.log).await;
-        self.log.say("healed")?;
+        self.log.announce("healed")?;
         // A client keeps an abandoned upload alive for as long as it exists, so drop the clients here.
-        let (users, figures) = crowd.stop_users(&self.violations).await;
+        let (users, stats) = file_workload.stop_users(&self.violations).await;
         self.users.extend(users);
-        self.shared_history = Some(meeting.stop(&self.violations).await);
-        self.report.figures.add(figures);
+        self.shared_history = Some(shared_dir.stop(&self.violations).await);
+        self.report.stats.add(stats);
         let (logs, records) = writers.stop(&self.violations).await;
         self.logs.push(logs);
         self.report.records.add(records);
         let (edited, edits) = editors.stop(&self.violations).await;
         self.edited_files.push(edited);
         self.report.edits.add(edits);
-        if let Some(archiving) = archiving {
-            self.archive = Some(archiving.await?);
+        if let Some(cold_task) = cold_task {
+            self.cold_workload = Some(cold_task.await?);
         }
-        if let Some(hosts) = hosts {
-            self.worked = Some(hosts.stop().await);
+        if let Some(mounts) = mounts {
+            self.mount_history = Some(mounts.stop().await);
         }
-        struck.and(healed)
+        injected.and(healed)
     }
 
     /// Runs a round in which the cluster is repeatedly filled.
-    async fn fill_up(&mut self, cluster: &mut Processes, hoard: FillWorkload) -> Result<()> {
+    async fn fill_up(&mut self, cluster: &mut ChaosCluster, fill_workload: FillWorkload) -> Result<()> {
         let round = format!("round {}", self.report.rounds);
-        let injections = self.stage.draw(&mut Rng::stream(self.args.seed, &round));
-        self.log.say(&round)?;
+        let injections = self.round_config.draw(&mut Rng::stream(self.args.seed, &round));
+        self.log.announce(&round)?;
         self.report.rounds += 1;
-        let hoarding = tokio::spawn(hoard.run_with_faults(Instant::now() + self.stage.length));
-        self.injector.chaos(cluster, &injections, self.stage.length, &[], self.log).await?;
+        let filling = tokio::spawn(fill_workload.run_with_faults(Instant::now() + self.round_config.length));
+        self.injector.inject_for(cluster, &injections, self.round_config.length, &[], self.log).await?;
         self.injector.heal(cluster, self.log).await?;
-        self.log.say("healed")?;
-        let told = self.hoard.insert(hoarding.await?).run_without_faults(&self.violations).await;
-        self.log.say(&told)
+        self.log.announce("healed")?;
+        let summary = self.fill_workload.insert(filling.await?).run_without_faults(&self.violations).await;
+        self.log.announce(&summary)
     }
 
     /// Checks that the cluster converges and matches the responses that the users received.
-    async fn settle(&mut self, cluster: &Processes) -> Result<()> {
+    async fn converge_and_check(&mut self, cluster: &ChaosCluster) -> Result<()> {
         if self.violations.any() {
             return Ok(());
         }
         let start = Instant::now();
-        let mut checked = check::whole(cluster, start, &mut self.users, &self.violations).await;
+        let mut checked = check::verify_cluster(cluster, start, &mut self.users, &self.violations).await;
         for logs in &self.logs {
-            let (more, records) = logs.check(cluster, start, &self.violations).await;
-            checked.add(more);
+            let (more_stats, records) = logs.check(cluster, start, &self.violations).await;
+            checked.add(more_stats);
             self.report.records.found += records;
         }
         for edited in &mut self.edited_files {
-            let (more, files) = edited.check(cluster, start, &self.violations).await;
-            checked.add(more);
+            let (more_stats, files) = edited.check(cluster, start, &self.violations).await;
+            checked.add(more_stats);
             self.report.edits.checked += files;
         }
-        if let Some(hoard) = &self.hoard {
-            checked.add(hoard.check(cluster, start, &self.violations).await);
+        if let Some(fill_workload) = &self.fill_workload {
+            checked.add(fill_workload.check(cluster, start, &self.violations).await);
         }
-        if let Some(archive) = self.archive.as_mut().filter(|_| !self.violations.any()) {
-            checked.add(archive.check(cluster, start, &self.violations).await);
+        if let Some(cold_workload) = &mut self.cold_workload
+            && !self.violations.any()
+        {
+            checked.add(cold_workload.check(cluster, start, &self.violations).await);
         }
         self.report.checked.add(checked);
         if let Some(shared_history) = self.shared_history.take() {
-            self.report.ordered += shared_history.judge(&cluster.client(), &self.violations).await;
+            self.report.linearized_calls += shared_history.verify(&cluster.client(), &self.violations).await;
         }
-        if let Some(work) = self.worked.take() {
-            self.log.say(&work.judge(&cluster.client()).await)?;
+        if let Some(history) = self.mount_history.take() {
+            self.log.announce(&history.verify(&cluster.client()).await)?;
         }
-        for party in self.injector.undetected_corruption(cluster) {
-            self.violations.add("journals", format!("{party} read a corrupt journal and did not detect it"));
+        for participant in self.injector.undetected_corruption(cluster) {
+            self.violations
+                .add("journals", format!("{participant} read a corrupt journal and did not detect it"));
         }
         if cluster.masters() > 1 && !self.violations.any() {
             let last = histories::check(cluster, &self.violations).await?;
-            self.log.note(&format!("all masters agree up to record {last}"))?;
+            self.log.record(&format!("all masters agree up to record {last}"))?;
         }
         if self.violations.any() {
             return Ok(());
         }
-        self.log.say(&format!(
+        self.log.announce(&format!(
             "converged after {:.1} s: {} files, {} replicas of chunks, every byte as acknowledged",
-            checked.after, checked.files, checked.replicas
+            checked.convergence_seconds, checked.files, checked.replicas
         ))
     }
 
     /// Deletes the files of the first `count` users, and the logs and overwritten files of their rounds.
-    async fn delete(&mut self, cluster: &Processes, count: usize) {
+    async fn delete(&mut self, cluster: &ChaosCluster, count: usize) {
         let client = cluster.client();
         for mut user in self.users.drain(..count) {
             check::delete_home(&client, &mut user, &self.violations).await;
@@ -414,18 +430,24 @@ impl ChaosRun<'_> {
     }
 
     /// Deletes everything, then checks that no data remains and that every daemon shuts down cleanly.
-    async fn end(&mut self, cluster: &mut Processes, undelete: Duration) -> Result<()> {
+    async fn end(&mut self, cluster: &mut ChaosCluster, undelete: Duration) -> Result<()> {
         if !self.violations.any() {
-            self.log.say("deleting everything and checking for leaks")?;
+            self.log.announce("deleting everything and checking for leaks")?;
             self.delete(cluster, self.users.len()).await;
-            if let Some(hoard) = self.hoard.take() {
-                hoard.delete(&self.violations).await;
+            if let Some(fill_workload) = self.fill_workload.take() {
+                fill_workload.delete(&self.violations).await;
             }
-            if let Some(archive) = &mut self.archive {
-                archive.delete(&cluster.client(), &self.violations).await;
+            if let Some(cold_workload) = &mut self.cold_workload {
+                cold_workload.delete(&cluster.client(), &self.violations).await;
             }
             check::delete_parts(&cluster.client(), &self.violations).await;
-            check::empty(cluster, undelete, self.injector.keepers(), &self.violations).await;
+            check::verify_no_leaks(
+                cluster,
+                undelete,
+                self.injector.servers_with_corrupt_journal(),
+                &self.violations,
+            )
+            .await;
         }
         if !self.violations.any()
             && let Err(text) = cluster.shut_down().await
@@ -433,10 +455,10 @@ impl ChaosRun<'_> {
             self.violations.add("shutdown", text);
         }
         [self.report.failovers, self.report.vanished] = self.injector.failovers().await;
-        self.report.cold = self.archive.as_ref().map(|archive| archive.figures);
+        self.report.cold = self.cold_workload.as_ref().map(|cold_workload| cold_workload.stats);
         self.report.violations = self.violations.take();
         for violation in &self.report.violations {
-            self.log.note(&format!("VIOLATION {violation}"))?;
+            self.log.record(&format!("VIOLATION {violation}"))?;
         }
         Ok(())
     }

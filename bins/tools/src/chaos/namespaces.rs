@@ -13,8 +13,8 @@ use anyhow::{Context, Result, bail};
 use cairn_common::exit::usage;
 use clap::{Args, ValueEnum};
 
-use super::arena::RunDir;
 use super::participant::Participant;
+use super::run_dir::RunDir;
 use super::switch::Switch;
 
 /// How network partitions are implemented.
@@ -59,21 +59,21 @@ const AS_ROOT: &[&str] = &["--user", "--map-root-user"];
 
 /// Re-executes this process in private namespaces. Returns once inside them, or if they are not permitted.
 /// Returns `None` after a successful probe run.
-pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<Isolation>> {
-    if let Some(outside) = &told.outside {
-        let enclosure = Isolation::seen_from(outside, told.denied.clone())?;
-        if told.trial {
-            probe(&enclosure).await?;
+pub(super) async fn enter(wanted: NetworkArg, reentry: &Reentry) -> Result<Option<Isolation>> {
+    if let Some(outside) = &reentry.outside {
+        let isolation = Isolation::seen_from(outside, reentry.denied.clone())?;
+        if reentry.trial {
+            probe(&isolation).await?;
             return Ok(None);
         }
-        return Ok(Some(enclosure));
+        return Ok(Some(isolation));
     }
     let mut denied = None;
     if wanted != NetworkArg::Proxies {
         match permitted(MOUNTS_AND_NETWORK).await {
             Ok(flags) => return Err(reexec(&flags, None)),
-            Err(why) if wanted == NetworkArg::Namespaces => return Err(refusal(&format!("{why:#}"))),
-            Err(why) => denied = Some(format!("{why:#}")),
+            Err(reason) if wanted == NetworkArg::Namespaces => return Err(refusal(&format!("{reason:#}"))),
+            Err(reason) => denied = Some(format!("{reason:#}")),
         }
     }
     match permitted(MOUNTS).await {
@@ -82,9 +82,9 @@ pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<I
     }
 }
 
-fn refusal(why: &str) -> anyhow::Error {
+fn refusal(reason: &str) -> anyhow::Error {
     usage(format!(
-        "network namespaces are not permitted here ({why}): install iproute2 and util-linux, and \
+        "network namespaces are not permitted here ({reason}): install iproute2 and util-linux, and \
             run as root or permit unprivileged user namespaces; or use --network proxies"
     ))
 }
@@ -113,23 +113,23 @@ async fn permitted(kinds: &[&'static str]) -> Result<Vec<&'static str>> {
     match attempt(&plain).await {
         Ok(()) => Ok(plain),
         // Root in a container may lack a capability that it would have in a user namespace.
-        Err(why) => attempt(&as_root).await.map(|()| as_root).map_err(|_| why),
+        Err(reason) => attempt(&as_root).await.map(|()| as_root).map_err(|_| reason),
     }
 }
 
 async fn attempt(flags: &[&str]) -> Result<()> {
-    let mut trial = again(flags)?;
+    let mut trial = unshare_command(flags)?;
     trial.args(["chaos", "--trial", "--outside", &outside()?]);
     trial.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     run(trial.into()).await
 }
 
-async fn probe(enclosure: &Isolation) -> Result<()> {
-    let mut arena = RunDir::new(None, enclosure.mounts)?;
-    arena.mount_small()?;
-    if enclosure.network {
-        let parties = vec![Participant::Users, Participant::Master(0)];
-        let switch = Switch::build(&arena.mount_names()?, parties).await?;
+async fn probe(isolation: &Isolation) -> Result<()> {
+    let mut run_dir = RunDir::new(None, isolation.mounts)?;
+    run_dir.mount_small()?;
+    if isolation.network {
+        let participants = vec![Participant::Users, Participant::Master(0)];
+        let switch = Switch::build(&run_dir.mount_namespaces_dir()?, participants).await?;
         let cut = [(Participant::Users, Participant::Master(0))];
         switch.drop_packets(&cut, &[]).await?;
         switch.drop_packets(&[], &cut).await?;
@@ -140,10 +140,10 @@ async fn probe(enclosure: &Isolation) -> Result<()> {
 /// Re-executes this process in new namespaces. Returns only on failure.
 fn reexec(flags: &[&str], denied: Option<&str>) -> anyhow::Error {
     let exec = || -> Result<std::io::Error> {
-        let mut program = again(flags)?;
+        let mut program = unshare_command(flags)?;
         program.args(std::env::args_os().skip(1)).args(["--outside", &outside()?]);
-        if let Some(why) = denied {
-            program.args(["--denied", why]);
+        if let Some(reason) = denied {
+            program.args(["--denied", reason]);
         }
         Ok(program.exec())
     };
@@ -158,7 +158,7 @@ fn outside() -> Result<String> {
 }
 
 /// Returns a command that runs this executable in new namespaces.
-fn again(flags: &[&str]) -> Result<Command> {
+fn unshare_command(flags: &[&str]) -> Result<Command> {
     let mut command = tool("unshare");
     command
         .args(flags)
@@ -180,19 +180,19 @@ pub(super) fn tool(name: &str) -> Command {
 pub(super) async fn run(mut command: tokio::process::Command) -> Result<()> {
     let name = command.as_std().get_program().to_string_lossy().into_owned();
     let child = command.kill_on_drop(true).spawn().with_context(|| format!("starting {name}"))?;
-    verdict(&name, &child.wait_with_output().await?)
+    check_output(&name, &child.wait_with_output().await?)
 }
 
 /// Converts a program's failure into an error that contains its standard error.
-pub(super) fn verdict(name: &str, output: &std::process::Output) -> Result<()> {
+pub(super) fn check_output(name: &str, output: &std::process::Output) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let own = format!("{name}: ");
-    let lines: Vec<&str> = said
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let prefix = format!("{name}: ");
+    let lines: Vec<&str> = stderr
         .lines()
-        .map(|line| line.trim().trim_start_matches(&own))
+        .map(|line| line.trim().trim_start_matches(&prefix))
         .filter(|line| !line.is_empty())
         .collect();
     bail!("{name}: {}", if lines.is_empty() { output.status.to_string() } else { lines.join("; ") })
@@ -221,10 +221,11 @@ pub(super) mod tests {
             skip();
             return false;
         };
-        let mut again = again(&flags).unwrap();
-        let output = again.args(["--exact", test, "--nocapture"]).env(INSIDE, "1").output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && said.contains("1 passed"), "{said}{output:?}");
+        let mut unshare_command = unshare_command(&flags).unwrap();
+        let output =
+            unshare_command.args(["--exact", test, "--nocapture"]).env(INSIDE, "1").output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}{output:?}");
         false
     }
 

@@ -25,7 +25,7 @@ impl fmt::Display for Participant {
 }
 
 /// Finds which of `processes` owns the socket from `local` to `remote`. It uses the kernel's tables, because
-/// on loopback the addresses do not identify a party.
+/// on loopback the addresses do not identify a participant.
 pub(super) fn owner(
     local: SocketAddr,
     remote: SocketAddr,
@@ -40,7 +40,7 @@ pub(super) fn owner(
             .flatten()
             .any(|fd| std::fs::read_link(fd.path()).is_ok_and(|link| link.as_os_str() == socket.as_str()))
     };
-    processes.iter().find(|(_, pid)| holds(*pid)).map(|(party, _)| *party)
+    processes.iter().find(|(_, pid)| holds(*pid)).map(|(participant, _)| *participant)
 }
 
 /// Finds the inode of a socket in the text of `/proc/net/tcp` (see proc(5) for the columns).
@@ -67,7 +67,8 @@ mod tests {
     fn owner_finds_the_process_of_a_connection() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let near = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (local, remote) = (near.local_addr().unwrap(), near.peer_addr().unwrap());
+        let local = near.local_addr().unwrap();
+        let remote = near.peer_addr().unwrap();
         let this = [(Participant::Master(0), u32::MAX), (Participant::Users, std::process::id())];
         assert_eq!(owner(local, remote, &this), Some(Participant::Users));
         assert_eq!(owner(local, local, &this), None);

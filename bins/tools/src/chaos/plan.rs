@@ -37,13 +37,13 @@ pub(crate) enum Kind {
     Pause,
     /// Fill one chunkserver's disk for a while. Needs permission to mount.
     FullDisk,
-    /// Partition one party from one or all others.
+    /// Partition one participant from one or all others.
     Cut,
     /// Block traffic in one direction only.
     OneWay,
-    /// Delay all traffic to and from one party.
+    /// Delay all traffic to and from one participant.
     Slow,
-    /// Reset the connections between two parties.
+    /// Reset the connections between two participants.
     Reset,
     /// Flip bits in the traffic to and from a chunkserver.
     Garble,
@@ -84,23 +84,23 @@ impl Kind {
 
 /// Returns the enabled fault kinds: those that are `named`, or else all, as far as the configuration allows.
 /// Also returns one message for each reason that named kinds were skipped.
-pub(super) fn kinds(named: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, Vec<String>) {
+pub(super) fn kinds(requested: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, Vec<String>) {
     let mut kinds = Kind::value_variants().to_vec();
-    kinds.retain(|kind| named.is_empty() || named.contains(kind));
+    kinds.retain(|kind| requested.is_empty() || requested.contains(kind));
     let mut lines = Vec::new();
-    let mut leave_out = |why: &str, goes: fn(Kind) -> bool| {
-        let gone: Vec<String> =
-            kinds.extract_if(.., |kind| goes(*kind)).map(|kind| kind.to_string()).collect();
-        if !named.is_empty() && !gone.is_empty() {
-            lines.push(format!("skipping --faults {}: {why}", gone.join(",")));
+    let mut leave_out = |reason: &str, is_skipped: fn(Kind) -> bool| {
+        let skipped: Vec<String> =
+            kinds.extract_if(.., |kind| is_skipped(*kind)).map(|kind| kind.to_string()).collect();
+        if !requested.is_empty() && !skipped.is_empty() {
+            lines.push(format!("skipping --faults {}: {reason}", skipped.join(",")));
         }
     };
     if masters < 3 {
         leave_out("needs --masters 3 or more", Kind::needs_masters);
     }
     if fill_up {
-        let why = "--fill-up replaces the other workloads and fills all disks";
-        leave_out(why, |kind| matches!(kind, Kind::FullDisk | Kind::Client));
+        let reason = "--fill-up replaces the other workloads and fills all disks";
+        leave_out(reason, |kind| matches!(kind, Kind::FullDisk | Kind::Client));
     }
     (kinds, lines)
 }
@@ -127,14 +127,14 @@ pub(super) enum Fault {
     SlowCopy(usize),
     Vanish,
     FullLog,
-    /// The parties that cannot reach the leader.
+    /// The participants that cannot reach the leader.
     Unreached(Vec<Participant>),
     Pause(Participant),
     FullDisk(usize),
     /// Blocks traffic from `some` to `others`, and back unless `one_way`.
     Cut {
-        some: Vec<Participant>,
-        others: Vec<Participant>,
+        senders: Vec<Participant>,
+        receivers: Vec<Participant>,
         one_way: bool,
     },
     Slow(Participant, Duration),
@@ -156,7 +156,7 @@ pub(super) struct Injection {
     /// Offset from the start of the round.
     pub(super) at: Duration,
     /// Ignored for instantaneous faults.
-    pub(super) lasts: Duration,
+    pub(super) duration: Duration,
     pub(super) fault: Fault,
 }
 
@@ -185,11 +185,11 @@ impl RoundConfig {
         while at < self.length {
             if let Some(kind) = rng.pick(&self.kinds).copied() {
                 let longest = if rng.chance(1, 4) { 7_000 } else { 1_800 };
-                let lasts = Duration::from_millis(100 + rng.below(longest));
-                let fault = self.fault(rng, kind, (master, victim));
-                let lasts = lasts + kind.min_duration();
+                let duration = Duration::from_millis(100 + rng.below(longest));
+                let fault = self.fault(rng, kind, master, victim);
+                let duration = duration + kind.min_duration();
                 if let Some(fault) = fault.filter(|fault| is_free(&injections, fault, at)) {
-                    injections.push(Injection { at, lasts, fault });
+                    injections.push(Injection { at, duration, fault });
                 }
             }
             at += Duration::from_millis(1 + rng.below(mean_ms * 2));
@@ -197,15 +197,15 @@ impl RoundConfig {
         injections
     }
 
-    fn fault(&self, rng: &mut Rng, kind: Kind, (lost_master, victim): (usize, usize)) -> Option<Fault> {
-        let any = |rng: &mut Rng| rng.below(self.servers as u64) as usize;
-        let server = |rng: &mut Rng| Participant::Server(any(rng));
+    fn fault(&self, rng: &mut Rng, kind: Kind, lost_master: usize, victim: usize) -> Option<Fault> {
+        let server_index = |rng: &mut Rng| rng.below(self.servers as u64) as usize;
+        let server = |rng: &mut Rng| Participant::Server(server_index(rng));
         let master = |rng: &mut Rng| match self.masters {
             1 => Participant::Master(0),
             masters => Participant::Master(rng.below(masters as u64) as usize),
         };
         let daemon = |rng: &mut Rng| if rng.chance(1, 5) { master(rng) } else { server(rng) };
-        let anyone = |rng: &mut Rng| if rng.chance(1, 5) { Participant::Users } else { daemon(rng) };
+        let any_participant = |rng: &mut Rng| if rng.chance(1, 5) { Participant::Users } else { daemon(rng) };
         Some(match kind {
             Kind::Kill => Fault::Kill(daemon(rng)),
             Kind::KillLeader => Fault::KillLeader,
@@ -224,22 +224,23 @@ impl RoundConfig {
             Kind::Pause => Fault::Pause(daemon(rng)),
             Kind::FullDisk => Fault::FullDisk(self.small?),
             Kind::Cut | Kind::OneWay => {
-                let one = anyone(rng);
-                let mut others: Vec<Participant> =
-                    self.parties().into_iter().filter(|party| *party != one).collect();
+                let one = any_participant(rng);
+                let mut receivers: Vec<Participant> =
+                    self.participants().into_iter().filter(|participant| *participant != one).collect();
                 if rng.chance(1, 2) {
-                    others = vec![*rng.pick(&others)?];
+                    receivers = vec![*rng.pick(&receivers)?];
                 }
                 let one_way = kind == Kind::OneWay;
                 if one_way && rng.chance(1, 2) {
-                    Fault::Cut { some: others, others: vec![one], one_way }
+                    Fault::Cut { senders: receivers, receivers: vec![one], one_way }
                 } else {
-                    Fault::Cut { some: vec![one], others, one_way }
+                    Fault::Cut { senders: vec![one], receivers, one_way }
                 }
             }
-            Kind::Slow => Fault::Slow(anyone(rng), Duration::from_millis(1 + rng.below(80))),
+            Kind::Slow => Fault::Slow(any_participant(rng), Duration::from_millis(1 + rng.below(80))),
             Kind::Reset => {
-                let (one, other) = (anyone(rng), server(rng));
+                let one = any_participant(rng);
+                let other = server(rng);
                 if one == other {
                     Fault::Reset(Participant::Master(0), other)
                 } else {
@@ -252,12 +253,12 @@ impl RoundConfig {
             Kind::Wipe => Fault::Wipe(victim),
             // Any server can be the target, because no data is lost: acknowledged writes return with the
             // disk.
-            Kind::Unmount => Fault::Unmount(any(rng)),
+            Kind::Unmount => Fault::Unmount(server_index(rng)),
             Kind::Client => Fault::Client(rng.below(self.users as u64) as usize),
         })
     }
 
-    fn parties(&self) -> Vec<Participant> {
+    fn participants(&self) -> Vec<Participant> {
         let masters = (0..self.masters).map(Participant::Master);
         [Participant::Users]
             .into_iter()
@@ -269,11 +270,13 @@ impl RoundConfig {
 
 /// Returns whether the process that `fault` targets is unaffected by earlier faults at time `at`.
 fn is_free(injections: &[Injection], fault: &Fault, at: Duration) -> bool {
-    fault.process().is_none_or(|party| {
+    fault.process().is_none_or(|participant| {
         let is_over = |injection: &Injection| {
-            injection.at + injection.lasts < at && injection.fault.kind() != Kind::CopiedDisk
+            injection.at + injection.duration < at && injection.fault.kind() != Kind::CopiedDisk
         };
-        injections.iter().all(|injection| injection.fault.process() != Some(party) || is_over(injection))
+        injections
+            .iter()
+            .all(|injection| injection.fault.process() != Some(participant) || is_over(injection))
     })
 }
 
@@ -281,7 +284,7 @@ impl Fault {
     /// Returns the process that the fault occupies for its duration.
     fn process(&self) -> Option<Participant> {
         match self {
-            Fault::Kill(party) | Fault::Pause(party) => Some(*party),
+            Fault::Kill(participant) | Fault::Pause(participant) => Some(*participant),
             Fault::WipeMaster(master)
             | Fault::OldDisk { master, .. }
             | Fault::CopiedDisk { master, .. }
@@ -329,54 +332,67 @@ impl fmt::Display for Kind {
 
 impl fmt::Display for Injection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = |parties: &[Participant]| {
-            let names: Vec<String> = parties.iter().map(Participant::to_string).collect();
+        let names = |participants: &[Participant]| {
+            let names: Vec<String> = participants.iter().map(Participant::to_string).collect();
             names.join(",")
         };
-        let lasts = format!("for {:.1} s", self.lasts.as_secs_f64());
+        let duration = format!("for {:.1} s", self.duration.as_secs_f64());
         match &self.fault {
-            Fault::Kill(party) => write!(f, "kill -9 {party} {lasts}"),
-            Fault::KillLeader => write!(f, "kill -9 the leader {lasts}"),
+            Fault::Kill(participant) => write!(f, "kill -9 {participant} {duration}"),
+            Fault::KillLeader => write!(f, "kill -9 the leader {duration}"),
             Fault::WipeMaster(master) => {
-                write!(f, "replace the disk of {} {lasts}", Participant::Master(*master))
+                write!(f, "replace the disk of {} {duration}", Participant::Master(*master))
             }
             Fault::OldDisk { master, age, freezes } => {
                 let frozen = if *freezes { ", with the leader frozen" } else { "" };
-                let (master, age) = (Participant::Master(*master), age.as_secs());
-                write!(f, "roll the disk of {master} back by {age} s {lasts}{frozen}")
+                let master = Participant::Master(*master);
+                let age = age.as_secs();
+                write!(f, "roll the disk of {master} back by {age} s {duration}{frozen}")
             }
             Fault::CopiedDisk { master, hangs } => {
-                let does = if *hangs { format!("hangs {lasts}") } else { "runs".into() };
+                let state = if *hangs { format!("hangs {duration}") } else { "runs".into() };
                 write!(
                     f,
-                    "start a copy of the disk of {} elsewhere, while it {does}",
+                    "start a copy of the disk of {} elsewhere, while it {state}",
                     Participant::Master(*master)
                 )
             }
             Fault::SlowCopy(master) => {
-                write!(f, "kill -9 {0} {lasts}, and slow {0} down for as long", Participant::Master(*master))
+                write!(
+                    f,
+                    "kill -9 {0} {duration}, and slow {0} down for as long",
+                    Participant::Master(*master)
+                )
             }
-            Fault::Vanish => write!(f, "the leader's machine vanishes {lasts}"),
-            Fault::FullLog => write!(f, "fill the leader's disk {lasts}"),
-            Fault::Unreached(by) => write!(f, "cut the leader <-> {} {lasts}", names(by)),
-            Fault::Pause(party) => write!(f, "pause {party} {lasts}"),
-            Fault::FullDisk(server) => write!(f, "fill the disk of {} {lasts}", Participant::Server(*server)),
-            Fault::Cut { some, others, one_way } => {
+            Fault::Vanish => write!(f, "the leader's machine vanishes {duration}"),
+            Fault::FullLog => write!(f, "fill the leader's disk {duration}"),
+            Fault::Unreached(by) => write!(f, "cut the leader <-> {} {duration}", names(by)),
+            Fault::Pause(participant) => write!(f, "pause {participant} {duration}"),
+            Fault::FullDisk(server) => {
+                write!(f, "fill the disk of {} {duration}", Participant::Server(*server))
+            }
+            Fault::Cut { senders, receivers, one_way } => {
                 let arrow = if *one_way { "->" } else { "<->" };
-                write!(f, "cut {} {arrow} {} {lasts}", names(some), names(others))
+                write!(f, "cut {} {arrow} {} {duration}", names(senders), names(receivers))
             }
-            Fault::Slow(party, delay) => write!(f, "slow {party} by {} ms {lasts}", delay.as_millis()),
+            Fault::Slow(participant, delay) => {
+                write!(f, "slow {participant} by {} ms {duration}", delay.as_millis())
+            }
             Fault::Reset(one, other) => write!(f, "reset {one} <-> {other}"),
-            Fault::Garble(party, of) => write!(f, "corrupt 1 in {of} buffers of {party} {lasts}"),
+            Fault::Garble(participant, one_in) => {
+                write!(f, "corrupt 1 in {one_in} buffers of {participant} {duration}")
+            }
             Fault::Flip { server, bits } => {
                 write!(f, "flip {bits} bits on the disk of {}", Participant::Server(*server))
             }
             Fault::FlipJournal(server) => {
-                write!(f, "kill -9 {}, flip a bit of its journal {lasts}", Participant::Server(*server))
+                write!(f, "kill -9 {}, flip a bit of its journal {duration}", Participant::Server(*server))
             }
-            Fault::Wipe(server) => write!(f, "replace the disk of {} {lasts}", Participant::Server(*server)),
+            Fault::Wipe(server) => {
+                write!(f, "replace the disk of {} {duration}", Participant::Server(*server))
+            }
             Fault::Unmount(server) => {
-                write!(f, "unmount the disk of {} {lasts}", Participant::Server(*server))
+                write!(f, "unmount the disk of {} {duration}", Participant::Server(*server))
             }
             Fault::Client(user) => write!(f, "kill the client of user {user}"),
         }
@@ -389,7 +405,7 @@ mod tests {
 
     use super::*;
 
-    fn stage() -> RoundConfig {
+    fn config() -> RoundConfig {
         RoundConfig {
             kinds: Kind::value_variants().to_vec(),
             masters: 3,
@@ -403,13 +419,13 @@ mod tests {
     #[test]
     fn skipped_faults_are_reported_with_the_reason() {
         use Kind::{Client, FullDisk, Kill, KillLeader, Vanish};
-        let named = [Client, Vanish, Kill, KillLeader, FullDisk, Kill];
+        let requested = [Client, Vanish, Kill, KillLeader, FullDisk, Kill];
         let few = "skipping --faults kill-leader,vanish: needs --masters 3 or more";
         let full =
             "skipping --faults full-disk,client: --fill-up replaces the other workloads and fills all disks";
-        assert_eq!(kinds(&named, 3, false), (vec![Kill, KillLeader, Vanish, FullDisk, Client], vec![]));
-        assert_eq!(kinds(&named, 2, false), (vec![Kill, FullDisk, Client], vec![few.to_owned()]));
-        assert_eq!(kinds(&named, 1, true), (vec![Kill], vec![few.to_owned(), full.to_owned()]));
+        assert_eq!(kinds(&requested, 3, false), (vec![Kill, KillLeader, Vanish, FullDisk, Client], vec![]));
+        assert_eq!(kinds(&requested, 2, false), (vec![Kill, FullDisk, Client], vec![few.to_owned()]));
+        assert_eq!(kinds(&requested, 1, true), (vec![Kill], vec![few.to_owned(), full.to_owned()]));
         // Without `--faults`, every possible kind is enabled and no message is printed.
         let (all, lines) = kinds(&[], 1, true);
         assert!(lines.is_empty() && all.contains(&Kill) && !all.contains(&Vanish) && !all.contains(&Client));
@@ -417,7 +433,7 @@ mod tests {
 
     #[test]
     fn schedule_is_deterministic_and_covers_all_fault_kinds() {
-        let draw = |seed| stage().draw(&mut Rng::stream(seed, "round 0"));
+        let draw = |seed| config().draw(&mut Rng::stream(seed, "round 0"));
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
         let kinds: BTreeSet<Kind> = (0..20).flat_map(draw).map(|injection| injection.fault.kind()).collect();
@@ -427,7 +443,7 @@ mod tests {
     #[test]
     fn at_most_one_master_disk_is_damaged_per_round() {
         for seed in 0..300 {
-            let injections = stage().draw(&mut Rng::stream(seed, "round 0"));
+            let injections = config().draw(&mut Rng::stream(seed, "round 0"));
             let masters: BTreeSet<usize> = injections
                 .iter()
                 .filter_map(|injection| match injection.fault {
@@ -444,7 +460,7 @@ mod tests {
     #[test]
     fn at_most_one_server_loses_data_and_faults_on_a_process_never_overlap() {
         for seed in 0..300 {
-            let injections = stage().draw(&mut Rng::stream(seed, "round 0"));
+            let injections = config().draw(&mut Rng::stream(seed, "round 0"));
             let losing: BTreeSet<usize> = injections
                 .iter()
                 .filter_map(|injection| match injection.fault {

@@ -6,15 +6,15 @@ use cairn_common::output;
 use serde_json::{Value, json};
 use workload::violation::Violation;
 
-use super::check::Checked;
+use super::check::CheckStats;
 use super::log::Log;
-use super::workloads::archive::Cold;
-use super::workloads::editors::Edits;
+use super::workloads::cold_files::ColdStats;
+use super::workloads::editors::EditStats;
 use super::workloads::users::OperationStats;
-use super::workloads::writers::Records;
+use super::workloads::writers::AppendStats;
 
 /// Maximum bytes printed per violation. The model's violations list every possible state and can be long.
-const SHOWN: usize = 600;
+const MAX_VIOLATION_BYTES: usize = 600;
 
 /// The totals of a run.
 #[derive(Debug, Default)]
@@ -22,14 +22,14 @@ pub(super) struct Report {
     /// The network mode, as `--network` names it.
     pub(super) network: &'static str,
     pub(super) rounds: usize,
-    pub(super) figures: OperationStats,
-    pub(super) records: Records,
-    pub(super) edits: Edits,
-    pub(super) cold: Option<Cold>,
+    pub(super) stats: OperationStats,
+    pub(super) records: AppendStats,
+    pub(super) edits: EditStats,
+    pub(super) cold: Option<ColdStats>,
     /// Totals over all checks, and the longest convergence time.
-    pub(super) checked: Checked,
+    pub(super) checked: CheckStats,
     /// Number of calls on shared names that were checked for linearizability.
-    pub(super) ordered: usize,
+    pub(super) linearized_calls: usize,
     pub(super) violations: Vec<Violation>,
     /// How long writes were unavailable after each kill of the leader, in ascending order.
     pub(super) failovers: Vec<Duration>,
@@ -44,8 +44,8 @@ impl Report {
     }
 
     pub(super) fn text(&self, log: &Log) -> String {
-        let OperationStats { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
-        let Records { acknowledged, doubtful, followed_bytes, found } = self.records;
+        let OperationStats { done, refused, failed, unknown, stored_bytes, read_bytes } = self.stats;
+        let AppendStats { acknowledged, unknown: unknown_appends, followed_bytes, found } = self.records;
         let synced = self.edits.synced;
         let injections: Vec<String> =
             log.injections().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
@@ -54,7 +54,7 @@ impl Report {
              operations: {done} done, {refused} correctly rejected, {failed} failed, {unknown} with unknown outcome; {} stored, {} read\n  \
              checked afterwards: {} files ({}), {} replicas of chunks on disks; converged at most {:.1} s after healing\n  \
              {} calls on shared names checked for linearizability\n  \
-             records appended to shared files: {acknowledged} acknowledged, {doubtful} with unknown outcome; {} followed; {found} found afterwards\n  \
+             records appended to shared files: {acknowledged} acknowledged, {unknown_appends} with unknown outcome; {} followed; {found} found afterwards\n  \
              overwrites: {synced} synced, {} with unknown outcome; {} files compared afterwards",
             log.seconds(),
             self.rounds,
@@ -65,27 +65,30 @@ impl Report {
             self.checked.files,
             output::size(self.checked.bytes),
             self.checked.replicas,
-            self.checked.after,
-            self.ordered,
+            self.checked.convergence_seconds,
+            self.linearized_calls,
             output::size(followed_bytes),
-            self.edits.doubtful,
+            self.edits.unknown,
             self.edits.checked,
         );
-        if self.checked.groups > 0 {
-            let (encoded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
-            text.push_str(&format!("\n  cold files: {encoded} encoded, parity of {groups} stripes verified"));
-        }
-        if let Some(Cold { read_around, derived }) = self.cold {
+        if self.checked.stripe_count > 0 {
+            let encoded = output::size(self.checked.coded_bytes);
+            let stripe_count = self.checked.stripe_count;
             text.push_str(&format!(
-                "\n  {read_around} degraded reads of cold files; at least {derived} shards reconstructed"
+                "\n  cold files: {encoded} encoded, parity of {stripe_count} stripes verified"
             ));
         }
-        for (gaps, what) in
+        if let Some(ColdStats { degraded_reads, derived }) = self.cold {
+            text.push_str(&format!(
+                "\n  {degraded_reads} degraded reads of cold files; at least {derived} shards reconstructed"
+            ));
+        }
+        for (gaps, description) in
             [(&self.failovers, "leader kills"), (&self.vanished, "times the leader's machine vanished")]
         {
             let Some(longest) = gaps.last() else { continue };
             text.push_str(&format!(
-                "\n  {} {what}: writes unavailable for {} ms (median), {} ms at most",
+                "\n  {} {description}: writes unavailable for {} ms (median), {} ms at most",
                 gaps.len(),
                 gaps[gaps.len() / 2].as_millis(),
                 longest.as_millis()
@@ -93,8 +96,8 @@ impl Report {
         }
         for violation in &self.violations {
             let mut line = violation.to_string();
-            if line.len() > SHOWN {
-                line.truncate(line.floor_char_boundary(SHOWN));
+            if line.len() > MAX_VIOLATION_BYTES {
+                line.truncate(line.floor_char_boundary(MAX_VIOLATION_BYTES));
                 line.push_str("… (see events.log for the rest)");
             }
             text.push_str(&format!("\n  VIOLATION {line}"));
@@ -108,8 +111,8 @@ impl Report {
     }
 
     pub(super) fn json(&self, seed: u64, log: &Log) -> Value {
-        let OperationStats { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
-        let Records { acknowledged, doubtful, followed_bytes, found } = self.records;
+        let OperationStats { done, refused, failed, unknown, stored_bytes, read_bytes } = self.stats;
+        let AppendStats { acknowledged, unknown: unknown_appends, followed_bytes, found } = self.records;
         let injections: serde_json::Map<String, Value> =
             log.injections().iter().map(|(kind, count)| (kind.to_string(), json!(count))).collect();
         let violations: Vec<Value> = self
@@ -122,13 +125,13 @@ impl Report {
         json!({
             "seed": seed, "seconds": log.seconds(), "rounds": self.rounds, "network": self.network, "faults": injections,
             "done": done, "refused": refused, "failed": failed, "unknown": unknown,
-            "stored_bytes": stored_bytes, "read_bytes": read_bytes, "ordered": self.ordered,
+            "stored_bytes": stored_bytes, "read_bytes": read_bytes, "ordered": self.linearized_calls,
             "checked_files": self.checked.files, "checked_bytes": self.checked.bytes,
-            "checked_replicas": self.checked.replicas, "whole_after_seconds": self.checked.after,
-            "appended": acknowledged, "append_unknown": doubtful, "followed_bytes": followed_bytes, "checked_records": found,
-            "edited": self.edits.synced, "edit_unknown": self.edits.doubtful, "checked_edited": self.edits.checked,
-            "checked_groups": self.checked.groups, "checked_coded_bytes": self.checked.coded_bytes,
-            "read_around": self.cold.map(|cold| cold.read_around), "derived": self.cold.map(|cold| cold.derived),
+            "checked_replicas": self.checked.replicas, "whole_after_seconds": self.checked.convergence_seconds,
+            "appended": acknowledged, "append_unknown": unknown_appends, "followed_bytes": followed_bytes, "checked_records": found,
+            "edited": self.edits.synced, "edit_unknown": self.edits.unknown, "checked_edited": self.edits.checked,
+            "checked_groups": self.checked.stripe_count, "checked_coded_bytes": self.checked.coded_bytes,
+            "read_around": self.cold.map(|cold| cold.degraded_reads), "derived": self.cold.map(|cold| cold.derived),
             "failover_ms": milliseconds(&self.failovers), "vanished_ms": milliseconds(&self.vanished),
             "violations": violations, "clean": self.is_clean(),
         })

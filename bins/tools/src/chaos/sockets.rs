@@ -14,40 +14,40 @@ use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 
 /// An address to bind, and the channel on which to return the socket.
-type Order = (Ipv4Addr, oneshot::Sender<io::Result<TcpSocket>>);
+type SocketRequest = (Ipv4Addr, oneshot::Sender<io::Result<TcpSocket>>);
 
 /// A handle to the thread, which exits when the handle is dropped.
 #[derive(Debug)]
 pub(super) struct Sockets {
-    orders: mpsc::Sender<Order>,
+    requests: mpsc::Sender<SocketRequest>,
 }
 
 impl Sockets {
     /// Starts the thread in the namespace that is mounted at `path`.
     pub(super) fn within(path: &Path) -> Result<Sockets> {
         let namespace = File::open(path).with_context(|| path.display().to_string())?;
-        let (orders, ordered) = mpsc::channel::<Order>();
+        let (requests, incoming) = mpsc::channel::<SocketRequest>();
         let (moved, has_moved) = mpsc::channel();
         std::thread::Builder::new().name("sockets".into()).spawn(move || {
-            let there = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
-            let is_there = there.is_ok();
+            let entered = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
+            let is_inside = entered.is_ok();
             // The caller may be gone.
-            let _ = moved.send(there);
-            if is_there {
-                for (address, reply) in ordered {
+            let _ = moved.send(entered);
+            if is_inside {
+                for (address, reply) in incoming {
                     let _ = reply.send(bound(address));
                 }
             }
         })?;
         has_moved.recv().context("the socket thread exited")?.context("entering a namespace")?;
-        Ok(Sockets { orders })
+        Ok(Sockets { requests })
     }
 
     /// Returns a TCP socket that is bound to a free port of `address`.
     pub(super) async fn bound(&self, address: Ipv4Addr) -> io::Result<TcpSocket> {
-        let (reply, made) = oneshot::channel();
-        self.orders.send((address, reply)).map_err(io::Error::other)?;
-        made.await.map_err(io::Error::other)?
+        let (reply, response) = oneshot::channel();
+        self.requests.send((address, reply)).map_err(io::Error::other)?;
+        response.await.map_err(io::Error::other)?
     }
 }
 

@@ -22,15 +22,17 @@ pub(super) fn compare(
     if !can_spread(members, code.parity.into(), &mut Vec::new()) {
         return Err(format!("shards share a server, or too many share a rack: {members:?}"));
     }
-    let bytes = members.iter().map(|member| read(cluster, volumes, member)).collect::<Result<Vec<_>, _>>()?;
+    let bytes = members.iter().map(|shard| read(cluster, volumes, shard)).collect::<Result<Vec<_>, _>>()?;
     let (data, parity) = bytes.split_at(code.data.into());
-    let sealed: Vec<SealedChunk> = members.iter().map(|member| member.chunk).collect();
-    let (sealed, names) = sealed.split_at(data.len());
+    let sealed: Vec<SealedChunk> = members.iter().map(|shard| shard.chunk).collect();
+    let (sealed, parity_chunks) = sealed.split_at(data.len());
     for (number, bytes) in parity.iter().enumerate() {
-        if *bytes != [parity_of(data, number), code.trailer(names[0].chunk, number as u8, sealed)].concat() {
+        if *bytes
+            != [parity_of(data, number), code.trailer(parity_chunks[0].chunk, number as u8, sealed)].concat()
+        {
             return Err(format!(
                 "{} is not the correct parity shard {number} of its stripe",
-                names[number].chunk
+                parity_chunks[number].chunk
             ));
         }
     }
@@ -38,8 +40,8 @@ pub(super) fn compare(
 }
 
 /// Reads a shard, which must be on exactly the servers that the master lists.
-fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember) -> Result<Vec<u8>, String> {
-    let SealedChunk { chunk, length, crc, .. } = member.chunk;
+fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], shard: &GroupMember) -> Result<Vec<u8>, String> {
+    let SealedChunk { chunk, length, crc, .. } = shard.chunk;
     let (mut holders, mut found) = (BTreeSet::new(), Vec::new());
     for (address, volume) in volumes {
         let Ok(bytes) = std::fs::read(volume.join(chunk_path(cluster, chunk))) else { continue };
@@ -49,26 +51,26 @@ fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember)
         holders.insert(address.as_str());
         found = bytes;
     }
-    let named: BTreeSet<&str> = member.replicas.iter().map(|replica| &*replica.address.0).collect();
-    match holders == named {
+    let listed: BTreeSet<&str> = shard.replicas.iter().map(|replica| &*replica.address.0).collect();
+    match holders == listed {
         true => Ok(found),
-        false => Err(format!("the master lists {named:?} for shard {chunk}, but it is on {holders:?}")),
+        false => Err(format!("the master lists {listed:?} for shard {chunk}, but it is on {holders:?}")),
     }
 }
 
-/// Returns whether each shard has a replica on a distinct server that is not in `taken`, with at most
+/// Returns whether each shard has a replica on a distinct server that is not in `chosen`, with at most
 /// `per_rack` in any rack.
-fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, taken: &mut Vec<&'a ReplicaPlace>) -> bool {
+fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, chosen: &mut Vec<&'a ReplicaPlace>) -> bool {
     let Some((first, others)) = members.split_first() else { return true };
-    first.replicas.iter().any(|place| {
-        let near = taken.iter().filter(|other| other.rack == place.rack).count();
-        if near >= per_rack || taken.iter().any(|other| other.server == place.server) {
+    first.replicas.iter().any(|replica| {
+        let in_same_rack = chosen.iter().filter(|other| other.rack == replica.rack).count();
+        if in_same_rack >= per_rack || chosen.iter().any(|other| other.server == replica.server) {
             return false;
         }
-        taken.push(place);
-        let can = can_spread(others, per_rack, taken);
-        taken.pop();
-        can
+        chosen.push(replica);
+        let fits = can_spread(others, per_rack, chosen);
+        chosen.pop();
+        fits
     })
 }
 

@@ -1,6 +1,6 @@
-//! A kernel-level test network. Each party has its own network namespace, connected by a veth pair to a
-//! central namespace, the switch, in which the proxies run. No packets are forwarded: a party reaches another
-//! only through that party's proxy.
+//! A kernel-level test network. Each participant has its own network namespace, connected by a veth pair to a
+//! central namespace, the switch, in which the proxies run. No packets are forwarded: a participant reaches another
+//! only through that participant's proxy.
 //!
 //! ```text
 //!   home of A                      switch                       home of B
@@ -23,13 +23,13 @@ use anyhow::{Context, Result};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
-use super::namespaces::{run, tool, verdict};
+use super::namespaces::{check_output, run, tool};
 use super::participant::Participant;
 use super::sockets::Sockets;
 
 /// The name of the central namespace.
 const SWITCH: &str = "switch";
-/// The name of the veth device in a party's namespace.
+/// The name of the veth device in a participant's namespace.
 const WIRE: &str = "wire";
 /// Drop rules must precede the rule for local delivery.
 const PRIORITY_DROP: u32 = 50;
@@ -43,28 +43,28 @@ const HOME_SUBNET: &str = "198.18.0.0/16";
 #[derive(Debug)]
 pub(super) struct Switch {
     /// The directory in which the namespaces are bind-mounted.
-    names: PathBuf,
-    parties: Vec<Participant>,
+    namespaces_dir: PathBuf,
+    participants: Vec<Participant>,
     sockets: Sockets,
 }
 
-/// Returns the address of a party's process.
-pub(super) fn home(party: Participant) -> Ipv4Addr {
-    Ipv4Addr::new(198, 18, number(party), 2)
+/// Returns the address of a participant's process.
+pub(super) fn host_address(participant: Participant) -> Ipv4Addr {
+    Ipv4Addr::new(198, 18, number(participant), 2)
 }
 
-/// Returns the address that represents a party in the switch.
-pub(super) fn stand_in(party: Participant) -> Ipv4Addr {
-    Ipv4Addr::new(198, 19, 0, number(party))
+/// Returns the address that represents a participant in the switch.
+pub(super) fn proxy_address(participant: Participant) -> Ipv4Addr {
+    Ipv4Addr::new(198, 19, 0, number(participant))
 }
 
-/// Returns the address of the switch's end of a party's veth pair.
-fn gateway(party: Participant) -> Ipv4Addr {
-    Ipv4Addr::new(198, 18, number(party), 1)
+/// Returns the address of the switch's end of a participant's veth pair.
+fn gateway(participant: Participant) -> Ipv4Addr {
+    Ipv4Addr::new(198, 18, number(participant), 1)
 }
 
-fn number(party: Participant) -> u8 {
-    match party {
+fn number(participant: Participant) -> u8 {
+    match participant {
         Participant::Users => 1,
         // There are few enough masters and chunkservers for these ranges not to overlap.
         Participant::Master(index) => 2 + index as u8,
@@ -72,31 +72,43 @@ fn number(party: Participant) -> u8 {
     }
 }
 
-/// Returns the MAC address of one end of a party's veth pair.
-fn hardware(party: Participant, end: u8) -> String {
-    format!("02:00:00:00:{:02x}:{end:02x}", number(party))
+/// Returns the MAC address of one end of a participant's veth pair.
+fn mac_address(participant: Participant, end: u8) -> String {
+    format!("02:00:00:00:{:02x}:{end:02x}", number(participant))
 }
 
 impl Switch {
-    /// Builds the network for `parties`. The users stay in this process's namespace, which must be private to
-    /// this run. `names` is an empty directory on a file system that can be unmounted together with its
+    /// Builds the network for `participants`. The users stay in this process's namespace, which must be private to
+    /// this run. `namespaces_dir` is an empty directory on a file system that can be unmounted together with its
     /// submounts.
-    pub(super) async fn build(names: &Path, parties: Vec<Participant>) -> Result<Switch> {
-        let daemons =
-            parties.iter().filter(|party| **party != Participant::Users).map(Participant::to_string);
+    pub(super) async fn build(namespaces_dir: &Path, participants: Vec<Participant>) -> Result<Switch> {
+        let daemons = participants
+            .iter()
+            .filter(|participant| **participant != Participant::Users)
+            .map(Participant::to_string);
         for name in daemons.chain([SWITCH.into()]) {
-            File::create(names.join(&name))?;
-            let mut namespace = command("unshare", names);
+            File::create(namespaces_dir.join(&name))?;
+            let mut namespace = command("unshare", namespaces_dir);
             namespace.arg(format!("--net=./{name}")).args(["ip", "link", "set", "lo", "up"]);
             run(namespace).await?;
         }
-        let mut middle: Vec<String> =
-            parties.iter().flat_map(|party| middle(*party)).chain(rules()).collect();
-        middle.push(format!("rule add pref {PRIORITY_FOREIGN} from {HOME_SUBNET} blackhole"));
-        batch(names, [(Some(SWITCH.into()), middle)].into()).await?;
-        batch(names, parties.iter().map(|party| (namespace_of(*party), end(*party))).collect()).await?;
-        let sockets = Sockets::within(&names.join(SWITCH))?;
-        Ok(Switch { names: names.to_owned(), parties, sockets })
+        let mut commands: Vec<String> = participants
+            .iter()
+            .flat_map(|participant| switch_end_commands(*participant))
+            .chain(rules())
+            .collect();
+        commands.push(format!("rule add pref {PRIORITY_FOREIGN} from {HOME_SUBNET} blackhole"));
+        batch(namespaces_dir, [(Some(SWITCH.into()), commands)].into()).await?;
+        batch(
+            namespaces_dir,
+            participants
+                .iter()
+                .map(|participant| (namespace_of(*participant), host_end_commands(*participant)))
+                .collect(),
+        )
+        .await?;
+        let sockets = Sockets::within(&namespaces_dir.join(SWITCH))?;
+        Ok(Switch { namespaces_dir: namespaces_dir.to_owned(), participants, sockets })
     }
 
     /// Returns the factory for sockets in the switch's namespace, which the proxies use.
@@ -104,17 +116,20 @@ impl Switch {
         &self.sockets
     }
 
-    /// Returns a command prefix that runs a program in the namespace of `party`. It execs, so the pid is the
+    /// Returns a command prefix that runs a program in the namespace of `participant`. It execs, so the pid is the
     /// program's.
-    pub(super) fn entrance(&self, party: Participant) -> Result<Vec<String>> {
-        let path = self.names.join(party.to_string());
+    pub(super) fn launcher(&self, participant: Participant) -> Result<Vec<String>> {
+        let path = self.namespaces_dir.join(participant.to_string());
         let path = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?;
         Ok(vec!["nsenter".into(), format!("--net={path}"), "--".into()])
     }
 
-    /// Returns the party whose home address this is.
+    /// Returns the participant whose home address this is.
     pub(super) fn party_at(&self, address: IpAddr) -> Option<Participant> {
-        self.parties.iter().copied().find(|party| IpAddr::V4(home(*party)) == address)
+        self.participants
+            .iter()
+            .copied()
+            .find(|participant| IpAddr::V4(host_address(*participant)) == address)
     }
 
     /// Starts dropping the packets of the (from, to) pairs in `begin`, and stops dropping those in `end`.
@@ -126,49 +141,56 @@ impl Switch {
         let mut lines = Batches::new();
         for (verb, pairs) in [("add", begin), ("delete", end)] {
             for (from, to) in pairs {
-                let mut rule = |at, source, target| {
+                let mut rule = |namespace, source, target| {
                     let line =
                         format!("rule {verb} pref {PRIORITY_DROP} from {source} to {target} blackhole");
-                    lines.entry(at).or_default().push(line);
+                    lines.entry(namespace).or_default().push(line);
                 };
-                rule(Some(SWITCH.into()), home(*from), stand_in(*to));
-                rule(namespace_of(*to), stand_in(*from), home(*to));
+                rule(Some(SWITCH.into()), host_address(*from), proxy_address(*to));
+                rule(namespace_of(*to), proxy_address(*from), host_address(*to));
             }
         }
-        batch(&self.names, lines).await
+        batch(&self.namespaces_dir, lines).await
     }
 }
 
-/// Returns the name of a party's namespace, or `None` for the users, which share this process's.
-fn namespace_of(party: Participant) -> Option<String> {
-    (party != Participant::Users).then(|| party.to_string())
+/// Returns the name of a participant's namespace, or `None` for the users, which share this process's.
+fn namespace_of(participant: Participant) -> Option<String> {
+    (participant != Participant::Users).then(|| participant.to_string())
 }
 
-/// Returns the `ip` commands for the switch's end of a party's link. Neighbour entries are static, because
-/// drop rules would also drop ARP requests and so affect other parties.
-fn middle(party: Participant) -> Vec<String> {
-    let (near, far) = (hardware(party, 1), hardware(party, 2));
+/// Returns the `ip` commands for the switch's end of a participant's link. Neighbour entries are static, because
+/// drop rules would also drop ARP requests and so affect other participants.
+fn switch_end_commands(participant: Participant) -> Vec<String> {
+    let (near, far) = (mac_address(participant, 1), mac_address(participant, 2));
     let namespace =
-        namespace_of(party).map_or_else(|| std::process::id().to_string(), |name| format!("./{name}"));
+        namespace_of(participant).map_or_else(|| std::process::id().to_string(), |name| format!("./{name}"));
     vec![
         format!(
-            "link add name to-{party} address {near} type veth peer name {WIRE} address {far} netns {namespace}"
+            "link add name to-{participant} address {near} type veth peer name {WIRE} address {far} netns {namespace}"
         ),
-        format!("address add {}/30 dev to-{party}", gateway(party)),
-        format!("address add {}/32 dev lo", stand_in(party)),
-        format!("link set dev to-{party} up"),
-        format!("neighbour add {} lladdr {far} dev to-{party} nud permanent", home(party)),
+        format!("address add {}/30 dev to-{participant}", gateway(participant)),
+        format!("address add {}/32 dev lo", proxy_address(participant)),
+        format!("link set dev to-{participant} up"),
+        format!(
+            "neighbour add {} lladdr {far} dev to-{participant} nud permanent",
+            host_address(participant)
+        ),
     ]
 }
 
-/// Returns the `ip` commands for the party's end of its link.
-fn end(party: Participant) -> Vec<String> {
+/// Returns the `ip` commands for the participant's end of its link.
+fn host_end_commands(participant: Participant) -> Vec<String> {
     let mut lines = vec![
         "link set dev lo up".into(),
-        format!("address add {}/30 dev {WIRE}", home(party)),
+        format!("address add {}/30 dev {WIRE}", host_address(participant)),
         format!("link set dev {WIRE} up"),
-        format!("neighbour add {} lladdr {} dev {WIRE} nud permanent", gateway(party), hardware(party, 1)),
-        format!("route add default via {}", gateway(party)),
+        format!(
+            "neighbour add {} lladdr {} dev {WIRE} nud permanent",
+            gateway(participant),
+            mac_address(participant, 1)
+        ),
+        format!("route add default via {}", gateway(participant)),
     ];
     lines.extend(rules());
     lines
@@ -183,16 +205,16 @@ fn rules() -> [String; 2] {
 type Batches = BTreeMap<Option<String>, Vec<String>>;
 
 /// Runs the batches concurrently.
-async fn batch(names: &Path, batches: Batches) -> Result<()> {
+async fn batch(namespaces_dir: &Path, batches: Batches) -> Result<()> {
     let mut running: Vec<Child> = Vec::new();
-    for (at, lines) in batches {
-        let mut ip = match at {
+    for (namespace, lines) in batches {
+        let mut ip = match namespace {
             Some(name) => {
-                let mut enter = command("nsenter", names);
+                let mut enter = command("nsenter", namespaces_dir);
                 enter.arg(format!("--net=./{name}")).arg("ip");
                 enter
             }
-            None => command("ip", names),
+            None => command("ip", namespaces_dir),
         };
         ip.args(["-batch", "-"]).stdin(Stdio::piped());
         let mut child = ip.spawn().context("starting ip")?;
@@ -203,16 +225,16 @@ async fn batch(names: &Path, batches: Batches) -> Result<()> {
         running.push(child);
     }
     for child in running {
-        verdict("ip", &child.wait_with_output().await?)?;
+        check_output("ip", &child.wait_with_output().await?)?;
     }
     Ok(())
 }
 
-/// Returns a command that runs in `names`. Namespaces are given as relative paths, because the full path may
+/// Returns a command that runs in `namespaces_dir`. Namespaces are given as relative paths, because the full path may
 /// contain spaces.
-fn command(name: &str, names: &Path) -> Command {
+fn command(name: &str, namespaces_dir: &Path) -> Command {
     let mut command = Command::from(tool(name));
-    command.current_dir(names).kill_on_drop(true);
+    command.current_dir(namespaces_dir).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     command
 }
@@ -225,22 +247,22 @@ mod tests {
     use tokio::net::{TcpSocket, TcpStream};
 
     use super::*;
-    use crate::chaos::arena::RunDir;
     use crate::chaos::namespaces::tests::in_namespaces;
     use crate::chaos::network::tests::echo;
+    use crate::chaos::run_dir::RunDir;
 
     /// Longer than TCP's first retransmissions take.
     const SILENCE: Duration = Duration::from_millis(700);
     const MASTER: Participant = Participant::Master(0);
     const USERS: Participant = Participant::Users;
 
-    async fn hears(stream: &mut TcpStream, byte: u8) -> bool {
-        tokio::time::timeout(SILENCE, stream.read_u8()).await.is_ok_and(|heard| heard.unwrap() == byte)
+    async fn receives(stream: &mut TcpStream, byte: u8) -> bool {
+        tokio::time::timeout(SILENCE, stream.read_u8()).await.is_ok_and(|received| received.unwrap() == byte)
     }
 
-    async fn talks(stream: &mut TcpStream) -> bool {
+    async fn echoes(stream: &mut TcpStream) -> bool {
         stream.write_u8(1).await.unwrap();
-        hears(stream, 1).await
+        receives(stream, 1).await
     }
 
     /// Returns whether a connection attempt gets no response at all.
@@ -250,18 +272,16 @@ mod tests {
 
     /// The users' sockets are in this test's own namespace, and the master's sockets in the master's.
     #[tokio::test(flavor = "multi_thread")]
-    async fn packets_of_a_cut_get_lost_without_a_word_and_are_sent_again_when_it_heals() {
-        if !in_namespaces(
-            "chaos::switch::tests::packets_of_a_cut_get_lost_without_a_word_and_are_sent_again_when_it_heals",
-        ) {
+    async fn partition_drops_packets_silently_until_it_heals() {
+        if !in_namespaces("chaos::switch::tests::partition_drops_packets_silently_until_it_heals") {
             return;
         }
         let dir = tempfile::tempdir().unwrap();
-        let mut arena = RunDir::new(Some(&dir.path().join("a name with blanks")), true).unwrap();
-        let names = arena.mount_names().unwrap();
-        let parties = vec![USERS, MASTER, Participant::Server(0)];
-        let switch = Switch::build(&names, parties).await.unwrap();
-        let masters = Sockets::within(&names.join("master")).unwrap();
+        let mut run_dir = RunDir::new(Some(&dir.path().join("a name with blanks")), true).unwrap();
+        let namespaces_dir = run_dir.mount_namespaces_dir().unwrap();
+        let participants = vec![USERS, MASTER, Participant::Server(0)];
+        let switch = Switch::build(&namespaces_dir, participants).await.unwrap();
+        let masters = Sockets::within(&namespaces_dir.join("master")).unwrap();
         let listen = async |socket: std::io::Result<TcpSocket>| {
             let listener = socket.unwrap().listen(8).unwrap();
             let address = listener.local_addr().unwrap();
@@ -269,40 +289,40 @@ mod tests {
             address
         };
         // Set up both legs of a proxied connection from the users to the master.
-        let behind = listen(masters.bound(home(MASTER)).await).await;
-        let proxy = listen(switch.sockets().bound(stand_in(MASTER)).await).await;
-        let dial = async || switch.sockets().bound(stand_in(USERS)).await?.connect(behind).await;
+        let behind = listen(masters.bound(host_address(MASTER)).await).await;
+        let proxy = listen(switch.sockets().bound(proxy_address(MASTER)).await).await;
+        let dial = async || switch.sockets().bound(proxy_address(USERS)).await?.connect(behind).await;
         let mut leg = TcpStream::connect(proxy).await.unwrap();
         let mut other_leg = dial().await.unwrap();
-        assert_eq!(leg.local_addr().unwrap().ip(), home(USERS));
+        assert_eq!(leg.local_addr().unwrap().ip(), host_address(USERS));
         assert_eq!(switch.party_at(leg.local_addr().unwrap().ip()), Some(USERS));
-        assert!(talks(&mut leg).await && talks(&mut other_leg).await);
+        assert!(echoes(&mut leg).await && echoes(&mut other_leg).await);
 
         assert!(is_silent(TcpStream::connect(behind)).await, "the proxy can be bypassed");
 
         // A partition in either direction stalls both legs, for existing and new connections.
         for cut in [(USERS, MASTER), (MASTER, USERS)] {
             switch.drop_packets(&[cut], &[]).await.unwrap();
-            assert!(!talks(&mut leg).await && !talks(&mut other_leg).await, "{cut:?}");
+            assert!(!echoes(&mut leg).await && !echoes(&mut other_leg).await, "{cut:?}");
             assert!(is_silent(TcpStream::connect(proxy)).await && is_silent(dial()).await, "{cut:?}");
             switch.drop_packets(&[], &[cut]).await.unwrap();
             assert_eq!((leg.read_u8().await.unwrap(), other_leg.read_u8().await.unwrap()), (1, 1));
         }
 
-        // A one-way partition lets the other direction through, and does not affect third parties.
-        let third = switch.sockets().bound(stand_in(Participant::Server(0))).await.unwrap();
+        // A one-way partition lets the other direction through, and does not affect third participants.
+        let third = switch.sockets().bound(proxy_address(Participant::Server(0))).await.unwrap();
         let mut third = third.connect(behind).await.unwrap();
-        let listener = masters.bound(home(MASTER)).await.unwrap().listen(8).unwrap();
+        let listener = masters.bound(host_address(MASTER)).await.unwrap().listen(8).unwrap();
         let address = listener.local_addr().unwrap();
-        let far = switch.sockets().bound(stand_in(USERS)).await.unwrap().connect(address);
+        let far = switch.sockets().bound(proxy_address(USERS)).await.unwrap().connect(address);
         let (far, near) = tokio::join!(far, listener.accept());
         let (mut far, mut near) = (far.unwrap(), near.unwrap().0);
         switch.drop_packets(&[(USERS, MASTER)], &[]).await.unwrap();
         near.write_u8(5).await.unwrap();
-        assert!(hears(&mut far, 5).await);
+        assert!(receives(&mut far, 5).await);
         far.write_u8(6).await.unwrap();
-        assert!(!hears(&mut near, 6).await);
-        assert!(talks(&mut third).await);
+        assert!(!receives(&mut near, 6).await);
+        assert!(echoes(&mut third).await);
         switch.drop_packets(&[], &[(USERS, MASTER)]).await.unwrap();
         assert_eq!(near.read_u8().await.unwrap(), 6);
 

@@ -1,5 +1,5 @@
-//! The transport between the parties: either loopback, where the kernel cannot tell them apart, or a virtual
-//! switch with one link per party.
+//! The transport between the participants: either loopback, where the kernel cannot tell them apart, or a virtual
+//! switch with one link per participant.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -7,8 +7,8 @@ use anyhow::Result;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::participant::{Participant, owner};
-use super::switch::{Switch, home, stand_in};
-use crate::processes::Daemon;
+use super::switch::{Switch, host_address, proxy_address};
+use crate::daemon::Daemon;
 
 /// A master's port in its own namespace. It must stay the same across restarts.
 const MASTER_PORT: u16 = 7400;
@@ -31,34 +31,42 @@ impl Transport {
         }
     }
 
-    /// Configures the daemon of `party` to run in that party's namespace.
-    pub(super) fn settle(&self, party: Participant, daemon: Daemon) -> Result<Daemon> {
+    /// Configures the daemon of `participant` to run in that participant's namespace.
+    pub(super) fn place_in_namespace(&self, participant: Participant, daemon: Daemon) -> Result<Daemon> {
         let Transport::Switch(switch) = self else { return Ok(daemon) };
-        let port = if matches!(party, Participant::Master(_)) { MASTER_PORT } else { 0 };
+        let port = if matches!(participant, Participant::Master(_)) { MASTER_PORT } else { 0 };
         Ok(daemon
-            .launched_by(switch.entrance(party)?)
-            .with_argument("--listen", &format!("{}:{port}", home(party)))
+            .launched_by(switch.launcher(participant)?)?
+            .with_option("--listen", &format!("{}:{port}", host_address(participant)))
             // The network is private to this run.
             .with_flag("--insecure-any-interface"))
     }
 
-    /// Binds the listener for the proxy of `party`.
-    pub(super) async fn listener(&self, party: Participant) -> std::io::Result<TcpListener> {
+    /// Binds the listener for the proxy of `participant`.
+    pub(super) async fn listener(&self, participant: Participant) -> std::io::Result<TcpListener> {
         match self {
             Transport::Loopback => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
-            Transport::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.listen(BACKLOG),
+            Transport::Switch(switch) => {
+                switch.sockets().bound(proxy_address(participant)).await?.listen(BACKLOG)
+            }
         }
     }
 
-    /// Connects a proxy with `target` on behalf of `party`.
-    pub(super) async fn dial(&self, party: Participant, target: SocketAddr) -> std::io::Result<TcpStream> {
+    /// Connects a proxy with `target` on behalf of `participant`.
+    pub(super) async fn dial(
+        &self,
+        participant: Participant,
+        target: SocketAddr,
+    ) -> std::io::Result<TcpStream> {
         match self {
             Transport::Loopback => TcpStream::connect(target).await,
-            Transport::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.connect(target).await,
+            Transport::Switch(switch) => {
+                switch.sockets().bound(proxy_address(participant)).await?.connect(target).await
+            }
         }
     }
 
-    /// Identifies the party that opened a connection to a proxy: by its address, or by which of `processes`
+    /// Identifies the participant that opened a connection to a proxy: by its address, or by which of `processes`
     /// owns the socket.
     pub(super) async fn sender(
         &self,

@@ -9,8 +9,9 @@ use cairn_core::name;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgGroup, Args};
 
-use super::{CLUSTER, Paths, name_text, remote_path, remote_target};
-use crate::complete::remote_completer;
+use super::path_completion::remote_completer;
+use super::values::{Paths, name_text, remote_path, remote_target};
+use crate::paths::CLUSTER_PREFIX;
 
 /// Parses a local path into the escaped form of [`name`]. Nothing in it is taken for an escape.
 fn local_path() -> impl TypedValueParser<Value = String> {
@@ -20,7 +21,7 @@ fn local_path() -> impl TypedValueParser<Value = String> {
 /// Parses a local path, or a cluster path with its prefix.
 fn either_path() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|path| match path.as_bytes() {
-        path if path.starts_with(CLUSTER.as_bytes()) => name::from_input(path),
+        path if path.starts_with(CLUSTER_PREFIX.as_bytes()) => name::from_input(path),
         path => name::escape(path).into_owned(),
     })
 }

@@ -4,8 +4,8 @@ use bytesize::ByteSize;
 use cairn_common::storage::StorageArgs;
 use clap::Args;
 
-use super::remote_path;
-use crate::complete::remote_completer;
+use super::path_completion::remote_completer;
+use super::values::remote_path;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -41,11 +41,11 @@ pub(crate) struct TailArgs {
     #[arg(value_name = "PATH", value_parser = remote_path(), add = remote_completer())]
     pub(crate) path: String,
     /// Print the last NUMBER lines, or with +NUMBER start at that line.
-    #[arg(short = 'n', long, default_value = "10", value_name = "NUMBER", value_parser = lines, allow_hyphen_values = true)]
-    pub(crate) lines: Place,
+    #[arg(short = 'n', long, default_value = "10", value_name = "NUMBER", value_parser = parse_lines, allow_hyphen_values = true)]
+    pub(crate) lines: TailStart,
     /// Print the last BYTES bytes, such as 4KiB, or with +BYTES start at that byte.
-    #[arg(short = 'c', long, value_name = "BYTES", value_parser = bytes, allow_hyphen_values = true, conflicts_with = "lines")]
-    pub(crate) bytes: Option<Place>,
+    #[arg(short = 'c', long, value_name = "BYTES", value_parser = parse_bytes, allow_hyphen_values = true, conflicts_with = "lines")]
+    pub(crate) bytes: Option<TailStart>,
     /// Print appended data until interrupted, even if the file is renamed.
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -57,27 +57,27 @@ pub(crate) struct TailArgs {
 
 /// Where `tail` starts, in lines or bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum TailStart {
     /// This distance before the end.
     Last(u64),
     /// At this position, counted from 1.
     From(u64),
 }
 
-fn place(text: &str, number: impl Fn(&str) -> Option<u64>) -> Result<Place, String> {
-    let found = match text.strip_prefix('+') {
-        Some(from) => number(from).map(Place::From),
-        None => number(text.strip_prefix('-').unwrap_or(text)).map(Place::Last),
+fn parse_start(text: &str, parse_number: impl Fn(&str) -> Option<u64>) -> Result<TailStart, String> {
+    let start = match text.strip_prefix('+') {
+        Some(from) => parse_number(from).map(TailStart::From),
+        None => parse_number(text.strip_prefix('-').unwrap_or(text)).map(TailStart::Last),
     };
-    found.ok_or_else(|| format!("{text:?} is not a number, with or without a leading `+`"))
+    start.ok_or_else(|| format!("{text:?} is not a number, with or without a leading `+`"))
 }
 
-fn lines(text: &str) -> Result<Place, String> {
-    place(text, |number| number.parse().ok())
+fn parse_lines(text: &str) -> Result<TailStart, String> {
+    parse_start(text, |parse_number| parse_number.parse().ok())
 }
 
-fn bytes(text: &str) -> Result<Place, String> {
-    place(text, |number| number.parse::<ByteSize>().ok().map(|size| size.0))
+fn parse_bytes(text: &str) -> Result<TailStart, String> {
+    parse_start(text, |parse_number| parse_number.parse::<ByteSize>().ok().map(|size| size.0))
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {
@@ -104,11 +104,11 @@ mod tests {
     #[test]
     fn tail_positions_and_delimiters_parse() {
         assert_eq!(
-            ["5", "-5", "+5"].map(|text| lines(text).unwrap()),
-            [Place::Last(5), Place::Last(5), Place::From(5)]
+            ["5", "-5", "+5"].map(|text| parse_lines(text).unwrap()),
+            [TailStart::Last(5), TailStart::Last(5), TailStart::From(5)]
         );
-        assert_eq!(bytes("4KiB"), Ok(Place::Last(4096)));
-        assert!(lines("ten").is_err() && bytes("+").is_err());
+        assert_eq!(parse_bytes("4KiB"), Ok(TailStart::Last(4096)));
+        assert!(parse_lines("ten").is_err() && parse_bytes("+").is_err());
         let all = [(",", b','), ("\\0", 0), ("\\n", b'\n'), ("\\x1e", 0x1e), ("\\", b'\\')];
         assert!(all.iter().all(|(text, byte)| delimiter(text) == Ok(*byte)));
         assert!(delimiter("ab").is_err() && delimiter("").is_err() && delimiter("é").is_err());

@@ -1,39 +1,43 @@
 //! The command line of `cairn`.
 
+mod class;
+mod comparison;
 mod copy;
 mod logs;
+mod mode;
 mod mount;
 mod names;
 mod operate;
+mod path_completion;
 mod principals;
 #[cfg(test)]
 mod released;
 mod s3;
 mod sharing;
-
-use std::os::unix::ffi::OsStrExt;
+mod snapshot;
+mod time;
+mod values;
 
 use cairn_tools::{BenchArgs, ChaosArgs, DevArgs};
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 
+pub(crate) use class::ClassCommand;
 pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
-pub(crate) use logs::{AppendArgs, Place, TailArgs};
+pub(crate) use logs::{AppendArgs, TailArgs, TailStart};
+pub(crate) use mode::Mode;
 pub(crate) use mount::{MountArgs, UmountArgs};
 pub(crate) use names::{
-    ChecksumArgs, ChmodArgs, ChownArgs, CleanArgs, DfArgs, DuArgs, FindArgs, KindArg, LsArgs, MkdirArgs,
-    MvArgs, Paths, RestoreArgs, RmArgs, Size, TouchArgs, TruncateArgs, Units, WriteArgs,
+    ChecksumArgs, ChmodArgs, ChownArgs, CompactArgs, DfArgs, DuArgs, FindArgs, KindArg, LsArgs, MkdirArgs,
+    MvArgs, RestoreArgs, RmArgs, Size, TouchArgs, TrashArgs, TrashCommand, TruncateArgs, Units, WriteArgs,
 };
 pub(crate) use operate::{
-    AdminCommand, DoctorArgs, DrainArgs, FsckArgs, RecoverLogArgs, StatsArgs, StatusArgs,
+    AdminCommand, DoctorArgs, DrainArgs, FsckArgs, MastersCommand, RecoverLogArgs, StatsArgs, StatusArgs,
 };
 pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
 pub(crate) use s3::{LifecycleArgs, PublicArgs, S3KeyCommand, ScopeArgs};
 pub(crate) use sharing::{Entries, GetfaclArgs, QuotaCommand, SetfaclArgs};
-
-pub(crate) use crate::names::class::ClassCommand;
-pub(crate) use crate::names::snapshot::SnapshotCommand;
-use crate::names::trash::TrashArgs;
+pub(crate) use snapshot::SnapshotCommand;
+pub(crate) use values::Paths;
 
 /// Cairn: a fault-tolerant distributed file system.
 #[derive(Debug, Parser)]
@@ -160,7 +164,7 @@ pub(crate) enum Command {
     Df(DfArgs),
     /// Run compaction now, to reclaim dead space in chunks.
     #[command(name = "compact", visible_alias = "clean")]
-    Clean(CleanArgs),
+    Compact(CompactArgs),
     /// Show the health of the cluster: servers, chunks, repairs and the operation log.
     Status(StatusArgs),
     /// Show live throughput, chunkserver and space statistics.
@@ -240,41 +244,51 @@ impl Command {
             _ => return None,
         })
     }
-}
 
-/// Prefix of cluster paths. `sync` requires it; other commands accept it.
-pub(crate) const CLUSTER: &str = "cairn:";
-
-/// Parses a name, path or pattern in raw, escaped or printable form into the escaped form.
-pub(crate) fn name_text() -> impl TypedValueParser<Value = String> {
-    OsStringValueParser::new().map(|text| cairn_core::name::from_input(text.as_bytes()))
-}
-
-/// Parses a cluster path, keeping trailing slashes.
-fn remote_target() -> impl TypedValueParser<Value = String> {
-    name_text().map(|text| {
-        text.strip_prefix(CLUSTER).filter(|path| path.starts_with('/')).unwrap_or(&text).to_owned()
-    })
-}
-
-/// Parses a cluster path and strips trailing slashes, because the master accepts only canonical paths.
-pub(crate) fn remote_path() -> impl TypedValueParser<Value = String> {
-    remote_target().map(|path| without_slash(&path).to_owned())
-}
-
-/// Returns `path` without trailing slashes. `/` is unchanged.
-pub(crate) fn without_slash(path: &str) -> &str {
-    match path.trim_end_matches('/') {
-        "" if path.starts_with('/') => "/",
-        trimmed => trimmed,
+    /// Returns whether the command has no effect other than its output.
+    pub(crate) fn only_prints(&self) -> bool {
+        match self {
+            Command::Cat(_)
+            | Command::Head(_)
+            | Command::Tail(_)
+            | Command::Ls(_)
+            | Command::Find(_)
+            | Command::Stat(_)
+            | Command::Getfacl(_)
+            | Command::Quota(QuotaCommand::List { .. })
+            | Command::Class(ClassCommand::Show(_) | ClassCommand::List)
+            | Command::Snapshot(SnapshotCommand::List { .. } | SnapshotCommand::Diff { .. })
+            | Command::Du(_)
+            | Command::Df(_)
+            | Command::Completions { .. } => true,
+            Command::Get(args) => args.target == "-",
+            Command::Restore(args) => args.entry.is_none(),
+            Command::Checksum(args) => !args.verify,
+            Command::Status(args) => !args.wait,
+            Command::Stats(args) => args.html.as_ref().is_none_or(|file| file.as_os_str() == "-"),
+            _ => false,
+        }
     }
-}
 
-pub(crate) fn octal_mode(text: &str) -> Result<u16, String> {
-    u16::from_str_radix(text, 8)
-        .ok()
-        .filter(|mode| *mode <= 0o7777)
-        .ok_or_else(|| format!("{text:?} is not an octal mode such as 644"))
+    /// Returns whether the command is safe with stale reads: they cannot cause it to change the cluster or to
+    /// delete anything.
+    pub(crate) fn only_reads(&self) -> bool {
+        matches!(
+            self,
+            Command::Ls(_)
+                | Command::Stat(_)
+                | Command::Find(_)
+                | Command::Du(_)
+                | Command::Getfacl(_)
+                | Command::Quota(QuotaCommand::List { .. })
+                | Command::Cat(_)
+                | Command::Head(_)
+                | Command::Get(_)
+                | Command::Checksum(_)
+                | Command::Sha256sum(_)
+                | Command::Class(ClassCommand::Show(_) | ClassCommand::List)
+        )
+    }
 }
 
 #[cfg(test)]
@@ -292,8 +306,8 @@ mod tests {
     fn truncate_sizes_parse_as_absolute_or_relative() {
         for (text, size) in [
             ("10", Ok(Size::Exactly(10))),
-            ("+1KiB", Ok(Size::More(1024))),
-            ("-1", Ok(Size::Less(1))),
+            ("+1KiB", Ok(Size::GrowBy(1024))),
+            ("-1", Ok(Size::ShrinkBy(1))),
             ("", Err(())),
             ("-", Err(())),
             ("+-1", Err(())),
@@ -324,13 +338,5 @@ mod tests {
             let Ok(Cli { command: Command::Chmod(args), .. }) = parsed else { panic!("{line}: {parsed:?}") };
             assert_eq!((args.recursive, args.paths.all.len()), (line.contains("-R"), 1), "{line}");
         }
-    }
-
-    #[test]
-    fn trailing_slashes_are_stripped() {
-        assert_eq!(
-            ["/", "///", "/a/", "/a/b//", "/a", "a/", ""].map(without_slash),
-            ["/", "/", "/a", "/a/b", "/a", "a", ""]
-        );
     }
 }

@@ -4,12 +4,15 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::values::name_text;
+
 #[derive(Debug, Args)]
 pub(crate) struct MountArgs {
     /// Mount point: a local directory.
-    pub(crate) at: PathBuf,
+    #[arg(value_name = "AT")]
+    pub(crate) mount_point: PathBuf,
     /// Cluster directory to mount.
-    #[arg(long, value_name = "PATH", default_value = "/", value_parser = super::name_text())]
+    #[arg(long, value_name = "PATH", default_value = "/", value_parser = name_text())]
     pub(crate) path: String,
     /// Allow access by all users of this machine, identified by name. In a secure cluster, this requires
     /// root's identity.
@@ -53,8 +56,8 @@ pub(crate) struct MountArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UmountArgs {
     /// Mount points to unmount.
-    #[arg(required = true)]
-    pub(crate) at: Vec<PathBuf>,
+    #[arg(required = true, value_name = "AT")]
+    pub(crate) mount_points: Vec<PathBuf>,
     /// Detach the mount immediately, even if it is in use.
     #[arg(short, long)]
     pub(crate) lazy: bool,

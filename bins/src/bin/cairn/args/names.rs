@@ -1,4 +1,4 @@
-//! Arguments of the namespace commands, such as `ls`, `find`, `rm`, `class` and `snapshot`.
+//! Arguments of the namespace commands, such as `ls`, `find`, `rm` and `trash`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -7,20 +7,13 @@ use std::str::FromStr;
 use bytesize::ByteSize;
 use cairn_common::output;
 use cairn_core::time::UnixNs;
-use clap::{ArgAction, Args, ValueEnum};
+use clap::{ArgAction, Args, Subcommand, ValueEnum};
 
-use super::{name_text, octal_mode, remote_path, remote_target};
-use crate::complete::remote_completer;
-use crate::names::attributes::Mode;
-use crate::names::find::{Amount, Compared};
-use crate::names::links::Operand;
-
-#[derive(Debug, Args)]
-pub(crate) struct Paths {
-    /// Paths in Cairn.
-    #[arg(required = true, value_name = "PATHS", value_parser = remote_target(), add = remote_completer())]
-    pub(crate) all: Vec<String>,
-}
+use super::comparison::{Comparison, TimeAmount};
+use super::mode::Mode;
+use super::path_completion::remote_completer;
+use super::values::{Paths, name_text, octal_mode, remote_path, remote_target};
+use crate::operand::Operand;
 
 #[derive(Debug, Args)]
 pub(crate) struct PathsOrRoot {
@@ -99,7 +92,7 @@ pub(crate) struct DuArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct CleanArgs {
+pub(crate) struct CompactArgs {
     /// Compact only chunks that are at least PERCENT dead.
     #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) dead: u8,
@@ -155,13 +148,13 @@ pub(crate) struct FindArgs {
     pub(crate) kind: Option<KindArg>,
     /// Match files larger than (`+1GiB`), smaller than (`-1GiB`) or exactly SIZE.
     #[arg(long, value_name = "[+-]SIZE", allow_hyphen_values = true)]
-    pub(crate) size: Option<Compared<ByteSize>>,
+    pub(crate) size: Option<Comparison<ByteSize>>,
     /// Match entries modified more (`+7`) or less (`-7`) than DAYS ago.
     #[arg(long, value_name = "[+-]DAYS", allow_hyphen_values = true)]
-    pub(crate) mtime: Option<Compared<Amount>>,
+    pub(crate) mtime: Option<Comparison<TimeAmount>>,
     /// Like `--mtime`, but in minutes.
     #[arg(long, value_name = "[+-]MINUTES", allow_hyphen_values = true)]
-    pub(crate) mmin: Option<Compared<Amount>>,
+    pub(crate) mmin: Option<Comparison<TimeAmount>>,
     /// Match entries with this owner.
     #[arg(long, value_name = "NAME")]
     pub(crate) owner: Option<String>,
@@ -266,10 +259,10 @@ pub(crate) struct RmArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// Original path or trash number of the entry to restore. If omitted, list the trash.
-    #[arg(value_parser = remote_path())]
-    pub(crate) what: Option<String>,
+    #[arg(value_name = "WHAT", value_parser = remote_path())]
+    pub(crate) entry: Option<String>,
     /// Restore to PATH instead, or into it if it is a directory.
-    #[arg(long, value_name = "PATH", requires = "what", value_parser = remote_target(), add = remote_completer())]
+    #[arg(long, value_name = "PATH", requires = "entry", value_parser = remote_target(), add = remote_completer())]
     pub(crate) to: Option<String>,
 }
 
@@ -305,7 +298,7 @@ pub(crate) struct TouchArgs {
     #[arg(short = 'c', long)]
     pub(crate) no_create: bool,
     /// The time to set, such as `2026-12-21`, `2026-12-21 09:30:00.25` or `@1798000000` [default: now].
-    #[arg(short, long, value_name = "TIME", value_parser = crate::names::times::moment)]
+    #[arg(short, long, value_name = "TIME", value_parser = super::time::parse_time)]
     pub(crate) date: Option<UnixNs>,
 }
 
@@ -325,8 +318,8 @@ pub(crate) struct TruncateArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
     Exactly(u64),
-    More(u64),
-    Less(u64),
+    GrowBy(u64),
+    ShrinkBy(u64),
 }
 
 impl FromStr for Size {
@@ -334,8 +327,8 @@ impl FromStr for Size {
 
     fn from_str(text: &str) -> Result<Size, String> {
         let (kind, size): (fn(u64) -> Size, &str) = match text.as_bytes().first() {
-            Some(b'+') => (Size::More, &text[1..]),
-            Some(b'-') => (Size::Less, &text[1..]),
+            Some(b'+') => (Size::GrowBy, &text[1..]),
+            Some(b'-') => (Size::ShrinkBy, &text[1..]),
             _ => (Size::Exactly, text),
         };
         // Reject a second sign.
@@ -367,4 +360,22 @@ pub(crate) struct ChecksumArgs {
     /// Read the data and verify it, instead of only printing the checksum that the master recorded.
     #[arg(long)]
     pub(crate) verify: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TrashArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<TrashCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TrashCommand {
+    /// List the entries that `cairn restore` can restore, and when they expire.
+    List,
+    /// Permanently delete all entries, or only the named ones, and reclaim their space.
+    Empty {
+        /// Original paths, including everything below them, or numbers from the list.
+        #[arg(value_name = "PATH|NUMBER", value_parser = name_text())]
+        entries: Vec<String>,
+    },
 }

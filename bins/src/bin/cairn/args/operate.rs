@@ -6,7 +6,6 @@ use clap::{Args, Subcommand};
 use runtime_real::status::MINUTES;
 
 use super::s3::{LifecycleArgs, PublicArgs, S3KeyCommand};
-use crate::operate::masters::MastersCommand;
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
@@ -112,4 +111,23 @@ pub(crate) enum AdminCommand {
     S3Public(PublicArgs),
     /// Show the last pass of a bucket's lifecycle rules, or preview the next.
     S3Lifecycle(LifecycleArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MastersCommand {
+    /// List the masters, showing the leader and the lag of each follower.
+    List,
+    /// Add a master that was started on an empty directory, and wait until it has caught up.
+    Add {
+        /// Address at which the other masters reach it, as `host:port`.
+        address: String,
+        /// Add it as a non-voting learner. Add it again without this option to make it a voter.
+        #[arg(long)]
+        copy_only: bool,
+    },
+    /// Remove a master. Its process exits.
+    Remove {
+        /// Its address, as `cairn admin masters` lists it.
+        address: String,
+    },
 }

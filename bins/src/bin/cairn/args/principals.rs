@@ -8,7 +8,7 @@ use clap::Args;
 pub(crate) struct JoinArgs {
     /// The invitation printed by `cairn invite` or `cairn-master secure`; `-` reads it from standard input.
     #[arg(required = true, value_name = "INVITATION")]
-    pub(crate) line: Vec<String>,
+    pub(crate) invitation: Vec<String>,
     /// Save the identity to FILE instead of this account's configuration directory.
     #[arg(long, value_name = "FILE")]
     pub(crate) save: Option<PathBuf>,
@@ -28,18 +28,18 @@ pub(crate) struct InviteArgs {
     pub(crate) valid: u64,
     /// Filled from the global option of this name.
     #[arg(skip)]
-    pub(crate) of_groups: Vec<String>,
+    pub(crate) user_groups: Vec<String>,
 }
 
 impl InviteArgs {
     /// Uses `--groups` as the invited user's groups, but only if given on the command line: `$CAIRN_GROUPS`
     /// describes the inviting user.
-    pub(crate) fn apply_groups_option(&mut self, given: &[String]) {
+    pub(crate) fn apply_groups_option(&mut self, groups: &[String]) {
         let is_given = |word: std::ffi::OsString| {
             word.to_str().is_some_and(|word| word == "--groups" || word.starts_with("--groups="))
         };
         if std::env::args_os().any(is_given) {
-            self.of_groups = given.to_vec();
+            self.user_groups = groups.to_vec();
         }
     }
 
@@ -47,8 +47,8 @@ impl InviteArgs {
     pub(crate) fn groups(&self) -> Vec<String> {
         match self.name.as_str() {
             "servers" | "masters" => Vec::new(),
-            name if self.of_groups.is_empty() => vec![name.to_owned()],
-            _ => self.of_groups.clone(),
+            name if self.user_groups.is_empty() => vec![name.to_owned()],
+            _ => self.user_groups.clone(),
         }
     }
 }

@@ -57,12 +57,12 @@ fn facts_of(programs: &[Command]) -> BTreeSet<String> {
 }
 
 /// Returns released facts that no longer hold, and newly required arguments of released commands.
-fn breaks(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<String> {
-    let gone = released.difference(current).filter(|fact| !fact.contains(REQUIRES));
+fn incompatibilities(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<String> {
+    let removed = released.difference(current).filter(|fact| !fact.contains(REQUIRES));
     let is_of_released =
         |fact: &&String| fact.split_once(REQUIRES).is_some_and(|(command, _)| released.contains(command));
     let required = current.difference(released).filter(is_of_released);
-    gone.map(|fact| format!("gone: {fact}")).chain(required.map(|fact| format!("new: {fact}"))).collect()
+    removed.map(|fact| format!("gone: {fact}")).chain(required.map(|fact| format!("new: {fact}"))).collect()
 }
 
 #[test]
@@ -75,8 +75,11 @@ fn released_commands_flags_and_aliases_are_still_accepted() {
         bins::ChunkserverTool::augment_subcommands(chunkserver),
         bins::GatewayArgs::augment_args(Command::new("cairn-gateway")),
     ]);
-    let breaks = breaks(&listing::released("commands.txt", &current), &current);
-    assert!(breaks.is_empty(), "released scripts would fail; keep old spellings as aliases: {breaks:#?}");
+    let incompatibilities = incompatibilities(&listing::released("commands.txt", &current), &current);
+    assert!(
+        incompatibilities.is_empty(),
+        "released scripts would fail; keep old spellings as aliases: {incompatibilities:#?}"
+    );
 }
 
 #[test]
@@ -84,7 +87,7 @@ fn comparison_reports_removals_and_new_requirements_but_not_additions() {
     let program = |subcommand: Command| facts_of(&[Command::new("p").subcommand(subcommand)]);
     let keep = || Arg::new("keep").long("keep").short('k');
     let released = program(Command::new("clean").arg(keep()));
-    let compare = |subcommand| breaks(&released, &program(subcommand));
+    let compare = |subcommand| incompatibilities(&released, &program(subcommand));
     let renamed = Command::new("compact").alias("clean").arg(keep()).arg(Arg::new("all").long("all"));
     assert_eq!(compare(renamed), [""; 0]);
     assert_eq!(compare(Command::new("compact").arg(keep()))[0], "gone: p clean");

@@ -3,6 +3,8 @@
 use cairn_gateway::Right;
 use clap::{Args, Subcommand};
 
+use super::values::name_text;
+
 /// The directory that holds the gateways' buckets.
 #[derive(Debug, Args)]
 pub(crate) struct RootArgs {
@@ -29,7 +31,7 @@ pub(crate) struct KeyOwner {
     pub(crate) owner: String,
     /// The user's groups; the first owns new objects [default: one group named after the user].
     #[arg(long = "group", value_name = "NAME[,NAME…]", value_delimiter = ',')]
-    pub(crate) of_groups: Vec<String>,
+    pub(crate) owner_groups: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -37,7 +39,7 @@ pub(crate) enum S3KeyCommand {
     /// Create an access key and print it. The secret is shown only once.
     Create {
         #[command(flatten)]
-        of: KeyOwner,
+        owner: KeyOwner,
         #[command(flatten)]
         scope: ScopeArgs,
         #[command(flatten)]
@@ -63,7 +65,7 @@ pub(crate) struct ScopeArgs {
     #[arg(long, value_name = "NAME", requires = "allow")]
     pub(crate) bucket: Option<String>,
     /// Limit the key to the objects whose keys start with this text, such as `logs/`.
-    #[arg(long, value_name = "TEXT", requires = "bucket", value_parser = super::name_text())]
+    #[arg(long, value_name = "TEXT", requires = "bucket", value_parser = name_text())]
     pub(crate) prefix: Option<String>,
     /// Limit the key to these rights: list, read, write, delete, purge (delete by version id), admin (bucket
     /// settings and ACLs).

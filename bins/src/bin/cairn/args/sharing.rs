@@ -8,8 +8,8 @@ use cairn_core::message::QuotaLimits;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::names::Units;
-use super::{Paths, remote_path};
-use crate::complete::remote_completer;
+use super::path_completion::remote_completer;
+use super::values::{Paths, remote_path};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
@@ -56,8 +56,10 @@ pub(crate) enum QuotaCommand {
 fn byte_limit(text: &str) -> Result<u64, String> {
     // `ByteSize` parses floating point, which would round a plain number above 2^53.
     let size = text.parse().ok().or_else(|| Some(text.parse::<ByteSize>().ok()?.0));
-    let size = size.filter(|_| text.starts_with(|first: char| first.is_ascii_digit()));
-    in_range(size.ok_or("use a size such as 4096, 500GiB or 2TB; `cairn quota clear` removes a limit")?)
+    match size {
+        Some(size) if text.starts_with(|first: char| first.is_ascii_digit()) => in_range(size),
+        _ => Err("use a size such as 4096, 500GiB or 2TB; `cairn quota clear` removes a limit".into()),
+    }
 }
 
 fn count_limit(text: &str) -> Result<u64, String> {

@@ -9,16 +9,16 @@ use runtime_real::account;
 /// such as LDAP.
 #[derive(Debug)]
 pub(crate) struct Accounts {
-    pub(super) users: Register,
-    pub(super) groups: Register,
+    pub(super) users: IdMap,
+    pub(super) groups: IdMap,
 }
 
 impl Accounts {
     pub(crate) fn read() -> Accounts {
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         Accounts {
-            users: Register::new(read("/etc/passwd"), account::user_name, account::user_id),
-            groups: Register::new(read("/etc/group"), account::group_name, account::group_id),
+            users: IdMap::new(read("/etc/passwd"), account::user_name, account::user_id),
+            groups: IdMap::new(read("/etc/group"), account::group_name, account::group_id),
         }
     }
 }
@@ -26,7 +26,7 @@ impl Accounts {
 /// A cached mapping between names and IDs. A tree has many files but few owners, and a directory service is
 /// slow.
 #[derive(Debug)]
-pub(super) struct Register {
+pub(super) struct IdMap {
     file: String,
     /// System lookups, for entries that are not in the file.
     name_of: fn(u32) -> Option<String>,
@@ -35,9 +35,9 @@ pub(super) struct Register {
     ids: RefCell<HashMap<String, Option<u32>>>,
 }
 
-impl Register {
-    fn new(file: String, name_of: fn(u32) -> Option<String>, id_of: fn(&str) -> Option<u32>) -> Register {
-        Register { file, name_of, id_of, names: RefCell::default(), ids: RefCell::default() }
+impl IdMap {
+    fn new(file: String, name_of: fn(u32) -> Option<String>, id_of: fn(&str) -> Option<u32>) -> IdMap {
+        IdMap { file, name_of, id_of, names: RefCell::default(), ids: RefCell::default() }
     }
 
     fn entries(&self) -> impl Iterator<Item = (&str, u32)> {
@@ -49,20 +49,20 @@ impl Register {
 
     /// Returns the name for `id`, or the ID as text if it has none.
     pub(super) fn name(&self, id: u32) -> String {
-        let look = || {
-            let here = self.entries().find(|entry| entry.1 == id).map(|entry| entry.0.to_owned());
-            here.or_else(|| (self.name_of)(id)).unwrap_or_else(|| id.to_string())
+        let look_up = || {
+            let from_file = self.entries().find(|entry| entry.1 == id).map(|entry| entry.0.to_owned());
+            from_file.or_else(|| (self.name_of)(id)).unwrap_or_else(|| id.to_string())
         };
-        self.names.borrow_mut().entry(id).or_insert_with(look).clone()
+        self.names.borrow_mut().entry(id).or_insert_with(look_up).clone()
     }
 
     /// Returns the ID for `name`, which may itself be numeric.
     pub(super) fn id(&self, name: &str) -> Option<u32> {
-        let look = || {
-            let here = self.entries().find(|entry| entry.0 == name).map(|entry| entry.1);
-            here.or_else(|| (self.id_of)(name)).or_else(|| name.parse().ok())
+        let look_up = || {
+            let from_file = self.entries().find(|entry| entry.0 == name).map(|entry| entry.1);
+            from_file.or_else(|| (self.id_of)(name)).or_else(|| name.parse().ok())
         };
-        *self.ids.borrow_mut().entry(name.to_owned()).or_insert_with(look)
+        *self.ids.borrow_mut().entry(name.to_owned()).or_insert_with(look_up)
     }
 }
 
@@ -71,16 +71,16 @@ mod tests {
     use super::*;
 
     /// Returns a mapping in which the name service also knows `eve`, in addition to the file.
-    fn register(file: &str) -> Register {
+    fn id_map(file: &str) -> IdMap {
         let name = |id| (id == 70_000).then(|| "eve".to_owned());
-        Register::new(file.to_owned(), name, |name| (name == "eve").then_some(70_000))
+        IdMap::new(file.to_owned(), name, |name| (name == "eve").then_some(70_000))
     }
 
     #[test]
     fn ids_map_to_names_and_back_with_numeric_fallback() {
         let accounts = Accounts {
-            users: register("root:x:0:0::/root:/bin/sh\n+::::::\nann:x:1000:100::/home/ann:/bin/sh\n"),
-            groups: register("root:x:0:\nstaff:x:50:bob,ann\n"),
+            users: id_map("root:x:0:0::/root:/bin/sh\n+::::::\nann:x:1000:100::/home/ann:/bin/sh\n"),
+            groups: id_map("root:x:0:\nstaff:x:50:bob,ann\n"),
         };
         assert_eq!((accounts.users.name(1000), accounts.groups.name(50)), ("ann".into(), "staff".into()));
         assert_eq!((accounts.users.name(7), accounts.users.id("7")), ("7".into(), Some(7)));

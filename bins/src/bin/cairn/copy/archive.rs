@@ -1,7 +1,7 @@
 //! `cairn cp -a`: runs the library's tree copy, and reports its entries.
 
 use anyhow::Result;
-use cairn_common::exit::unless_forced;
+use cairn_common::exit::with_force_hint;
 use runtime_real::client::{CopiedEntry, CopyError};
 use serde_json::json;
 
@@ -9,42 +9,42 @@ use super::copier::Copier;
 
 /// What to do when an entry fails.
 #[derive(Clone, Copy)]
-pub(super) enum Failures {
+pub(super) enum OnFailure {
     /// Report it, and continue with the other entries.
-    Count,
+    Continue,
     Stop,
 }
 
 impl Copier<'_> {
     /// Copies each source to its destination. They are copied together, so that hard links between them are kept.
     /// The caller has counted the sources themselves.
-    pub(super) async fn archive(&self, trees: &[(&str, &str)], failures: Failures) -> Result<()> {
+    pub(super) async fn archive(&self, trees: &[(&str, &str)], failures: OnFailure) -> Result<()> {
         let Some(((from, to), others)) = trees.split_first() else { return Ok(()) };
         let first = self.cluster.copy_tree(*from, *to).replace(self.options.force);
         let mut copy = others.iter().fold(first, |copy, (from, to)| copy.and(*from, *to));
-        let mut counted = trees.len();
+        let mut already_counted = trees.len();
         while let Some(entry) = copy.next_entry().await {
-            match counted {
-                0 => self.tally.add(),
-                _ => counted -= 1,
+            match already_counted {
+                0 => self.tally.add_entry(),
+                _ => already_counted -= 1,
             }
-            let done = match entry {
+            let result = match entry {
                 Ok(entry) => self.report(&entry),
-                Err(CopyError { error, .. }) => Err(unless_forced(self.options.force, error)),
+                Err(CopyError { error, .. }) => Err(with_force_hint(self.options.force, error)),
             };
             match failures {
-                Failures::Count => self.count(done)?,
-                Failures::Stop => done?,
+                OnFailure::Continue => self.record(result)?,
+                OnFailure::Stop => result?,
             }
         }
         Ok(())
     }
 
     fn report(&self, CopiedEntry { source, to, is_ownership_kept, .. }: &CopiedEntry) -> Result<()> {
-        self.keep.count_ownership(*is_ownership_kept);
+        self.preserver.count_ownership(*is_ownership_kept);
         if source.directory {
             return Ok(());
         }
-        self.out.done(&json!({ "path": to, "from": source.path, "length": source.length }))
+        self.out.print_json(&json!({ "path": to, "from": source.path, "length": source.length }))
     }
 }

@@ -8,19 +8,19 @@ use runtime_real::client::{Cluster, FileReader};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
-use super::results::each;
 use crate::args::{CatArgs, HeadArgs};
+use crate::tally::for_each_operand;
 
 pub(crate) async fn cat(cluster: &Cluster, out: Output, args: CatArgs) -> Result<()> {
     let copy = async |path: &String| {
-        copy_out(cluster, out, path, args.offset.0, args.length.map(|length| length.0)).await
+        print_range(cluster, out, path, args.offset.0, args.length.map(|length| length.0)).await
     };
-    each(out, &args.paths.all, "written", copy).await
+    for_each_operand(out, &args.paths.all, "written", copy).await
 }
 
 /// Copies a range of a file to standard output. Writes are asynchronous, so a signal ends the command even
 /// while the output is blocked.
-pub(crate) async fn copy_out(
+pub(crate) async fn print_range(
     cluster: &Cluster,
     out: Output,
     path: &str,
@@ -30,58 +30,58 @@ pub(crate) async fn copy_out(
     let mut reader = cluster.open(path).await?;
     reader.seek_to(offset);
     let mut stdout = File::from_std(std::io::stdout().as_fd().try_clone_to_owned()?.into());
-    copy_rest(out, &mut reader, &mut stdout, path, length).await
+    print_from_reader(out, &mut reader, &mut stdout, path, length).await
 }
 
 /// Writes at most `length` bytes from the reader's current position.
-pub(crate) async fn copy_rest(
+pub(crate) async fn print_from_reader(
     out: Output,
     reader: &mut FileReader,
     stdout: &mut File,
     path: &str,
     length: Option<u64>,
 ) -> Result<()> {
-    let mut left = length.unwrap_or(u64::MAX);
-    while left > 0 {
+    let mut remaining = length.unwrap_or(u64::MAX);
+    while remaining > 0 {
         let read = reader.next_bytes().await.with_context(|| format!("reading {path}"))?;
         let Some(bytes) = read else { break };
-        let part = bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        out.written(stdout.write_all(&bytes[..part]).await)?;
-        left -= part as u64;
+        let count = bytes.len().min(usize::try_from(remaining).unwrap_or(usize::MAX));
+        out.check_write(stdout.write_all(&bytes[..count]).await)?;
+        remaining -= count as u64;
     }
-    out.written(stdout.flush().await)
+    out.check_write(stdout.flush().await)
 }
 
 pub(crate) async fn head(cluster: &Cluster, out: Output, args: HeadArgs) -> Result<()> {
-    let several = args.paths.all.len() > 1;
+    let has_headings = args.paths.all.len() > 1;
     let mut is_first = true;
     let head = async |path: &String| {
-        if several {
+        if has_headings {
             let gap = if std::mem::replace(&mut is_first, false) { "" } else { "\n" };
-            out.say(&format!("{gap}==> {path} <=="))?;
+            out.print_text(&format!("{gap}==> {path} <=="))?;
         }
         match args.bytes {
-            Some(bytes) => copy_out(cluster, out, path, 0, Some(bytes.0)).await,
-            None => lines(cluster, out, path, args.lines).await,
+            Some(bytes) => print_range(cluster, out, path, 0, Some(bytes.0)).await,
+            None => print_lines(cluster, out, path, args.lines).await,
         }
     };
-    each(out, &args.paths.all, "written", head).await
+    for_each_operand(out, &args.paths.all, "written", head).await
 }
 
-/// Writes the first `left` lines of a file, reading little beyond them.
-async fn lines(cluster: &Cluster, out: Output, path: &str, mut left: u64) -> Result<()> {
+/// Writes the first `remaining` lines of a file, reading little beyond them.
+async fn print_lines(cluster: &Cluster, out: Output, path: &str, mut remaining: u64) -> Result<()> {
     let mut reader = cluster.open(path).await?;
     let mut stdout = File::from_std(std::io::stdout().as_fd().try_clone_to_owned()?.into());
-    while left > 0 {
+    while remaining > 0 {
         let read = reader.next_bytes().await.with_context(|| format!("reading {path}"))?;
         let Some(bytes) = read else { break };
         let mut end = 0;
-        while left > 0 && end < bytes.len() {
+        while remaining > 0 && end < bytes.len() {
             let line = bytes[end..].iter().position(|byte| *byte == b'\n');
-            end = line.map_or(bytes.len(), |at| end + at + 1);
-            left -= u64::from(line.is_some());
+            end = line.map_or(bytes.len(), |offset| end + offset + 1);
+            remaining -= u64::from(line.is_some());
         }
-        out.written(stdout.write_all(&bytes[..end]).await)?;
+        out.check_write(stdout.write_all(&bytes[..end]).await)?;
     }
-    out.written(stdout.flush().await)
+    out.check_write(stdout.flush().await)
 }

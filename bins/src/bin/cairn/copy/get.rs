@@ -6,144 +6,162 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cairn_common::exit::usage;
 use cairn_common::output::Output;
-use cairn_common::text::shown;
+use cairn_common::text::display_path;
 use cairn_core::message::FileStatus;
 use runtime_real::client::Cluster;
 use serde_json::json;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
-use super::cat::copy_out;
-use super::copier::{Copier, Options};
-use super::local::{StagedFile, escaped, local_path};
-use super::place::{Place, What};
-use super::progress::Part;
-use super::results::{Claims, Tally, each};
-use super::source::local_error;
-use super::walk::{places, walk};
-use crate::args::{GetArgs, without_slash};
-use crate::names::contents_of;
+use super::cat::print_range;
+use super::claims::Claims;
+use super::copier::Copier;
+use super::local::{StagedFile, escaped, local_error, local_path};
+use super::location::{EntryKind, Location};
+use super::options::Options;
+use super::progress::FileProgress;
+use crate::args::GetArgs;
+use crate::paths::{contents_of, without_slash};
+use crate::tally::{Tally, for_each_operand};
+use crate::walk::{permits_for, walk};
 
 /// Blocks of this many zeros become holes. Smaller holes would fragment the file.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// A source in the cluster, its status, and its destination.
-type Found = (Place, FileStatus, Place);
+struct Download {
+    from: Location,
+    status: FileStatus,
+    to: Location,
+}
 
 pub(crate) async fn get(cluster: &Cluster, out: Output, args: GetArgs) -> Result<()> {
     if args.target == "-" {
-        let copy = async |source: &String| copy_out(cluster, out, source, 0, None).await;
-        return each(out, &args.sources, "written", copy).await;
+        let copy = async |source: &String| print_range(cluster, out, source, 0, None).await;
+        return for_each_operand(out, &args.sources, "written", copy).await;
     }
     let GetArgs { force, preserve, recursive: times, .. } = args;
     let tally = Tally::default();
     let options = Options { force, preserve, times, ..Options::default() };
     let mut copier = Copier::new(cluster, out, &tally, options, None);
     copier.claims = Claims::of(&args.sources);
-    sources(&copier, &args).await?;
+    download_sources(&copier, &args).await?;
     copier.finish_local()?;
-    copier.keep.tell(out)?;
-    tally.end("fetched", None)
+    copier.preserver.report_losses(out)?;
+    tally.finish("fetched", None)
 }
 
-async fn sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
+async fn download_sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
     let GetArgs { sources, target, .. } = args;
     if sources.len() > 1 && args.no_target_directory {
         return Err(usage("-T takes one source, because it names the destination itself"));
     }
     let local = &local_path(target);
-    let into = !args.no_target_directory && local.is_dir();
+    let into_directory = !args.no_target_directory && local.is_dir();
     if !local.is_dir() && (sources.len() > 1 || target.ends_with('/')) {
-        return Err(usage(format!("{}: no such local directory", shown(local))));
+        return Err(usage(format!("{}: no such local directory", display_path(local))));
     }
-    let target = Place::Local(local.to_owned());
+    let target = Location::Local(local.to_owned());
     if let [only] = &sources[..] {
-        return match claim(copier, only, &target, into).await? {
-            Some(found) => source(copier, found, args.recursive).await,
+        return match claim_destination(copier, only, &target, into_directory).await? {
+            Some(download) => download_source(copier, download, args.recursive).await,
             None => Ok(()),
         };
     }
     copier.progress.begin_tree();
     // Claim sequentially, so that the first of two sources with the same destination wins.
-    let mut found = Vec::new();
+    let mut downloads = Vec::new();
     for source in sources {
-        match claim(copier, source, &target, into).await {
-            Ok(claimed) => found.extend(claimed),
-            Err(error) => copier.count(Err(error))?,
+        match claim_destination(copier, source, &target, into_directory).await {
+            Ok(claimed) => downloads.extend(claimed),
+            Err(error) => copier.record(Err(error))?,
         }
     }
-    let fetch = async |found| source(copier, found, args.recursive).await.map(|()| Vec::new());
-    walk(found, fetch, |ended| copier.count(ended)).await
+    let fetch = async |download| download_source(copier, download, args.recursive).await.map(|()| Vec::new());
+    walk(downloads, fetch, |result| copier.record(result)).await
 }
 
-/// Looks up a source and claims its destination: `target`, or with `into` the source's name in it. Returns
+/// Looks up a source and claims its destination: `target`, or with `into_directory` the source's name in it. Returns
 /// `None` for a duplicate source.
-async fn claim(copier: &Copier<'_>, source: &str, target: &Place, into: bool) -> Result<Option<Found>> {
-    copier.tally.add();
+async fn claim_destination(
+    copier: &Copier<'_>,
+    source: &str,
+    target: &Location,
+    into_directory: bool,
+) -> Result<Option<Download>> {
+    copier.tally.add_entry();
     let contents = contents_of(source);
     let path = contents.unwrap_or(without_slash(source));
     // Follow symbolic links that are named on the command line.
     let status = copier.cluster.stat_target(path).await?;
-    let named = Place::Stored(path.to_owned());
+    let named_location = Location::Remote(path.to_owned());
     // The master lists only real paths. A file is opened through its link, so that the output names what the user named.
-    let from = if status.directory { Place::Stored(status.path.clone()) } else { named.clone() };
-    let to = if into && contents.is_none() { target.at(&named.name()?) } else { target.clone() };
-    let is_free = copier.claims.claim(copier.out, source, &to.show(), status.directory)?;
-    Ok(is_free.then_some((from, status, to)))
+    let from = if status.directory { Location::Remote(status.path.clone()) } else { named_location.clone() };
+    let to = if into_directory && contents.is_none() {
+        target.join(&named_location.name()?)
+    } else {
+        target.clone()
+    };
+    let is_claimed = copier.claims.claim(copier.out, source, &to.display(), status.directory)?;
+    Ok(is_claimed.then_some(Download { from, status, to }))
 }
 
-async fn source(copier: &Copier<'_>, (from, status, to): Found, recursive: bool) -> Result<()> {
-    if recursive && matches!(What::stored(&status), What::Special) {
+async fn download_source(
+    copier: &Copier<'_>,
+    Download { from, status, to }: Download,
+    recursive: bool,
+) -> Result<()> {
+    if recursive && matches!(EntryKind::of_remote(&status), EntryKind::Special) {
         copier.skip_special(&from);
         return Ok(());
     }
     if !status.directory {
-        copier.progress.expect(status.length);
-        return copier.file(&from, Some(&status), &to).await;
+        copier.progress.add_expected(status.length);
+        return copier.copy_file(&from, Some(&status), &to).await;
     }
     if !recursive {
-        return Err(usage(format!("{}: is a directory (use -r)", from.show())));
+        return Err(usage(format!("{}: is a directory (use -r)", from.display())));
     }
-    copier.progress.begin_stored(copier.cluster, from.show());
-    copier.tree(from, Some(status), to).await
+    copier.progress.begin_remote(copier.cluster, from.display());
+    copier.copy_tree(from, Some(status), to).await
 }
 
 impl Copier<'_> {
     /// Downloads to a temporary file in the same directory and renames it, so that a partial file is never
     /// visible. The temporary file is removed on failure.
-    pub(super) async fn fetch(&self, path: &str, status: &FileStatus, local: &Path) -> Result<()> {
-        let _place = self.places.acquire_many(places(status.length)).await?;
+    pub(super) async fn download_file(&self, path: &str, status: &FileStatus, local: &Path) -> Result<()> {
+        let _permits = self.permits.acquire_many(permits_for(status.length)).await?;
         let bar = self.progress.file(path, Some(status.length));
         let length = if is_special(local) {
             // A device or a pipe is written to; a rename would replace it.
             let file = tokio::fs::File::options().write(true).open(local).await;
             let mut file = file.map_err(|error| local_error(local, &error))?;
-            self.read(path, &mut file, local, &bar, None).await?
+            self.copy_contents(path, &mut file, local, &bar, None).await?
         } else {
-            let landing = StagedFile::new(local, self.options.force)?;
-            let mut file = tokio::fs::File::from_std(landing.file.try_clone()?);
-            let length = self.read(path, &mut file, local, &bar, Some(status)).await?;
-            let context = || format!("writing {}", shown(local));
-            self.keep.apply(&landing.file, status, landing.replaced.as_ref()).with_context(context)?;
+            let staged = StagedFile::new(local, self.options.force)?;
+            let mut file = tokio::fs::File::from_std(staged.file.try_clone()?);
+            let length = self.copy_contents(path, &mut file, local, &bar, Some(status)).await?;
+            let context = || format!("writing {}", display_path(local));
+            self.preserver.apply(&staged.file, status, staged.replaced.as_ref()).with_context(context)?;
             // The disk may report that it is full only on sync.
             file.sync_all().await.with_context(context)?;
-            landing.land()?;
+            staged.commit()?;
             length
         };
         drop(bar);
-        self.out.done(&json!({ "path": path, "target": escaped(local), "length": length }))
+        self.out.print_json(&json!({ "path": path, "target": escaped(local), "length": length }))
     }
 
     /// Copies a stored file to a local one, and returns its length. If `sparse` gives the file's status, the local
     /// file must be new: it gets the same holes, and others in place of large blocks of zeros.
-    async fn read(
+    async fn copy_contents(
         &self,
         path: &str,
         file: &mut tokio::fs::File,
         local: &Path,
-        bar: &Part<'_>,
+        bar: &FileProgress<'_>,
         sparse: Option<&FileStatus>,
     ) -> Result<u64> {
-        let (writing, reading) = (|| format!("writing {}", shown(local)), || format!("reading {path}"));
+        let writing = || format!("writing {}", display_path(local));
+        let reading = || format!("reading {path}");
         let mut reader = self.cluster.open(path).await?;
         let holes = match sparse.filter(|status| status.holes > 0) {
             Some(_) => reader.holes().await.with_context(reading)?,
@@ -151,46 +169,48 @@ impl Copier<'_> {
         };
         let mut holes = holes.into_iter().peekable();
         // The offsets of the next byte of the source and of the local file.
-        let (mut at, mut written) = (0, 0);
+        let mut read_offset = 0;
+        let mut write_offset = 0;
         loop {
-            if let Some(hole) = holes.next_if(|hole| hole.start <= at) {
-                bar.inc(hole.end - at);
-                at = hole.end;
-                reader.seek_to(at);
+            if let Some(hole) = holes.next_if(|hole| hole.start <= read_offset) {
+                bar.inc(hole.end - read_offset);
+                read_offset = hole.end;
+                reader.seek_to(read_offset);
             }
             let Some(bytes) = reader.next_bytes().await.with_context(reading)? else { break };
             let mut rest = &bytes[..];
             while !rest.is_empty() {
                 // Holes that have been read ahead are skipped here, which keeps the rest of the buffer.
-                let in_rest = |offset: u64| (offset - at).min(rest.len() as u64) as usize;
+                let in_rest = |offset: u64| (offset - read_offset).min(rest.len() as u64) as usize;
                 let (is_skipped, length) = match holes.peek() {
-                    Some(hole) if hole.start <= at => (true, in_rest(hole.end)),
-                    Some(hole) => stretch(&rest[..in_rest(hole.start)]),
-                    None => stretch(rest),
+                    Some(hole) if hole.start <= read_offset => (true, in_rest(hole.end)),
+                    Some(hole) => leading_run(&rest[..in_rest(hole.start)]),
+                    None => leading_run(rest),
                 };
                 if !is_skipped || sparse.is_none() {
-                    if written != at {
-                        file.seek(SeekFrom::Start(at)).await.with_context(writing)?;
+                    if write_offset != read_offset {
+                        file.seek(SeekFrom::Start(read_offset)).await.with_context(writing)?;
                     }
                     file.write_all(&rest[..length]).await.with_context(writing)?;
-                    written = at + length as u64;
+                    write_offset = read_offset + length as u64;
                 }
-                (at, rest) = (at + length as u64, &rest[length..]);
-                holes.next_if(|hole| hole.end <= at);
+                read_offset += length as u64;
+                rest = &rest[length..];
+                holes.next_if(|hole| hole.end <= read_offset);
             }
             bar.inc(bytes.len() as u64);
         }
         file.flush().await.with_context(writing)?;
-        if written != at {
-            file.set_len(at).await.with_context(writing)?;
+        if write_offset != read_offset {
+            file.set_len(read_offset).await.with_context(writing)?;
         }
-        Ok(at)
+        Ok(read_offset)
     }
 }
 
 /// Returns whether the non-empty `bytes` start with a zero block, and the length of the leading run of blocks
 /// of that kind.
-fn stretch(bytes: &[u8]) -> (bool, usize) {
+fn leading_run(bytes: &[u8]) -> (bool, usize) {
     let is_zero = |block: &[u8]| *block == ZEROS[..block.len()];
     let zeros = is_zero(&bytes[..bytes.len().min(ZEROS.len())]);
     let blocks = bytes.chunks(ZEROS.len()).take_while(|block| is_zero(block) == zeros);
@@ -198,5 +218,5 @@ fn stretch(bytes: &[u8]) -> (bool, usize) {
 }
 
 fn is_special(local: &Path) -> bool {
-    std::fs::metadata(local).is_ok_and(|found| !found.is_file() && !found.is_dir())
+    std::fs::metadata(local).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }

@@ -16,20 +16,21 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT};
 use tokio::sync::OnceCell;
 
 use super::accounts::Accounts;
-use super::copier::Options;
-use super::local::umask;
-use super::place::Detail;
+use super::local::modified;
+use super::location::Attributes;
+use super::options::Options;
+use crate::modes::umask;
 
 /// Mode masks: the owner, group and other bits; those plus the sticky bit, which only restricts access; and
 /// all permission bits.
-const PLAIN: u32 = 0o777;
-pub(super) const STICKY: u32 = 0o1777;
-const ALL: u32 = 0o7777;
+const PERMISSION_BITS: u32 = 0o777;
+pub(super) const PERMISSION_AND_STICKY_BITS: u32 = 0o1777;
+const ALL_BITS: u32 = 0o7777;
 const SET_GROUP_ID: u32 = 0o2000;
 /// The permissions that the owner of a directory needs to create entries in it.
-pub(super) const OWNER: u32 = 0o700;
+pub(super) const OWNER_BITS: u32 = 0o700;
 
-pub(super) struct Preserve<'a> {
+pub(super) struct Preserver<'a> {
     cluster: &'a Cluster,
     /// Set only with `--preserve`.
     accounts: Option<Accounts>,
@@ -41,62 +42,62 @@ pub(super) struct Preserve<'a> {
     umask: u32,
     /// The owner that this user's new cluster entries get, known after the first one.
     creator: OnceCell<String>,
-    disowned: Cell<u64>,
+    lost_owners: Cell<u64>,
     /// The number of times before 1970 that the masters could not store.
-    clamped: Cell<u64>,
+    clamped_times: Cell<u64>,
 }
 
-impl<'a> Preserve<'a> {
-    pub(super) fn new(cluster: &'a Cluster, options: Options) -> Preserve<'a> {
+impl<'a> Preserver<'a> {
+    pub(super) fn new(cluster: &'a Cluster, options: Options) -> Preserver<'a> {
         let Options { preserve, times, exact_modes, .. } = options;
-        Preserve {
+        Preserver {
             cluster,
             accounts: preserve.then(Accounts::read),
             times: times || preserve,
             exact_modes: exact_modes || preserve,
             umask: if preserve { 0 } else { umask() },
             creator: OnceCell::new(),
-            disowned: Cell::new(0),
-            clamped: Cell::new(0),
+            lost_owners: Cell::new(0),
+            clamped_times: Cell::new(0),
         }
     }
 
     /// Returns the mode bits to copy. Without `--preserve`, the copy has a different owner, so setuid and
     /// setgid are dropped.
-    fn kept(&self, mode: u32, directory: bool) -> u32 {
+    fn copied_bits(&self, mode: u32, directory: bool) -> u32 {
         match &self.accounts {
-            Some(_) => mode & ALL,
-            None if directory => mode & STICKY,
-            None => mode & PLAIN,
+            Some(_) => mode & ALL_BITS,
+            None if directory => mode & PERMISSION_AND_STICKY_BITS,
+            None => mode & PERMISSION_BITS,
         }
     }
 
     /// Returns the final mode in the cluster of a local entry.
     pub(super) fn mode(&self, local: &Metadata) -> u16 {
-        self.kept(local.mode(), local.is_dir()) as u16
+        self.copied_bits(local.mode(), local.is_dir()) as u16
     }
 
     /// Returns the mode that `sync` gives a copy within the cluster.
-    pub(super) fn stored_mode(&self, stored: &FileStatus) -> u32 {
+    pub(super) fn remote_mode(&self, stored: &FileStatus) -> u32 {
         match &self.accounts {
             Some(_) => stored.mode.into(),
             None if stored.directory => mode_without_acl(stored).into(),
-            None => self.kept(mode_without_acl(stored).into(), false),
+            None => self.copied_bits(mode_without_acl(stored).into(), false),
         }
     }
 
     /// Returns whether `copy` has the owner and group of `source`, as far as they are preserved at all.
-    pub(super) fn has_owner(&self, source: &Detail, copy: &Detail) -> bool {
+    pub(super) fn has_owner(&self, source: &Attributes, copy: &Attributes) -> bool {
         let Some(Accounts { users, groups }) = &self.accounts else { return true };
-        let names = |entry: &Detail| match entry {
-            Detail::Local(local) => (users.name(local.uid()), groups.name(local.gid())),
-            Detail::Stored(stored) => (stored.owner.clone(), stored.group.clone()),
+        let names = |entry: &Attributes| match entry {
+            Attributes::Local(local) => (users.name(local.uid()), groups.name(local.gid())),
+            Attributes::Remote(stored) => (stored.owner.clone(), stored.group.clone()),
         };
         let (owner, group) = names(source);
         match copy {
-            Detail::Stored(_) => names(copy) == (owner, group),
+            Attributes::Remote(_) => names(copy) == (owner, group),
             // A name that this machine does not know cannot be set.
-            Detail::Local(local) => {
+            Attributes::Local(local) => {
                 users.id(&owner).zip(groups.id(&group)).is_none_or(|ids| ids == (local.uid(), local.gid()))
             }
         }
@@ -104,25 +105,25 @@ impl<'a> Preserve<'a> {
 
     /// Returns the mode of a new local copy, assuming that all requested changes are permitted.
     pub(super) fn local_mode(&self, stored: &FileStatus) -> u32 {
-        self.kept(mode_without_acl(stored).into(), stored.directory) & !self.umask
+        self.copied_bits(mode_without_acl(stored).into(), stored.directory) & !self.umask
     }
 
     /// Returns the mode to create an entry with. It is owner-only while its owner may still have to change, or its
     /// group, which a set-group-ID directory decides. Set-ID bits come last, because a change of group clears them.
-    pub(super) fn first_mode(&self, local: &Metadata) -> u16 {
+    pub(super) fn initial_mode(&self, local: &Metadata) -> u16 {
         let mode = u32::from(self.mode(local));
         let ignores_group = mode & SET_GROUP_ID == 0 && mode >> 3 & 7 == mode & 7;
-        let settled = self.accounts.as_ref().is_none_or(|accounts| {
+        let is_owner_final = self.accounts.as_ref().is_none_or(|accounts| {
             ignores_group
                 && self.creator.get().is_some_and(|owner| *owner == accounts.users.name(local.uid()))
         });
-        let mode = mode & if settled { STICKY } else { OWNER };
-        (if local.is_dir() { mode | OWNER } else { mode }) as u16
+        let mode = mode & if is_owner_final { PERMISSION_AND_STICKY_BITS } else { OWNER_BITS };
+        (if local.is_dir() { mode | OWNER_BITS } else { mode }) as u16
     }
 
     /// Returns whether an entry needs attributes set after its creation.
-    pub(super) fn is_unfinished(&self, local: &Metadata) -> bool {
-        self.times || self.first_mode(local) != self.mode(local)
+    pub(super) fn needs_final_attributes(&self, local: &Metadata) -> bool {
+        self.times || self.initial_mode(local) != self.mode(local)
     }
 
     /// Returns `mode` with the set-group-ID bit of a directory whose mode is `current`. Only `--preserve` clears
@@ -136,23 +137,24 @@ impl<'a> Preserve<'a> {
         let mut mode = match (u32::from(self.mode(local)), u32::from(stored.mode)) {
             (source, current) if self.exact_modes => self.with_inherited(source, current, stored.directory),
             // The entry was created with its mode, and a default ACL may have narrowed it.
-            (source, current) => current & (source | !OWNER),
+            (source, current) => current & (source | !OWNER_BITS),
         } as u16;
         if let Some(accounts) = &self.accounts {
             self.creator.get_or_init(|| async { stored.owner.clone() }).await;
-            let (owner, group) = (accounts.users.name(local.uid()), accounts.groups.name(local.gid()));
-            let is_owned = self.give(&stored, owner, group).await?;
+            let owner = accounts.users.name(local.uid());
+            let group = accounts.groups.name(local.gid());
+            let is_owned = self.change_owner(&stored, owner, group).await?;
             self.count_ownership(is_owned);
-            mode &= if is_owned { ALL } else { STICKY } as u16;
+            mode &= if is_owned { ALL_BITS } else { PERMISSION_AND_STICKY_BITS } as u16;
         }
         if stored.mode != mode && stored.kind != FileKind::Link {
             self.cluster.chmod(&stored.path, mode).await?;
             stored.mode = mode;
         }
         if self.times {
-            let time = self.storable(modified(local)).await?;
+            let time = self.storable_time(modified(local)).await?;
             if time.seconds != local.mtime() {
-                self.clamped.set(self.clamped.get() + 1);
+                self.clamped_times.set(self.clamped_times.get() + 1);
             }
             self.set_time(&stored, time).await?;
             stored.set_times(time, None);
@@ -161,7 +163,7 @@ impl<'a> Preserve<'a> {
     }
 
     /// Returns what the cluster keeps of a time.
-    async fn storable(&self, time: UnixNs) -> Result<UnixNs> {
+    async fn storable_time(&self, time: UnixNs) -> Result<UnixNs> {
         let is_exact = time.is_whole_ms() || self.cluster.feature_level().await? >= levels::SAFETY;
         Ok(if is_exact { time } else { time.to_ms().into() })
     }
@@ -177,26 +179,26 @@ impl<'a> Preserve<'a> {
     }
 
     /// Records whether an entry got the owner and group of its source.
-    pub(super) fn count_ownership(&self, is_kept: bool) {
-        self.disowned.set(self.disowned.get() + u64::from(!is_kept));
+    pub(super) fn count_ownership(&self, is_preserved: bool) {
+        self.lost_owners.set(self.lost_owners.get() + u64::from(!is_preserved));
     }
 
     /// Changes the owner and group, and returns whether both now match.
-    async fn give(&self, stored: &FileStatus, owner: String, group: String) -> Result<bool> {
+    async fn change_owner(&self, stored: &FileStatus, owner: String, group: String) -> Result<bool> {
         let owner = Some(owner).filter(|owner| *owner != stored.owner);
         let group = Some(group).filter(|group| *group != stored.group);
         if owner.is_none() && group.is_none() {
             return Ok(true);
         }
-        let whole = self.permitted(stored, owner.clone(), group.clone()).await?;
-        if !whole && owner.is_some() && group.is_some() {
+        let is_complete = self.try_chown(stored, owner.clone(), group.clone()).await?;
+        if !is_complete && owner.is_some() && group.is_some() {
             // A user that cannot change the owner may still be able to change the group.
-            self.permitted(stored, None, group).await?;
+            self.try_chown(stored, None, group).await?;
         }
-        Ok(whole)
+        Ok(is_complete)
     }
 
-    async fn permitted(
+    async fn try_chown(
         &self,
         stored: &FileStatus,
         owner: Option<String>,
@@ -204,7 +206,7 @@ impl<'a> Preserve<'a> {
     ) -> Result<bool> {
         match self.cluster.chown(&stored.path, owner, group).await {
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => Ok(false),
-            done => Ok(done.map(|()| true)?),
+            result => Ok(result.map(|()| true)?),
         }
     }
 
@@ -223,17 +225,17 @@ impl<'a> Preserve<'a> {
         let mode = match (&self.accounts, replaced) {
             (Some(accounts), _) => {
                 let (user, group) = (accounts.users.id(&status.owner), accounts.groups.id(&status.group));
-                if give(file, user, group)? {
+                if change_local_owner(file, user, group)? {
                     mode
                 } else {
                     self.count_ownership(false);
-                    narrowed(mode, file, group)? & STICKY
+                    limit_group_bits(mode, file, group)? & PERMISSION_AND_STICKY_BITS
                 }
             }
             // Make it no more accessible than the file that it replaces.
             (None, Some(old)) => {
-                give(file, Some(old.uid()), Some(old.gid()))?;
-                narrowed(mode & old.mode(), file, Some(old.gid()))? & PLAIN
+                change_local_owner(file, Some(old.uid()), Some(old.gid()))?;
+                limit_group_bits(mode & old.mode(), file, Some(old.gid()))? & PERMISSION_BITS
             }
             (None, None) if status.directory => {
                 self.with_inherited(self.local_mode(status), file.metadata()?.mode(), true)
@@ -243,7 +245,7 @@ impl<'a> Preserve<'a> {
         file.set_permissions(Permissions::from_mode(mode))
     }
 
-    /// Like [`Preserve::apply`], for a symbolic link.
+    /// Like [`Preserver::apply`], for a symbolic link.
     pub(super) fn apply_to_link(&self, link: &Path, status: &FileStatus) -> std::io::Result<()> {
         if let Some(accounts) = &self.accounts {
             let (user, group) = (accounts.users.id(&status.owner), accounts.groups.id(&status.group));
@@ -256,24 +258,19 @@ impl<'a> Preserve<'a> {
     }
 
     /// Reports the number of entries whose time or owner could not be preserved.
-    pub(super) fn tell(&self, out: Output) -> Result<()> {
-        if let entries @ 1.. = self.clamped.get() {
-            out.complain(&format!(
+    pub(super) fn report_losses(&self, out: Output) -> Result<()> {
+        if let entries @ 1.. = self.clamped_times.get() {
+            out.print_error(&format!(
                 "the time of {entries} entries became 1970-01-01; earlier times can be stored once all masters are upgraded"
             ));
         }
-        match self.disowned.get() {
+        match self.lost_owners.get() {
             0 => Ok(()),
-            entries => out.note(&format!(
+            entries => out.notice(&format!(
                 "owner or group of {entries} entries could not be preserved; only root can change ownership"
             )),
         }
     }
-}
-
-/// Returns the modification time of a local file.
-pub(super) fn modified(local: &Metadata) -> UnixNs {
-    UnixNs { seconds: local.mtime(), nanos: local.mtime_nsec() as u32 }
 }
 
 /// Returns the times that set a local entry's modification time to that of `status`.
@@ -293,21 +290,21 @@ pub(super) fn mode_without_acl(status: &FileStatus) -> u16 {
 
 /// Changes the owner and group of `file`, and returns whether both now match. If the owner cannot be changed,
 /// still tries the group.
-fn give(file: &File, user: Option<u32>, group: Option<u32>) -> std::io::Result<bool> {
-    let now = file.metadata()?;
-    if (Some(now.uid()), Some(now.gid())) == (user, group) {
+fn change_local_owner(file: &File, user: Option<u32>, group: Option<u32>) -> std::io::Result<bool> {
+    let metadata = file.metadata()?;
+    if (Some(metadata.uid()), Some(metadata.gid())) == (user, group) {
         return Ok(true);
     }
-    let whole = user.is_some() && group.is_some() && fchown(file, user, group).is_ok();
-    if !whole && group.is_some() {
+    let is_complete = user.is_some() && group.is_some() && fchown(file, user, group).is_ok();
+    if !is_complete && group.is_some() {
         // If this fails, the caller narrows the mode.
         let _ = fchown(file, None, group);
     }
-    Ok(whole)
+    Ok(is_complete)
 }
 
 /// Returns `mode`, with the group's permissions limited to those of others if the file is not in `group`.
-fn narrowed(mode: u32, file: &File, group: Option<u32>) -> std::io::Result<u32> {
-    let same = Some(file.metadata()?.gid()) == group;
-    Ok(if same { mode } else { mode & (!0o070 | (mode & 0o007) << 3) })
+fn limit_group_bits(mode: u32, file: &File, group: Option<u32>) -> std::io::Result<u32> {
+    let is_same_group = Some(file.metadata()?.gid()) == group;
+    Ok(if is_same_group { mode } else { mode & (!0o070 | (mode & 0o007) << 3) })
 }

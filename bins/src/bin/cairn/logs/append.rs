@@ -12,17 +12,16 @@ use runtime_real::client::{Appending, Cluster, FileAppender};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::args::{AppendArgs, without_slash};
-use crate::copy::local::masked;
+use crate::args::AppendArgs;
 use crate::interrupt::Stop;
-use crate::names::new_directory_mode;
+use crate::modes::{creation_mode, new_directory_mode};
+use crate::paths::without_slash;
 
 /// Bytes in flight at which reading standard input pauses.
 const MAX_BYTES_IN_FLIGHT: usize = 32 * 1024 * 1024;
 /// Records in flight at which reading standard input pauses.
 const MAX_RECORDS_IN_FLIGHT: usize = 100_000;
-/// Read size for standard input, in bytes.
-const PIECE: usize = 256 * 1024;
+const READ_BYTES: usize = 256 * 1024;
 
 /// Totals of the acknowledged records.
 #[derive(Debug, Default)]
@@ -38,8 +37,8 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
         return Err(usage("standard input is closed; pipe the records into it"));
     }
     // Read a single-record input completely before touching the file.
-    let whole = match args.whole || args.expect_length.is_some() {
-        true => Some(stop.or(whole_input()).await?),
+    let single_record = match args.whole || args.expect_length.is_some() {
+        true => Some(stop.unless_signalled(read_single_record()).await?),
         false => None,
     };
     if args.parents
@@ -48,10 +47,10 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
     {
         cluster.mkdir(parent, true, new_directory_mode()).await?;
     }
-    let open = cluster.append(&args.path).mode(masked(0o666)).exclusive(args.exclusive);
-    let appender = stop.or(async { Ok(args.storage.apply_to_log(open).await?) }).await?;
-    let mut sums = AppendTotals::default();
-    let appended = match whole {
+    let open = cluster.append(&args.path).mode(creation_mode(0o666)).exclusive(args.exclusive);
+    let appender = stop.unless_signalled(async { Ok(args.storage.apply_to_log(open).await?) }).await?;
+    let mut totals = AppendTotals::default();
+    let appended = match single_record {
         Some(record) if record.is_empty() => Ok(()),
         Some(record) => {
             let length = record.len() as u64;
@@ -60,28 +59,28 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
                 None => appender.append(record).await,
             };
             if let Ok(offset) = offset {
-                sums = AppendTotals { records: 1, bytes: length, offset: Some(offset) };
+                totals = AppendTotals { records: 1, bytes: length, offset: Some(offset) };
             }
             offset.map(drop).map_err(Into::into)
         }
-        None => stream(&appender, &args, out, &stop, &mut sums).await,
+        None => append_records(&appender, &args, out, &stop, &mut totals).await,
     };
     let closed = appender.close().await;
-    let told = appended.and_then(|()| Ok(closed?));
-    if let Err(error) = told {
-        return Err(match sums.records {
+    let result = appended.and_then(|()| Ok(closed?));
+    if let Err(error) = result {
+        return Err(match totals.records {
             0 => error,
             n => error
-                .context(format!("{}: {n} records ({} bytes) were appended, then", args.path, sums.bytes)),
+                .context(format!("{}: {n} records ({} bytes) were appended, then", args.path, totals.bytes)),
         });
     }
-    out.done(&json!({
-        "path": args.path, "records": sums.records, "bytes": sums.bytes, "offset": sums.offset,
+    out.print_json(&json!({
+        "path": args.path, "records": totals.records, "bytes": totals.bytes, "offset": totals.offset,
     }))
 }
 
 /// Reads all of standard input as one record.
-async fn whole_input() -> Result<Bytes> {
+async fn read_single_record() -> Result<Bytes> {
     let mut input = Vec::new();
     let mut stdin = tokio::io::stdin().take(MAX_BATCH + 1);
     stdin.read_to_end(&mut input).await.context("standard input")?;
@@ -92,51 +91,57 @@ async fn whole_input() -> Result<Bytes> {
 }
 
 /// Appends records as they arrive. On a signal, stops reading and waits for the records in flight.
-async fn stream(
+async fn append_records(
     appender: &FileAppender,
     args: &AppendArgs,
     out: Output,
     stop: &Stop,
-    sums: &mut AppendTotals,
+    totals: &mut AppendTotals,
 ) -> Result<()> {
     let mut records = Records::new(tokio::io::stdin(), args.delimiter);
     let mut in_flight: VecDeque<(Appending, u64)> = VecDeque::new();
-    let (mut held, mut is_cut, mut ended) = (0, false, None);
-    while ended.is_none() || !in_flight.is_empty() {
-        let has_room =
-            ended.is_none() && held < MAX_BYTES_IN_FLIGHT && in_flight.len() < MAX_RECORDS_IN_FLIGHT;
+    let mut bytes_in_flight = 0;
+    let mut has_warned_of_split = false;
+    let mut input_result = None;
+    while input_result.is_none() || !in_flight.is_empty() {
+        let has_room = input_result.is_none()
+            && bytes_in_flight < MAX_BYTES_IN_FLIGHT
+            && in_flight.len() < MAX_RECORDS_IN_FLIGHT;
         tokio::select! {
             biased;
-            Some(placed) = first(&mut in_flight) => {
+            Some(acknowledged) = await_oldest(&mut in_flight) => {
                 let Some((_, length)) = in_flight.pop_front() else { continue };
-                let offset = placed?;
-                held -= length as usize;
-                sums.records += 1;
-                sums.bytes += length;
-                sums.offset.get_or_insert(offset);
+                let offset = acknowledged?;
+                bytes_in_flight -= length as usize;
+                totals.records += 1;
+                totals.bytes += length;
+                totals.offset.get_or_insert(offset);
             }
-            next = stop.or(records.next()), if has_room => match next {
+            next = stop.unless_signalled(records.next()), if has_room => match next {
                 Ok(Some(record)) => {
-                    if !record.ends_with(&[args.delimiter]) && record.len() as u64 == MAX_BATCH && !is_cut {
-                        is_cut = true;
-                        out.note("a record exceeds 16 MiB and is split into several records")?;
+                    let is_split = !record.ends_with(&[args.delimiter]) && record.len() as u64 == MAX_BATCH;
+                    if is_split && !has_warned_of_split {
+                        has_warned_of_split = true;
+                        out.notice("a record exceeds 16 MiB and is split into several records")?;
                     }
-                    held += record.len();
+                    bytes_in_flight += record.len();
                     let length = record.len() as u64;
                     in_flight.push_back((appender.append(record), length));
                 }
-                Ok(None) => ended = Some(Ok(())),
-                Err(error) => ended = Some(Err(error)),
+                Ok(None) => input_result = Some(Ok(())),
+                Err(error) => input_result = Some(Err(error)),
             },
         }
     }
-    ended.unwrap_or(Ok(()))
+    input_result.unwrap_or(Ok(()))
 }
 
 /// Waits for the offset of the oldest record in flight. Returns `None` if there is none.
-async fn first(in_flight: &mut VecDeque<(Appending, u64)>) -> Option<runtime_real::client::Result<u64>> {
+async fn await_oldest(
+    in_flight: &mut VecDeque<(Appending, u64)>,
+) -> Option<runtime_real::client::Result<u64>> {
     match in_flight.front_mut() {
-        Some((placing, _)) => Some(placing.await),
+        Some((append, _)) => Some(append.await),
         None => None,
     }
 }
@@ -147,32 +152,32 @@ struct Records<R> {
     delimiter: u8,
     buffer: BytesMut,
     /// Length of the buffer prefix that is known to contain no delimiter.
-    seen: usize,
-    is_over: bool,
+    scanned: usize,
+    is_eof: bool,
 }
 
 impl<R: AsyncRead + Unpin> Records<R> {
     fn new(input: R, delimiter: u8) -> Records<R> {
-        Records { input, delimiter, buffer: BytesMut::new(), seen: 0, is_over: false }
+        Records { input, delimiter, buffer: BytesMut::new(), scanned: 0, is_eof: false }
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
-            let end = self.buffer[self.seen..].iter().position(|byte| *byte == self.delimiter);
-            let end = end.map(|at| self.seen + at + 1).unwrap_or(self.buffer.len());
-            let is_whole = self.buffer[..end].ends_with(&[self.delimiter]);
-            if is_whole || end as u64 >= MAX_BATCH || (self.is_over && end > 0) {
-                self.seen = 0;
+            let end = self.buffer[self.scanned..].iter().position(|byte| *byte == self.delimiter);
+            let end = end.map(|at| self.scanned + at + 1).unwrap_or(self.buffer.len());
+            let has_delimiter = self.buffer[..end].ends_with(&[self.delimiter]);
+            if has_delimiter || end as u64 >= MAX_BATCH || (self.is_eof && end > 0) {
+                self.scanned = 0;
                 return Ok(Some(self.buffer.split_to(end.min(MAX_BATCH as usize)).freeze()));
             }
-            self.seen = self.buffer.len();
-            if self.is_over {
+            self.scanned = self.buffer.len();
+            if self.is_eof {
                 return Ok(None);
             }
-            self.buffer.reserve(PIECE);
+            self.buffer.reserve(READ_BYTES);
             let read = self.input.read_buf(&mut self.buffer).await;
             let read = read.map_err(|error| Exit::Failed.because(format!("standard input: {error}")))?;
-            self.is_over = read == 0;
+            self.is_eof = read == 0;
         }
     }
 }

@@ -13,92 +13,92 @@ use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use crate::args::{Place, TailArgs};
-use crate::copy::cat::copy_rest;
+use crate::args::{TailArgs, TailStart};
+use crate::copy::cat::print_from_reader;
 
 /// Read size when scanning for newlines, in bytes.
-const STEP: u64 = 256 * 1024;
+const SCAN_BYTES: u64 = 256 * 1024;
 
 /// With `-F`, how often to check whether the name refers to another file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a rotation, some writers keep appending to the old file. It is followed until it has been idle for
 /// this long, or for at most `ROTATION_TIMEOUT`.
-const QUIET: Duration = Duration::from_secs(2);
+const ROTATION_IDLE_TIME: Duration = Duration::from_secs(2);
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Result<()> {
     let path = &args.path;
     let mut reader = match cluster.open(path).await {
         Err(ClientError::Master(MasterError::NotFound(_))) if args.follow_name => {
-            out.note(&format!("{path}: does not exist yet"))?;
-            successor(cluster, path, None).await
+            out.notice(&format!("{path}: does not exist yet"))?;
+            wait_for_new_file(cluster, path, None).await
         }
         opened => opened?,
     };
     let start = match (args.bytes, args.lines) {
-        (Some(Place::Last(bytes)), _) => {
+        (Some(TailStart::Last(bytes)), _) => {
             reader.exact_len().with_context(|| format!("reading {path}"))?.saturating_sub(bytes)
         }
-        (Some(Place::From(byte)), _) => byte.saturating_sub(1),
-        (None, Place::Last(lines)) => {
+        (Some(TailStart::From(byte)), _) => byte.saturating_sub(1),
+        (None, TailStart::Last(lines)) => {
             last_lines(&reader, lines).await.with_context(|| format!("reading {path}"))?
         }
-        (None, Place::From(line)) => {
+        (None, TailStart::From(line)) => {
             line_start(&reader, line).await.with_context(|| format!("reading {path}"))?
         }
     };
     let mut stdout = File::from_std(std::io::stdout().as_fd().try_clone_to_owned()?.into());
     reader.seek_to(start);
     if !args.follow && !args.follow_name {
-        return copy_rest(out, &mut reader, &mut stdout, path, None).await;
+        return print_from_reader(out, &mut reader, &mut stdout, path, None).await;
     }
     loop {
         let id = reader.id();
         let mut follower = reader.follow();
-        let mut next = pin!(async {
+        let mut replacement = pin!(async {
             match args.follow_name {
-                true => successor(cluster, path, Some(id)).await,
+                true => wait_for_new_file(cluster, path, Some(id)).await,
                 false => std::future::pending().await,
             }
         });
-        let new = loop {
+        let new_reader = loop {
             tokio::select! {
                 biased;
                 bytes = follower.next_bytes() => match bytes {
                     Ok(bytes) => write(out, &mut stdout, &bytes).await?,
                     // With `-F`, it is not an error that the old file was deleted.
-                    Err(_) if args.follow_name && !has_name(cluster, path, id).await => break next.await,
+                    Err(_) if args.follow_name && !is_still_at_path(cluster, path, id).await => break replacement.await,
                     Err(error) => return Err(error).with_context(|| format!("following {path}")),
                 },
-                new = &mut next => break new,
+                new_reader = &mut replacement => break new_reader,
             }
         };
-        let begin = Instant::now();
-        while begin.elapsed() < ROTATION_TIMEOUT
-            && let Ok(Ok(bytes)) = timeout(QUIET, follower.next_bytes()).await
+        let rotated_at = Instant::now();
+        while rotated_at.elapsed() < ROTATION_TIMEOUT
+            && let Ok(Ok(bytes)) = timeout(ROTATION_IDLE_TIME, follower.next_bytes()).await
         {
             write(out, &mut stdout, &bytes).await?;
         }
-        out.note(&format!("{path}: was replaced; following the new file"))?;
-        reader = new;
+        out.notice(&format!("{path}: was replaced; following the new file"))?;
+        reader = new_reader;
     }
 }
 
 async fn write(out: Output, stdout: &mut File, bytes: &[u8]) -> Result<()> {
-    out.written(stdout.write_all(bytes).await)?;
-    out.written(stdout.flush().await)
+    out.check_write(stdout.write_all(bytes).await)?;
+    out.check_write(stdout.flush().await)
 }
 
-async fn has_name(cluster: &Cluster, path: &str, id: FileId) -> bool {
+async fn is_still_at_path(cluster: &Cluster, path: &str, id: FileId) -> bool {
     cluster.stat(path).await.is_ok_and(|status| status.id == id)
 }
 
-/// Waits until `path` refers to a file other than `known`, and opens it.
-async fn successor(cluster: &Cluster, path: &str, known: Option<FileId>) -> FileReader {
+/// Waits until `path` refers to a file other than `old_id`, and opens it.
+async fn wait_for_new_file(cluster: &Cluster, path: &str, old_id: Option<FileId>) -> FileReader {
     loop {
-        if cluster.stat(path).await.is_ok_and(|status| Some(status.id) != known)
+        if cluster.stat(path).await.is_ok_and(|status| Some(status.id) != old_id)
             && let Ok(reader) = cluster.open(path).await
-            && Some(reader.id()) != known
+            && Some(reader.id()) != old_id
         {
             return reader;
         }
@@ -112,16 +112,17 @@ async fn last_lines(reader: &FileReader, lines: u64) -> Result<u64> {
     if lines == 0 {
         return Ok(length);
     }
-    let (mut end, mut left) = (length, lines);
+    let mut end = length;
+    let mut remaining = lines;
     while end > 0 {
-        let start = end.saturating_sub(STEP);
+        let start = end.saturating_sub(SCAN_BYTES);
         let bytes = reader.read_at(start, (end - start) as usize).await?;
-        for (at, byte) in bytes.iter().enumerate().rev() {
-            let after = start + at as u64 + 1;
+        for (index, byte) in bytes.iter().enumerate().rev() {
+            let after = start + index as u64 + 1;
             // A newline at the end of the file starts no further line.
             if *byte == b'\n' && after < length {
-                left -= 1;
-                if left == 0 {
+                remaining -= 1;
+                if remaining == 0 {
                     return Ok(after);
                 }
             }
@@ -133,16 +134,17 @@ async fn last_lines(reader: &FileReader, lines: u64) -> Result<u64> {
 
 /// Returns the offset of line number `line`, counted from 1, or the end of the file if it has fewer lines.
 async fn line_start(reader: &FileReader, line: u64) -> Result<u64> {
-    let (mut at, mut left) = (0, line.saturating_sub(1));
-    while left > 0 && at < reader.len() {
-        let bytes = reader.read_at(at, STEP as usize).await?;
-        for (place, byte) in bytes.iter().enumerate() {
-            left -= u64::from(*byte == b'\n');
-            if left == 0 {
-                return Ok(at + place as u64 + 1);
+    let mut offset = 0;
+    let mut remaining = line.saturating_sub(1);
+    while remaining > 0 && offset < reader.len() {
+        let bytes = reader.read_at(offset, SCAN_BYTES as usize).await?;
+        for (index, byte) in bytes.iter().enumerate() {
+            remaining -= u64::from(*byte == b'\n');
+            if remaining == 0 {
+                return Ok(offset + index as u64 + 1);
             }
         }
-        at += bytes.len() as u64;
+        offset += bytes.len() as u64;
     }
-    Ok(at)
+    Ok(offset)
 }

@@ -8,36 +8,42 @@ use std::path::Path;
 use std::process::ExitCode;
 
 /// The helper name that mount(8) looks for.
-const NAME: &[u8] = b"mount.cairn";
-const PORT: &str = "7400";
+const HELPER_NAME: &[u8] = b"mount.cairn";
+const DEFAULT_PORT: &str = "7400";
 /// The exit codes of mount(8) for a usage error and for a failed mount.
-const USAGE: u8 = 1;
-const FAILED: u8 = 32;
+const EXIT_USAGE: u8 = 1;
+const EXIT_FAILED: u8 = 32;
 
 /// Returns whether this program was invoked as `mount.cairn`.
-pub(crate) fn is_called(arguments: &[OsString]) -> bool {
-    arguments.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name.as_bytes() == NAME)
+pub(crate) fn is_invoked_as_helper(arguments: &[OsString]) -> bool {
+    arguments
+        .first()
+        .and_then(|name| Path::new(name).file_name())
+        .is_some_and(|name| name.as_bytes() == HELPER_NAME)
 }
 
 /// Returns the exit code that mount(8) expects.
-pub(crate) fn code(succeeded: bool, is_usage: bool) -> ExitCode {
+pub(crate) fn exit_code(succeeded: bool, is_usage: bool) -> ExitCode {
     match (succeeded, is_usage) {
         (true, _) => ExitCode::SUCCESS,
-        (_, true) => ExitCode::from(USAGE),
-        _ => ExitCode::from(FAILED),
+        (_, true) => ExitCode::from(EXIT_USAGE),
+        _ => ExitCode::from(EXIT_FAILED),
     }
 }
 
 /// Returns the equivalent `cairn` command line, or `None` for a fake mount (`-f`).
-pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>, String> {
-    let (mut places, mut options) = (Vec::new(), Vec::new());
-    let mut given = arguments.iter().skip(1);
-    let (mut is_fake, mut is_sloppy, mut namespace) = (false, false, None);
-    while let Some(argument) = given.next() {
+pub(crate) fn translate_arguments(arguments: &[OsString]) -> Result<Option<Vec<OsString>>, String> {
+    let mut positionals = Vec::new();
+    let mut options = Vec::new();
+    let mut remaining = arguments.iter().skip(1);
+    let mut is_fake = false;
+    let mut is_sloppy = false;
+    let mut namespace = None;
+    while let Some(argument) = remaining.next() {
         match argument.to_str() {
-            Some("-o") => options.extend(given.next().map(OsString::as_os_str)),
-            Some("-t") => drop(given.next()),
-            Some("-N") => namespace = Some(given.next().ok_or("-N needs a namespace")?),
+            Some("-o") => options.extend(remaining.next().map(OsString::as_os_str)),
+            Some("-t") => drop(remaining.next()),
+            Some("-N") => namespace = Some(remaining.next().ok_or("-N needs a namespace")?),
             Some("-r") => options.push(OsStr::new("ro")),
             Some("-w") => options.push(OsStr::new("rw")),
             Some(flags) if flags.starts_with('-') && flags.len() > 1 => {
@@ -47,57 +53,57 @@ pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>
                 is_fake |= flags.contains('f');
                 is_sloppy |= flags.contains('s');
             }
-            _ => places.push(argument),
+            _ => positionals.push(argument),
         }
     }
-    let [source, at] = places[..] else {
+    let [source, mount_point] = positionals[..] else {
         return Err("usage: mount.cairn HOST[:PORT][,HOST…]:/PATH DIRECTORY [-o OPTIONS]".into());
     };
     let source = source.to_str().ok_or("the source is not UTF-8")?;
     let (masters, path) =
-        split(source).ok_or_else(|| format!("{source:?} is not HOST[:PORT][,HOST…]:/PATH"))?;
+        split_source(source).ok_or_else(|| format!("{source:?} is not HOST[:PORT][,HOST…]:/PATH"))?;
     if is_fake {
         return Ok(None);
     }
-    let mut call: Vec<OsString> = vec![arguments[0].clone()];
+    let mut command_line: Vec<OsString> = vec![arguments[0].clone()];
     if !masters.is_empty() {
-        call.extend(["--master".into(), masters.into()]);
+        command_line.extend(["--master".into(), masters.into()]);
     }
     // Options to pass on with `-o`. The others become global options of `cairn`.
-    let mut left = Vec::new();
+    let mut mount_options = Vec::new();
     for option in options.iter().filter_map(|options| options.to_str()).flat_map(|options| options.split(','))
     {
         match option.split_once('=') {
             Some((name @ ("identity" | "timeout" | "user"), value)) => {
-                call.extend([format!("--{name}").into(), value.into()]);
+                command_line.extend([format!("--{name}").into(), value.into()]);
             }
             // mount(8) passes `rw` by default.
             _ if option.is_empty() || *option == *"rw" => {}
             _ if is_sloppy && !super::options::is_known(option) => {}
-            _ => left.push(option),
+            _ => mount_options.push(option),
         }
     }
-    call.extend(["mount".into(), "--path".into(), path.into()]);
+    command_line.extend(["mount".into(), "--path".into(), path.into()]);
     if let Some(namespace) = namespace {
-        call.extend(["--namespace".into(), namespace.clone()]);
+        command_line.extend(["--namespace".into(), namespace.clone()]);
     }
-    if !left.is_empty() {
-        call.extend(["-o".into(), left.join(",").into()]);
+    if !mount_options.is_empty() {
+        command_line.extend(["-o".into(), mount_options.join(",").into()]);
     }
-    call.extend(["--".into(), at.clone()]);
-    Ok(Some(call))
+    command_line.extend(["--".into(), mount_point.clone()]);
+    Ok(Some(command_line))
 }
 
 /// Splits a source into master addresses, with ports, and the cluster path. With no masters, the client
 /// configuration applies.
-fn split(source: &str) -> Option<(String, &str)> {
+fn split_source(source: &str) -> Option<(String, &str)> {
     let start = source.find('/')?;
     let (masters, path) = source.split_at(start);
     let masters = masters.strip_suffix(':').or(Some(masters).filter(|masters| masters.is_empty()))?;
     let with_port = |master: &str| {
         // A colon outside the brackets of an IPv6 address starts a port.
         let has_port = master.rsplit(']').next().is_some_and(|end| end.contains(':'));
-        if has_port { master.to_owned() } else { format!("{master}:{PORT}") }
+        if has_port { master.to_owned() } else { format!("{master}:{DEFAULT_PORT}") }
     };
     let masters: Vec<String> =
         masters.split(',').filter(|master| !master.is_empty()).map(with_port).collect();
@@ -108,11 +114,11 @@ fn split(source: &str) -> Option<(String, &str)> {
 mod tests {
     use super::*;
 
-    fn told(line: &str) -> Result<Option<String>, String> {
+    fn translate_line(line: &str) -> Result<Option<String>, String> {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        assert!(is_called(&arguments));
-        let call = translated(&arguments)?;
-        Ok(call.map(|call| call.join(OsStr::new(" ")).into_string().unwrap()))
+        assert!(is_invoked_as_helper(&arguments));
+        let command_line = translate_arguments(&arguments)?;
+        Ok(command_line.map(|command_line| command_line.join(OsStr::new(" ")).into_string().unwrap()))
     }
 
     #[test]
@@ -130,10 +136,10 @@ mod tests {
                 "--master m1:7400 --timeout 9 --identity /etc/i mount --path / -o noexec,ro -- /mnt",
             ),
         ];
-        for (line, call) in cases {
-            assert_eq!(told(line), Ok(Some(format!("mount.cairn {call}"))), "{line}");
+        for (line, command_line) in cases {
+            assert_eq!(translate_line(line), Ok(Some(format!("mount.cairn {command_line}"))), "{line}");
         }
-        assert_eq!(told("mount.cairn m1:/ /mnt -f"), Ok(None));
+        assert_eq!(translate_line("mount.cairn m1:/ /mnt -f"), Ok(None));
         for line in [
             "mount.cairn",
             "mount.cairn m1 /mnt",
@@ -142,7 +148,7 @@ mod tests {
             "mount.cairn m1:/ /mnt -x",
             "mount.cairn m1:/ /mnt -N",
         ] {
-            assert!(told(line).is_err(), "{line}");
+            assert!(translate_line(line).is_err(), "{line}");
         }
     }
 }

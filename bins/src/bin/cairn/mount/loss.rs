@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
-use cairn_common::mount::{place, table};
+use cairn_common::mount::{resolve_mount_point, table};
 use cairn_common::output::Output;
 use cairn_mount::LOSS_ATTRIBUTE;
 use rustix::io::Errno;
@@ -13,35 +13,38 @@ use serde_json::json;
 /// The largest extended attribute that Linux passes on.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
-/// Returns what the mount at `at` lost and where it saved the data, if there is an unacknowledged loss.
-pub(super) fn describe(at: &Path) -> Result<Option<String>, Errno> {
+/// Returns what the mount at `mount_point` lost and where it saved the data, if there is an unacknowledged loss.
+pub(super) fn describe(mount_point: &Path) -> Result<Option<String>, Errno> {
     let mut text = vec![0; MAX_ATTRIBUTE_BYTES];
-    match rustix::fs::getxattr(at, LOSS_ATTRIBUTE, &mut text[..]) {
+    match rustix::fs::getxattr(mount_point, LOSS_ATTRIBUTE, &mut text[..]) {
         Ok(length) => Ok(Some(String::from_utf8_lossy(&text[..length]).into_owned())),
         Err(Errno::NODATA) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-pub(crate) fn acknowledge(out: Output, at: &Path) -> Result<()> {
-    let at = place(at)?;
-    if table::at(&at)?.is_none() {
-        return Err(usage(format!("{} has no cluster mounted", at.display())));
+pub(crate) fn acknowledge(out: Output, mount_point: &Path) -> Result<()> {
+    let mount_point = resolve_mount_point(mount_point)?;
+    if table::at(&mount_point)?.is_none() {
+        return Err(usage(format!("{} has no cluster mounted", mount_point.display())));
     }
-    let loss = describe(&at).map_err(|error| match error {
-        Errno::PERM | Errno::ACCESS => Exit::Refused
-            .because(format!("{}: only root or the mounting user can acknowledge a loss", at.display())),
-        error => Exit::Failed.because(format!("{}: {error}", at.display())),
+    let loss = describe(&mount_point).map_err(|error| match error {
+        Errno::PERM | Errno::ACCESS => Exit::Refused.because(format!(
+            "{}: only root or the mounting user can acknowledge a loss",
+            mount_point.display()
+        )),
+        error => Exit::Failed.because(format!("{}: {error}", mount_point.display())),
     })?;
     let text = match &loss {
         Some(loss) => {
-            rustix::fs::removexattr(&at, LOSS_ATTRIBUTE).with_context(|| at.display().to_string())?;
+            rustix::fs::removexattr(&mount_point, LOSS_ATTRIBUTE)
+                .with_context(|| mount_point.display().to_string())?;
             format!(
                 "{loss}\n{} accepts changes again. Programs must reopen the files that they were writing.",
-                at.display()
+                mount_point.display()
             )
         }
-        None => format!("{} has no loss to acknowledge.", at.display()),
+        None => format!("{} has no loss to acknowledge.", mount_point.display()),
     };
-    out.result(&text, &json!({ "at": at.display().to_string(), "loss": loss }))
+    out.print_result(&text, &json!({ "at": mount_point.display().to_string(), "loss": loss }))
 }

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
-use cairn_common::mount::{mount_at, place, table, unmount_with_fallback};
+use cairn_common::mount::{mount_cluster_at, resolve_mount_point, table, unmount_with_fallback};
 use cairn_common::output::Output;
 use cairn_mount::MountNamespace;
 use runtime_real::client::Cluster;
@@ -21,10 +21,11 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::{MountArgs, UmountArgs};
+use crate::waiting::report_unresponsive_master;
 
-/// Environment variable that marks the background process, which prints [`DONE`] once the mount is ready.
+/// Environment variable that marks the background process, which prints [`READY_LINE`] once the mount is ready.
 const BACKGROUND_VAR: &str = "CAIRN_MOUNT_IN_BACKGROUND";
-const DONE: &str = "mounted";
+const READY_LINE: &str = "mounted";
 
 /// Closes inherited file descriptors in the background process. An inherited lock, for example, would
 /// otherwise be held for the life of the mount.
@@ -42,13 +43,15 @@ pub(crate) fn close_inherited_fds() {
 }
 
 /// Returns whether this process must start the mount in a background process.
-pub(crate) fn starts_another(args: &MountArgs) -> bool {
+pub(crate) fn needs_background_process(args: &MountArgs) -> bool {
     !args.foreground && std::env::var_os(BACKGROUND_VAR).is_none()
 }
 
 /// Resolves the mount point, in its namespace.
-fn mount_point(args: &MountArgs) -> Result<(MountNamespace, PathBuf)> {
-    let Some(given) = &args.namespace else { return Ok((MountNamespace::default(), place(&args.at)?)) };
+fn locate_mount_point(args: &MountArgs) -> Result<(MountNamespace, PathBuf)> {
+    let Some(given) = &args.namespace else {
+        return Ok((MountNamespace::default(), resolve_mount_point(&args.mount_point)?));
+    };
     let path = match given.to_str().and_then(|text| text.parse::<u32>().ok()) {
         Some(process) => PathBuf::from(format!("/proc/{process}/ns/mnt")),
         None => std::path::absolute(given)?,
@@ -59,71 +62,78 @@ fn mount_point(args: &MountArgs) -> Result<(MountNamespace, PathBuf)> {
             path.display()
         ))
     })?;
-    let at = namespace.enter(|| place(&args.at))??;
-    Ok((namespace, at))
+    let mount_point = namespace.enter(|| resolve_mount_point(&args.mount_point))??;
+    Ok((namespace, mount_point))
 }
 
 /// Runs this command again in the background, and waits until it has mounted or failed.
-pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
-    let (_, place) = mount_point(args)?;
-    let mut again = Command::new(std::env::current_exe().context("finding this executable")?);
+pub(crate) fn mount_in_background(out: Output, args: &MountArgs) -> Result<()> {
+    let (_, mount_point) = locate_mount_point(args)?;
+    let mut command = Command::new(std::env::current_exe().context("finding this executable")?);
     // Preserve `argv[0]`, which identifies an invocation as `mount.cairn` with its different arguments.
-    std::os::unix::process::CommandExt::arg0(&mut again, std::env::args_os().next().unwrap_or_default());
-    again
+    std::os::unix::process::CommandExt::arg0(&mut command, std::env::args_os().next().unwrap_or_default());
+    command
         .args(std::env::args_os().skip(1))
         .env(BACKGROUND_VAR, "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
-    let mut other = again.spawn().context("starting the mount's process")?;
-    let mut said = String::new();
-    if let Some(stdout) = other.stdout.take() {
-        BufReader::new(stdout).read_line(&mut said).context("waiting for the mount")?;
+    let mut child = command.spawn().context("starting the mount's process")?;
+    let mut first_line = String::new();
+    if let Some(stdout) = child.stdout.take() {
+        BufReader::new(stdout).read_line(&mut first_line).context("waiting for the mount")?;
     }
-    if said.trim_end() == DONE {
-        return out.done(&json!({ "at": place.display().to_string(), "path": args.path }));
+    if first_line.trim_end() == READY_LINE {
+        return out.print_json(&json!({ "at": mount_point.display().to_string(), "path": args.path }));
     }
     // The child has already printed the error.
-    let code = other.wait().context("waiting for the mount's process")?.code();
+    let code = child.wait().context("waiting for the mount's process")?.code();
     std::process::exit(code.unwrap_or(Exit::Failed as i32));
 }
 
 /// Mounts the cluster, and serves it until it is unmounted or a signal arrives.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
-    let (namespace, at) = mount_point(&args)?;
-    let options = options::parse(&args, masters, &namespace, &at)?;
+    let (namespace, mount_point) = locate_mount_point(&args)?;
+    let options = options::parse(&args, masters, &namespace, &mount_point)?;
     let arguments: Vec<_> = std::env::args_os().collect();
-    if helper::is_called(&arguments) && namespace.enter(|| is_served(&at, &options.source))?? {
+    if helper::is_invoked_as_helper(&arguments)
+        && namespace.enter(|| is_already_mounted(&mount_point, &options.source))??
+    {
         // `mount -a` requests every fstab entry each time, even if it is already mounted.
-        writeln!(std::io::stdout(), "{DONE}")?;
+        writeln!(std::io::stdout(), "{READY_LINE}")?;
         return Ok(());
     }
-    let log = log_of(&args, &options, &at)?;
+    let log = open_log(&args, &options, &mount_point)?;
     runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,fuser=error").map_err(usage)?;
     // Install the handlers before mounting, so that a signal cannot leave a dead mount behind.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
-    let ([interrupt, terminate, hang_up], mut quit) = (&mut signals, signal(SignalKind::quit())?);
+    let [interrupt, terminate, hang_up] = &mut signals;
+    let mut quit = signal(SignalKind::quit())?;
     let mounted = tokio::select! {
-        mounted = mount_at(cluster, &at, options) => mounted?,
+        mounted = mount_cluster_at(cluster, &mount_point, options) => mounted?,
         _ = interrupt.recv() => return Err(Exit::Interrupted.because("interrupted")),
         _ = terminate.recv() => return Err(Exit::Terminated.because("terminated")),
-        silent = super::report_unresponsive_master(cluster, out) => return silent,
+        result = report_unresponsive_master(cluster, out) => return result,
     };
-    let device = table::in_namespace(&namespace, &at)?.map(|entry| entry.device);
-    let told = match std::env::var_os(BACKGROUND_VAR) {
-        Some(_) => leave(&log),
-        None => out.result(
-            &format!("Mounted {} of the cluster at {}. Ctrl-C unmounts it.", args.path, at.display()),
-            &json!({ "at": at.display().to_string(), "path": args.path }),
+    let device = table::in_namespace(&namespace, &mount_point)?.map(|entry| entry.device);
+    let announced = match std::env::var_os(BACKGROUND_VAR) {
+        Some(_) => detach_and_report_ready(&log),
+        None => out.print_result(
+            &format!(
+                "Mounted {} of the cluster at {}. Ctrl-C unmounts it.",
+                args.path,
+                mount_point.display()
+            ),
+            &json!({ "at": mount_point.display().to_string(), "path": args.path }),
         ),
     };
-    if let Err(error) = told {
+    if let Err(error) = announced {
         // The caller would never learn that the mount exists.
         let _ = mounted.unmount().await;
         return Err(error);
     }
     let unmounted = tokio::select! {
-        ended = mounted.unmounted() => Some(ended),
+        result = mounted.unmounted() => Some(result),
         // Closing the terminal ends a foreground mount.
         _ = hang_up.recv() => None,
         _ = interrupt.recv() => None,
@@ -131,31 +141,31 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         _ = quit.recv() => None,
     };
     // The signal handlers stay installed, so a further signal does not cut the flush short.
-    let ended = match unmounted {
-        Some(ended) => mounted.finish().await.and(ended),
+    let result = match unmounted {
+        Some(result) => mounted.finish().await.and(result),
         // It was detached while in use, and another mount may be there now.
-        None if table::in_namespace(&namespace, &at)
+        None if table::in_namespace(&namespace, &mount_point)
             .is_ok_and(|entry| entry.map(|entry| entry.device) != device) =>
         {
             mounted.finish().await
         }
         None => mounted.unmount().await,
     };
-    ended.map_err(|why| Exit::Failed.because(format!("{}: {why}", at.display())))
+    result.map_err(|reason| Exit::Failed.because(format!("{}: {reason}", mount_point.display())))
 }
 
-/// Returns whether a live mount of the same source is already at `at`.
-fn is_served(at: &Path, source: &str) -> Result<bool> {
-    let is_there = table::at(at)?.is_some_and(|entry| entry.source == source);
-    Ok(is_there && std::fs::metadata(at).is_ok())
+/// Returns whether a live mount of the same source is already at `mount_point`.
+fn is_already_mounted(mount_point: &Path, source: &str) -> Result<bool> {
+    let is_listed = table::at(mount_point)?.is_some_and(|entry| entry.source == source);
+    Ok(is_listed && std::fs::metadata(mount_point).is_ok())
 }
 
 /// Opens the log file of a background mount.
-fn log_of(args: &MountArgs, options: &cairn_mount::MountOptions, at: &Path) -> Result<File> {
+fn open_log(args: &MountArgs, options: &cairn_mount::MountOptions, mount_point: &Path) -> Result<File> {
     if args.log.is_none()
         && !options.read_only
         && std::env::var_os(BACKGROUND_VAR).is_some()
-        && let Ok(log) = cairn_mount::open_default_log(options.rescue_dir.as_deref(), at)
+        && let Ok(log) = cairn_mount::open_default_log(options.rescue_dir.as_deref(), mount_point)
     {
         return Ok(log);
     }
@@ -165,42 +175,44 @@ fn log_of(args: &MountArgs, options: &cairn_mount::MountOptions, at: &Path) -> R
 }
 
 /// Detaches from the terminal, and tells the waiting parent that the mount is ready.
-fn leave(log: &File) -> Result<()> {
+fn detach_and_report_ready(log: &File) -> Result<()> {
     // This fails for a process group leader, which is harmless.
     let _ = rustix::process::setsid();
     std::env::set_current_dir("/")?;
     let mut stdout = std::io::stdout().lock();
-    writeln!(stdout, "{DONE}").and_then(|()| stdout.flush()).context("reporting that the mount is ready")?;
+    writeln!(stdout, "{READY_LINE}")
+        .and_then(|()| stdout.flush())
+        .context("reporting that the mount is ready")?;
     rustix::stdio::dup2_stderr(log)?;
     rustix::stdio::dup2_stdout(log)?;
     Ok(())
 }
 
 pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
-    for at in &args.at {
-        let at = place(at)?;
-        if table::at(&at)?.is_none() {
-            return Err(usage(format!("{} has no cluster mounted", at.display())));
+    for mount_point in &args.mount_points {
+        let mount_point = resolve_mount_point(mount_point)?;
+        if table::at(&mount_point)?.is_none() {
+            return Err(usage(format!("{} has no cluster mounted", mount_point.display())));
         }
         // Sync first, because the machine may be shut down next. A mount that cannot be opened is dead, or
         // belongs to another user.
-        let mounted = if args.lazy { None } else { std::fs::File::open(&at).ok() };
+        let mounted = if args.lazy { None } else { std::fs::File::open(&mount_point).ok() };
         let synced = mounted.map_or(Ok(()), |mounted| mounted.sync_all());
-        let loss = if args.lazy { None } else { loss::describe(&at).ok().flatten() };
-        unmount_with_fallback(&at, args.lazy)?;
+        let loss = if args.lazy { None } else { loss::describe(&mount_point).ok().flatten() };
+        unmount_with_fallback(&mount_point, args.lazy)?;
         if let Some(loss) = loss {
-            return Err(Exit::Failed.because(format!("{} is unmounted, but {loss}", at.display())));
+            return Err(Exit::Failed.because(format!("{} is unmounted, but {loss}", mount_point.display())));
         }
         if let Err(error) = synced
             && Errno::from_io_error(&error) != Some(Errno::NOTCONN)
         {
             let text = format!(
                 "{} is unmounted, but not all changes are stored: {error}. The mount's process retries until its timeout, and then saves what is left in its rescue directory",
-                at.display()
+                mount_point.display()
             );
             return Err(Exit::Failed.because(text));
         }
-        out.done(&json!({ "at": at.display().to_string() }))?;
+        out.print_json(&json!({ "at": mount_point.display().to_string() }))?;
     }
     Ok(())
 }

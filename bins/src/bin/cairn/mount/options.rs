@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_common::exit::usage;
-use cairn_common::mount::place;
+use cairn_common::mount::resolve_mount_point;
 use cairn_mount::{CacheTimeouts, CommitMode, MountNamespace, MountOptions};
 
 use crate::args::MountArgs;
@@ -68,7 +68,7 @@ pub(super) fn parse(
     args: &MountArgs,
     masters: &[String],
     namespace: &MountNamespace,
-    at: &Path,
+    mount_point: &Path,
 ) -> Result<MountOptions> {
     if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
         return Err(usage(format!("-o {other}: unknown mount option")));
@@ -86,7 +86,9 @@ pub(super) fn parse(
         read_only: args.read_only || has("ro"),
         uses_trash: has("trash"),
         mode,
-        rescue_dir: rescue_dir.map(|directory| rescue_directory(Path::new(directory), at)).transpose()?,
+        rescue_dir: rescue_dir
+            .map(|directory| rescue_directory(Path::new(directory), mount_point))
+            .transpose()?,
         timeouts: cache_timeouts(&args.options).map_err(usage)?,
         namespace: namespace.clone(),
     })
@@ -129,11 +131,11 @@ fn commit_mode(has: impl Fn(&str) -> bool) -> Result<CommitMode, String> {
 }
 
 /// Checks the directory now: when it is needed, it is too late to report a typing error.
-fn rescue_directory(directory: &Path, at: &Path) -> Result<PathBuf> {
-    let rejected = |why: &str| usage(format!("-o {RESCUE}{}: {why}", directory.display()));
-    let directory = place(directory).ok().filter(|directory| directory.is_dir());
+fn rescue_directory(directory: &Path, mount_point: &Path) -> Result<PathBuf> {
+    let rejected = |reason: &str| usage(format!("-o {RESCUE}{}: {reason}", directory.display()));
+    let directory = resolve_mount_point(directory).ok().filter(|directory| directory.is_dir());
     match directory.ok_or_else(|| rejected("no such directory; create it first"))? {
-        directory if directory.starts_with(at) => {
+        directory if directory.starts_with(mount_point) => {
             Err(rejected("it is inside the mount; choose a local disk"))
         }
         directory if rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).is_err() => {

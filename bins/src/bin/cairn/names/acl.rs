@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::output::Output;
-use cairn_common::query::pages;
-use cairn_common::text::shown;
+use cairn_common::query::for_each_page;
+use cairn_common::text::display_path;
 use cairn_core::access::acl::edit::{self, Edit, Recalculate};
 use cairn_core::access::acl::text::{Bits, Entry, Quoted, parse_entries};
 use cairn_core::access::acl::{Acl, SET_GROUP_ID};
@@ -17,10 +17,10 @@ use cairn_core::message::{FileKind, FileStatus, NodeAcls};
 use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
-use super::attributes::{SEARCHABLE, each_below};
-use super::join;
+use super::attributes::{SEARCHABLE, change_recursively};
 use crate::args::{Entries, GetfaclArgs, SetfaclArgs};
-use crate::copy::results::{Tally, each};
+use crate::paths::join;
+use crate::tally::{Tally, for_each_operand};
 
 /// The most that `--set-file` reads. The largest valid pair of ACLs is much shorter.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
@@ -34,16 +34,17 @@ pub(crate) async fn getfacl(cluster: &Cluster, out: Output, args: GetfaclArgs) -
         {
             return Ok(());
         }
-        out.result(&listing(&args, path, status), &acl_json(path, status))
+        out.print_result(&format_acls(&args, path, status), &acl_json(path, status))
     };
-    let below = async |top: &String| {
-        let (tally, status) = (Tally::default(), cluster.stat(top).await?);
+    let show_tree = async |top: &String| {
+        let tally = Tally::default();
+        let status = cluster.stat(top).await?;
         show(top, &status)?;
-        let mut due = Vec::from_iter((args.recursive && status.directory).then(|| top.clone()));
-        while let Some(directory) = due.pop() {
-            tally.add();
+        let mut pending = if args.recursive && status.directory { vec![top.clone()] } else { Vec::new() };
+        while let Some(directory) = pending.pop() {
+            tally.add_entry();
             let mut directories = Vec::new();
-            let listed = pages(cluster, &directory, |entries| {
+            let listed = for_each_page(cluster, &directory, |entries| {
                 for entry in entries {
                     let path = join(&directory, &entry.path);
                     show(&path, &entry)?;
@@ -51,16 +52,16 @@ pub(crate) async fn getfacl(cluster: &Cluster, out: Output, args: GetfaclArgs) -
                 }
                 Ok(())
             });
-            tally.count(out, listed.await)?;
-            due.extend(directories.into_iter().rev());
+            tally.record(out, listed.await)?;
+            pending.extend(directories.into_iter().rev());
         }
-        tally.end("listed", None)
+        tally.finish("listed", None)
     };
-    each(out, &args.paths.all, "shown", below).await
+    for_each_operand(out, &args.paths.all, "shown", show_tree).await
 }
 
 /// Formats the ACLs of a node as getfacl(1) does.
-fn listing(args: &GetfaclArgs, path: &str, status: &FileStatus) -> String {
+fn format_acls(args: &GetfaclArgs, path: &str, status: &FileStatus) -> String {
     let mut text = String::new();
     if !args.omit_header {
         text = format!(
@@ -81,7 +82,9 @@ fn listing(args: &GetfaclArgs, path: &str, status: &FileStatus) -> String {
     if shows_both || args.access {
         push_entries(&mut text, "", &access);
     }
-    if let Some(default) = default.filter(|_| shows_both || args.default) {
+    if let Some(default) = default
+        && (shows_both || args.default)
+    {
         push_entries(&mut text, if shows_both { "default:" } else { "" }, &default);
     }
     text
@@ -89,7 +92,10 @@ fn listing(args: &GetfaclArgs, path: &str, status: &FileStatus) -> String {
 
 fn push_entries(text: &mut String, prefix: &str, acl: &Acl) {
     for (tag, bits) in acl.entries() {
-        let effective = bits & acl.mask().filter(|_| tag.is_masked()).unwrap_or(7);
+        let effective = match acl.mask() {
+            Some(mask) if tag.is_masked() => bits & mask,
+            _ => bits & 7,
+        };
         let comment =
             if effective == bits { String::new() } else { format!("\t#effective:{}", Bits(effective)) };
         let _ = writeln!(text, "{prefix}{tag}{}{comment}", Bits(bits));
@@ -111,7 +117,7 @@ pub(crate) async fn setfacl(cluster: &Cluster, out: Output, args: SetfaclArgs) -
         (_, true) => Recalculate::Always,
         _ => Recalculate::UnlessGiven,
     };
-    let edited = |path: &str, status: &FileStatus| -> Result<NodeAcls> {
+    let edited_acls = |path: &str, status: &FileStatus| -> Result<NodeAcls> {
         if !status.directory && !args.recursive && edits.iter().any(Edit::has_default_entries) {
             return Err(usage(format!("{path}: only directories can have a default ACL")));
         }
@@ -125,7 +131,7 @@ pub(crate) async fn setfacl(cluster: &Cluster, out: Output, args: SetfaclArgs) -
             if status.kind == FileKind::Link {
                 return Ok(());
             }
-            let new = edited(path, &status)?;
+            let new = edited_acls(path, &status)?;
             if new == status.acls() {
                 break;
             }
@@ -133,26 +139,27 @@ pub(crate) async fn setfacl(cluster: &Cluster, out: Output, args: SetfaclArgs) -
                 Err(ClientError::Master(MasterError::Changed(_))) if attempt < MAX_ATTEMPTS => {
                     status = cluster.stat(path).await?;
                 }
-                done => {
-                    status = done?;
+                result => {
+                    status = result?;
                     break;
                 }
             }
         }
-        out.done(&acl_json(path, &status))
+        out.print_json(&acl_json(path, &status))
     };
     if !args.recursive {
         let change = async |path: &String| set(path, cluster.stat(path).await?).await;
-        return each(out, &args.paths.all, "changed", change).await;
+        return for_each_operand(out, &args.paths.all, "changed", change).await;
     }
     let change = async |path: &str, status: &FileStatus| {
         // An ACL that stops the owner from traversing the directory has to wait until its contents are done.
-        if status.directory && edited(path, status)?.access.mode & SEARCHABLE != SEARCHABLE {
+        if status.directory && edited_acls(path, status)?.access.mode & SEARCHABLE != SEARCHABLE {
             return Ok(Some(status.clone()));
         }
         set(path, status.clone()).await.map(|()| None)
     };
-    each_below(cluster, out, &args.paths.all, change, async |path, status| set(&path, status).await).await
+    change_recursively(cluster, out, &args.paths.all, change, async |path, status| set(&path, status).await)
+        .await
 }
 
 async fn edits_of(args: &SetfaclArgs) -> Result<Vec<Edit>> {
@@ -173,7 +180,8 @@ async fn edits_of(args: &SetfaclArgs) -> Result<Vec<Edit>> {
 }
 
 fn read_entries(file: &Path) -> Result<Entries> {
-    let invalid = |why: &dyn std::fmt::Display| usage(format!("--set-file {}: {why}", shown(file)));
+    let invalid =
+        |reason: &dyn std::fmt::Display| usage(format!("--set-file {}: {reason}", display_path(file)));
     let input: Box<dyn Read> = match file.as_os_str() == "-" {
         true => Box::new(std::io::stdin()),
         false => Box::new(std::fs::File::open(file).map_err(|error| invalid(&error))?),
@@ -183,5 +191,5 @@ fn read_entries(file: &Path) -> Result<Entries> {
     if length as u64 > MAX_FILE_BYTES {
         return Err(invalid(&"longer than 64 KiB; give the ACLs of one file"));
     }
-    Entries::of(parse_entries(&text)).map_err(|why| invalid(&why))
+    Entries::of(parse_entries(&text)).map_err(|reason| invalid(&reason))
 }

@@ -10,7 +10,7 @@ use cairn_core::error::{ClientError, MasterError};
 use runtime_real::client::{Cluster, ClusterStatus};
 use runtime_real::status::{Health, health};
 
-use crate::operate::health::wait_until;
+use crate::operate::poll::wait_until;
 
 /// Whether the master does not know the request that failed.
 pub(super) fn is_unsupported(error: &anyhow::Error) -> bool {
@@ -40,7 +40,7 @@ pub(super) async fn wait_for_cluster(cluster: &Cluster, timeout: Option<Duration
 
 /// Warns that data which left the class `scratch` may still be in memory only.
 pub(super) fn warn_unconfirmed(out: Output, path: &str) -> Result<()> {
-    out.note(&format!(
+    out.notice(&format!(
         "{}: data from `scratch` is copied to disk in the background, and this master is too old to report when that is done; upgrade the masters",
         escaped(path)
     ))

@@ -9,45 +9,46 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use crate::args::{Size, TruncateArgs, WriteArgs};
-use crate::copy::local::masked;
-use crate::copy::results::each;
+use crate::modes::creation_mode;
+use crate::tally::for_each_operand;
 
-/// Read size for standard input, in bytes.
-const PIECE: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 
 pub(crate) async fn truncate(cluster: &Cluster, out: Output, args: TruncateArgs) -> Result<()> {
     let truncate = async |path: &String| {
-        let file = match cluster.edit(path).create(!args.no_create).mode(masked(0o666)).await {
+        let file = match cluster.edit(path).create(!args.no_create).mode(creation_mode(0o666)).await {
             Err(ClientError::Master(MasterError::NotFound(_))) if args.no_create => return Ok(()),
             opened => opened?,
         };
         let length = match args.size {
             Size::Exactly(size) => size,
-            Size::More(size) => file.len().await?.saturating_add(size),
-            Size::Less(size) => file.len().await?.saturating_sub(size),
+            Size::GrowBy(size) => file.len().await?.saturating_add(size),
+            Size::ShrinkBy(size) => file.len().await?.saturating_sub(size),
         };
         file.set_len(length).await?;
-        out.done(&json!({ "path": path, "length": length }))
+        out.print_json(&json!({ "path": path, "length": length }))
     };
-    each(out, &args.paths.all, "resized", truncate).await
+    for_each_operand(out, &args.paths.all, "resized", truncate).await
 }
 
 pub(crate) async fn write(cluster: &Cluster, out: Output, args: WriteArgs) -> Result<()> {
     if stdin_closed() {
         return Err(usage("standard input is closed; pipe the data into it"));
     }
-    let file = cluster.edit(&args.path).create(args.create).mode(masked(0o666)).await?;
-    let (start, mut at) = (args.at.0, args.at.0);
+    let file = cluster.edit(&args.path).create(args.create).mode(creation_mode(0o666)).await?;
+    let start = args.at.0;
+    let mut offset = start;
     let mut stdin = tokio::io::stdin();
     loop {
-        let mut piece = Vec::with_capacity(PIECE);
-        let read = (&mut stdin).take(PIECE as u64).read_to_end(&mut piece).await.context("standard input")?;
+        let mut buffer = Vec::with_capacity(READ_BYTES);
+        let read =
+            (&mut stdin).take(READ_BYTES as u64).read_to_end(&mut buffer).await.context("standard input")?;
         if read == 0 {
             break;
         }
-        file.write_at(at, piece).await?;
-        at += read as u64;
+        file.write_at(offset, buffer).await?;
+        offset += read as u64;
     }
     file.close().await?;
-    out.done(&json!({ "path": args.path, "offset": start, "bytes": at - start }))
+    out.print_json(&json!({ "path": args.path, "offset": start, "bytes": offset - start }))
 }

@@ -8,94 +8,79 @@ use cairn_common::exit::usage;
 use cairn_core::error::ClientError;
 use runtime_real::client::{Cluster, FileKind, FileStatus};
 
-use super::{join, pattern};
-use crate::args::{CLUSTER, ClassCommand, Command, CpArgs, QuotaCommand, SnapshotCommand, without_slash};
-use crate::connect::only_reads;
+use super::pattern;
+use crate::args::{ClassCommand, Command, CpArgs, QuotaCommand, SnapshotCommand};
+use crate::operand::Operand;
+use crate::paths::{CLUSTER_PREFIX, join, without_slash};
 
 /// Whether a symbolic link in the last component of a path is followed.
 #[derive(Clone, Copy, PartialEq)]
-enum Last {
-    Followed,
+enum LastLink {
+    Follow,
     /// Followed unless the link is dangling, so that nothing is created at a place that the user did not name.
-    IfPresent,
+    FollowIfPresent,
     /// Followed only if the link leads to a directory.
-    IfDirectory,
+    FollowIfDirectory,
     /// Not followed: the command acts on the link itself, or resolves it on each access.
-    Kept,
-}
-
-/// An argument of `ls`, `find` or `du`. Scripts pass the output of these commands to `rm`, so it never names a link's target in place of
-/// the link.
-#[derive(Clone, Debug)]
-pub(crate) struct Operand {
-    /// The path as the user wrote it, for output.
-    pub(crate) shown: String,
-    /// The path for requests.
-    pub(crate) path: String,
-}
-
-impl Operand {
-    /// Returns the operand for the entry `name` in this directory.
-    pub(crate) fn child(&self, name: &str) -> Operand {
-        Operand { shown: join(&self.shown, name), path: join(&self.path, name) }
-    }
-
-    /// Returns the status, with the path as the user wrote it.
-    pub(crate) async fn stat(&self, cluster: &Cluster) -> Result<FileStatus> {
-        let mut status = cluster.stat(&self.path).await?;
-        status.path.clone_from(&self.shown);
-        Ok(status)
-    }
+    NoFollow,
 }
 
 /// Returns the cluster paths that a command names, each with its rule for the last component.
-fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
-    use Last::{Followed, IfPresent, Kept};
-    fn all(paths: &mut [String], last: Last) -> Vec<(&mut String, Last)> {
-        paths.iter_mut().map(|path| (path, last)).collect()
+fn path_arguments(command: &mut Command) -> Vec<(&mut String, LastLink)> {
+    use LastLink::{Follow, FollowIfPresent, NoFollow};
+    fn all(paths: &mut [String], rule: LastLink) -> Vec<(&mut String, LastLink)> {
+        paths.iter_mut().map(|path| (path, rule)).collect()
     }
-    fn and<'a>(
-        mut paths: Vec<(&'a mut String, Last)>,
+    fn with_target<'a>(
+        mut paths: Vec<(&'a mut String, LastLink)>,
         target: &'a mut String,
-        last: Last,
-    ) -> Vec<(&'a mut String, Last)> {
-        paths.push((target, last));
+        rule: LastLink,
+    ) -> Vec<(&'a mut String, LastLink)> {
+        paths.push((target, rule));
         paths
     }
     match command {
-        Command::Put(args) => vec![(&mut args.target, IfPresent)],
-        Command::Get(args) => all(&mut args.sources, Kept),
+        Command::Put(args) => vec![(&mut args.target, FollowIfPresent)],
+        Command::Get(args) => all(&mut args.sources, NoFollow),
         // `resolve` decides about the target, which depends on the source.
-        Command::Cp(args) => and(all(&mut args.sources, Kept), &mut args.target, Kept),
-        Command::Concat(args) => and(all(&mut args.sources, Kept), &mut args.target, IfPresent),
+        Command::Cp(args) => with_target(all(&mut args.sources, NoFollow), &mut args.target, NoFollow),
+        Command::Concat(args) => {
+            with_target(all(&mut args.sources, NoFollow), &mut args.target, FollowIfPresent)
+        }
         Command::Mv(args) => {
             // As in POSIX, a trailing slash means the directory.
-            let last = if args.to.ends_with('/') { Followed } else { Kept };
-            and(all(&mut args.from, Kept), &mut args.to, last)
+            let rule = if args.to.ends_with('/') { Follow } else { NoFollow };
+            with_target(all(&mut args.from, NoFollow), &mut args.to, rule)
         }
         Command::Sync(args) => {
             let sides = [&mut args.source, &mut args.target];
-            sides.into_iter().filter(|side| side.starts_with(CLUSTER)).map(|side| (side, Followed)).collect()
+            sides
+                .into_iter()
+                .filter(|side| side.starts_with(CLUSTER_PREFIX))
+                .map(|side| (side, Follow))
+                .collect()
         }
-        Command::Append(args) => vec![(&mut args.path, Kept)],
-        Command::Write(args) => vec![(&mut args.path, Kept)],
-        Command::Tail(args) => vec![(&mut args.path, Kept)],
-        Command::Mkdir(args) => all(&mut args.paths.all, if args.parents { IfPresent } else { Kept }),
+        Command::Append(args) => vec![(&mut args.path, NoFollow)],
+        Command::Write(args) => vec![(&mut args.path, NoFollow)],
+        Command::Tail(args) => vec![(&mut args.path, NoFollow)],
+        Command::Mkdir(args) => {
+            all(&mut args.paths.all, if args.parents { FollowIfPresent } else { NoFollow })
+        }
         Command::Chown(args) => {
-            let last = |path: &str| if args.recursive && !path.ends_with('/') { Kept } else { Followed };
-            args.paths.iter_mut().map(|path| (last(path), path)).map(|(last, path)| (path, last)).collect()
+            let rule = |path: &str| if args.recursive && !path.ends_with('/') { NoFollow } else { Follow };
+            args.paths.iter_mut().map(|path| (rule(path), path)).map(|(rule, path)| (path, rule)).collect()
         }
-        Command::Touch(args) => all(&mut args.paths.all, Followed),
-        Command::Df(args) => all(args.path.as_mut_slice(), Followed),
-        Command::Quota(QuotaCommand::List { path, .. }) => all(path.as_mut_slice(), Followed),
+        Command::Touch(args) => all(&mut args.paths.all, Follow),
+        Command::Df(args) => all(args.path.as_mut_slice(), Follow),
+        Command::Quota(QuotaCommand::List { path, .. }) => all(path.as_mut_slice(), Follow),
         Command::Snapshot(command) => match command {
-            SnapshotCommand::List { path } => all(path.as_mut_slice(), Followed),
+            SnapshotCommand::List { path } => all(path.as_mut_slice(), Follow),
             SnapshotCommand::Create { path, .. }
             | SnapshotCommand::Delete { path, .. }
             | SnapshotCommand::Restore { path, .. }
             | SnapshotCommand::Rename { path, .. }
             | SnapshotCommand::Diff { path, .. }
-            | SnapshotCommand::Keep { path, .. } => vec![(path, Followed)],
+            | SnapshotCommand::Keep { path, .. } => vec![(path, Follow)],
         },
         command => {
             let is_followed = matches!(
@@ -108,8 +93,8 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
                         ClassCommand::Set { .. } | ClassCommand::Show(_) | ClassCommand::Unset(_)
                     )
             );
-            let last = if is_followed { Followed } else { Kept };
-            command.patterns().map_or_else(Vec::new, |paths| all(paths, last))
+            let rule = if is_followed { Follow } else { NoFollow };
+            command.patterns().map_or_else(Vec::new, |paths| all(paths, rule))
         }
     }
 }
@@ -118,59 +103,61 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
 struct Resolver<'a> {
     cluster: &'a Cluster,
     /// Whether the command changes something, and so must not follow a link that another user may have planted.
-    changes: bool,
+    is_mutating: bool,
     /// Whether patterns are expanded.
-    expands: bool,
+    expands_patterns: bool,
     /// The real path of each parent directory seen so far.
-    parents: BTreeMap<String, String>,
+    real_parents: BTreeMap<String, String>,
 }
 
 impl Resolver<'_> {
-    async fn real(&self, path: &str) -> Result<String, ClientError> {
-        match self.changes {
+    async fn real_path(&self, path: &str) -> Result<String, ClientError> {
+        match self.is_mutating {
             true => self.cluster.trusted_path(path).await,
             false => self.cluster.real_path(path).await,
         }
     }
 
     /// Returns `path` with links resolved in all components but the last.
-    async fn through_parent(&mut self, path: &str) -> Result<String> {
+    async fn resolve_parent(&mut self, path: &str) -> Result<String> {
         let parent = path.rsplit_once('/').filter(|(parent, _)| parent.starts_with('/'));
         let Some((directory, name)) = parent else { return Ok(path.to_owned()) };
-        if !self.parents.contains_key(directory) {
-            let real = self.real(directory).await?;
-            self.parents.insert(directory.to_owned(), real);
+        if !self.real_parents.contains_key(directory) {
+            let real = self.real_path(directory).await?;
+            self.real_parents.insert(directory.to_owned(), real);
         }
-        let there = &self.parents[directory];
-        if there == directory {
+        let real_parent = &self.real_parents[directory];
+        if real_parent == directory {
             return Ok(path.to_owned());
         }
-        let own = common_suffix(there, directory);
-        if self.expands && there.rsplit('/').skip(own).any(pattern::is_pattern) {
+        let unchanged_components = common_suffix(real_parent, directory);
+        if self.expands_patterns
+            && real_parent.rsplit('/').skip(unchanged_components).any(pattern::is_pattern)
+        {
             let text = format!(
-                "{directory} resolves to {there}, which would be treated as a pattern; use --literal"
+                "{directory} resolves to {real_parent}, which would be treated as a pattern; use --literal"
             );
             return Err(usage(text));
         }
-        Ok(join(there, name))
+        Ok(join(real_parent, name))
     }
 
-    /// Resolves the last component of `path`, if `last` calls for it.
-    async fn follow(&self, path: &str, last: Last) -> Result<String> {
-        let real = match (last, path.starts_with('/')) {
-            (Last::Kept, _) | (_, false) => return Ok(path.to_owned()),
-            (Last::IfDirectory, _) => match self.real(path).await {
+    /// Resolves the last component of `path`, if `rule` calls for it.
+    async fn follow(&self, path: &str, rule: LastLink) -> Result<String> {
+        let real = match (rule, path.starts_with('/')) {
+            (LastLink::NoFollow, _) | (_, false) => return Ok(path.to_owned()),
+            (LastLink::FollowIfDirectory, _) => match self.real_path(path).await {
                 // A loop of links leads to no directory.
-                Err(ClientError::Master(_)) if !self.changes => return Ok(path.to_owned()),
+                Err(ClientError::Master(_)) if !self.is_mutating => return Ok(path.to_owned()),
                 real => real?,
             },
-            _ => self.real(path).await?,
+            _ => self.real_path(path).await?,
         };
-        if last == Last::Followed || real == path {
+        if rule == LastLink::Follow || real == path {
             return Ok(real);
         }
         let is_followed = match self.cluster.stat(&real).await {
-            Ok(status) => status.directory || last == Last::IfPresent,
+            Ok(status) => status.directory || rule == LastLink::FollowIfPresent,
             Err(ClientError::Master(_)) => false,
             Err(error) => return Err(error.into()),
         };
@@ -178,51 +165,56 @@ impl Resolver<'_> {
     }
 
     /// Expands the arguments of `ls`, `find` or `du` into operands.
-    async fn operands(&mut self, arguments: &[String], last: Last) -> Result<Vec<Operand>> {
+    async fn operands(&mut self, arguments: &[String], rule: LastLink) -> Result<Vec<Operand>> {
         let mut operands = Vec::new();
         for argument in arguments {
-            let named = without_slash(argument);
-            let resolved = self.through_parent(named).await?;
-            let mut paths = vec![format!("{resolved}{}", &argument[named.len()..])];
-            if self.expands {
+            let typed = without_slash(argument);
+            let resolved = self.resolve_parent(typed).await?;
+            let mut paths = vec![format!("{resolved}{}", &argument[typed.len()..])];
+            if self.expands_patterns {
                 pattern::expand(self.cluster, &mut paths).await?;
             }
             strip_slashes(&mut paths);
             for path in paths {
                 // Only the components that links did not change can hold a pattern.
-                let kept = common_suffix(&resolved, named);
-                let shown = match () {
-                    () if resolved == named => path.clone(),
-                    () if path == resolved => named.to_owned(),
-                    () => format!("{}{}", split_suffix(named, kept).0, split_suffix(&path, kept).1),
+                let unchanged_components = common_suffix(&resolved, typed);
+                let display = match () {
+                    () if resolved == typed => path.clone(),
+                    () if path == resolved => typed.to_owned(),
+                    () => format!(
+                        "{}{}",
+                        split_suffix(typed, unchanged_components).0,
+                        split_suffix(&path, unchanged_components).1
+                    ),
                 };
                 // A slash at the end means the directory that a link leads to.
-                let has_slash = argument.len() > named.len();
-                let real = self.follow(&path, if has_slash { Last::IfDirectory } else { last }).await?;
-                let shown = if has_slash && real != path { shown + "/" } else { shown };
-                operands.push(Operand { shown, path: real });
+                let has_slash = argument.len() > typed.len();
+                let real =
+                    self.follow(&path, if has_slash { LastLink::FollowIfDirectory } else { rule }).await?;
+                let display = if has_slash && real != path { display + "/" } else { display };
+                operands.push(Operand { display, path: real });
             }
         }
         Ok(operands)
     }
 
     /// How `cp` treats a target that is a link. It writes a file through it, but a copied link or directory never replaces what it leads to.
-    async fn cp_target_rule(&self, args: &CpArgs) -> Last {
-        let ([source], true) = (&args.sources[..], args.recursive) else { return Last::IfPresent };
+    async fn cp_target_rule(&self, args: &CpArgs) -> LastLink {
+        let ([source], true) = (&args.sources[..], args.recursive) else { return LastLink::FollowIfPresent };
         let status = self.cluster.stat(without_slash(source)).await;
         if args.target.ends_with('/') || status.is_ok_and(|s| !s.directory && s.kind != FileKind::Link) {
-            Last::IfPresent
+            LastLink::FollowIfPresent
         } else if args.no_target_directory {
-            Last::Kept
+            LastLink::NoFollow
         } else {
-            Last::IfDirectory
+            LastLink::FollowIfDirectory
         }
     }
 
     /// Applies [`Resolver::follow`] to an argument, which keeps its prefix and its trailing slashes.
-    async fn follow_argument(&self, argument: &mut String, last: Last) -> Result<()> {
-        if let Some((prefix, path, slashes)) = parts(argument) {
-            *argument = format!("{prefix}{}{slashes}", self.follow(path, last).await?);
+    async fn follow_argument(&self, argument: &mut String, rule: LastLink) -> Result<()> {
+        if let Some((prefix, path, slashes)) = split_argument(argument) {
+            *argument = format!("{prefix}{}{slashes}", self.follow(path, rule).await?);
         }
         Ok(())
     }
@@ -253,36 +245,39 @@ fn split_suffix(path: &str, count: usize) -> (&str, &str) {
 
 /// Resolves the links in a command's paths and, unless `literal` is set, expands their wildcards.
 pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: bool) -> Result<()> {
-    if is_refused_anyway(command) {
+    if has_invalid_arguments(command) {
         return Ok(());
     }
-    let changes = !only_reads(command);
-    let mut resolver = Resolver { cluster, changes, expands: !literal, parents: BTreeMap::new() };
+    let is_mutating = !command.only_reads();
+    let mut resolver =
+        Resolver { cluster, is_mutating, expands_patterns: !literal, real_parents: BTreeMap::new() };
     let listed = match command {
-        Command::Ls(args) if !args.long && !args.directory => Some((&mut args.paths, Last::IfDirectory)),
-        Command::Ls(args) => Some((&mut args.paths, Last::Kept)),
-        Command::Find(args) => Some((&mut args.paths, Last::Kept)),
-        Command::Du(args) => Some((&mut args.paths, Last::Kept)),
+        Command::Ls(args) if !args.long && !args.directory => {
+            Some((&mut args.paths, LastLink::FollowIfDirectory))
+        }
+        Command::Ls(args) => Some((&mut args.paths, LastLink::NoFollow)),
+        Command::Find(args) => Some((&mut args.paths, LastLink::NoFollow)),
+        Command::Du(args) => Some((&mut args.paths, LastLink::NoFollow)),
         _ => None,
     };
-    if let Some((paths, last)) = listed {
-        paths.operands = resolver.operands(&paths.all, last).await?;
+    if let Some((paths, rule)) = listed {
+        paths.operands = resolver.operands(&paths.all, rule).await?;
         return Ok(());
     }
-    resolver.expands &= command.patterns().is_some();
-    for (named, _) in named(command) {
-        if let Some((prefix, path, slashes)) = parts(named) {
-            *named = format!("{prefix}{}{slashes}", resolver.through_parent(path).await?);
+    resolver.expands_patterns &= command.patterns().is_some();
+    for (argument, _) in path_arguments(command) {
+        if let Some((prefix, path, slashes)) = split_argument(argument) {
+            *argument = format!("{prefix}{}{slashes}", resolver.resolve_parent(path).await?);
         }
     }
-    let matched = match command.patterns().filter(|_| resolver.expands) {
-        Some(paths) => pattern::expand(cluster, paths).await?,
-        None => BTreeSet::new(),
+    let matched = match command.patterns() {
+        Some(paths) if resolver.expands_patterns => pattern::expand(cluster, paths).await?,
+        _ => BTreeSet::new(),
     };
-    for (named, last) in named(command) {
+    for (argument, rule) in path_arguments(command) {
         // The user did not name what a pattern matched: it may be a link that another user has put there.
-        if !matched.contains(named.as_str()) {
-            resolver.follow_argument(named, last).await?;
+        if !matched.contains(argument.as_str()) {
+            resolver.follow_argument(argument, rule).await?;
         }
     }
     match command {
@@ -294,8 +289,8 @@ pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: b
         Command::Touch(args) => strip_slashes(&mut args.paths.all),
         Command::Cp(args) => {
             args.matched = matched;
-            let last = resolver.cp_target_rule(args).await;
-            resolver.follow_argument(&mut args.target, last).await?;
+            let rule = resolver.cp_target_rule(args).await;
+            resolver.follow_argument(&mut args.target, rule).await?;
         }
         command => command.patterns().into_iter().for_each(|paths| strip_slashes(paths)),
     }
@@ -309,19 +304,20 @@ fn strip_slashes(paths: &mut [String]) {
 
 /// Returns whether the command will fail on its arguments alone. A typing error should be reported without
 /// waiting for a master.
-fn is_refused_anyway(command: &Command) -> bool {
+fn has_invalid_arguments(command: &Command) -> bool {
     let is_missing = |local: &String| local != "-" && std::fs::symlink_metadata(local).is_err();
     match command {
         Command::Chown(args) => matches!(&*args.owner, "" | ":"),
         Command::Put(args) => args.sources.iter().all(is_missing),
-        Command::Sync(args) => !args.source.starts_with(CLUSTER) && is_missing(&args.source),
+        Command::Sync(args) => !args.source.starts_with(CLUSTER_PREFIX) && is_missing(&args.source),
         _ => false,
     }
 }
 
 /// Splits a cluster path argument into its `cairn:` prefix, the path, and its trailing slashes.
-fn parts(named: &str) -> Option<(&str, &str, &str)> {
-    let (prefix, path) = named.split_at(if named.starts_with(CLUSTER) { CLUSTER.len() } else { 0 });
+fn split_argument(argument: &str) -> Option<(&str, &str, &str)> {
+    let (prefix, path) =
+        argument.split_at(if argument.starts_with(CLUSTER_PREFIX) { CLUSTER_PREFIX.len() } else { 0 });
     let (path, slashes) = path.split_at(without_slash(path).len());
     path.starts_with('/').then_some((prefix, path, slashes))
 }

@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cairn_common::exit::usage;
-use cairn_common::query::pages;
+use cairn_common::query::for_each_page;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::name;
 use glob::MatchOptions;
 use runtime_real::client::{Cluster, FileStatus};
 
-use super::join;
-use crate::args::without_slash;
+use crate::paths::{join, without_slash};
 
 /// As in a shell, a wildcard does not match a leading dot.
-const NAMES: MatchOptions =
+const NAME_MATCHING: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
 
 /// A pattern over names or paths in escaped form.
@@ -76,21 +75,21 @@ pub(super) fn is_pattern(text: &str) -> bool {
 /// is if it matches nothing, or if it exists as a literal path. With a trailing slash it matches only directories.
 pub(crate) async fn expand(cluster: &Cluster, paths: &mut Vec<String>) -> Result<BTreeSet<String>> {
     let mut matched = BTreeSet::new();
-    let mut all = Vec::with_capacity(paths.len());
+    let mut expanded = Vec::with_capacity(paths.len());
     for path in std::mem::take(paths) {
         if !is_pattern(&path) || !path.starts_with('/') || exists(cluster, without_slash(&path)).await? {
-            all.push(path);
+            expanded.push(path);
             continue;
         }
         match matches(cluster, &path).await? {
-            found if found.is_empty() => all.push(path),
+            found if found.is_empty() => expanded.push(path),
             found => {
                 matched.extend(found.iter().cloned());
-                all.extend(found);
+                expanded.extend(found);
             }
         }
     }
-    *paths = all;
+    *paths = expanded;
     Ok(matched)
 }
 
@@ -119,27 +118,29 @@ fn is_absence(error: &MasterError) -> bool {
 
 async fn matches(cluster: &Cluster, path: &str) -> Result<Vec<String>> {
     let mut found = vec![String::from("/")];
-    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    let components: Vec<&str> = path.split('/').filter(|component| !component.is_empty()).collect();
     let mut is_literal = true;
-    for (depth, part) in parts.iter().enumerate() {
-        let is_last = depth + 1 == parts.len();
+    for (depth, component) in components.iter().enumerate() {
+        let is_last = depth + 1 == components.len();
         // In `/run[1]/*`, an existing `/run[1]` must not stand for `/run1`.
-        is_literal = is_literal && (!is_pattern(part) || exists(cluster, &join(&found[0], part)).await?);
-        let pattern = parse_name(part).ok().filter(|_| !is_literal && is_pattern(part));
+        is_literal =
+            is_literal && (!is_pattern(component) || exists(cluster, &join(&found[0], component)).await?);
+        let pattern = if !is_literal && is_pattern(component) { parse_name(component).ok() } else { None };
         let is_wanted = |entry: &FileStatus| entry.directory || is_last && !path.ends_with('/');
         let mut next = Vec::new();
         for directory in found {
             let Some(pattern) = &pattern else {
-                let path = join(&directory, part);
+                let path = join(&directory, component);
                 if !is_last || lookup(cluster, &path).await?.as_ref().is_some_and(is_wanted) {
                     next.push(path);
                 }
                 continue;
             };
-            let listed = pages(cluster, &directory, |entries| {
-                let fits = entries.iter().filter(|entry| pattern.matches_with(&entry.path, NAMES));
-                let leads_on = fits.filter(|entry| is_wanted(entry));
-                next.extend(leads_on.map(|entry| join(&directory, &entry.path)));
+            let listed = for_each_page(cluster, &directory, |entries| {
+                let matching =
+                    entries.iter().filter(|entry| pattern.matches_with(&entry.path, NAME_MATCHING));
+                let wanted = matching.filter(|entry| is_wanted(entry));
+                next.extend(wanted.map(|entry| join(&directory, &entry.path)));
                 Ok(())
             });
             match listed.await {
@@ -158,25 +159,37 @@ fn is_absent(error: &anyhow::Error) -> bool {
 
 /// The `--exclude` patterns. Each matches either a name or a path relative to the top of the tree.
 #[derive(Debug, Default)]
-pub(crate) struct Excluded(Vec<(Pattern, bool, bool)>);
+pub(crate) struct Excluded(Vec<Exclusion>);
+
+#[derive(Debug)]
+struct Exclusion {
+    pattern: Pattern,
+    matches_whole_path: bool,
+    only_directories: bool,
+}
 
 impl Excluded {
     pub(crate) fn new(patterns: &[String]) -> Result<Excluded> {
-        let one = |text: &String| {
-            let directories = text.len() > 1 && text.ends_with('/');
+        let parse_one = |text: &String| {
+            let only_directories = text.len() > 1 && text.ends_with('/');
             let trimmed = text.trim_end_matches('/');
-            let whole = trimmed.contains('/');
-            Ok((parse(trimmed.trim_start_matches('/'))?, whole, directories))
+            let matches_whole_path = trimmed.contains('/');
+            Ok(Exclusion {
+                pattern: parse(trimmed.trim_start_matches('/'))?,
+                matches_whole_path,
+                only_directories,
+            })
         };
-        patterns.iter().map(one).collect::<Result<_>>().map(Excluded)
+        patterns.iter().map(parse_one).collect::<Result<_>>().map(Excluded)
     }
 
     /// Returns whether the entry at the relative `path` is excluded.
-    pub(crate) fn has(&self, path: &str, directory: bool) -> bool {
-        let options = MatchOptions { require_literal_leading_dot: false, ..NAMES };
+    pub(crate) fn excludes(&self, path: &str, directory: bool) -> bool {
+        let options = MatchOptions { require_literal_leading_dot: false, ..NAME_MATCHING };
         let name = path.rsplit('/').next().unwrap_or(path);
-        self.0.iter().any(|(pattern, whole, directories)| {
-            (directory || !directories) && pattern.matches_with(if *whole { path } else { name }, options)
+        self.0.iter().any(|Exclusion { pattern, matches_whole_path, only_directories }| {
+            (directory || !only_directories)
+                && pattern.matches_with(if *matches_whole_path { path } else { name }, options)
         })
     }
 }
@@ -188,7 +201,7 @@ mod tests {
     #[test]
     fn escaped_byte_matches_as_one_character() {
         let matches = |pattern: &[u8]| {
-            parse(&name::from_input(pattern)).unwrap().matches_with(&name::escape(b"men\xfa"), NAMES)
+            parse(&name::from_input(pattern)).unwrap().matches_with(&name::escape(b"men\xfa"), NAME_MATCHING)
         };
         assert!(matches(b"men?") && matches(b"*\xfa") && matches(b"men[%//F0-%//FF]"));
         assert!(!matches(b"*A") && !matches(b"men???") && !matches(b"*\xfb"));
@@ -206,10 +219,10 @@ mod tests {
             ("a/b/x", false),
             ("deep/a/b", false),
         ] {
-            assert!(excluded.has(path, directory), "{path}");
+            assert!(excluded.excludes(path, directory), "{path}");
         }
         for (path, directory) in [("d/top", false), ("d/cache", false), ("a/b/c/x", false), ("deep", true)] {
-            assert!(!excluded.has(path, directory), "{path}");
+            assert!(!excluded.excludes(path, directory), "{path}");
         }
         assert!(Excluded::new(&["[".into()]).is_err());
     }

@@ -14,15 +14,15 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::args::{ChecksumArgs, Paths};
-use crate::copy::results::each;
 use crate::names::class;
 use crate::operate::cold;
+use crate::tally::for_each_operand;
 
 pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
     // Only the leader knows where chunks are.
     let is_stale = cluster.tuning().stale_ms > 0;
-    let id = if is_stale { ClusterId(0) } else { cluster.status().await?.cluster };
-    let tell = async |path: &String| {
+    let cluster_id = if is_stale { ClusterId(0) } else { cluster.status().await?.cluster };
+    let print_status = async |path: &String| {
         let status = cluster.stat(path).await?;
         let extents = if is_stale || status.directory || status.kind != FileKind::Regular {
             Vec::new()
@@ -33,20 +33,20 @@ pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<
         let class = cluster.class_of(path).await.ok().filter(|class| !class.from.is_empty());
         let mut value = status_json(&status);
         value["class"] = class.as_ref().map(|class| class::class_json(path, class)).into();
-        value["chunks"] = extents.iter().map(|extent| extent_json(id, extent)).collect();
-        out.result(&stat_text(id, &status, class.as_ref(), &extents), &value)
+        value["chunks"] = extents.iter().map(|extent| extent_json(cluster_id, extent)).collect();
+        out.print_result(&stat_text(cluster_id, &status, class.as_ref(), &extents), &value)
     };
-    each(out, &args.all, "shown", tell).await
+    for_each_operand(out, &args.all, "shown", print_status).await
 }
 
 fn extent_json(cluster: ClusterId, extent: &ExtentPlan) -> Value {
     let replicas: Vec<Value> = extent
         .replicas
         .iter()
-        .map(|r| {
+        .map(|replica| {
             json!({
-                "server": r.server.0.to_string(), "address": r.address.0.as_ref(), "rack": r.rack,
-                "medium": r.medium.map(Medium::name),
+                "server": replica.server.0.to_string(), "address": replica.address.0.as_ref(), "rack": replica.rack,
+                "medium": replica.medium.map(Medium::name),
             })
         })
         .collect();
@@ -80,7 +80,7 @@ fn stat_text(
     let mut text = format!(
         "{}\n  {}  {}:{}  {content}  modified {}\n  changed {}",
         status.path,
-        output::mode_in(status),
+        output::mode_text(status),
         status.owner,
         status.group,
         output::precise_time(status.modified_at()),
@@ -100,15 +100,15 @@ fn stat_text(
         text.push_str(&format!("\n  default ACL {default}"));
     }
     if let Some(class) = class {
-        text.push_str(&format!("\n  class {}, set on {}", class::kept(class), escaped(&class.from)));
+        text.push_str(&format!("\n  class {}, set on {}", class::class_text(class), escaped(&class.from)));
     }
     if !extents.is_empty() {
         let rows = extents.iter().map(|extent| {
-            let place = |r: &ReplicaPlace| match r.medium {
-                Some(Medium::Ram) => format!("{} (memory)", r.address),
-                _ => r.address.to_string(),
+            let location = |replica: &ReplicaPlace| match replica.medium {
+                Some(Medium::Ram) => format!("{} (memory)", replica.address),
+                _ => replica.address.to_string(),
             };
-            let places: Vec<String> = extent.replicas.iter().map(place).collect();
+            let locations: Vec<String> = extent.replicas.iter().map(location).collect();
             vec![
                 extent.index.to_string(),
                 extent.file_offset.to_string(),
@@ -116,7 +116,7 @@ fn stat_text(
                 ChunkUuid::new(cluster, extent.chunk.chunk).to_string(),
                 extent.chunk.version.to_string(),
                 match &extent.group {
-                    _ if !places.is_empty() => places.join(" "),
+                    _ if !locations.is_empty() => locations.join(" "),
                     Some(group) if group.there >= group.code.data => "none; readable from its stripe".into(),
                     _ => "NONE LIVE".into(),
                 },
@@ -132,38 +132,41 @@ fn stat_text(
 }
 
 pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs) -> Result<()> {
-    let different = Cell::new(0);
-    let sum = async |path: &String| {
-        let status = file_at(cluster, path).await?;
+    let mismatches = Cell::new(0);
+    let print_checksum = async |path: &String| {
+        let status = stat_file(cluster, path).await?;
         // The master has no checksum for a file that is still growing, and reveals one only to users that may
         // read the file.
-        let (kept, mut read) = (status.known_crc(), None);
-        if kept.is_none() || args.verify {
+        let recorded_crc = status.known_crc();
+        let mut computed_crc = None;
+        if recorded_crc.is_none() || args.verify {
             let bar = out.progress(path, Some(status.length));
-            read = Some(read_crc(cluster, path, &bar).await.with_context(|| format!("reading {path}"))?);
+            computed_crc =
+                Some(read_crc(cluster, path, &bar).await.with_context(|| format!("reading {path}"))?);
         }
-        let crc = kept.or(read).unwrap_or(status.crc);
-        let good = read.is_none_or(|read| read == crc);
-        different.set(different.get() + u32::from(!good));
-        let text = format!("{crc:08x}  {path}{}", if good { "" } else { "  DIFFERS FROM THE STORED BYTES" });
+        let crc = recorded_crc.or(computed_crc).unwrap_or(status.crc);
+        let is_match = computed_crc.is_none_or(|computed_crc| computed_crc == crc);
+        mismatches.set(mismatches.get() + u32::from(!is_match));
+        let text =
+            format!("{crc:08x}  {path}{}", if is_match { "" } else { "  DIFFERS FROM THE STORED BYTES" });
         let value = json!({
             "path": path, "crc32": format!("{crc:08x}"),
-            "verified": if args.verify { Value::Bool(good) } else { Value::Null },
+            "verified": if args.verify { Value::Bool(is_match) } else { Value::Null },
         });
-        out.result(&text, &value)
+        out.print_result(&text, &value)
     };
-    let summed = each(out, &args.paths.all, "checksummed", sum).await;
-    match different.get() {
-        0 => summed,
-        different => {
+    let result = for_each_operand(out, &args.paths.all, "checksummed", print_checksum).await;
+    match mismatches.get() {
+        0 => result,
+        mismatches => {
             // Read errors were already reported. A mismatch is more serious, so it determines the result.
-            Err(Exit::Failed.because(format!("{different} files do not match their checksums")))
+            Err(Exit::Failed.because(format!("{mismatches} files do not match their checksums")))
         }
     }
 }
 
 /// Returns the status of a file, following links. Fails for a directory.
-async fn file_at(cluster: &Cluster, path: &str) -> Result<FileStatus> {
+async fn stat_file(cluster: &Cluster, path: &str) -> Result<FileStatus> {
     match cluster.stat_target(path).await? {
         status if status.directory => Err(usage(format!("{path}: is a directory; specify files"))),
         status => Ok(status),
@@ -183,7 +186,7 @@ pub(crate) async fn read_crc(cluster: &Cluster, path: &str, bar: &indicatif::Pro
 
 pub(crate) async fn sha256sum(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
     let sum = async |path: &String| {
-        let status = file_at(cluster, path).await?;
+        let status = stat_file(cluster, path).await?;
         let bar = out.progress(path, Some(status.length));
         let mut reader = cluster.open(path).await?;
         let mut hasher = Sha256::new();
@@ -193,7 +196,7 @@ pub(crate) async fn sha256sum(cluster: &Cluster, out: Output, args: Paths) -> Re
         }
         drop(bar);
         let sum: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-        out.result(&format!("{sum}  {path}"), &json!({ "path": path, "sha256": sum }))
+        out.print_result(&format!("{sum}  {path}"), &json!({ "path": path, "sha256": sum }))
     };
-    each(out, &args.all, "checksummed", sum).await
+    for_each_operand(out, &args.all, "checksummed", sum).await
 }

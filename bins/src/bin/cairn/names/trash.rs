@@ -5,87 +5,71 @@ use cairn_common::exit::usage;
 use cairn_common::output::{self, Output};
 use cairn_core::id::TrashId;
 use cairn_core::message::TrashEntry;
-use clap::{Args, Subcommand};
 use runtime_real::client::Cluster;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::args::without_slash;
-use crate::names;
+use crate::args::{TrashArgs, TrashCommand};
+use crate::paths::without_slash;
 
-/// Number of entries to purge per request.
-const BATCH: usize = 1_000;
-
-#[derive(Debug, Args)]
-pub(crate) struct TrashArgs {
-    #[command(subcommand)]
-    command: Option<TrashCommand>,
-}
-
-#[derive(Debug, Subcommand)]
-enum TrashCommand {
-    /// List the entries that `cairn restore` can restore, and when they expire.
-    List,
-    /// Permanently delete all entries, or only the named ones, and reclaim their space.
-    Empty {
-        /// Original paths, including everything below them, or numbers from the list.
-        #[arg(value_name = "PATH|NUMBER", value_parser = crate::args::name_text())]
-        what: Vec<String>,
-    },
-}
+const PURGE_BATCH: usize = 1_000;
 
 pub(crate) async fn trash(cluster: &Cluster, out: Output, args: TrashArgs) -> Result<()> {
     match args.command {
-        None | Some(TrashCommand::List) => names::list_trash(cluster, out).await,
-        Some(TrashCommand::Empty { what }) => empty(cluster, out, &what).await,
+        None | Some(TrashCommand::List) => list_trash(cluster, out).await,
+        Some(TrashCommand::Empty { entries }) => empty(cluster, out, &entries).await,
     }
 }
 
-async fn empty(cluster: &Cluster, out: Output, what: &[String]) -> Result<()> {
-    let mut named: Vec<(Named<'_>, bool)> = what.iter().map(|text| (Named::parse(text), false)).collect();
+async fn empty(cluster: &Cluster, out: Output, arguments: &[String]) -> Result<()> {
+    let mut selectors: Vec<(Selector<'_>, bool)> =
+        arguments.iter().map(|text| (Selector::parse(text), false)).collect();
     let mut listing = cluster.trash();
-    let (mut due, mut count, mut bytes) = (Vec::new(), 0_u64, 0_u64);
+    let mut to_purge = Vec::new();
+    let mut count = 0_u64;
+    let mut bytes = 0_u64;
     while let Some(entries) = listing.next_page().await? {
         for entry in entries {
-            let mut goes = named.is_empty();
-            for (_, found) in named.iter_mut().filter(|(name, _)| name.means(&entry)) {
-                (*found, goes) = (true, true);
+            let mut is_selected = selectors.is_empty();
+            for (_, has_matched) in selectors.iter_mut().filter(|(selector, _)| selector.selects(&entry)) {
+                *has_matched = true;
+                is_selected = true;
             }
-            if goes {
-                due.push(entry.id);
+            if is_selected {
+                to_purge.push(entry.id);
                 count += 1;
                 bytes += entry.bytes;
             }
         }
         // The listing resumes after the last entry that it returned, even if that entry is purged.
-        if due.len() >= BATCH {
-            cluster.purge_trash(&std::mem::take(&mut due)).await?;
+        if to_purge.len() >= PURGE_BATCH {
+            cluster.purge_trash(&std::mem::take(&mut to_purge)).await?;
         }
     }
-    cluster.purge_trash(&due).await?;
-    if let Some((name, _)) = named.iter().find(|(_, found)| !found) {
-        return Err(usage(format!("{name}: nothing in the trash; `cairn trash` lists its contents")));
+    cluster.purge_trash(&to_purge).await?;
+    if let Some((selector, _)) = selectors.iter().find(|(_, has_matched)| !has_matched) {
+        return Err(usage(format!("{selector}: nothing in the trash; `cairn trash` lists its contents")));
     }
     let text = format!("permanently deleted {count} trash entries, {} on disk", output::size(bytes));
-    out.result(&text, &json!({ "entries": count, "bytes": bytes }))
+    out.print_result(&text, &json!({ "entries": count, "bytes": bytes }))
 }
 
 /// A command-line argument that selects trash entries.
 #[derive(Clone, Copy, Debug)]
-enum Named<'a> {
+enum Selector<'a> {
     Number(TrashId),
     Path(&'a str),
 }
 
-impl<'a> Named<'a> {
-    fn parse(text: &'a str) -> Named<'a> {
+impl<'a> Selector<'a> {
+    fn parse(text: &'a str) -> Selector<'a> {
         text.parse()
-            .map_or_else(|_| Named::Path(without_slash(text)), |number| Named::Number(TrashId(number)))
+            .map_or_else(|_| Selector::Path(without_slash(text)), |number| Selector::Number(TrashId(number)))
     }
 
-    fn means(&self, entry: &TrashEntry) -> bool {
+    fn selects(&self, entry: &TrashEntry) -> bool {
         match self {
-            Named::Number(id) => entry.id == *id,
-            Named::Path(path) => {
+            Selector::Number(id) => entry.id == *id,
+            Selector::Path(path) => {
                 let below = entry.path.strip_prefix(path);
                 below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || *path == "/")
             }
@@ -93,13 +77,48 @@ impl<'a> Named<'a> {
     }
 }
 
-impl std::fmt::Display for Named<'_> {
+impl std::fmt::Display for Selector<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Named::Number(id) => write!(f, "{}", id.0),
-            Named::Path(path) => f.write_str(path),
+            Selector::Number(id) => write!(f, "{}", id.0),
+            Selector::Path(path) => f.write_str(path),
         }
     }
+}
+
+pub(super) async fn list_trash(cluster: &Cluster, out: Output) -> Result<()> {
+    let mut rows = Vec::new();
+    let mut listing = cluster.trash();
+    while let Some(entries) = listing.next_page().await? {
+        for entry in entries {
+            if out.json {
+                let kind = if entry.directory { "directory" } else { "file" };
+                let value = json!({
+                    "trash": entry.id.0, "path": entry.path, "deleted_ms": entry.deleted.0,
+                    "expires_ms": entry.expires.0, "type": kind, "by": entry.by, "bytes": entry.bytes,
+                });
+                out.print_result("", &value)?;
+            } else {
+                let name = if entry.directory { format!("{}/", entry.path) } else { entry.path };
+                rows.push(vec![
+                    entry.id.0.to_string(),
+                    output::time(entry.deleted),
+                    output::time(entry.expires),
+                    output::size(entry.bytes),
+                    entry.by,
+                    name,
+                ]);
+            }
+        }
+    }
+    if out.json {
+        return Ok(());
+    }
+    if rows.is_empty() {
+        return out.print_text("The trash is empty.");
+    }
+    let header = ["NUMBER", "DELETED", "EXPIRES", "ON DISK", "BY", "PATH"];
+    out.print_result(&output::table(&header, rows, &[0, 3]), &Value::Null)
 }
 
 #[cfg(test)]
@@ -120,10 +139,10 @@ mod tests {
             bytes: 3,
         };
         for name in ["7", "/logs/old", "/logs/old/", "/logs", "/"] {
-            assert!(Named::parse(name).means(&entry), "{name}");
+            assert!(Selector::parse(name).selects(&entry), "{name}");
         }
         for name in ["8", "/logs/ol", "/log", "/logs/old/x", "logs"] {
-            assert!(!Named::parse(name).means(&entry), "{name}");
+            assert!(!Selector::parse(name).selects(&entry), "{name}");
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use anyhow::Result;
 use cairn_common::output::Output;
-use cairn_common::query::pages;
+use cairn_common::query::for_each_page;
 use cairn_core::error::{ClientError, MasterError, Reason};
 use cairn_core::message::FileStatus;
 use runtime_real::client::Cluster;
 use serde_json::json;
 
-use super::join;
-use super::links::Operand;
 use crate::args::DuArgs;
-use crate::copy::results::each;
+use crate::operand::Operand;
+use crate::paths::join;
+use crate::tally::for_each_operand;
 
 /// The totals of a tree. `directories` includes its top.
 #[derive(Default)]
@@ -42,30 +42,31 @@ impl Totals {
 pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<()> {
     // Only the leader serves the counters, and stale reads must work without one.
     let walks = args.walk || cluster.tuning().stale_ms > 0;
-    let sum = async |operand: &Operand| {
+    let print_usage = async |operand: &Operand| {
         let status = operand.stat(cluster).await?;
-        let counted = if status.directory && !walks { counted(cluster, &operand.path).await? } else { None };
+        let counted =
+            if status.directory && !walks { totals_from_master(cluster, &operand.path).await? } else { None };
         let Totals { bytes, files, directories, replicated_bytes, incomplete } = match counted {
             Some(totals) => totals,
-            None => walked(cluster, &operand.path, &status).await?,
+            None => totals_by_listing(cluster, &operand.path, &status).await?,
         };
-        let path = &operand.shown;
+        let path = &operand.display;
         if incomplete {
-            let why = "the chunkservers of a file that is being appended to are lost; see `cairn fsck`";
-            out.complain(&format!("{path}: the size may be too low, because {why}"));
+            let reason = "the chunkservers of a file that is being appended to are lost; see `cairn fsck`";
+            out.print_error(&format!("{path}: the size may be too low, because {reason}"));
         }
         let text = format!("{}  {files} files  {directories} directories  {path}", args.units.size(bytes));
         let value = json!({
             "path": path, "bytes": bytes, "files": files, "directories": directories,
             "replicated_bytes": replicated_bytes, "incomplete": incomplete,
         });
-        out.result(&text, &value)
+        out.print_result(&text, &value)
     };
-    each(out, &args.paths.operands, "measured", sum).await
+    for_each_operand(out, &args.paths.operands, "measured", print_usage).await
 }
 
 /// Returns the master's totals for a directory, or `None` if it has none.
-async fn counted(cluster: &Cluster, path: &str) -> Result<Option<Totals>> {
+async fn totals_from_master(cluster: &Cluster, path: &str) -> Result<Option<Totals>> {
     match cluster.usage(path).await {
         Ok(usage) => Ok(Some(Totals {
             bytes: usage.bytes,
@@ -80,12 +81,12 @@ async fn counted(cluster: &Cluster, path: &str) -> Result<Option<Totals>> {
     }
 }
 
-async fn walked(cluster: &Cluster, path: &str, top: &FileStatus) -> Result<Totals> {
+async fn totals_by_listing(cluster: &Cluster, path: &str, top: &FileStatus) -> Result<Totals> {
     let mut totals = Totals::default();
     totals.add(top);
     let mut pending = Vec::from_iter(top.directory.then(|| path.to_owned()));
     while let Some(directory) = pending.pop() {
-        pages(cluster, &directory, |entries| {
+        for_each_page(cluster, &directory, |entries| {
             for entry in entries {
                 totals.add(&entry);
                 pending.extend(entry.directory.then(|| join(&directory, &entry.path)));

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::tolerance;
 
 /// Describes what the class `cold` means in this cluster.
-pub(crate) fn about(status: &ClusterStatus) -> String {
+pub(crate) fn describe(status: &ClusterStatus) -> String {
     let Some(cold) = &status.cold else { return "not supported by this master".to_owned() };
-    let existing = tolerance::of_stripes(cold);
+    let existing = tolerance::describe_stripes(cold);
     let Some(code) = cold.code else {
         let existing = existing.map(|text| format!("; data that is already encoded {text}"));
         return format!(
@@ -19,32 +19,35 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
             existing.unwrap_or_default()
         );
     };
-    let times = code.width() as f64 / f64::from(code.data);
+    let overhead = code.width() as f64 / f64::from(code.data);
     // New stripes may have less parity than the existing ones.
     let is_weaker = cold.risk.is_none() && cold.tolerance.is_some_and(|stored| code.parity < stored.servers);
-    if let Some(existing) = existing.filter(|_| !is_weaker) {
-        return format!("erasure coding {code}: it uses {times:.1} times the file size, and {existing}");
+    if let Some(existing) = existing
+        && !is_weaker
+    {
+        return format!("erasure coding {code}: it uses {overhead:.1} times the file size, and {existing}");
     }
     format!(
-        "erasure coding {code}: it uses {times:.1} times the file size, and survives the loss of any {} \
+        "erasure coding {code}: it uses {overhead:.1} times the file size, and survives the loss of any {} \
             chunkservers",
         code.parity
     )
 }
 
 /// Formats a stripe's code and the number of available shards.
-pub(crate) fn stripe_text(GroupPlan { code, there, .. }: &GroupPlan) -> String {
-    match usize::from(*there) == code.width() {
-        true => format!("{code}, all {there} available"),
-        false => format!("{code}, {there} of {} available", code.width()),
+pub(crate) fn stripe_text(GroupPlan { code, there: available, .. }: &GroupPlan) -> String {
+    match usize::from(*available) == code.width() {
+        true => format!("{code}, all {available} available"),
+        false => format!("{code}, {available} of {} available", code.width()),
     }
 }
 
-pub(crate) fn stripe_json(GroupPlan { code, place, there, .. }: &GroupPlan) -> Value {
-    json!({ "code": code.to_string(), "members": code.width(), "there": there, "is_parity": *place >= code.data })
+pub(crate) fn stripe_json(GroupPlan { code, place: shard_index, there: available, .. }: &GroupPlan) -> Value {
+    let is_parity = *shard_index >= code.data;
+    json!({ "code": code.to_string(), "members": code.width(), "there": available, "is_parity": is_parity })
 }
 
-fn groups(count: u64) -> String {
+fn stripes(count: u64) -> String {
     if count == 1 { "1 stripe".to_owned() } else { format!("{count} stripes") }
 }
 
@@ -56,7 +59,7 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
     let mut text = format!(
         "\ncold          {} encoded in {}, {} degraded, {} being encoded; {}",
         output::size(cold.coded_bytes),
-        groups(cold.groups),
+        stripes(cold.groups),
         cold.hurt,
         cold.making,
         cold.code.map_or_else(
@@ -64,34 +67,34 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
             |code| format!("new stripes are {code}")
         ),
     );
-    if let Some(existing) = tolerance::of_stripes(cold) {
+    if let Some(existing) = tolerance::describe_stripes(cold) {
         text.push_str(&format!("\n              encoded data {existing}"));
     } else if cold.too_wide > 0 {
-        let groups = groups(cold.too_wide);
+        let stripes = stripes(cold.too_wide);
         text.push_str(&format!(
-            "\n              losing a rack would destroy {groups}: the other racks need more chunkservers"
+            "\n              losing a rack would destroy {stripes}: the other racks need more chunkservers"
         ));
     }
     text
 }
 
-/// Describes the consequences of draining `leaver`, if fewer chunkservers would remain than the widest stripe
+/// Describes the consequences of draining `drained`, if fewer chunkservers would remain than the widest stripe
 /// has shards.
-pub(super) fn without(status: &ClusterStatus, leaver: ServerId) -> Option<String> {
+pub(super) fn drain_objection(status: &ClusterStatus, drained: ServerId) -> Option<String> {
     let has_disk =
         |server: &ServerStatus| server.volumes.iter().any(|volume| volume.medium != Some(Medium::Ram));
     let hosts = status.servers.iter().filter(|server| server.live && !server.draining && has_disk(server));
-    let (leaves, stay): (Vec<_>, Vec<_>) = hosts.partition(|server| server.server == leaver);
-    let cold = status.cold.as_ref().filter(|cold| stay.len() < cold.widest.into())?;
+    let (leaving, remaining): (Vec<_>, Vec<_>) = hosts.partition(|server| server.server == drained);
+    let cold = status.cold.as_ref().filter(|cold| remaining.len() < cold.widest.into())?;
     Some(format!(
         "without {} there are {} chunkservers, but stripes of cold data have up to {} shards: their chunks \
             will be replicated again, which takes up to {} more, and {} are free there{}",
-        leaves.first()?.address,
-        stay.len(),
+        leaving.first()?.address,
+        remaining.len(),
         cold.widest,
         // Parity is dropped only after the replicas exist.
         output::size(cold.saved_bytes),
-        output::size(stay.iter().map(|server| server.free_bytes).fold(0, u64::saturating_add)),
-        tolerance::encoded_again(status, leaver),
+        output::size(remaining.iter().map(|server| server.free_bytes).fold(0, u64::saturating_add)),
+        tolerance::reencoding_clause(status, drained),
     ))
 }

@@ -20,18 +20,18 @@ use serde_json::json;
 use crate::args::DoctorArgs;
 
 /// The daemons' configuration files in a packaged installation.
-const MASTER: &str = "/etc/cairn/master.yaml";
-const CHUNKSERVER: &str = "/etc/cairn/chunkserver.yaml";
+const MASTER_CONFIG: &str = "/etc/cairn/master.yaml";
+const CHUNKSERVER_CONFIG: &str = "/etc/cairn/chunkserver.yaml";
 /// A disk that takes longer to sync a small write slows down every change. Spinning disks take about 10 ms.
 const SLOW_SYNC: Duration = Duration::from_millis(30);
-const SYNCS: usize = 9;
+const SYNC_SAMPLES: usize = 9;
 /// With a lower file descriptor limit, daemons may have to reject clients.
 const MIN_OPEN_FILES: u64 = 8_192;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Files dated further in the future indicate that the clock is wrong.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
 /// File systems that lose, or may lose, their files on a restart, or that are not local.
-const UNFIT: [(i64, &str); 5] = [
+const UNFIT_FILE_SYSTEMS: [(i64, &str); 5] = [
     (0x0102_1994, "tmpfs, which is in memory"),
     (0x8584_58f6, "ramfs, which is in memory"),
     (0x794c_7630, "overlayfs, which is deleted with its container"),
@@ -52,8 +52,8 @@ struct Doctor {
 }
 
 impl Doctor {
-    fn tell(&mut self, about: &str, state: State, finding: impl Display, remedy: &str) -> Result<()> {
-        let (word, name) = match state {
+    fn report(&mut self, subject: &str, state: State, finding: impl Display, remedy: &str) -> Result<()> {
+        let (label, name) = match state {
             State::Good => ("ok     ", "good"),
             State::Advice => ("advice ", "advice"),
             State::Problem => ("PROBLEM", "problem"),
@@ -61,100 +61,105 @@ impl Doctor {
         self.problems += usize::from(state == State::Problem);
         let advice = if remedy.is_empty() { String::new() } else { format!("\n         {remedy}") };
         let value = json!({
-            "about": about, "state": name, "finding": finding.to_string(),
+            "about": subject, "state": name, "finding": finding.to_string(),
             "remedy": Some(remedy).filter(|remedy| !remedy.is_empty()),
         });
-        self.out.result(&format!("{word}  {about}: {finding}{advice}"), &value)
+        self.out.print_result(&format!("{label}  {subject}: {finding}{advice}"), &value)
     }
 
-    fn good(&mut self, about: &str, finding: impl Display) -> Result<()> {
-        self.tell(about, State::Good, finding, "")
+    fn good(&mut self, subject: &str, finding: impl Display) -> Result<()> {
+        self.report(subject, State::Good, finding, "")
     }
 
-    fn problem(&mut self, about: &str, finding: impl Display, remedy: &str) -> Result<()> {
-        self.tell(about, State::Problem, finding, remedy)
+    fn problem(&mut self, subject: &str, finding: impl Display, remedy: &str) -> Result<()> {
+        self.report(subject, State::Problem, finding, remedy)
     }
 
-    fn advise(&mut self, about: &str, finding: impl Display, remedy: &str) -> Result<()> {
-        self.tell(about, State::Advice, finding, remedy)
+    fn advise(&mut self, subject: &str, finding: impl Display, remedy: &str) -> Result<()> {
+        self.report(subject, State::Advice, finding, remedy)
     }
 
     /// Checks a data directory in which `reserve` bytes must stay free. Returns the ID of the process that
     /// has locked it.
-    fn directory(&mut self, about: &str, path: &Path, reserve: u64) -> Result<Option<u32>> {
-        let shown = path.display();
+    fn check_directory(&mut self, subject: &str, path: &Path, reserve: u64) -> Result<Option<u32>> {
+        let path_text = path.display();
         let metadata = match std::fs::metadata(path) {
             Ok(metadata) if metadata.is_dir() => metadata,
             Ok(_) => {
                 self.problem(
-                    about,
-                    format!("{shown} is not a directory"),
+                    subject,
+                    format!("{path_text} is not a directory"),
                     "set an empty directory in the configuration",
                 )?;
                 return Ok(None);
             }
             Err(error) => {
                 let remedy = "mount its disk, or create the directory and make the daemon's user its owner";
-                self.problem(about, format!("{shown}: {error}"), remedy)?;
+                self.problem(subject, format!("{path_text}: {error}"), remedy)?;
                 return Ok(None);
             }
         };
-        let (space, kind) = (statvfs(path)?, statfs(path)?.f_type as i64);
+        let space = statvfs(path)?;
+        let kind = statfs(path)?.f_type as i64;
         if space.f_flag.contains(StatVfsMountFlags::RDONLY) {
-            self.problem(about, format!("{shown} is mounted read-only"), "check `dmesg` for disk errors")?;
+            self.problem(
+                subject,
+                format!("{path_text} is mounted read-only"),
+                "check `dmesg` for disk errors",
+            )?;
         }
-        if let Some((_, what)) = UNFIT.iter().find(|(magic, _)| *magic == kind) {
-            self.problem(about, format!("{shown} is on {what}"), "use a directory on a local disk")?;
+        if let Some((_, what)) = UNFIT_FILE_SYSTEMS.iter().find(|(magic, _)| *magic == kind) {
+            self.problem(subject, format!("{path_text} is on {what}"), "use a directory on a local disk")?;
         }
         let free = space.f_bavail.saturating_mul(space.f_frsize);
         match free < reserve.saturating_mul(2) {
             true => self.problem(
-                about,
-                format!("{shown} has {} free, of which {} is reserved", size(free), size(reserve)),
+                subject,
+                format!("{path_text} has {} free, of which {} is reserved", size(free), size(reserve)),
                 "free some space, or use a larger disk",
             )?,
-            false => self.good(about, format!("{shown} has {} free", size(free)))?,
+            false => self.good(subject, format!("{path_text} has {} free", size(free)))?,
         }
         if space.f_files > 0 && space.f_ffree < 100_000 {
-            let finding = format!("{shown} has only {} free inodes", space.f_ffree);
-            self.advise(about, finding, "each chunk needs two; recreate the file system with more inodes")?;
+            let finding = format!("{path_text} has only {} free inodes", space.f_ffree);
+            self.advise(subject, finding, "each chunk needs two; recreate the file system with more inodes")?;
         }
-        self.clock_of(about, path)?;
+        self.check_file_times(subject, path)?;
         match sync_time(path) {
             Ok(median) if median > SLOW_SYNC => {
-                let finding = format!("{shown} takes {} ms to sync a small write", median.as_millis());
+                let finding = format!("{path_text} takes {} ms to sync a small write", median.as_millis());
                 self.advise(
-                    about,
+                    subject,
                     finding,
                     "every change waits for a sync; use an SSD, or a disk with a power-protected cache",
                 )?;
             }
             Ok(median) => {
                 self.good(
-                    about,
-                    format!("{shown} syncs a small write in {:.1} ms", median.as_secs_f64() * 1e3),
+                    subject,
+                    format!("{path_text} syncs a small write in {:.1} ms", median.as_secs_f64() * 1e3),
                 )?;
             }
             Err(error) => {
                 let remedy = "run this as the daemon's user (`sudo -u cairn cairn doctor`), or make that user the owner";
-                self.problem(about, format!("{shown} can't be written: {error}"), remedy)?;
+                self.problem(subject, format!("{path_text} can't be written: {error}"), remedy)?;
             }
         }
-        Ok(holder(&metadata))
+        Ok(lock_holder(&metadata))
     }
 
     /// Checks for files dated in the future. A clock that was set back makes new files look older than old
     /// ones.
-    fn clock_of(&mut self, about: &str, path: &Path) -> Result<()> {
+    fn check_file_times(&mut self, subject: &str, path: &Path) -> Result<()> {
         let files = std::fs::read_dir(path).into_iter().flatten().flatten();
-        let youngest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
-        let ahead = youngest.and_then(|time| time.duration_since(SystemTime::now()).ok());
+        let newest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
+        let ahead = newest.and_then(|time| time.duration_since(SystemTime::now()).ok());
         match ahead.filter(|ahead| *ahead > MAX_CLOCK_SKEW) {
             Some(ahead) => {
                 let finding =
                     format!("{} has files dated {} s in the future", path.display(), ahead.as_secs());
                 self.problem(
-                    about,
+                    subject,
                     finding,
                     "this machine's clock is wrong: synchronize it with chrony or systemd-timesyncd",
                 )
@@ -163,72 +168,79 @@ impl Doctor {
         }
     }
 
-    /// Checks a listen address. `held` means that the daemon is running, so its port is expected to be in
+    /// Checks a listen address. `is_daemon_running` means that the daemon is running, so its port is expected to be in
     /// use.
-    fn listen(&mut self, about: &str, key: &str, address: &str, held: bool) -> Result<()> {
-        let Some(found) = resolve(address) else { return Ok(()) };
-        match TcpListener::bind(found) {
-            Err(_) if held => self.good(about, format!("{key} {address} is in use by the daemon"))?,
+    fn check_listen_address(
+        &mut self,
+        subject: &str,
+        key: &str,
+        address: &str,
+        is_daemon_running: bool,
+    ) -> Result<()> {
+        let Some(socket_address) = resolve(address) else { return Ok(()) };
+        match TcpListener::bind(socket_address) {
+            Err(_) if is_daemon_running => {
+                self.good(subject, format!("{key} {address} is in use by the daemon"))?
+            }
             Err(error) => {
                 let remedy = format!(
                     "choose another port, or find the process that uses it with `ss -ltnp sport = :{}`",
-                    found.port()
+                    socket_address.port()
                 );
-                self.problem(about, format!("{key} {address}: {error}"), &remedy)?;
+                self.problem(subject, format!("{key} {address}: {error}"), &remedy)?;
             }
-            Ok(_) => self.good(about, format!("{key} {address} is free"))?,
+            Ok(_) => self.good(subject, format!("{key} {address} is free"))?,
         }
-        if found.ip().is_loopback() && key == "listen" {
+        if socket_address.ip().is_loopback() && key == "listen" {
             let remedy = format!(
                 "for a multi-machine cluster, enable authentication (`cairn-master secure`, `cairn-chunkserver join`), \
             and set listen: 0.0.0.0:{0} and advertise: HOST:{0}; an insecure cluster also needs \
             insecure_any_interface: true, and gives full access to the whole network",
-                found.port()
+                socket_address.port()
             );
-            self.advise(about, format!("{address} is reachable only from this machine"), &remedy)?;
+            self.advise(subject, format!("{address} is reachable only from this machine"), &remedy)?;
         }
         Ok(())
     }
 
-    fn master_reachable(&mut self, about: &str, address: &str) -> Result<()> {
+    fn check_master_reachable(&mut self, subject: &str, address: &str) -> Result<()> {
         let connected = match resolve(address) {
-            Some(found) => {
-                TcpStream::connect_timeout(&found, CONNECT_TIMEOUT).map_err(|error| error.to_string())
-            }
+            Some(socket_address) => TcpStream::connect_timeout(&socket_address, CONNECT_TIMEOUT)
+                .map_err(|error| error.to_string()),
             None => Err("the host name does not resolve".to_owned()),
         };
         match connected {
-            Ok(_) => self.good(about, format!("the master at {address} can be reached")),
+            Ok(_) => self.good(subject, format!("the master at {address} can be reached")),
             Err(error) => {
                 let remedy = "start the master, correct `masters`, or open its port in the firewall";
-                self.problem(about, format!("the master at {address} is unreachable: {error}"), remedy)
+                self.problem(subject, format!("the master at {address} is unreachable: {error}"), remedy)
             }
         }
     }
 
     /// Checks the file descriptor limit of the running daemon, or else of this process.
-    fn limits(&mut self, about: &str, process: Option<u32>) -> Result<()> {
-        let of = process.map_or("self".to_owned(), |process| process.to_string());
-        let Ok(limits) = std::fs::read_to_string(format!("/proc/{of}/limits")) else { return Ok(()) };
+    fn check_file_limit(&mut self, subject: &str, daemon_pid: Option<u32>) -> Result<()> {
+        let proc_entry = daemon_pid.map_or("self".to_owned(), |daemon_pid| daemon_pid.to_string());
+        let Ok(limits) = std::fs::read_to_string(format!("/proc/{proc_entry}/limits")) else { return Ok(()) };
         let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
         // The line has the soft limit and then the hard one. Daemons raise their soft limit to the hard one.
-        let hard = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|word| word.parse().ok());
+        let hard = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|label| label.parse().ok());
         match hard.filter(|hard: &u64| *hard < MIN_OPEN_FILES) {
             Some(hard) => self.advise(
-                about,
+                subject,
                 format!("the limit on open files and connections is only {hard}"),
                 "raise LimitNOFILE in its systemd unit, or `ulimit -n`",
             ),
-            None => self.good(about, "the limit on open files is sufficient"),
+            None => self.good(subject, "the limit on open files is sufficient"),
         }
     }
 
-    fn clock(&mut self) -> Result<()> {
-        let asked =
+    fn check_clock(&mut self) -> Result<()> {
+        let result =
             Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output();
-        let told = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
+        let synchronized = result.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
         let remedy = "synchronize it with chrony or systemd-timesyncd, because file times come from it";
-        match told.as_deref() {
+        match synchronized.as_deref() {
             Ok("yes") => self.good("clock", "synchronized"),
             Ok("no") => self.advise("clock", "not synchronized", remedy),
             _ => self.advise("clock", "cannot tell whether it is synchronized", remedy),
@@ -241,7 +253,7 @@ fn resolve(address: &str) -> Option<SocketAddr> {
 }
 
 /// Returns the ID of the process that holds a `flock` on the directory, as a running daemon does.
-fn holder(directory: &std::fs::Metadata) -> Option<u32> {
+fn lock_holder(directory: &std::fs::Metadata) -> Option<u32> {
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     let inode = format!(":{}", directory.ino());
     // `1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF`
@@ -255,29 +267,29 @@ fn holder(directory: &std::fs::Metadata) -> Option<u32> {
 /// Returns the median time to sync a small write.
 fn sync_time(directory: &Path) -> std::io::Result<Duration> {
     let mut file: File = tempfile::tempfile_in(directory)?;
-    let mut times = Vec::with_capacity(SYNCS);
-    for _ in 0..SYNCS {
+    let mut times = Vec::with_capacity(SYNC_SAMPLES);
+    for _ in 0..SYNC_SAMPLES {
         file.write_all(&[7; 4096])?;
         let started = Instant::now();
         file.sync_data()?;
         times.push(started.elapsed());
     }
     times.sort_unstable();
-    Ok(times[SYNCS / 2])
+    Ok(times[SYNC_SAMPLES / 2])
 }
 
 /// Returns the configuration file that was named, or else the packaged one if it exists.
-fn settings(named: Option<PathBuf>, packaged: &str) -> Option<PathBuf> {
-    named.or_else(|| Some(PathBuf::from(packaged)).filter(|file| file.exists()))
+fn config_file(given: Option<PathBuf>, packaged: &str) -> Option<PathBuf> {
+    given.or_else(|| Some(PathBuf::from(packaged)).filter(|file| file.exists()))
 }
 
 pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
     let mut doctor = Doctor { out, problems: 0 };
-    let master = settings(args.master_settings, MASTER);
-    let chunkserver = settings(args.chunkserver_settings, CHUNKSERVER);
+    let master = config_file(args.master_settings, MASTER_CONFIG);
+    let chunkserver = config_file(args.chunkserver_settings, CHUNKSERVER_CONFIG);
     if master.is_none() && chunkserver.is_none() {
         let text = format!(
-            "no configuration found at {MASTER} or {CHUNKSERVER}; specify it with --master-settings or \
+            "no configuration found at {MASTER_CONFIG} or {CHUNKSERVER_CONFIG}; specify it with --master-settings or \
             --chunkserver-settings"
         );
         return Err(usage(text));
@@ -288,7 +300,7 @@ pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
     if let Some(file) = chunkserver {
         examine_chunkserver(&mut doctor, &file).await?;
     }
-    doctor.clock()?;
+    doctor.check_clock()?;
     match doctor.problems {
         0 => Ok(()),
         1 => Err(Exit::Failed.because("1 problem")),
@@ -297,55 +309,60 @@ pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
 }
 
 async fn examine_master(doctor: &mut Doctor, file: &Path) -> Result<()> {
-    let about = "master";
+    let subject = "master";
     let options = match MasterOptions::load(file) {
         Ok(options) => options,
-        Err(error) => return doctor.problem(about, error, "correct the configuration"),
+        Err(error) => return doctor.problem(subject, error, "correct the configuration"),
     };
     match MasterDaemon::check(&options).await {
-        Ok(()) => doctor.good(about, format!("the configuration in {} is valid", file.display()))?,
-        Err(error) => doctor.problem(about, error, "correct the configuration")?,
+        Ok(()) => doctor.good(subject, format!("the configuration in {} is valid", file.display()))?,
+        Err(error) => doctor.problem(subject, error, "correct the configuration")?,
     }
-    let process =
-        doctor.directory(about, &options.data, options.tuning.log_segment_bytes.saturating_mul(2))?;
-    doctor.listen(about, "listen", &options.listen, process.is_some())?;
-    doctor.listen(about, "http_listen", &options.http_listen, process.is_some())?;
-    let own = options.own_address();
-    if !options.masters.is_empty() && !options.masters.iter().any(|master| master == own) {
+    let daemon_pid =
+        doctor.check_directory(subject, &options.data, options.tuning.log_segment_bytes.saturating_mul(2))?;
+    doctor.check_listen_address(subject, "listen", &options.listen, daemon_pid.is_some())?;
+    doctor.check_listen_address(subject, "http_listen", &options.http_listen, daemon_pid.is_some())?;
+    let own_address = options.own_address();
+    if !options.masters.is_empty() && !options.masters.iter().any(|master| master == own_address) {
         let remedy = "list it exactly as in `advertise`, so that all nodes have the same list";
-        doctor.advise(about, format!("`masters` does not include this master, {own}"), remedy)?;
+        doctor.advise(subject, format!("`masters` does not include this master, {own_address}"), remedy)?;
     }
-    for master in options.other_masters(own) {
-        doctor.master_reachable(about, master)?;
+    for master in options.other_masters(own_address) {
+        doctor.check_master_reachable(subject, master)?;
     }
-    doctor.limits(about, process)
+    doctor.check_file_limit(subject, daemon_pid)
 }
 
 async fn examine_chunkserver(doctor: &mut Doctor, file: &Path) -> Result<()> {
-    let about = "chunkserver";
+    let subject = "chunkserver";
     let options = match ChunkserverOptions::load(file) {
         Ok(options) => options,
-        Err(error) => return doctor.problem(about, error, "correct the configuration"),
+        Err(error) => return doctor.problem(subject, error, "correct the configuration"),
     };
     match bins::check_chunkserver(&options).await {
-        Ok(()) => doctor.good(about, format!("the configuration in {} is valid", file.display()))?,
-        Err(error) => doctor.problem(about, error, "correct the configuration")?,
+        Ok(()) => doctor.good(subject, format!("the configuration in {} is valid", file.display()))?,
+        Err(error) => doctor.problem(subject, error, "correct the configuration")?,
     }
     // Devices of the chunkserver's directories.
-    let (mut process, mut disks) = (None, Vec::<(u64, PathBuf)>::new());
+    let mut daemon_pid = None;
+    let mut disks = Vec::<(u64, PathBuf)>::new();
     for path in &options.data {
-        process = doctor.directory(about, path, options.tuning.reserve_bytes)?.or(process);
+        daemon_pid = doctor.check_directory(subject, path, options.tuning.reserve_bytes)?.or(daemon_pid);
         let Ok(metadata) = std::fs::metadata(path) else { continue };
         if let Some((_, other)) = disks.iter().find(|(device, _)| *device == metadata.dev()) {
             let finding = format!("{} and {} are on the same disk", path.display(), other.display());
-            doctor.advise(about, finding, "use one directory per disk, because these would fail together")?;
+            doctor.advise(
+                subject,
+                finding,
+                "use one directory per disk, because these would fail together",
+            )?;
         }
         disks.push((metadata.dev(), path.clone()));
     }
-    doctor.listen(about, "listen", &options.listen, process.is_some())?;
-    doctor.listen(about, "http_listen", &options.http_listen, process.is_some())?;
+    doctor.check_listen_address(subject, "listen", &options.listen, daemon_pid.is_some())?;
+    doctor.check_listen_address(subject, "http_listen", &options.http_listen, daemon_pid.is_some())?;
     for master in &options.masters {
-        doctor.master_reachable(about, master)?;
+        doctor.check_master_reachable(subject, master)?;
     }
-    doctor.limits(about, process)
+    doctor.check_file_limit(subject, daemon_pid)
 }

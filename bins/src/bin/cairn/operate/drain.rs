@@ -11,8 +11,9 @@ use runtime_real::client::Cluster;
 use runtime_real::status::chunks;
 use serde_json::json;
 
+use super::poll::wait_until;
 use crate::args::DrainArgs;
-use crate::operate::{cold, health, tolerance};
+use crate::operate::{cold, tolerance};
 
 pub(crate) async fn drain(
     cluster: &Cluster,
@@ -21,17 +22,22 @@ pub(crate) async fn drain(
     timeout: Option<Duration>,
 ) -> Result<()> {
     let status = cluster.status().await?;
-    let server = find(&status, &args.server)?.server;
-    let objection = cold::without(&status, server).or_else(|| tolerance::rack_objection(&status, server));
-    if let Some(warning) = objection.filter(|_| !args.cancel) {
+    let server = find_server(&status, &args.server)?.server;
+    let objection =
+        cold::drain_objection(&status, server).or_else(|| tolerance::rack_objection(&status, server));
+    if let Some(warning) = objection
+        && !args.cancel
+    {
         if !args.force {
             let text = format!("{warning}. Start another chunkserver first, or continue with --force");
             return Err(Exit::Refused.because(text));
         }
-        out.note(&warning)?;
+        out.notice(&warning)?;
     }
-    if let Some(warning) = tolerance::drain_warning(&status, server).filter(|_| !args.cancel) {
-        out.note(&warning)?;
+    if let Some(warning) = tolerance::drain_warning(&status, server)
+        && !args.cancel
+    {
+        out.notice(&warning)?;
     }
     cluster.drain(server, !args.cancel).await?;
     let mut needed_for = None;
@@ -39,10 +45,10 @@ pub(crate) async fn drain(
         needed_for = still_needed_for(status, server, &args.server)?;
         Ok(needed_for == Some(0))
     };
-    if args.wait && !health::wait_until(cluster, timeout, is_safe_to_remove).await?.1 {
-        let left = needed_for.map_or("the number of chunks is not known yet".to_owned(), chunks);
-        let after = timeout.unwrap_or_default().as_secs();
-        let text = format!("{} is still needed after {after} s: {left}", args.server);
+    if args.wait && !wait_until(cluster, timeout, is_safe_to_remove).await?.1 {
+        let remaining = needed_for.map_or("the number of chunks is not known yet".to_owned(), chunks);
+        let seconds = timeout.unwrap_or_default().as_secs();
+        let text = format!("{} is still needed after {seconds} s: {remaining}", args.server);
         return Err(Exit::Unavailable.because(text));
     }
     let text = match (args.cancel, args.wait) {
@@ -50,7 +56,7 @@ pub(crate) async fn drain(
         (_, true) => format!("{} is drained and can be removed.", args.server),
         _ => format!("{} is draining; `cairn status` shows when it can be removed.", args.server),
     };
-    out.result(
+    out.print_result(
         &text,
         &json!({ "server": server.0.to_string(), "draining": !args.cancel, "needed_for": needed_for }),
     )
@@ -59,10 +65,10 @@ pub(crate) async fn drain(
 /// Returns the number of chunks that still need the chunkserver, if known. Fails if the drain can no longer
 /// complete.
 fn still_needed_for(status: &ClusterStatus, server: ServerId, address: &str) -> Result<Option<u64>> {
-    let shown = status.servers.iter().find(|shown| shown.server == server);
-    let why = match shown {
-        Some(shown) if !shown.draining => "is no longer draining: the drain was cancelled",
-        Some(shown) if shown.live => return Ok(shown.needed_for),
+    let entry = status.servers.iter().find(|entry| entry.server == server);
+    let reason = match entry {
+        Some(entry) if !entry.draining => "is no longer draining: the drain was cancelled",
+        Some(entry) if entry.live => return Ok(entry.needed_for),
         Some(_) => {
             "died before it was drained; its chunks are re-replicated from other chunkservers, and \
             `cairn fsck` lists those that lack replicas"
@@ -71,14 +77,14 @@ fn still_needed_for(status: &ClusterStatus, server: ServerId, address: &str) -> 
         None if status.starting => return Ok(None),
         None => "is gone, and no chunk needs it",
     };
-    Err(Exit::Failed.because(format!("{address} {why}")))
+    Err(Exit::Failed.because(format!("{address} {reason}")))
 }
 
 /// Finds the chunkserver at `address`, preferring a live one over one that it replaced.
-fn find<'a>(status: &'a ClusterStatus, address: &str) -> Result<&'a ServerStatus> {
-    let here = status.servers.iter().filter(|server| *server.address.0 == *address);
-    here.max_by_key(|server| (server.live, server.connected)).ok_or_else(|| {
-        let known: Vec<&str> = status.servers.iter().map(|server| &*server.address.0).collect();
-        usage(format!("no chunkserver at {address}; known chunkservers: {}", known.join(", ")))
+fn find_server<'a>(status: &'a ClusterStatus, address: &str) -> Result<&'a ServerStatus> {
+    let at_address = status.servers.iter().filter(|server| *server.address.0 == *address);
+    at_address.max_by_key(|server| (server.live, server.connected)).ok_or_else(|| {
+        let addresses: Vec<&str> = status.servers.iter().map(|server| &*server.address.0).collect();
+        usage(format!("no chunkserver at {address}; known chunkservers: {}", addresses.join(", ")))
     })
 }

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use cairn_common::exit::usage;
+use cairn_common::now_ms;
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
 use cairn_gateway::{AccessKey, Due, Keys, Lifecycle, Pass, Right, Scope, set_public};
@@ -9,10 +10,6 @@ use runtime_real::client::{Cluster, UnixMs};
 use serde_json::{Value, json};
 
 use crate::args::{LifecycleArgs, PublicArgs, S3KeyCommand, ScopeArgs};
-
-fn now_ms() -> u64 {
-    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
-}
 
 fn scope_of(args: ScopeArgs) -> Result<Option<Scope>> {
     if args.allow.is_empty() && args.expires.is_none() {
@@ -28,37 +25,38 @@ fn scope_of(args: ScopeArgs) -> Result<Option<Scope>> {
 
 fn scope_text(scope: &Scope) -> String {
     let rights: Vec<_> = scope.rights.iter().map(|right| right.name()).collect();
-    let place = scope.bucket.as_ref().map(|bucket| format!(" in {bucket}/{}", escaped(&scope.prefix)));
+    let location = scope.bucket.as_ref().map(|bucket| format!(" in {bucket}/{}", escaped(&scope.prefix)));
     let end = scope.expires_ms.map(|end| format!(" until {}", output::time(UnixMs(end))));
-    format!("{}{}{}", rights.join(","), place.unwrap_or_default(), end.unwrap_or_default())
+    format!("{}{}{}", rights.join(","), location.unwrap_or_default(), end.unwrap_or_default())
 }
 
 pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) -> Result<()> {
     match command {
-        S3KeyCommand::Create { of, scope, root } => {
+        S3KeyCommand::Create { owner, scope, root } => {
             let scope = scope_of(scope)?;
-            if !of.of_groups.is_empty() && cluster.is_closed().await? {
-                let user = &of.owner;
+            if !owner.owner_groups.is_empty() && cluster.is_closed().await? {
+                let user = &owner.owner;
                 return Err(usage(format!(
                     "--group: in a secure cluster, a key has the groups of its user {user}; change them with \
             `cairn invite {user} --groups …`"
                 )));
             }
-            let groups = if of.of_groups.is_empty() { vec![of.owner.clone()] } else { of.of_groups };
+            let groups =
+                if owner.owner_groups.is_empty() { vec![owner.owner.clone()] } else { owner.owner_groups };
             let keys = Keys::new(cluster.clone(), &root.root);
-            let key = keys.create_scoped(&of.owner, &groups, scope.as_ref()).await?;
-            warn(&keys, out).await?;
+            let key = keys.create_scoped(&owner.owner, &groups, scope.as_ref()).await?;
+            print_warnings(&keys, out).await?;
             let text =
                 format!("export AWS_ACCESS_KEY_ID={}\nexport AWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
             let value = json!({
                 "access_key": key.id, "secret_key": key.secret, "user": key.user, "groups": key.groups,
                 "scope": scope,
             });
-            out.result(&text, &value)
+            out.print_result(&text, &value)
         }
         S3KeyCommand::List { root } => {
             let keys = Keys::new(cluster.clone(), &root.root);
-            warn(&keys, out).await?;
+            print_warnings(&keys, out).await?;
             let keys = keys.list_scoped().await?;
             let has_expired =
                 |scope: &Option<Scope>| scope.as_ref().is_some_and(|scope| scope.has_expired(now_ms()));
@@ -78,18 +76,24 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
                 })
             };
             let all: Vec<_> = keys.iter().map(json).collect();
-            let heads = ["ACCESS KEY", "USER", "GROUPS", "STATE", "SCOPE"];
-            out.result(&output::table(&heads, keys.iter().map(row).collect(), &[]), &json!({ "keys": all }))
+            let header = ["ACCESS KEY", "USER", "GROUPS", "STATE", "SCOPE"];
+            out.print_result(
+                &output::table(&header, keys.iter().map(row).collect(), &[]),
+                &json!({ "keys": all }),
+            )
         }
         S3KeyCommand::Revoke { key, root } => {
             Keys::new(cluster.clone(), &root.root).revoke(&key).await?;
-            out.result(&format!("Revoked access key {key}."), &json!({ "access_key": key, "revoked": true }))
+            out.print_result(
+                &format!("Revoked access key {key}."),
+                &json!({ "access_key": key, "revoked": true }),
+            )
         }
     }
 }
 
-async fn warn(keys: &Keys, out: Output) -> Result<()> {
-    keys.warnings().await?.iter().try_for_each(|warning| out.note(&format!("warning: {warning}")))
+async fn print_warnings(keys: &Keys, out: Output) -> Result<()> {
+    keys.warnings().await?.iter().try_for_each(|warning| out.notice(&format!("warning: {warning}")))
 }
 
 pub(crate) async fn public(cluster: &Cluster, out: Output, args: PublicArgs) -> Result<()> {
@@ -101,13 +105,13 @@ pub(crate) async fn public(cluster: &Cluster, out: Output, args: PublicArgs) -> 
             args.bucket
         ),
     };
-    out.result(&text, &json!({ "bucket": args.bucket, "public": !args.off }))
+    out.print_result(&text, &json!({ "bucket": args.bucket, "public": !args.off }))
 }
 
 fn pass_text(pass: &Pass) -> String {
     let Pass { scanned, expired, skipped, aborted, failed, .. } = pass;
     let size = output::size(pass.expired_bytes);
-    let failure = pass.failure.as_ref().map(|why| format!(" The first failure: {}", escaped(why)));
+    let failure = pass.failure.as_ref().map(|reason| format!(" The first failure: {}", escaped(reason)));
     format!(
         "{scanned} examined, {expired} expired ({size}), {skipped} skipped, {failed} failed; incomplete uploads \
          removed: {aborted}.{}",
@@ -122,7 +126,9 @@ pub(crate) async fn lifecycle(cluster: &Cluster, out: Output, args: LifecycleArg
     if status.is_void {
         lines.push("The rules are void, because the bucket has another owner now. Set them again.".into());
     }
-    lines.extend(status.stopped.as_ref().map(|why| format!("The last attempt stopped: {}", escaped(why))));
+    lines.extend(
+        status.stopped.as_ref().map(|reason| format!("The last attempt stopped: {}", escaped(reason))),
+    );
     let mut value = json!({
         "bucket": args.bucket, "rules": status.rules, "void": status.is_void, "stopped": status.stopped,
         "last": status.last, "current": status.current,
@@ -140,7 +146,7 @@ pub(crate) async fn lifecycle(cluster: &Cluster, out: Output, args: LifecycleArg
             }),
         );
     }
-    out.result(&lines.join("\n"), &value)
+    out.print_result(&lines.join("\n"), &value)
 }
 
 /// Adds the text of a preview to `lines`, and returns its JSON.

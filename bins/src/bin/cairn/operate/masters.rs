@@ -6,31 +6,12 @@ use anyhow::Result;
 use cairn_common::exit::{Exit, usage};
 use cairn_common::output::{self, Output};
 use cairn_core::message::{ClusterStatus, MasterStatus};
-use clap::Subcommand;
 use runtime_real::client::Cluster;
 use runtime_real::status::master_json;
 use serde_json::json;
 
-use crate::operate::health;
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum MastersCommand {
-    /// List the masters, showing the leader and the lag of each follower.
-    List,
-    /// Add a master that was started on an empty directory, and wait until it has caught up.
-    Add {
-        /// Address at which the other masters reach it, as `host:port`.
-        address: String,
-        /// Add it as a non-voting learner. Add it again without this option to make it a voter.
-        #[arg(long)]
-        copy_only: bool,
-    },
-    /// Remove a master. Its process exits.
-    Remove {
-        /// Its address, as `cairn admin masters` lists it.
-        address: String,
-    },
-}
+use super::poll::wait_until;
+use crate::args::MastersCommand;
 
 pub(crate) async fn masters(
     cluster: &Cluster,
@@ -42,50 +23,53 @@ pub(crate) async fn masters(
         MastersCommand::List => {
             let status = cluster.status().await?;
             let all: Vec<_> = status.masters.iter().map(|master| master_json(&status, master)).collect();
-            out.result(&table(&status), &json!({ "masters": all }))
+            out.print_result(&table(&status), &json!({ "masters": all }))
         }
         MastersCommand::Add { address, copy_only } => {
             cluster.add_master(address.clone(), !copy_only).await?;
-            let begin = Instant::now();
-            let is_over = |status: &ClusterStatus| {
-                let named = status.masters.iter().find(|master| *master.address.0 == *address);
-                Ok(match named {
-                    Some(master) => is_complete(status, master, !copy_only),
+            let started = Instant::now();
+            let is_done = |status: &ClusterStatus| {
+                let added = status.masters.iter().find(|master| *master.address.0 == *address);
+                Ok(match added {
+                    Some(master) => has_caught_up(status, master, !copy_only),
                     // The new master advertises a different address, so wait for all masters.
-                    None => status.masters.iter().all(|master| is_complete(status, master, false)),
+                    None => status.masters.iter().all(|master| has_caught_up(status, master, false)),
                 })
             };
-            if !health::wait_until(cluster, timeout, is_over).await?.1 {
+            if !wait_until(cluster, timeout, is_done).await?.1 {
                 let text = format!(
                     "{address} was added, but has not caught up after {} s",
-                    begin.elapsed().as_secs()
+                    started.elapsed().as_secs()
                 );
                 return Err(Exit::Unavailable.because(text));
             }
-            let what = if copy_only {
+            let outcome = if copy_only {
                 "has caught up and is a non-voting learner"
             } else {
                 "has caught up and is a voter"
             };
-            out.result(&format!("{address} {what}."), &json!({ "address": address, "votes": !copy_only }))
+            out.print_result(
+                &format!("{address} {outcome}."),
+                &json!({ "address": address, "votes": !copy_only }),
+            )
         }
         MastersCommand::Remove { address } => {
-            let is_there =
+            let is_listed =
                 |status: &ClusterStatus| status.masters.iter().any(|master| *master.address.0 == *address);
-            if !is_there(&cluster.status().await?) {
+            if !is_listed(&cluster.status().await?) {
                 let text = format!("{address} is not one of the masters that `cairn admin masters` lists");
                 return Err(usage(text));
             }
             cluster.remove_master(address.clone()).await?;
             let text = format!("{address} was removed from the cluster and will exit.");
-            out.result(&text, &json!({ "address": address, "removed": true }))
+            out.print_result(&text, &json!({ "address": address, "removed": true }))
         }
     }
 }
 
-fn is_complete(status: &ClusterStatus, master: &MasterStatus, votes: bool) -> bool {
+fn has_caught_up(status: &ClusterStatus, master: &MasterStatus, must_vote: bool) -> bool {
     master.live
-        && (master.votes || !votes)
+        && (master.votes || !must_vote)
         && master.log_index > 0
         && master.log_index + 1_000 >= status.log_index
 }

@@ -17,14 +17,13 @@ use serde_json::json;
 
 use crate::args::{InviteArgs, JoinArgs, RevokeArgs};
 
-/// Number of principals to request per page.
-const PAGE: u32 = 1_000;
+const PAGE_SIZE: u32 = 1_000;
 
-/// Returns the identity file that this account's commands will use. `named` comes from `--identity` or
+/// Returns the identity file that this account's commands will use. `identity_option` comes from `--identity` or
 /// `$CAIRN_IDENTITY`.
-fn place(named: Option<&OsStr>) -> Result<PathBuf> {
+fn identity_file(identity_option: Option<&OsStr>) -> Result<PathBuf> {
     let is_file = |file: &PathBuf| !matches!(file.as_os_str().as_encoded_bytes(), b"" | b"none");
-    if let Some(file) = named.map(PathBuf::from).filter(is_file) {
+    if let Some(file) = identity_option.map(PathBuf::from).filter(is_file) {
         return Ok(file);
     }
     let settings = ClientOptions::find().map_err(usage)?;
@@ -33,18 +32,18 @@ fn place(named: Option<&OsStr>) -> Result<PathBuf> {
 }
 
 /// Joins a secure cluster and saves the identity for this account.
-pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> Result<()> {
-    let invitation: Invitation = bins::pasted(&args.line)?.parse().map_err(usage)?;
-    let file = args.save.map_or_else(|| place(named), Ok)?;
-    let found = Identity::load(&file);
-    let before = found.as_ref().ok().and_then(|there| there.as_ref()?.proof());
-    match found {
-        Ok(Some(there)) if there.authority_digest() != invitation.authority && !args.force => {
+pub(crate) async fn join(out: Output, args: JoinArgs, identity_option: Option<&OsStr>) -> Result<()> {
+    let invitation: Invitation = bins::read_invitation(&args.invitation)?.parse().map_err(usage)?;
+    let file = args.save.map_or_else(|| identity_file(identity_option), Ok)?;
+    let loaded = Identity::load(&file);
+    let previous = loaded.as_ref().ok().and_then(|existing| existing.as_ref()?.proof());
+    match loaded {
+        Ok(Some(existing)) if existing.authority_digest() != invitation.authority && !args.force => {
             let text = format!(
                 "{} is an identity for the cluster at {}; keep both with --save FILE (and `--identity FILE` later), \
             or replace it with --force",
                 file.display(),
-                there.masters.join(",")
+                existing.masters.join(",")
             );
             return Err(Exit::Refused.because(text));
         }
@@ -67,26 +66,29 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     let name = escaped(&admission.proof.name);
     // The invitation may have been pasted into the inviter's own account. Keep that identity, and save the
     // new one next to it.
-    let other = before.filter(|before| before.name != admission.proof.name && !args.force);
-    let kept = other.map(|other| {
-        let word: String =
+    let other = previous.filter(|previous| previous.name != admission.proof.name && !args.force);
+    let separate_file = other.map(|other| {
+        let safe_name: String =
             admission.proof.name.chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
-        let beside = file.with_file_name(format!("identity-{word}"));
+        let sibling = file.with_file_name(format!("identity-{safe_name}"));
         let hint = format!(
             " {} is still the identity of {}: select the new one with --identity.",
             file.display(),
             escaped(&other.name)
         );
-        (beside, hint)
+        (sibling, hint)
     });
-    let (file, hint) = kept.unwrap_or((file, String::new()));
+    let (file, hint) = separate_file.unwrap_or((file, String::new()));
     identity.save(&file).map_err(usage)?;
     let text = format!(
         "You are {name} in the cluster at {}; your identity is saved in {}.{hint}",
         identity.masters.join(","),
         file.display()
     );
-    out.result(&text, &json!({ "name": admission.proof.name, "identity": file, "masters": identity.masters }))
+    out.print_result(
+        &text,
+        &json!({ "name": admission.proof.name, "identity": file, "masters": identity.masters }),
+    )
 }
 
 /// Creates an invitation, and prints the command that uses it.
@@ -108,55 +110,63 @@ pub(crate) async fn invite(
         "masters" => (Role::Master, "cairn-master secure"),
         _ => (Role::User, "cairn join"),
     };
-    let valid = Duration::from_secs(args.valid.saturating_mul(3_600));
+    let validity = Duration::from_secs(args.valid.saturating_mul(3_600));
     // Inviting an existing user again, for another key, keeps that user's groups.
-    let known = match role {
+    let existing = match role {
         // Ignore errors: a caller without permission is rejected below.
-        Role::User if args.of_groups.is_empty() => cluster.member(&args.name).await.unwrap_or(None),
+        Role::User if args.user_groups.is_empty() => cluster.member(&args.name).await.unwrap_or(None),
         _ => None,
     };
-    let groups = known.map_or_else(|| args.groups(), |member| member.groups);
-    let caller = (if role == Role::User { args.name.clone() } else { String::new() }, groups);
+    let groups = existing.map_or_else(|| args.groups(), |member| member.groups);
+    let invitee = (if role == Role::User { args.name.clone() } else { String::new() }, groups);
     let masters = masters_for_others(&cluster.status().await?, &options.masters)?;
-    let known = (masters, identity.authority_digest());
-    let line = membership::invite(cluster, known, role, caller, valid).await?.to_string();
+    let destination = (masters, identity.authority_digest());
+    let invitation = membership::invite(cluster, destination, role, invitee, validity).await?.to_string();
     let times = if role == Role::User { "once, " } else { "" };
-    out.note(&format!("valid {times}within {} h; keep it secret, because anyone can use it:", args.valid))?;
-    let value = json!({ "invitation": line, "command": format!("{command} {line}"), "role": role.to_string(), "valid_ms": valid.as_millis() as u64 });
-    out.result(&format!("{command} {line}"), &value)
+    out.notice(&format!("valid {times}within {} h; keep it secret, because anyone can use it:", args.valid))?;
+    let value = json!({
+        "invitation": invitation, "command": format!("{command} {invitation}"), "role": role.to_string(),
+        "valid_ms": validity.as_millis() as u64,
+    });
+    out.print_result(&format!("{command} {invitation}"), &value)
 }
 
 /// Returns the master addresses to put into an invitation. The inviter may reach a master through a loopback
 /// address, which is useless on other machines. The masters' advertised addresses are used then.
-fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<String>> {
-    let own: Vec<String> = status.masters.iter().map(|master| master.address.to_string()).collect();
-    let is_for_others =
-        |all: &[String]| !all.is_empty() && !all.iter().any(|one| is_loopback(one) || is_any(one));
-    if let Some(all) = [known, &own[..]].into_iter().find(|all| is_for_others(all)) {
-        return Ok(all.to_vec());
+fn masters_for_others(status: &ClusterStatus, configured: &[String]) -> Result<Vec<String>> {
+    let advertised: Vec<String> = status.masters.iter().map(|master| master.address.to_string()).collect();
+    let is_for_others = |addresses: &[String]| {
+        !addresses.is_empty() && !addresses.iter().any(|entry| is_loopback(entry) || is_any(entry))
+    };
+    if let Some(addresses) =
+        [configured, &advertised[..]].into_iter().find(|addresses| is_for_others(addresses))
+    {
+        return Ok(addresses.to_vec());
     }
     if let Some(server) = status.servers.iter().find(|server| !is_loopback(&server.address.0)) {
         let text = format!(
             "the invitation would contain the local master address {}, but {} is on another machine: set \
             `advertise` on each master and restart it, or specify the masters with --master HOST:PORT",
-            known.join(","),
+            configured.join(","),
             server.address
         );
         return Err(Exit::Refused.because(text));
     }
-    Ok(known.to_vec())
+    Ok(configured.to_vec())
 }
 
 /// Lists principals and pending invitations.
 pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
-    let (mut all, mut invited, mut after) = (Vec::new(), Vec::new(), None);
+    let mut principals = Vec::new();
+    let mut invited = Vec::new();
+    let mut after = None;
     loop {
-        let request = MasterRequest::ListMembers { after: after.take(), limit: PAGE };
+        let request = MasterRequest::ListMembers { after: after.take(), limit: PAGE_SIZE };
         let MasterReply::Members { members, more, invitations } = cluster.master(request).await? else {
             return Err(ClientError::Master(MasterError::Protocol("unexpected response".into())).into());
         };
         after = members.last().map(|member| member.name.clone());
-        all.extend(members);
+        principals.extend(members);
         invited.extend(invitations);
         if !more {
             break;
@@ -165,23 +175,25 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     let member = |name: &str, role: Role, groups: &[String], state: String| {
         vec![escaped(name).to_string(), role.to_string(), escaped(&groups.join(",")).to_string(), state]
     };
-    let mut rows: Vec<_> = all
+    let mut rows: Vec<_> = principals
         .iter()
-        .map(|one| member(&one.name, one.role, &one.groups, format!("joined {}", output::time(one.joined))))
+        .map(|entry| {
+            member(&entry.name, entry.role, &entry.groups, format!("joined {}", output::time(entry.joined)))
+        })
         .collect();
-    rows.extend(invited.iter().map(|one| {
-        let name = if one.name.is_empty() { "(any)" } else { &one.name };
-        member(name, one.role, &one.groups, format!("invited until {}", output::time(one.until)))
+    rows.extend(invited.iter().map(|entry| {
+        let name = if entry.name.is_empty() { "(any)" } else { &entry.name };
+        member(name, entry.role, &entry.groups, format!("invited until {}", output::time(entry.until)))
     }));
     let value = json!({
-        "members": all.iter().map(|one| json!({
-            "name": one.name, "role": one.role.to_string(), "groups": one.groups, "joined_ms": one.joined.0,
+        "members": principals.iter().map(|entry| json!({
+            "name": entry.name, "role": entry.role.to_string(), "groups": entry.groups, "joined_ms": entry.joined.0,
         })).collect::<Vec<_>>(),
-        "invitations": invited.iter().map(|one| json!({
-            "name": one.name, "role": one.role.to_string(), "groups": one.groups, "by": one.by, "until_ms": one.until.0,
+        "invitations": invited.iter().map(|entry| json!({
+            "name": entry.name, "role": entry.role.to_string(), "groups": entry.groups, "by": entry.by, "until_ms": entry.until.0,
         })).collect::<Vec<_>>(),
     });
-    out.result(&output::table(&["NAME", "ROLE", "GROUPS", "STATE"], rows, &[]), &value)
+    out.print_result(&output::table(&["NAME", "ROLE", "GROUPS", "STATE"], rows, &[]), &value)
 }
 
 pub(crate) async fn revoke(cluster: &Cluster, out: Output, args: RevokeArgs) -> Result<()> {
@@ -190,5 +202,5 @@ pub(crate) async fn revoke(cluster: &Cluster, out: Output, args: RevokeArgs) -> 
         "root" => "Revoked all of root's keys except the one that joined last.".to_owned(),
         name => format!("Revoked {}.", escaped(name)),
     };
-    out.result(&text, &json!({ "name": args.name, "revoked": true }))
+    out.print_result(&text, &json!({ "name": args.name, "revoked": true }))
 }

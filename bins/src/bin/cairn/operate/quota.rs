@@ -9,7 +9,7 @@ use runtime_real::status::quota_json;
 use serde_json::{Value, json};
 
 use crate::args::{QuotaCommand, Units};
-use crate::copy::results::each;
+use crate::tally::for_each_operand;
 
 /// How many of the largest directories `status` names.
 const LARGEST_SHOWN: usize = 3;
@@ -19,24 +19,24 @@ pub(crate) async fn quota(cluster: &Cluster, out: Output, command: QuotaCommand)
         QuotaCommand::Set { paths, bytes, inodes, snapshots } => {
             let set = async |path: &String| {
                 cluster.set_quota(path, QuotaLimits { bytes, inodes, snapshots }, true).await?;
-                report(cluster, out, path).await
+                report_limits(cluster, out, path).await
             };
-            each(out, &paths.all, "limited", set).await
+            for_each_operand(out, &paths.all, "limited", set).await
         }
         QuotaCommand::Clear { paths, bytes, inodes, snapshots } => {
             let clear = async |path: &String| {
-                let mut kept = QuotaLimits::default();
+                let mut remaining = QuotaLimits::default();
                 if (bytes || inodes || snapshots)
                     && let Some(QuotaStatus { limits, .. }) = own_quota(cluster, path).await?
                 {
-                    kept.bytes = limits.bytes.filter(|_| !bytes);
-                    kept.inodes = limits.inodes.filter(|_| !inodes);
-                    kept.snapshots = limits.snapshots.filter(|_| !snapshots);
+                    remaining.bytes = if bytes { None } else { limits.bytes };
+                    remaining.inodes = if inodes { None } else { limits.inodes };
+                    remaining.snapshots = if snapshots { None } else { limits.snapshots };
                 }
-                cluster.set_quota(path, kept, false).await?;
-                out.done(&limits_json(path, kept))
+                cluster.set_quota(path, remaining, false).await?;
+                out.print_json(&limits_json(path, remaining))
             };
-            each(out, &paths.all, "cleared", clear).await
+            for_each_operand(out, &paths.all, "cleared", clear).await
         }
         QuotaCommand::List { path, units } => list(cluster, out, path, &units).await,
     }
@@ -48,16 +48,16 @@ async fn own_quota(cluster: &Cluster, path: &str) -> Result<Option<QuotaStatus>>
 }
 
 /// Reports the limits after `quota set`, and warns of those that the directory already exceeds.
-async fn report(cluster: &Cluster, out: Output, path: &str) -> Result<()> {
+async fn report_limits(cluster: &Cluster, out: Output, path: &str) -> Result<()> {
     let quota = own_quota(cluster, path).await?.unwrap_or_default();
     for (resource, used, limit) in resources(&quota) {
         if let Some(limit) = limit.filter(|limit| used > *limit) {
-            out.note(&format!(
+            out.notice(&format!(
                 "{path} already exceeds its quota ({resource}: used {used} of {limit}), so it cannot grow"
             ))?;
         }
     }
-    out.done(&limits_json(path, quota.limits))
+    out.print_json(&limits_json(path, quota.limits))
 }
 
 fn limits_json(path: &str, limits: QuotaLimits) -> Value {
@@ -90,11 +90,12 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>, units: &Unit
         }
     };
     if out.json {
-        return quotas.iter().try_for_each(|quota| out.result("", &quota_json(quota)));
+        return quotas.iter().try_for_each(|quota| out.print_result("", &quota_json(quota)));
     }
     if quotas.is_empty() {
-        return out
-            .say(&path.map_or("There are no quotas.".into(), |path| format!("No quota applies to {path}.")));
+        return out.print_text(
+            &path.map_or("There are no quotas.".into(), |path| format!("No quota applies to {path}.")),
+        );
     }
     let rows = quotas.iter().map(|quota| {
         let mut row = Vec::new();
@@ -106,7 +107,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>, units: &Unit
         row
     });
     let header = ["USED", "LIMIT", "INODES", "LIMIT", "SNAPSHOTS", "LIMIT", "FULL", "DIRECTORY"];
-    out.result(&output::table(&header, rows.collect(), &[0, 1, 2, 3, 4, 5, 6]), &Value::Null)
+    out.print_result(&output::table(&header, rows.collect(), &[0, 1, 2, 3, 4, 5, 6]), &Value::Null)
 }
 
 /// Returns the space at `path` if a quota limits its bytes or inodes.
@@ -121,9 +122,9 @@ pub(super) async fn limited_space(cluster: &Cluster, path: &str) -> Result<Optio
 
 /// Formats the output of `df PATH` under a quota.
 pub(super) fn space_text(path: &str, space: &FileSystemStatus, units: &Units) -> String {
-    let bytes = |part: fn(Capacity) -> u64| space.bytes.map_or("-".into(), |bytes| units.size(part(bytes)));
+    let bytes = |field: fn(Capacity) -> u64| space.bytes.map_or("-".into(), |bytes| units.size(field(bytes)));
     let inodes =
-        |part: fn(Capacity) -> u64| space.inodes.map_or("-".into(), |inodes| part(inodes).to_string());
+        |field: fn(Capacity) -> u64| space.inodes.map_or("-".into(), |inodes| field(inodes).to_string());
     let row = vec![
         bytes(|bytes| bytes.limit),
         bytes(|bytes| bytes.used),
@@ -169,7 +170,8 @@ pub(super) fn status_lines(summary: &UsageSummary) -> String {
                 _ => format!("{used} of {} {resource}", limit?),
             })
         });
-        let (path, limited) = (escaped(&quota.path), Vec::from_iter(limited).join(", "));
+        let path = escaped(&quota.path);
+        let limited = Vec::from_iter(limited).join(", ");
         text.push_str(&format!("\nquota         {path} is {}% full: {limited}", quota.percent_used()));
     }
     text

@@ -22,9 +22,11 @@ pub(crate) async fn recover(
     args: RecoverLogArgs,
     timeout: Option<Duration>,
 ) -> Result<()> {
-    let (begin, path) = (Instant::now(), escaped(&args.path));
+    let started = Instant::now();
+    let path = escaped(&args.path);
     let mut chunk = args.path.strip_prefix("chunk-").and_then(|id| id.parse().ok()).map(ChunkId);
-    let (mut longest, mut replicas) = (None, Vec::new());
+    let mut longest = None;
+    let mut replicas = Vec::new();
     let sealed = loop {
         let state = cluster.recover_log(&args.path, chunk, longest).await?;
         chunk = state.chunk;
@@ -32,25 +34,26 @@ pub(crate) async fn recover(
             break state.sealed;
         }
         if state.longest.is_some() && state.longest != longest {
-            out.say(&table(&state.replicas))?;
+            out.print_text(&table(&state.replicas))?;
             if state.longest < longest {
-                let why = "the longest replica was lost during the recovery; check its chunkserver, and run this again";
-                return Err(Exit::Unavailable.because(format!("{path}: {why}")));
+                let reason = "the longest replica was lost during the recovery; check its chunkserver, and run this again";
+                return Err(Exit::Unavailable.because(format!("{path}: {reason}")));
             }
-            (longest, replicas) = (state.longest, state.replicas);
+            longest = state.longest;
+            replicas = state.replicas;
             if args.dry_run {
                 break None;
             }
             if longest == Some(0) && !args.force {
-                let why = "no intact replica of its last chunk has any data; start the chunkservers that are \
+                let reason = "no intact replica of its last chunk has any data; start the chunkservers that are \
                     down, or use --force to discard that chunk";
-                return Err(Exit::Refused.because(format!("{path}: {why}")));
+                return Err(Exit::Refused.because(format!("{path}: {reason}")));
             }
-        } else if begin.elapsed() >= timeout.unwrap_or(DEFAULT_TIMEOUT) {
-            out.say(&table(&state.replicas))?;
-            let why = "the master is still waiting for its chunkservers; check them for full or hung disks, \
+        } else if started.elapsed() >= timeout.unwrap_or(DEFAULT_TIMEOUT) {
+            out.print_text(&table(&state.replicas))?;
+            let reason = "the master is still waiting for its chunkservers; check them for full or hung disks, \
                 and run this again";
-            return Err(Exit::Unavailable.because(format!("{path}: {why}")));
+            return Err(Exit::Unavailable.because(format!("{path}: {reason}")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
@@ -74,7 +77,7 @@ pub(crate) async fn recover(
         "path": args.path, "chunk": chunk.map(|chunk| chunk.0), "longest": longest, "sealed": sealed,
         "replicas": replicas.iter().map(replica).collect::<Vec<_>>(),
     });
-    out.result(&text, &value)
+    out.print_result(&text, &value)
 }
 
 fn state_of(replica: &TailReplica) -> &'static str {

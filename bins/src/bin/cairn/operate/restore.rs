@@ -18,5 +18,5 @@ pub(crate) async fn finish(cluster: &Cluster, out: Output) -> Result<()> {
         text +=
             &format!(" Append logs may still wait for {names}: start them, or drain those that are lost.");
     }
-    out.result(&text, &json!({ "awaited": awaited }))
+    out.print_result(&text, &json!({ "awaited": awaited }))
 }

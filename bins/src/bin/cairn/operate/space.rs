@@ -6,7 +6,7 @@ use cairn_core::message::{MasterRequest, SpaceStatus};
 use runtime_real::client::{Cleaned, ClientError, Cluster, MasterError};
 use serde_json::json;
 
-use crate::args::CleanArgs;
+use crate::args::CompactArgs;
 
 /// Returns the lines of `cairn status` about past and imminent early deletions.
 pub(super) fn early_deletion_lines(space: &SpaceStatus) -> String {
@@ -26,47 +26,53 @@ pub(super) fn early_deletion_lines(space: &SpaceStatus) -> String {
 }
 
 /// Runs `cairn compact`: defragments files, then compacts chunks to reclaim dead space.
-pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Result<()> {
+pub(crate) async fn compact(cluster: &Cluster, out: Output, args: CompactArgs) -> Result<()> {
     let status = cluster.status().await?;
-    let (before, is_closed) = (status.dead_bytes, status.access.is_some());
+    let dead_bytes = status.dead_bytes;
+    let is_secure = status.access.is_some();
     // Defragment first, because that creates dead bytes. Masters of earlier releases do not support it.
-    let gathered = match cluster.gather(args.keep).await {
+    let defragmented = match cluster.gather(args.keep).await {
         Err(ClientError::Master(MasterError::Protocol(_))) => Cleaned::default(),
-        Err(ClientError::Master(MasterError::PermissionDenied { .. })) if is_closed => {
+        Err(ClientError::Master(MasterError::PermissionDenied { .. })) if is_secure => {
             cluster.master(MasterRequest::AskCleaning).await?;
-            let text =
-                format!("The master is compacting in the background; {} are dead now.", output::size(before));
-            return out.result(
+            let text = format!(
+                "The master is compacting in the background; {} are dead now.",
+                output::size(dead_bytes)
+            );
+            return out.print_result(
                 &text,
-                &json!({ "parts": 0, "bytes": 0, "left": 0, "dead_bytes": before, "asked": true }),
+                &json!({ "parts": 0, "bytes": 0, "left": 0, "dead_bytes": dead_bytes, "asked": true }),
             );
         }
-        gathered => gathered?,
+        defragmented => defragmented?,
     };
-    let cleaned = cluster.clean(args.dead, u64::MAX, args.keep).await?;
-    let freed = status.reclamation.filter(|_| !args.keep).map_or(0, |space| space.retained_bytes);
-    let mut text = match cleaned.parts {
+    let compacted = cluster.clean(args.dead, u64::MAX, args.keep).await?;
+    let freed = match status.reclamation {
+        Some(space) if !args.keep => space.retained_bytes,
+        _ => 0,
+    };
+    let mut text = match compacted.parts {
         0 => format!(
             "Nothing to compact: {} are dead, but no chunk reaches the threshold.",
-            output::size(before.saturating_sub(freed))
+            output::size(dead_bytes.saturating_sub(freed))
         ),
         parts => format!(
             "Compaction moved {parts} extents ({}). The dead space around them is freed {}.",
-            output::size(cleaned.bytes),
+            output::size(compacted.bytes),
             if args.keep { "when today's trash expires" } else { "within minutes" }
         ),
     };
     if freed > 0 {
         text.push_str(&format!(" Freed {} that were retained for backups.", output::size(freed)));
     }
-    if gathered.parts > 0 {
-        let size = output::size(gathered.bytes);
-        text.push_str(&format!(" Defragmented {} small extents ({size}).", gathered.parts));
+    if defragmented.parts > 0 {
+        let size = output::size(defragmented.bytes);
+        text.push_str(&format!(" Defragmented {} small extents ({size}).", defragmented.parts));
     }
-    let Cleaned { parts, bytes, left } = cleaned;
+    let Cleaned { parts, bytes, left } = compacted;
     let value = json!({
-        "parts": parts, "bytes": bytes, "left": left + gathered.left, "dead_bytes": before,
-        "gathered_parts": gathered.parts, "gathered_bytes": gathered.bytes,
+        "parts": parts, "bytes": bytes, "left": left + defragmented.left, "dead_bytes": dead_bytes,
+        "gathered_parts": defragmented.parts, "gathered_bytes": defragmented.bytes,
     });
-    out.result(&text, &value)
+    out.print_result(&text, &value)
 }

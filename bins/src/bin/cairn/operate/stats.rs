@@ -37,42 +37,42 @@ pub(crate) async fn stats(
 ) -> Result<()> {
     // This call reports which master it waits for and honors `--timeout`, like any other command.
     let status = cluster.status().await?;
-    let remote = Remote::of(options).map_err(failure)?;
+    let remote = Remote::of(options).map_err(remote_error)?;
     if let Some(file) = &args.html {
         return save(&remote, &usage_json(&status), out, file, args.force).await;
     }
-    let first = first(&remote, args.minutes).await?;
+    let first = fetch_first_document(&remote, args.minutes).await?;
     if args.once || !stdout().is_terminal() {
-        return out.result(&text(&first), &first);
+        return out.print_result(&render(&first), &first);
     }
     let mut screen = (!out.json).then(|| Screen::new(out));
-    let mut looked: Result<Value, RemoteError> = Ok(first);
+    let mut fetched: Result<Value, RemoteError> = Ok(first);
     loop {
-        match (&mut screen, looked) {
-            (Some(screen), Ok(state)) => screen.show(text(&state))?,
-            (Some(screen), Err(error)) => screen.complain(&error.to_string())?,
-            (None, Ok(state)) => out.result("", &state)?,
-            (None, Err(error)) => out.complain(&error.to_string()),
+        match (&mut screen, fetched) {
+            (Some(screen), Ok(state)) => screen.show(render(&state))?,
+            (Some(screen), Err(error)) => screen.show_error(&error.to_string())?,
+            (None, Ok(state)) => out.print_result("", &state)?,
+            (None, Err(error)) => out.print_error(&error.to_string()),
         }
         tokio::time::sleep(Duration::from_secs(args.interval)).await;
-        looked = remote.document(args.minutes, REQUEST_TIMEOUT).await;
+        fetched = remote.document(args.minutes, REQUEST_TIMEOUT).await;
     }
 }
 
 /// Fetches the first status document, retrying while a newly started master has no data yet.
-async fn first(remote: &Remote, minutes: u32) -> Result<Value> {
-    let begin = Instant::now();
+async fn fetch_first_document(remote: &Remote, minutes: u32) -> Result<Value> {
+    let started = Instant::now();
     loop {
         match remote.document(minutes, REQUEST_TIMEOUT).await {
-            Err(RemoteError::Unavailable { .. }) if begin.elapsed() < REQUEST_TIMEOUT => {
+            Err(RemoteError::Unavailable { .. }) if started.elapsed() < REQUEST_TIMEOUT => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            looked => return looked.map_err(failure),
+            fetched => return fetched.map_err(remote_error),
         }
     }
 }
 
-fn failure(error: RemoteError) -> anyhow::Error {
+fn remote_error(error: RemoteError) -> anyhow::Error {
     let exit = match error {
         RemoteError::Address { .. } => Exit::Usage,
         RemoteError::Unavailable { .. } => Exit::Unavailable,
@@ -86,30 +86,31 @@ fn failure(error: RemoteError) -> anyhow::Error {
 async fn save(remote: &Remote, directories: &Value, out: Output, file: &Path, force: bool) -> Result<()> {
     let mut saved = Vec::new();
     for minutes in MINUTES {
-        let mut state = first(remote, minutes).await?;
+        let mut state = fetch_first_document(remote, minutes).await?;
         state["usage"] = directories.clone();
         saved.push(state);
     }
     let page = page(&saved);
     if file.as_os_str() == "-" {
-        return out.raw(page.as_bytes());
+        return out.print_bytes(page.as_bytes());
     }
-    let said = || format!("writing {}", cairn_common::text::shown(file));
+    let context = || format!("writing {}", cairn_common::text::display_path(file));
     match std::fs::metadata(file) {
         // Write to a pipe or device directly.
-        Ok(there) if !there.is_file() && !there.is_dir() => {
-            std::fs::write(file, page).with_context(said)?;
+        Ok(existing) if !existing.is_file() && !existing.is_dir() => {
+            std::fs::write(file, page).with_context(context)?;
         }
-        Ok(there) if there.is_dir() => {
-            return Err(usage(format!("{} is a directory", cairn_common::text::shown(file))));
+        Ok(existing) if existing.is_dir() => {
+            return Err(usage(format!("{} is a directory", cairn_common::text::display_path(file))));
         }
         Ok(_) if !force => {
-            let text = format!("{} exists already (use -f to overwrite)", cairn_common::text::shown(file));
+            let text =
+                format!("{} exists already (use -f to overwrite)", cairn_common::text::display_path(file));
             return Err(Exit::Refused.because(text));
         }
-        _ => replace(file, page.as_bytes()).with_context(said)?,
+        _ => replace(file, page.as_bytes()).with_context(context)?,
     }
-    out.done(&json!({ "target": file.to_string_lossy() }))
+    out.print_json(&json!({ "target": file.to_string_lossy() }))
 }
 
 /// Replaces `file` atomically.
@@ -122,59 +123,59 @@ fn replace(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-fn text(state: &Value) -> String {
-    let figure = |key: &str| metric_value(state, key);
-    let word = |of: &Value, key: &str| of[key].as_str().unwrap_or_default().to_owned();
-    let rate = |of: &Value, key: &str| {
-        of[key].as_u64().map_or_else(|| "–".to_owned(), |bytes| format!("{}/s", output::size(bytes)))
+fn render(state: &Value) -> String {
+    let metric = |key: &str| metric_value(state, key);
+    let string_field = |object: &Value, key: &str| object[key].as_str().unwrap_or_default().to_owned();
+    let rate = |object: &Value, key: &str| {
+        object[key].as_u64().map_or_else(|| "–".to_owned(), |bytes| format!("{}/s", output::size(bytes)))
     };
-    let past = &state["history"];
+    let history = &state["history"];
     let rows = RATES.iter().map(|(name, key)| {
-        let values = series(&past[*key]);
+        let values = series(&history[*key]);
         let max = values.iter().copied().max().unwrap_or(0);
         // The history does not include the current rate yet.
         let peak = format!("{}/s", output::size(max.max(metric_value(state, key))));
-        vec![(*name).to_owned(), rate(state, key), bars(&values, max, 60), peak]
+        vec![(*name).to_owned(), rate(state, key), sparkline(&values, max, 60), peak]
     });
-    let past_header = format!("LAST {}", span(metric_value(past, "minutes")));
-    let traffic = output::table(&["", "NOW", &past_header, "PEAK"], rows.collect(), &[1, 3]);
+    let history_header = format!("LAST {}", span(metric_value(history, "minutes")));
+    let traffic = output::table(&["", "NOW", &history_header, "PEAK"], rows.collect(), &[1, 3]);
     let servers = state["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let sums = |server: &Value| {
+    let traffic_history = |server: &Value| {
         let [read, written] =
             ["read_bytes_per_second", "written_bytes_per_second"].map(|key| series(&server["history"][key]));
         read.iter().zip(written).map(|(read, written)| read + written).collect::<Vec<u64>>()
     };
-    let max = servers.iter().flat_map(&sums).max().unwrap_or(0);
+    let max = servers.iter().flat_map(&traffic_history).max().unwrap_or(0);
     let rows = servers.iter().map(|server| {
         let total = metric_value(server, "total_bytes");
-        let mut row = ["address", "rack", "state"].map(|key| word(server, key)).to_vec();
+        let mut row = ["address", "rack", "state"].map(|key| string_field(server, key)).to_vec();
         row.extend(RATES.map(|(_, key)| rate(server, key)));
         row.push(output::size(total.saturating_sub(metric_value(server, "free_bytes"))));
         row.push(output::size(total));
-        row.push(bars(&sums(server), max, 30));
+        row.push(sparkline(&traffic_history(server), max, 30));
         row
     });
     let header = ["ADDRESS", "RACK", "STATE", "READS", "WRITES", "COPIES", "USED", "OF", "READS AND WRITES"];
     let servers = output::table(&header, rows.collect(), &[3, 4, 5, 6, 7]);
-    let (total, free) = (figure("total_bytes"), figure("free_bytes"));
+    let (total, free) = (metric("total_bytes"), metric("free_bytes"));
     format!(
         "{}  {}\n\
          {}; {} files, {} chunks, {} under-replicated, {} repairs running; {} of {} free\n\n\
          {traffic}\n\n{servers}",
-        word(state, "cluster"),
-        word(state, "headline"),
-        output::time(UnixMs(figure("at_ms"))),
-        figure("files"),
-        figure("chunks"),
-        figure("under_replicated"),
-        figure("repairs"),
+        string_field(state, "cluster"),
+        string_field(state, "headline"),
+        output::time(UnixMs(metric("at_ms"))),
+        metric("files"),
+        metric("chunks"),
+        metric("under_replicated"),
+        metric("repairs"),
         output::size(free),
         output::size(total),
     )
 }
 
-fn metric_value(of: &Value, key: &str) -> u64 {
-    of[key].as_u64().unwrap_or(0)
+fn metric_value(object: &Value, key: &str) -> u64 {
+    object[key].as_u64().unwrap_or(0)
 }
 
 fn series(values: &Value) -> Vec<u64> {
@@ -186,11 +187,11 @@ fn span(minutes: u64) -> String {
 }
 
 /// Draws a sparkline of at most `width` bars, latest on the right. Each bar shows the maximum of its bucket.
-fn bars(values: &[u64], max: u64, width: usize) -> String {
+fn sparkline(values: &[u64], max: u64, width: usize) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let part = values.len().div_ceil(width).max(1);
+    let bucket = values.len().div_ceil(width).max(1);
     // Align buckets to the latest value, so that bars shift by whole positions.
-    let highest = values.rchunks(part).map(|part| part.iter().copied().max().unwrap_or(0));
+    let highest = values.rchunks(bucket).map(|bucket| bucket.iter().copied().max().unwrap_or(0));
     let bar = |value: u64| BARS[(u128::from(value) * 7).div_ceil(u128::from(max.max(1))).min(7) as usize];
     highest.map(bar).collect::<Vec<_>>().into_iter().rev().collect()
 }
@@ -209,32 +210,32 @@ impl Screen {
     fn show(&mut self, text: String) -> Result<()> {
         // On the first frame, switch to the alternate screen, hide the cursor and disable line wrapping.
         // `Drop` restores them.
-        let begin = if self.text.is_empty() { "\x1b[?1049h\x1b[?25l\x1b[?7l" } else { "" };
+        let setup = if self.text.is_empty() { "\x1b[?1049h\x1b[?25l\x1b[?7l" } else { "" };
         self.text = text;
-        self.draw(begin, "Press Ctrl-C to exit.")
+        self.draw(setup, "Press Ctrl-C to exit.")
     }
 
     /// Keeps the last state on screen, with the reason why it is not updated.
-    fn complain(&self, why: &str) -> Result<()> {
-        self.draw("", why)
+    fn show_error(&self, reason: &str) -> Result<()> {
+        self.draw("", reason)
     }
 
-    fn draw(&self, begin: &str, below: &str) -> Result<()> {
+    fn draw(&self, setup: &str, footer: &str) -> Result<()> {
         let size = rustix::termios::tcgetwinsize(stdout()).ok().filter(|size| size.ws_row > 2);
         let rows = size.map_or(24, |size| usize::from(size.ws_row));
-        let mut frame = format!("{begin}\x1b[H");
+        let mut frame = format!("{setup}\x1b[H");
         for line in self.text.lines().take(rows - 2) {
             frame.push_str(&escaped(line));
             frame.push_str("\x1b[K\r\n");
         }
         frame.push_str("\x1b[J");
-        frame.push_str(&escaped(below));
-        self.written(&frame)
+        frame.push_str(&escaped(footer));
+        self.write_flushed(&frame)
     }
 
-    fn written(&self, text: &str) -> Result<()> {
-        self.out.raw(text.as_bytes())?;
-        self.out.written(stdout().flush())
+    fn write_flushed(&self, text: &str) -> Result<()> {
+        self.out.print_bytes(text.as_bytes())?;
+        self.out.check_write(stdout().flush())
     }
 }
 
@@ -243,7 +244,7 @@ impl Drop for Screen {
         if !self.text.is_empty() {
             let text = cairn_common::text::escaped_lines(&self.text);
             // Ignore errors: the command is exiting.
-            let _ = self.written(&format!("\x1b[?7h\x1b[?25h\x1b[?1049l{text}\n"));
+            let _ = self.write_flushed(&format!("\x1b[?7h\x1b[?25h\x1b[?1049l{text}\n"));
         }
     }
 }
@@ -254,9 +255,9 @@ mod tests {
 
     #[test]
     fn bars_show_the_highest_of_each_part_and_end_with_the_latest() {
-        assert_eq!(bars(&[0, 1, 50, 100], 100, 10), "▁▂▅█");
-        assert_eq!(bars(&[9, 0, 0, 0, 4], 9, 3), "█▁▅");
-        assert_eq!((bars(&[], 0, 5), bars(&[0, 0], 0, 5)), (String::new(), "▁▁".to_owned()));
+        assert_eq!(sparkline(&[0, 1, 50, 100], 100, 10), "▁▂▅█");
+        assert_eq!(sparkline(&[9, 0, 0, 0, 4], 9, 3), "█▁▅");
+        assert_eq!((sparkline(&[], 0, 5), sparkline(&[0, 0], 0, 5)), (String::new(), "▁▁".to_owned()));
     }
 
     #[test]
@@ -272,7 +273,7 @@ mod tests {
                 "history": { "read_bytes_per_second": [1024], "written_bytes_per_second": [2048] },
             }, { "address": "b:1", "rack": "", "state": "DEAD", "history": null }],
         });
-        let text = text(&state);
+        let text = render(&state);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "7  fully replicated");
         assert!(lines[1].ends_with(

@@ -23,7 +23,7 @@ pub(super) fn survives(FaultTolerance { servers, racks }: FaultTolerance) -> Str
 
 /// Describes what the existing stripes survive, compared with their guarantee. Returns `None` if there are no
 /// stripes, or if the master is too old to report it.
-pub(super) fn of_stripes(cold: &ColdStatus) -> Option<String> {
+pub(super) fn describe_stripes(cold: &ColdStatus) -> Option<String> {
     let guaranteed = cold.guaranteed?;
     let Some(tolerance) = cold.tolerance else {
         return Some("has a fault tolerance that the master is still computing".to_owned());
@@ -38,29 +38,30 @@ pub(super) fn of_stripes(cold: &ColdStatus) -> Option<String> {
     Some(text)
 }
 
-fn hosts(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
+fn eligible_servers(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
     let has_disk =
         |server: &ServerStatus| server.volumes.iter().any(|volume| volume.medium != Some(Medium::Ram));
     status.servers.iter().filter(move |server| server.live && !server.draining && has_disk(server))
 }
 
-fn by_rack<'a>(servers: impl Iterator<Item = &'a ServerStatus>) -> Vec<usize> {
+fn servers_per_rack<'a>(servers: impl Iterator<Item = &'a ServerStatus>) -> Vec<usize> {
     let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
     servers.for_each(|server| *racks.entry(&server.rack).or_default() += 1);
     racks.into_values().collect()
 }
 
 /// Returns a clause such as `; they are then encoded as 2+2`, if a code fits the remaining chunkservers.
-pub(super) fn encoded_again(status: &ClusterStatus, leaver: ServerId) -> String {
-    let racks = by_rack(hosts(status).filter(|server| server.server != leaver));
+pub(super) fn reencoding_clause(status: &ClusterStatus, drained: ServerId) -> String {
+    let racks = servers_per_rack(eligible_servers(status).filter(|server| server.server != drained));
     code_for(&racks).map(|code| format!("; they are then encoded as {code}")).unwrap_or_default()
 }
 
 /// Returns why a drain needs `--force`, if the remaining racks cannot hold the existing stripes.
-pub(super) fn rack_objection(status: &ClusterStatus, leaver: ServerId) -> Option<String> {
-    let address = &hosts(status).find(|server| server.server == leaver)?.address;
-    let remaining = || hosts(status).filter(|server| server.server != leaver);
-    let (cold, racks) = (status.cold.as_ref()?, by_rack(remaining()));
+pub(super) fn rack_objection(status: &ClusterStatus, drained: ServerId) -> Option<String> {
+    let address = &eligible_servers(status).find(|server| server.server == drained)?.address;
+    let remaining = || eligible_servers(status).filter(|server| server.server != drained);
+    let cold = status.cold.as_ref()?;
+    let racks = servers_per_rack(remaining());
     let code = cold.codes.iter().rfind(|code| !fits_racks(**code, &racks))?;
     Some(format!(
         "without {address} the racks have {} chunkservers, and {code} stripes would not survive the loss of a rack: their chunks return to \
@@ -68,29 +69,32 @@ pub(super) fn rack_objection(status: &ClusterStatus, leaver: ServerId) -> Option
         racks.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
         output::size(cold.saved_bytes),
         output::size(remaining().map(|server| server.free_bytes).fold(0, u64::saturating_add)),
-        encoded_again(status, leaver),
+        reencoding_clause(status, drained),
     ))
 }
 
 /// Returns any other warning for the operator before a drain starts.
-pub(super) fn drain_warning(status: &ClusterStatus, leaver: ServerId) -> Option<String> {
-    let address = &hosts(status).find(|server| server.server == leaver)?.address;
-    let remaining = || hosts(status).filter(|server| server.server != leaver);
+pub(super) fn drain_warning(status: &ClusterStatus, drained: ServerId) -> Option<String> {
+    let address = &eligible_servers(status).find(|server| server.server == drained)?.address;
+    let remaining = || eligible_servers(status).filter(|server| server.server != drained);
     let code = status.cold.as_ref()?.codes.iter().max_by_key(|code| code.width())?;
-    if by_rack(hosts(status)).len() > 1 && by_rack(remaining()).len() == 1 {
+    if servers_per_rack(eligible_servers(status)).len() > 1 && servers_per_rack(remaining()).len() == 1 {
         return Some(format!(
             "without {address} all chunkservers are in one rack, and no data survives the loss of that rack"
         ));
     }
-    let with_room = by_rack(remaining().filter(|server| server.volumes.iter().any(|volume| volume.writable)));
+    let with_room =
+        servers_per_rack(remaining().filter(|server| server.volumes.iter().any(|volume| volume.writable)));
     let count: usize = with_room.iter().sum();
-    let loses_racks = with_room.len() < 2 && by_rack(remaining()).len() > 1;
-    (count < remaining().count() && (count < code.width() || loses_racks || !fits_racks(*code, &with_room))).then(|| {
-        format!(
-            "only {count} of the remaining chunkservers have free space, which may be too few for {code} stripes: \
+    let loses_racks = with_room.len() < 2 && servers_per_rack(remaining()).len() > 1;
+    let may_not_fit = count < code.width() || loses_racks || !fits_racks(*code, &with_room);
+    if count >= remaining().count() || !may_not_fit {
+        return None;
+    }
+    Some(format!(
+        "only {count} of the remaining chunkservers have free space, which may be too few for {code} stripes: \
             {address} is needed until they can keep their fault tolerance without it"
-        )
-    })
+    ))
 }
 
 #[cfg(test)]
@@ -103,7 +107,7 @@ mod tests {
 
     /// Builds a cluster with one chunkserver per character, which names its rack. Upper case marks a full
     /// server.
-    fn cluster(racks: &str, (data, parity): (u8, u8)) -> ClusterStatus {
+    fn cluster(racks: &str, code: Code) -> ClusterStatus {
         let server = |(id, rack): (u64, char)| ServerStatus {
             server: ServerId(id),
             address: Address::new(&format!("s{id}")),
@@ -131,14 +135,14 @@ mod tests {
             slow: false,
             reported: true,
         };
-        let cold = ColdStatus { codes: vec![Code { data, parity }], ..ColdStatus::default() };
+        let cold = ColdStatus { codes: vec![code], ..ColdStatus::default() };
         let servers = (0..).zip(racks.chars()).map(server).collect();
         ClusterStatus { servers, cold: Some(Box::new(cold)), ..ClusterStatus::default() }
     }
 
     #[test]
     fn draining_the_first_server_is_refused_or_warned_about_if_stripes_would_not_fit() {
-        for (racks, code, objection, warning) in [
+        for (racks, (data, parity), objection, warning) in [
             ("aaabbcc", (4, 2), None, None),
             ("ccaaabb", (4, 2), Some("encoded as 3+2"), None),
             ("bbbcccaaaa", (6, 3), Some("encoded as 4+2"), None),
@@ -146,7 +150,7 @@ mod tests {
             ("baaaa", (2, 2), None, Some("in one rack")),
             ("aaaaaAA", (4, 2), None, Some("only 4 of the remaining")),
         ] {
-            let status = cluster(racks, code);
+            let status = cluster(racks, Code { data, parity });
             let found = [rack_objection(&status, ServerId(0)), drain_warning(&status, ServerId(0))];
             for (found, expected) in found.iter().zip([objection, warning]) {
                 assert_eq!(found.is_some(), expected.is_some(), "{racks}: {found:?}");

@@ -36,10 +36,11 @@ fn tree_of_names(top: &Path) {
 
 /// Returns `describe` of each entry of a tree, by relative path.
 fn described<T>(top: &Path, describe: impl Fn(&Path) -> T) -> BTreeMap<PathBuf, T> {
-    let (mut all, mut due) = (BTreeMap::new(), vec![top.to_owned()]);
-    while let Some(path) = due.pop() {
+    let mut all = BTreeMap::new();
+    let mut pending = vec![top.to_owned()];
+    while let Some(path) = pending.pop() {
         if path.symlink_metadata().unwrap().is_dir() {
-            due.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         }
         all.insert(path.strip_prefix(top).unwrap().to_owned(), describe(&path));
     }
@@ -53,7 +54,7 @@ fn contents(path: &Path) -> (Option<PathBuf>, Option<Vec<u8>>) {
 #[test]
 fn every_copy_round_trips_every_name() {
     let dev = Dev::start();
-    let tree = dev.directory("tree");
+    let tree = dev.create_local_dir("tree");
     tree_of_names(&tree);
     for line in [
         "put -r tree /put",
@@ -63,7 +64,7 @@ fn every_copy_round_trips_every_name() {
         "sync cairn:/first cairn:/second",
         "sync cairn:/second synced",
     ] {
-        dev.cairn(&line.split(' ').collect::<Vec<_>>()).ok();
+        dev.cairn_line(line).ok();
     }
     for copy in ["got", "synced"] {
         assert_eq!(described(&dev.home().join(copy), contents), described(&tree, contents), "{copy}");
@@ -82,7 +83,7 @@ fn arguments_name_a_file_in_any_form() {
     let dev = Dev::start();
     let run = |arguments: &[&[u8]]| {
         let arguments = arguments.iter().map(|bytes| OsString::from(OsStr::from_bytes(bytes)));
-        dev.cairn_command(&[]).args(arguments).done().ok()
+        dev.cairn_command(&[]).args(arguments).run_to_end().ok()
     };
     for name in [NAMES[0], NAMES[2]] {
         fs::write(dev.home().join(OsStr::from_bytes(name)), name.len().to_string()).unwrap();
@@ -98,19 +99,19 @@ fn arguments_name_a_file_in_any_form() {
 
 fn run_all(dev: &Dev, lines: &[&str]) {
     for line in lines {
-        dev.cairn(&line.split(' ').collect::<Vec<_>>()).ok();
+        dev.cairn_line(line).ok();
     }
 }
 
 fn stored(dev: &Dev, path: &str) -> FileStatus {
-    ask(dev, "root", async |cluster| cluster.stat(path).await.unwrap())
+    with_client(dev, "root", async |cluster| cluster.stat(path).await.unwrap())
 }
 
 #[test]
 fn preserved_times_have_nanoseconds_and_may_precede_1970() {
     let dev = Dev::start();
-    dev.local("tree/sub/old", b"old");
-    dev.local("tree/new", b"new");
+    dev.write_local("tree/sub/old", b"old");
+    dev.write_local("tree/new", b"new");
     let tree = dev.home().join("tree");
     symlink("new", tree.join("link")).unwrap();
     for (path, tv_sec) in
@@ -141,7 +142,7 @@ fn get_keeps_small_and_huge_holes() {
     const END: u64 = 16 << 30;
     let dev = Dev::start();
     let mut start = vec![7; 1 << 20];
-    ask(&dev, "root", async |cluster| {
+    with_client(&dev, "root", async |cluster| {
         let file = cluster.edit("/sparse").create(true).await.unwrap();
         file.write_at(0, start.clone()).await.unwrap();
         file.punch_hole(8192, 8192).await.unwrap();
@@ -151,7 +152,8 @@ fn get_keeps_small_and_huge_holes() {
     start[8192..16384].fill(0);
     dev.cairn(&["get", "/sparse", "sparse"]).ok();
     let file = fs::File::open(dev.home().join("sparse")).unwrap();
-    let (mut head, mut tail) = (vec![1; start.len()], [1; 4]);
+    let mut head = vec![1; start.len()];
+    let mut tail = [1; 4];
     file.read_exact_at(&mut head, 0).unwrap();
     file.read_exact_at(&mut tail, END - 4).unwrap();
     assert!(head == start && tail == *b"\0end" && file.metadata().unwrap().len() == END);
@@ -162,10 +164,10 @@ fn get_keeps_small_and_huge_holes() {
 #[test]
 fn copies_into_a_set_group_id_directory_get_its_group() {
     let dev = Dev::start();
-    dev.local("tree/sub/file", b"data");
+    dev.write_local("tree/sub/file", b"data");
     chmod(&dev.home().join("tree/sub"), 0o555);
     run_all(&dev, &["put -r tree /source"]);
-    ask(&dev, "root", async |cluster| {
+    with_client(&dev, "root", async |cluster| {
         cluster.mkdir("/team", false, 0o777).await.unwrap();
         cluster.chown("/team", None, Some("team".into())).await.unwrap();
         cluster.chmod("/team", 0o2777).await.unwrap();
@@ -184,9 +186,9 @@ fn copies_into_a_set_group_id_directory_get_its_group() {
 #[test]
 fn acls_are_copied_only_with_preservation() {
     let dev = Dev::start();
-    dev.local("tree/file", b"data");
+    dev.write_local("tree/file", b"data");
     run_all(&dev, &["put -r tree /tree", "sync -p cairn:/tree cairn:/earlier"]);
-    ask(&dev, "root", async |cluster| {
+    with_client(&dev, "root", async |cluster| {
         let extended = ExtendedAcl { group: 0, users: [("bob".into(), 7)].into(), ..ExtendedAcl::default() };
         for path in ["/tree/file", "/tree"] {
             let status = cluster.stat(path).await.unwrap();
@@ -198,13 +200,13 @@ fn acls_are_copied_only_with_preservation() {
     run_all(&dev, &["cp -r -p /tree /cp", "cp -a --at-once /tree /archive", "cp -r /tree /plain"]);
     run_all(&dev, &["sync -p cairn:/tree cairn:/earlier", "sync cairn:/tree cairn:/synced"]);
     for path in ["", "/file"] {
-        let of = |top: &str| stored(&dev, &format!("{top}{path}"));
+        let status_of = |top: &str| stored(&dev, &format!("{top}{path}"));
         for copy in ["/cp", "/archive", "/earlier"] {
-            assert_eq!(of(copy).acls(), of("/tree").acls(), "{copy}{path}");
+            assert_eq!(status_of(copy).acls(), status_of("/tree").acls(), "{copy}{path}");
         }
         // The mask must not become the permission of the owning group.
         for copy in ["/plain", "/synced"] {
-            assert_eq!((of(copy).acl, of(copy).mode & 0o070), (None, 0), "{copy}{path}");
+            assert_eq!((status_of(copy).acl, status_of(copy).mode & 0o070), (None, 0), "{copy}{path}");
         }
     }
 }
@@ -215,26 +217,26 @@ fn archive_keeps_hard_links_between_its_sources() {
     dev.put("/first", b"data");
     run_all(&dev, &["mkdir /tree /copy"]);
     let file = stored(&dev, "/first").node;
-    ask(&dev, "root", async |cluster| cluster.hard_link(file, "/tree/second").await.unwrap());
+    with_client(&dev, "root", async |cluster| cluster.hard_link(file, "/tree/second").await.unwrap());
     run_all(&dev, &["cp -a /first /tree /copy"]);
     let [first, second] = ["/copy/first", "/copy/tree/second"].map(|path| stored(&dev, path).node);
     assert!(first == second && first != file);
-    dev.cairn(&["cp", "-a", "/first", "/copy"]).refused(3, "use -f");
+    dev.cairn(&["cp", "-a", "/first", "/copy"]).assert_error(3, "use -f");
 }
 
 #[test]
 fn copies_stop_at_a_quota() {
     let dev = Dev::start();
     for name in ["a", "b", "c"] {
-        dev.local(&format!("tree/{name}"), b"1234");
+        dev.write_local(&format!("tree/{name}"), b"1234");
     }
     run_all(&dev, &["put -r tree /tree", "mkdir /small"]);
     let limits = QuotaLimits { bytes: Some(10), ..QuotaLimits::default() };
     until("the quota", || {
-        ask(&dev, "root", async |cluster| cluster.set_quota("/small", limits, false).await.is_ok())
+        with_client(&dev, "root", async |cluster| cluster.set_quota("/small", limits, false).await.is_ok())
     });
     // The whole tree is rejected, not its third file.
-    dev.cairn(&["cp", "-r", "--at-once", "/tree", "/small"]).refused(3, "used 0 of 10, needs 12 more");
+    dev.cairn(&["cp", "-r", "--at-once", "/tree", "/small"]).assert_error(3, "used 0 of 10, needs 12 more");
     assert_eq!(dev.cairn(&["ls", "/small"]).ok(), "");
     for line in [
         "put -r tree /small/put",
@@ -242,6 +244,6 @@ fn copies_stop_at_a_quota() {
         "cp -a /tree /small/a",
         "sync tree cairn:/small/s",
     ] {
-        dev.cairn(&line.split(' ').collect::<Vec<_>>()).refused(3, "/small: quota exceeded");
+        dev.cairn_line(line).assert_error(3, "/small: quota exceeded");
     }
 }

@@ -20,9 +20,9 @@ use tonic::transport::{Channel, Endpoint};
 /// Number of concurrent callers.
 const CALLERS: u64 = 64;
 /// How long each kind of call is measured.
-const MEASURED: Duration = Duration::from_secs(2);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(2);
 /// An RPC that the server answers without doing any work.
-const EMPTY: &str = "/grpc.health.v1.Health/Check";
+const NO_OP_RPC: &str = "/grpc.health.v1.Health/Check";
 
 /// A connection to a master.
 #[derive(Clone, Debug)]
@@ -52,24 +52,31 @@ impl Calls {
 
     /// Sends a request under the client id `caller`. Each caller must have only one request in flight.
     async fn request_as(&self, caller: u64, body: MasterRequest) -> Result<MasterReply> {
-        let request =
-            control::request_to_proto(ClientId(caller), self.next(), &self.identity, 0, None, 0, &body);
+        let request = control::request_to_proto(
+            ClientId(caller),
+            self.next_request_id(),
+            &self.identity,
+            0,
+            None,
+            0,
+            &body,
+        );
         let (path, request, decode_reply) = encode_call(request)?;
         decode_reply(self.unary(path, request).await?).with_context(|| body.to_string())
     }
 
-    fn next(&self) -> RequestId {
+    fn next_request_id(&self) -> RequestId {
         RequestId(1 + self.requests.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) async fn ask(&self, body: MasterRequest) -> Result<MasterReply> {
+    pub(super) async fn request(&self, body: MasterRequest) -> Result<MasterReply> {
         self.request_as(CALLERS, body).await
     }
 
     /// Retries a request until it succeeds or `timeout` elapses.
-    pub(super) async fn wait(&self, body: &MasterRequest, timeout: Duration) -> Result<()> {
+    pub(super) async fn retry(&self, body: &MasterRequest, timeout: Duration) -> Result<()> {
         let started = Instant::now();
-        while let Err(error) = self.ask(body.clone()).await {
+        while let Err(error) = self.request(body.clone()).await {
             if started.elapsed() > timeout {
                 bail!("the master is not serving after {} s: {error:#}", timeout.as_secs());
             }
@@ -81,13 +88,15 @@ impl Calls {
     /// Returns the no-op calls per second.
     pub(super) async fn empty_rate(&self) -> Result<f64> {
         self.clone()
-            .rate(MEASURED, |calls, _, _| async move { calls.unary(EMPTY, Bytes::new()).await.map(drop) })
+            .rate(MEASUREMENT_TIME, |calls, _, _| async move {
+                calls.unary(NO_OP_RPC, Bytes::new()).await.map(drop)
+            })
             .await
     }
 
     /// Returns the requests per second. `request` builds each one from a unique number.
     pub(super) async fn rate_of(&self, request: fn(u64) -> MasterRequest) -> Result<f64> {
-        self.rate_during(MEASURED, 0, request).await
+        self.rate_during(MEASUREMENT_TIME, 0, request).await
     }
 
     /// Like `rate_of`, for `duration` and with numbers from `first` on.
@@ -97,10 +106,10 @@ impl Calls {
         first: u64,
         request: fn(u64) -> MasterRequest,
     ) -> Result<f64> {
-        let ask = move |calls: Calls, caller, number| async move {
+        let call = move |calls: Calls, caller, number| async move {
             calls.request_as(caller, request(first + number)).await.map(drop)
         };
-        self.clone().rate(duration, ask).await
+        self.clone().rate(duration, call).await
     }
 
     async fn rate<F: Future<Output = Result<()>> + Send + 'static>(
@@ -128,7 +137,7 @@ impl Calls {
     }
 
     /// Runs `work`, and also returns the highest `stat` latency that another client saw meanwhile.
-    pub(super) async fn longest_wait<T>(
+    pub(super) async fn with_max_latency<T>(
         &self,
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, Duration)> {
@@ -136,19 +145,19 @@ impl Calls {
         let mut longest = Duration::ZERO;
         loop {
             let stat = async {
-                let asked = Instant::now();
+                let started = Instant::now();
                 self.request_as(CALLERS + 1, MasterRequest::Stat { path: "/".into() }).await?;
-                let waited = asked.elapsed();
+                let max_latency = started.elapsed();
                 tokio::time::sleep(Duration::from_micros(200)).await;
-                anyhow::Ok(waited)
+                anyhow::Ok(max_latency)
             };
             let mut stat = std::pin::pin!(stat);
             tokio::select! {
-                done = &mut work => {
+                result = &mut work => {
                     longest = longest.max(stat.await?);
-                    return Ok((done?, longest));
+                    return Ok((result?, longest));
                 }
-                waited = &mut stat => longest = longest.max(waited?),
+                max_latency = &mut stat => longest = longest.max(max_latency?),
             }
         }
     }

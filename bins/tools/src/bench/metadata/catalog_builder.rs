@@ -29,9 +29,9 @@ pub(super) const LARGE: &str = "/warehouse/events/all";
 pub(super) const SERVERS: std::ops::RangeInclusive<u64> = 1..=3;
 
 /// Size of a packed file in bytes.
-const SMALL: u64 = 4096;
+const SMALL_BYTES: u64 = 4096;
 /// Number of packed files that fill a chunk.
-const FILES_PER_CHUNK: u64 = CHUNK_BYTES / SMALL;
+const FILES_PER_CHUNK: u64 = CHUNK_BYTES / SMALL_BYTES;
 
 /// Describes the catalog to generate.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ impl CatalogSpec {
     pub(super) fn sealed(self, number: u64) -> SealedChunk {
         let random = random(number);
         let length = match self.packed {
-            true => (self.files - number * FILES_PER_CHUNK).min(FILES_PER_CHUNK) * SMALL,
+            true => (self.files - number * FILES_PER_CHUNK).min(FILES_PER_CHUNK) * SMALL_BYTES,
             false => 1 + random % CHUNK_BYTES,
         };
         SealedChunk { chunk: ChunkId(number + 1), version: ChunkVersion(2), length, crc: random as u32 }
@@ -76,7 +76,7 @@ pub(super) struct CatalogBuilder {
     /// The directory of the most recently created file.
     directory: String,
     /// Total length of all file names in bytes.
-    pub(super) names: u64,
+    pub(super) name_bytes: u64,
 }
 
 fn random(number: u64) -> u64 {
@@ -106,26 +106,28 @@ impl CatalogBuilder {
 
     pub(super) fn new(identity: &Identity, spec: CatalogSpec) -> Result<CatalogBuilder> {
         let catalog = Catalog::default();
-        let mut maker = CatalogBuilder {
+        let mut builder = CatalogBuilder {
             catalog,
             spec,
             at: 1_790_000_000_000,
             identity: identity.clone(),
             directory: String::new(),
-            names: 0,
+            name_bytes: 0,
         };
-        maker.apply(Change::Format { cluster: ClusterId(1) })?;
-        Ok(maker)
+        builder.apply(Change::Format { cluster: ClusterId(1) })?;
+        Ok(builder)
     }
 
     /// Creates all files, then the copies, snapshots and deletions that accumulate over time.
-    pub(super) fn make(&mut self) -> Result<()> {
-        self.make_files()?;
+    pub(super) fn build(&mut self) -> Result<()> {
+        self.create_files()?;
         for copy in 0..self.spec.copies {
             self.copy(copy)?;
         }
         for number in 0..self.spec.snapshots {
-            let (identity, path, name) = (self.identity.clone(), TREE.to_owned(), number.to_string());
+            let identity = self.identity.clone();
+            let path = TREE.to_owned();
+            let name = number.to_string();
             self.apply(Change::Snapshot { identity, path, name, by_schedule: false })?;
             self.delete_some(number)?;
         }
@@ -135,10 +137,12 @@ impl CatalogBuilder {
     fn copy(&mut self, copy: u64) -> Result<()> {
         let (files, from) =
             (self.spec.files, self.spec.files / FILES_PER_DIR * FILES_PER_DIR - FILES_PER_DIR);
-        let (identity, path) = (self.identity.clone(), format!("/copies/{copy}"));
+        let identity = self.identity.clone();
+        let path = format!("/copies/{copy}");
         self.apply(Change::Mkdir { identity, path: path.clone(), parents: true, mode: 0o755 })?;
         for number in from..from + FILES_PER_DIR {
-            let (identity, sources) = (self.identity.clone(), vec![self.spec.path(number)]);
+            let identity = self.identity.clone();
+            let sources = vec![self.spec.path(number)];
             let to = format!("{path}/{number}");
             self.apply(Change::Concat {
                 identity,
@@ -154,10 +158,11 @@ impl CatalogBuilder {
     }
 
     /// Deletes one file in a thousand, except in the large directory.
-    fn delete_some(&mut self, turn: u64) -> Result<()> {
-        let first = self.spec.files.div_ceil(10).next_multiple_of(FILES_PER_DIR) + turn % FILES_PER_DIR;
+    fn delete_some(&mut self, round: u64) -> Result<()> {
+        let first = self.spec.files.div_ceil(10).next_multiple_of(FILES_PER_DIR) + round % FILES_PER_DIR;
         for number in (first..self.spec.files).step_by(FILES_PER_DIR as usize) {
-            let (identity, path) = (self.identity.clone(), self.spec.path(number));
+            let identity = self.identity.clone();
+            let path = self.spec.path(number);
             self.apply(Change::Delete { identity, path, recursive: false, undelete_ms: 0 })?;
         }
         self.empty_trash()
@@ -170,22 +175,22 @@ impl CatalogBuilder {
         Ok(())
     }
 
-    fn make_files(&mut self) -> Result<()> {
+    fn create_files(&mut self) -> Result<()> {
         let chunks = 0..self.spec.chunks();
         if self.spec.packed || self.spec.snapshots > 0 {
             self.apply(Change::Raise { level: levels::LATEST, clients: CLIENTS })?;
         }
         match self.spec.packed {
-            true => chunks.into_iter().try_for_each(|chunk| self.make_small(chunk)),
-            false => chunks.into_iter().try_for_each(|number| self.make_large(number)),
+            true => chunks.into_iter().try_for_each(|chunk| self.create_packed_files(chunk)),
+            false => chunks.into_iter().try_for_each(|number| self.create_large_file(number)),
         }
     }
 
     /// Returns the path of file `number`, creating its directory if necessary.
-    fn place(&mut self, number: u64) -> Result<String> {
+    fn prepare_path(&mut self, number: u64) -> Result<String> {
         let path = self.spec.path(number);
         let (directory, name) = path.rsplit_once('/').context("expected an absolute path")?;
-        self.names += name.len() as u64;
+        self.name_bytes += name.len() as u64;
         if self.directory != directory {
             self.directory = directory.to_owned();
             let (identity, path) = (self.identity.clone(), self.directory.clone());
@@ -195,8 +200,9 @@ impl CatalogBuilder {
     }
 
     /// Creates a file with its own chunk.
-    fn make_large(&mut self, number: u64) -> Result<()> {
-        let (path, identity) = (self.place(number)?, self.identity.clone());
+    fn create_large_file(&mut self, number: u64) -> Result<()> {
+        let path = self.prepare_path(number)?;
+        let identity = self.identity.clone();
         self.apply(Change::BeginUpload {
             identity: identity.clone(),
             path,
@@ -205,7 +211,8 @@ impl CatalogBuilder {
             options: OPTIONS,
         })?;
         let StorageOptions { replication, quorum, durability, chunk_bytes: capacity } = OPTIONS;
-        let (upload, members) = (UploadId(number + 1), members());
+        let upload = UploadId(number + 1);
+        let members = members();
         self.apply(Change::GrantChunk {
             upload,
             ordinal: 0,
@@ -221,23 +228,29 @@ impl CatalogBuilder {
     }
 
     /// Creates all files that share chunk `number`, using one pack.
-    fn make_small(&mut self, number: u64) -> Result<()> {
+    fn create_packed_files(&mut self, number: u64) -> Result<()> {
         let identity = self.identity.clone();
         let begin = Change::BeginPack { identity: identity.clone(), options: OPTIONS };
         let MasterReply::Pack(Pack { file: pack, .. }) = self.apply(begin)? else {
             bail!("the catalog did not create a pack")
         };
-        let (term, members) = (ExclusiveWriter::NONE, members());
+        let term = ExclusiveWriter::NONE;
+        let members = members();
         self.apply(Change::GrantTail { identity: identity.clone(), file: pack, term, members })?;
         let SealedChunk { chunk, length, crc, .. } = self.spec.sealed(number);
-        let (first, end) = (number * FILES_PER_CHUNK, number * FILES_PER_CHUNK + length / SMALL);
+        let (first, end) = (number * FILES_PER_CHUNK, number * FILES_PER_CHUNK + length / SMALL_BYTES);
         let mut next = first;
         while next < end {
             let mut edits = Vec::new();
             while next < end && edits.len() < MAX_EDITS {
-                let piece =
-                    Piece { at: (next - first) * SMALL, length: SMALL as u32, crc: random(next) as u32 };
-                let (path, replace, mode) = (self.place(next)?, false, 0o644);
+                let piece = Piece {
+                    at: (next - first) * SMALL_BYTES,
+                    length: SMALL_BYTES as u32,
+                    crc: random(next) as u32,
+                };
+                let path = self.prepare_path(next)?;
+                let replace = false;
+                let mode = 0o644;
                 edits.push(Edit::Make { path, replace, mode, modified: None, piece: Some(piece) });
                 next += 1;
             }
@@ -250,7 +263,9 @@ impl CatalogBuilder {
                 "a file was rejected: {edits:?}"
             );
         }
-        let (version, marks, modified) = (ChunkVersion(1), Vec::new(), UnixMs(self.at));
+        let version = ChunkVersion(1);
+        let marks = Vec::new();
+        let modified = UnixMs(self.at);
         self.apply(Change::SealTail { chunk, version, length, crc, marks, modified })?;
         self.apply(Change::EndPack { identity, pack })?;
         self.empty_trash()

@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 use super::catalog_builder::CatalogSpec;
 
 /// Replicas per block report message, as on a real chunkserver.
-const PART: u64 = 1_000;
+const REPLICAS_PER_MESSAGE: u64 = 1_000;
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// Forwards the master's messages to the mock server.
@@ -46,19 +46,19 @@ struct Session {
     master: Address,
     outgoing: Outgoing<MasterInbox>,
     volume: VolumeStatus,
-    beats: u64,
+    heartbeats: u64,
 }
 
 impl Session {
-    fn tell(&mut self, message: FromServer) {
+    fn send_to_master(&mut self, message: FromServer) {
         self.outgoing.send(self.master.clone(), Message::FromServer(message));
     }
 
-    fn beat(&mut self) -> u64 {
-        self.beats += 1;
-        let (sequence, acked) = (self.beats, self.beats - 1);
+    fn send_heartbeat(&mut self) -> u64 {
+        self.heartbeats += 1;
+        let (sequence, acked) = (self.heartbeats, self.heartbeats - 1);
         let volumes = vec![self.volume];
-        self.tell(FromServer::Heartbeat {
+        self.send_to_master(FromServer::Heartbeat {
             sequence,
             acked,
             volumes,
@@ -74,7 +74,7 @@ impl Session {
 /// The mock chunkserver. It stops sending heartbeats when dropped.
 pub(super) struct Server {
     session: Arc<Mutex<Session>>,
-    heard: mpsc::UnboundedReceiver<ToServer>,
+    inbox: mpsc::UnboundedReceiver<ToServer>,
     heartbeat_task: AbortHandle,
     reports: u64,
 }
@@ -88,7 +88,7 @@ impl Drop for Server {
 impl Server {
     /// Registers a chunkserver whose id is `number`.
     pub(super) async fn register(master: &str, number: u64) -> Result<Server> {
-        let (ear, heard) = mpsc::unbounded_channel();
+        let (sender, inbox) = mpsc::unbounded_channel();
         let free = 1 << 50;
         let volume = VolumeStatus {
             volume: VolumeId(number),
@@ -99,9 +99,9 @@ impl Server {
             quarantine_bytes: 0,
             medium: None,
         };
-        let outgoing = Outgoing::new(MasterInbox(ear));
-        let mut session = Session { master: Address::new(master), outgoing, volume, beats: 0 };
-        session.tell(FromServer::Register {
+        let outgoing = Outgoing::new(MasterInbox(sender));
+        let mut session = Session { master: Address::new(master), outgoing, volume, heartbeats: 0 };
+        session.send_to_master(FromServer::Register {
             server: ServerId(number),
             cluster: Some(ClusterId(1)),
             boot: BootId(number),
@@ -115,29 +115,30 @@ impl Server {
             paths: Vec::new(),
         });
         let session = Arc::new(Mutex::new(session));
-        let beating = session.clone();
+        let heartbeat_session = session.clone();
         let heartbeat_task = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(HEARTBEAT).await;
-                beating.lock().await.beat();
+                heartbeat_session.lock().await.send_heartbeat();
             }
         });
-        let mut server = Server { session, heard, heartbeat_task: heartbeat_task.abort_handle(), reports: 0 };
+        let mut server = Server { session, inbox, heartbeat_task: heartbeat_task.abort_handle(), reports: 0 };
         server.wait_for(|message| matches!(message, ToServer::Registered { .. })).await?;
         Ok(server)
     }
 
-    async fn wait_for(&mut self, is_it: impl Fn(&ToServer) -> bool) -> Result<()> {
-        while !is_it(&self.heard.recv().await.context("the master ended the session")?) {}
+    async fn wait_for(&mut self, is_expected: impl Fn(&ToServer) -> bool) -> Result<()> {
+        while !is_expected(&self.inbox.recv().await.context("the master ended the session")?) {}
         Ok(())
     }
 
     /// Sends a block report of all chunks, and returns when the master has processed it.
     pub(super) async fn report(&mut self, spec: CatalogSpec) -> Result<()> {
         self.reports += 1;
-        let (mut from, chunks) = (0, spec.chunks());
+        let mut from = 0;
+        let chunks = spec.chunks();
         while from < chunks {
-            let to = chunks.min(from + PART);
+            let to = chunks.min(from + REPLICAS_PER_MESSAGE);
             let mut session = self.session.lock().await;
             let volume = session.volume.volume;
             let replica = |number| {
@@ -145,10 +146,14 @@ impl Server {
                 ReplicaReport { chunk, volume, version, length, crc, state: ReplicaState::Sealed }
             };
             let replicas = (from..to).map(replica).collect();
-            session.tell(FromServer::BlockReport { report: self.reports, replicas, last: to == chunks });
+            session.send_to_master(FromServer::BlockReport {
+                report: self.reports,
+                replicas,
+                last: to == chunks,
+            });
             from = to;
         }
-        let last = self.session.lock().await.beat();
+        let last = self.session.lock().await.send_heartbeat();
         let is_response = |message: &ToServer| matches!(message, ToServer::HeartbeatAck { sequence, .. } if *sequence >= last);
         self.wait_for(is_response).await
     }

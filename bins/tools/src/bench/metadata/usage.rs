@@ -25,21 +25,26 @@ pub(super) async fn measure_usage(
     started: Instant,
 ) -> Result<()> {
     let request = usage();
-    let ((), waited) = calls.longest_wait(calls.wait(&request, TIMEOUT)).await?;
-    report.took("recount", started, "from the start until the lengths of all files were counted")?;
-    report.wait("wait_recount", waited, "they were counted")?;
+    let ((), max_latency) = calls.with_max_latency(calls.retry(&request, TIMEOUT)).await?;
+    report.record_time("recount", started, "from the start until the lengths of all files were counted")?;
+    report.record_latency("wait_recount", max_latency, "they were counted")?;
     let mut latencies = Vec::new();
     for _ in 0..101 {
-        let asked = Instant::now();
-        let reply = calls.ask(usage()).await?;
-        latencies.push(asked.elapsed());
+        let started = Instant::now();
+        let reply = calls.request(usage()).await?;
+        latencies.push(started.elapsed());
         ensure!(
             matches!(reply, MasterReply::Usage(usage) if usage.files > files / 2),
             "unexpected usage: {reply}"
         );
     }
     latencies.sort();
-    report.say("usage_ms", latencies[50].as_secs_f64() * 1e3, 2, "ms    median latency of `du` of all files")
+    report.record(
+        "usage_ms",
+        latencies[50].as_secs_f64() * 1e3,
+        2,
+        "ms    median latency of `du` of all files",
+    )
 }
 
 /// Measures `mkdir` and `create` in the root with and without a quota. Short turns cancel the drift of the machine's speed.
@@ -58,12 +63,12 @@ pub(super) async fn measure_quota(calls: &Calls, report: &mut Report) -> Result<
         for turn in 0..2 * TURNS {
             let side = turn as usize % 2;
             let set = MasterRequest::SetQuota { path: "/".into(), limits: limits[side], merge: false };
-            calls.as_root().ask(set).await?;
+            calls.as_root().request(set).await?;
             sums[side] += calls.rate_during(TURN, turn << 32, request).await?;
         }
         let text =
             format!("{name}/s under a quota, {:.0} % of the rate without one", sums[0] / sums[1] * 100.0);
-        report.say(&format!("{name}_with_quota"), sums[0] / TURNS as f64, 0, &text)?;
+        report.record(&format!("{name}_with_quota"), sums[0] / TURNS as f64, 0, &text)?;
     }
     Ok(())
 }

@@ -10,11 +10,11 @@ use clap::ValueEnum;
 use rustix::fs::{Advice, fadvise};
 
 use crate::bench::work::PATTERN;
-use crate::bench::{Measurement, PARALLEL, SMALL};
+use crate::bench::{CONCURRENCY, Measurement, SMALL_BYTES};
 
-const PIECE: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 /// Number of `stat` calls per file.
-const STATS: u64 = 10;
+const STATS_PER_FILE: u64 = 10;
 
 /// The operation to time. Reads need the files that an earlier write or create has made.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
@@ -32,54 +32,57 @@ impl Call {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    pub(super) fn figure(self, value: f64) -> Measurement {
+    pub(super) fn measurement(self, value: f64) -> Measurement {
         let (name, unit) = match self {
             Call::Write => ("write a large file, and fsync".into(), "B/s"),
             Call::Read => ("hot read of it, bypassing the mount's page cache".into(), "B/s"),
-            Call::Create => (format!("create 4 KiB files, {PARALLEL} at once"), "files/s"),
+            Call::Create => (format!("create 4 KiB files, {CONCURRENCY} at once"), "files/s"),
             Call::CreateSynced => ("the same, with fsync".into(), "files/s"),
-            Call::Stat => (format!("stat, {PARALLEL} at once"), "files/s"),
-            Call::Mkdir => (format!("make directories, {PARALLEL} at once"), "dirs/s"),
+            Call::Stat => (format!("stat, {CONCURRENCY} at once"), "files/s"),
+            Call::Mkdir => (format!("make directories, {CONCURRENCY} at once"), "dirs/s"),
         };
-        Measurement { name, value, unit, ceiling: None }
+        Measurement { name, value, unit, baseline_value: None }
     }
 
     /// Returns the units of work performed for `amount` bytes, files or directories.
-    pub(super) fn done(self, amount: u64) -> u64 {
-        if self == Call::Stat { amount * STATS } else { amount }
+    pub(super) fn work_units(self, amount: u64) -> u64 {
+        if self == Call::Stat { amount * STATS_PER_FILE } else { amount }
     }
 
     /// Runs the operation in `dir` and returns the elapsed time.
-    pub(in crate::bench) fn make(self, dir: &Path, amount: u64) -> Result<Duration> {
-        let (large, at) = (dir.join("large"), |kind: &str, number: u64| dir.join(format!("{kind}{number}")));
+    pub(in crate::bench) fn run(self, dir: &Path, amount: u64) -> Result<Duration> {
+        let (large, path_of) =
+            (dir.join("large"), |kind: &str, number: u64| dir.join(format!("{kind}{number}")));
         fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
         if self == Call::Read {
             fadvise(File::open(&large)?, 0, None, Advice::DontNeed)?;
         }
-        let piece = &*PATTERN;
-        let small = &piece[..SMALL];
+        let buffer = &*PATTERN;
+        let small = &buffer[..SMALL_BYTES];
         let started = Instant::now();
-        let done = match self {
-            Call::Write => write(&large, piece, amount, true),
+        let result = match self {
+            Call::Write => write(&large, buffer, amount, true),
             Call::Read => read(&large, amount),
-            Call::Create => in_parallel(amount, |number| write(&at("f", number), small, SMALL as u64, false)),
+            Call::Create => {
+                in_parallel(amount, |number| write(&path_of("f", number), small, SMALL_BYTES as u64, false))
+            }
             Call::CreateSynced => {
-                in_parallel(amount, |number| write(&at("s", number), small, SMALL as u64, true))
+                in_parallel(amount, |number| write(&path_of("s", number), small, SMALL_BYTES as u64, true))
             }
-            Call::Stat => {
-                in_parallel(self.done(amount), |turn| fs::metadata(at("f", turn % amount)).map(drop))
-            }
-            Call::Mkdir => in_parallel(amount, |number| fs::create_dir(at("d", number))),
+            Call::Stat => in_parallel(self.work_units(amount), |turn| {
+                fs::metadata(path_of("f", turn % amount)).map(drop)
+            }),
+            Call::Mkdir => in_parallel(amount, |number| fs::create_dir(path_of("d", number))),
         };
-        done.with_context(|| dir.display().to_string())?;
+        result.with_context(|| dir.display().to_string())?;
         Ok(started.elapsed())
     }
 }
 
-fn write(path: &Path, piece: &[u8], length: u64, is_synced: bool) -> io::Result<()> {
+fn write(path: &Path, buffer: &[u8], length: u64, is_synced: bool) -> io::Result<()> {
     let mut file = File::create_new(path)?;
-    for at in (0..length).step_by(piece.len()) {
-        file.write_all(&piece[..piece.len().min((length - at) as usize)])?;
+    for offset in (0..length).step_by(buffer.len()) {
+        file.write_all(&buffer[..buffer.len().min((length - offset) as usize)])?;
     }
     if is_synced {
         file.sync_all()?;
@@ -89,17 +92,18 @@ fn write(path: &Path, piece: &[u8], length: u64, is_synced: bool) -> io::Result<
 }
 
 fn read(path: &Path, length: u64) -> io::Result<()> {
-    let (mut file, mut piece) = (File::open(path)?, vec![0; PIECE]);
+    let mut file = File::open(path)?;
+    let mut buffer = vec![0; BUFFER_BYTES];
     (0..length)
-        .step_by(PIECE)
-        .try_for_each(|at| file.read_exact(&mut piece[..PIECE.min((length - at) as usize)]))
+        .step_by(BUFFER_BYTES)
+        .try_for_each(|offset| file.read_exact(&mut buffer[..BUFFER_BYTES.min((length - offset) as usize)]))
 }
 
 fn in_parallel(count: u64, work: impl Fn(u64) -> io::Result<()> + Sync) -> io::Result<()> {
     std::thread::scope(|scope| {
-        let (work, step) = (&work, PARALLEL as usize);
+        let (work, step) = (&work, CONCURRENCY as usize);
         let start = |first| scope.spawn(move || (first..count).step_by(step).try_for_each(work));
-        let threads: Vec<_> = (0..u64::from(PARALLEL)).map(start).collect();
+        let threads: Vec<_> = (0..u64::from(CONCURRENCY)).map(start).collect();
         threads
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))

@@ -21,16 +21,17 @@ use rustix::mount::UnmountFlags;
 use tokio::process::Command;
 
 use super::run::{Progress, Run};
-use super::{Measurement, compare, listing, read_all, small_files, store};
+use super::work::store;
+use super::{Measurement, compare, listing, read_all, small_files};
 use crate::args::BenchArgs;
-use crate::secure::Entry;
+use crate::secure::ClusterAccess;
 
 /// Number of rounds. Odd, because medians are reported.
 const ROUNDS: usize = 3;
 
 /// A temporary mount of the whole file system.
 pub(super) struct Mount {
-    place: MountPoint,
+    mount_point: MountPoint,
     _mounted: Mounted,
 }
 
@@ -49,16 +50,16 @@ impl Drop for MountPoint {
 
 impl Mount {
     /// Mounts the cluster with a dedicated client, as `cairn mount` does.
-    pub(super) async fn new(entry: &Entry, everybody: bool, mode: CommitMode) -> Result<Mount> {
-        let place = MountPoint(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
+    pub(super) async fn new(access: &ClusterAccess, everybody: bool, mode: CommitMode) -> Result<Mount> {
+        let mount_point = MountPoint(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
         let options =
             MountOptions { source: "bench/".to_owned(), everybody, mode, ..MountOptions::default() };
-        let mounted = cairn_mount::mount(entry.client().connect(), &place.0, options).await;
-        Ok(Mount { _mounted: mounted.map_err(|error| Exit::Refused.because(error))?, place })
+        let mounted = cairn_mount::mount(access.client().connect(), &mount_point.0, options).await;
+        Ok(Mount { _mounted: mounted.map_err(|error| Exit::Refused.because(error))?, mount_point })
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.place.0
+        &self.mount_point.0
     }
 }
 
@@ -66,37 +67,39 @@ pub(super) async fn measure(
     progress: &Progress,
     cluster: &Cluster,
     dir: &Path,
-    entry: &Entry,
+    access: &ClusterAccess,
     args: &BenchArgs,
 ) -> Result<Vec<Measurement>> {
-    let beside = args.beside.as_deref().map(programs::directory_in).transpose()?;
+    let other_dir = args.compare_dir.as_deref().map(programs::directory_in).transpose()?;
     let mode = if args.writeback { CommitMode::WriteBack } else { CommitMode::OnClose };
-    let mount = Mount::new(entry, false, mode).await?;
+    let mount = Mount::new(access, false, mode).await?;
     let is_root = rustix::process::geteuid().is_root();
     // `initdb` does not run as root, so it needs a mount that other users can access.
-    let for_all = if is_root { Some(Mount::new(entry, true, mode).await?) } else { None };
-    let tree = if args.files > 0 { Some(Tree::make(dir, args.files).await?) } else { None };
-    let (mut ours, mut others) = (Vec::new(), Vec::new());
+    let shared_mount = if is_root { Some(Mount::new(access, true, mode).await?) } else { None };
+    let tree = if args.files > 0 { Some(Tree::generate(dir, args.files).await?) } else { None };
+    let (mut cairn_result, mut others) = (Vec::new(), Vec::new());
     for round in 1..=ROUNDS {
         progress.step(&format!("round {round} of {ROUNDS}: the mount"));
-        let places = (mount.path(), for_all.as_ref().unwrap_or(&mount).path());
-        ours.push(in_directory(places, tree.as_ref(), args).await?);
+        let shared_dir = shared_mount.as_ref().unwrap_or(&mount).path();
+        cairn_result.push(in_directory(mount.path(), shared_dir, tree.as_ref(), args).await?);
         progress.step(&format!("round {round} of {ROUNDS}: the baseline"));
-        others.push(match &beside {
-            Some(beside) => in_directory((beside.path(), beside.path()), tree.as_ref(), args).await?,
+        others.push(match &other_dir {
+            Some(other_dir) => in_directory(other_dir.path(), other_dir.path(), tree.as_ref(), args).await?,
             None => by_library(cluster, dir, args).await?,
         });
     }
-    Ok(compare(&ours, &others))
+    Ok(compare(&cairn_result, &others))
 }
 
-/// Runs one round in a directory. `for_all` is a directory that other users can access.
+/// Runs one round in a directory. `shared_dir` is a directory that other users can access.
 async fn in_directory(
-    (dir, for_all): (&Path, &Path),
+    dir: &Path,
+    shared_dir: &Path,
     tree: Option<&Tree>,
     args: &BenchArgs,
 ) -> Result<Vec<Measurement>> {
-    let (files, mut figures) = (u64::from(args.files), Vec::new());
+    let files = u64::from(args.files);
+    let mut measurements = Vec::new();
     let calls = [
         (Call::Write, args.size.0),
         (Call::Read, args.size.0),
@@ -105,41 +108,43 @@ async fn in_directory(
         (Call::Stat, files),
         (Call::Mkdir, args.entries.into()),
     ];
-    let work = dir.join("calls");
+    let work_dir = dir.join("calls");
     for (call, amount) in calls.into_iter().filter(|(_, amount)| *amount > 0) {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["bench", "calls", &call.argument()]).arg(&work).arg(amount.to_string());
+        command.args(["bench", "calls", &call.argument()]).arg(&work_dir).arg(amount.to_string());
         let seconds: f64 = programs::run(&mut command).await?.trim().parse()?;
-        figures.push(call.figure(call.done(amount) as f64 / seconds));
+        measurements.push(call.measurement(call.work_units(amount) as f64 / seconds));
     }
-    programs::remove(&work).await?;
+    programs::remove(&work_dir).await?;
     if let Some(tree) = tree {
-        figures.extend(tree.unpack(dir, true).await?);
-        figures.extend(tree.clone_into(dir).await?);
-        figures.extend(programs::database(for_all).await?);
+        measurements.extend(tree.unpack(dir, true).await?);
+        measurements.extend(tree.clone_into(dir).await?);
+        measurements.extend(programs::database(shared_dir).await?);
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
 /// Runs one round through the client library, which syncs everything it stores.
 async fn by_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Measurement>> {
-    let (mut figures, mut made, mut old) = (Vec::new(), Run::round(), Vec::new());
+    let mut measurements = Vec::new();
+    let mut run = Run::round();
+    let mut trash_entries = Vec::new();
     if args.size.0 > 0 {
         let create = cluster.create("/large").durability(Durability::Sync);
-        figures.push(Call::Write.figure(store(create, args.size.0).await?));
-        figures.push(Call::Read.figure(read_all(cluster, "/large", args.size.0).await?));
-        old.push(cluster.delete("/large", false).await?);
+        measurements.push(Call::Write.measurement(store(create, args.size.0).await?));
+        measurements.push(Call::Read.measurement(read_all(cluster, "/large", args.size.0).await?));
+        trash_entries.push(cluster.delete("/large", false).await?);
     }
-    small_files(&mut made, cluster, dir, args.files, args.storage).await?;
-    if let Some(small) = made.figures.pop() {
-        figures.extend([Call::Create, Call::CreateSynced].map(|call| call.figure(small.value)));
-        old.push(cluster.delete("/small", true).await?);
+    small_files(&mut run, cluster, dir, args.files, args.storage).await?;
+    if let Some(small) = run.measurements.pop() {
+        measurements.extend([Call::Create, Call::CreateSynced].map(|call| call.measurement(small.value)));
+        trash_entries.push(cluster.delete("/small", true).await?);
     }
-    listing(&mut made, cluster, args.entries).await?;
-    if let Some(directories) = made.figures.first() {
-        figures.push(Call::Mkdir.figure(directories.value));
-        old.push(cluster.delete("/names", true).await?);
+    listing(&mut run, cluster, args.entries).await?;
+    if let Some(directories) = run.measurements.first() {
+        measurements.push(Call::Mkdir.measurement(directories.value));
+        trash_entries.push(cluster.delete("/names", true).await?);
     }
-    cluster.purge_trash(&old).await?;
-    Ok(figures)
+    cluster.purge_trash(&trash_entries).await?;
+    Ok(measurements)
 }

@@ -31,28 +31,30 @@ pub(in crate::bench) struct Tree {
 }
 
 impl Tree {
-    pub(in crate::bench) async fn make(dir: &Path, files: u32) -> Result<Tree> {
-        let (dir, mut rng) = (std::path::absolute(dir)?, Rng::new(1));
+    pub(in crate::bench) async fn generate(dir: &Path, files: u32) -> Result<Tree> {
+        let dir = std::path::absolute(dir)?;
+        let mut rng = Rng::new(1);
         let top = dir.join("tree");
         for first in (0..files).step_by(FILES_PER_DIR as usize) {
-            let (part, mut source) = (top.join(format!("part{first}")), String::new());
-            fs::create_dir_all(&part)?;
+            let directory = top.join(format!("part{first}"));
+            let mut source = String::new();
+            fs::create_dir_all(&directory)?;
             for number in first + 1..files.min(first + FILES_PER_DIR) {
                 let mut header = String::new();
                 for line in 0..=rng.below(LINES) {
                     writeln!(header, "int call_{number}_{line}(const char *name_{:x});", rng.u64())?;
                 }
-                fs::write(part.join(format!("{number}.h")), header)?;
+                fs::write(directory.join(format!("{number}.h")), header)?;
                 writeln!(source, "#include \"{number}.h\"")?;
             }
             writeln!(source, "int part{first}(void) {{ return {first}; }}")?;
-            fs::write(part.join(format!("part{first}.c")), source)?;
+            fs::write(directory.join(format!("part{first}.c")), source)?;
         }
         fs::write(top.join("Makefile"), MAKEFILE)?;
-        if has("tar") {
+        if is_installed("tar") {
             run(Command::new("tar").args(["cf", "tree.tar", "tree"]).current_dir(&dir)).await?;
         }
-        if has("git") {
+        if is_installed("git") {
             for step in [&["init"][..], &["add", "."], &["commit", "-m", "tree"], &["gc"]] {
                 run(git().args(step).current_dir(&top)).await?;
             }
@@ -62,30 +64,31 @@ impl Tree {
 
     /// Times unpacking, searching, optionally building, and removing the tree.
     pub(in crate::bench) async fn unpack(&self, dir: &Path, builds: bool) -> Result<Vec<Measurement>> {
-        if !["tar", "grep"].into_iter().all(has) {
+        if !["tar", "grep"].into_iter().all(is_installed) {
             return Ok(Vec::new());
         }
         let (archive, top) = (self.dir.join("tree.tar"), dir.join("tree"));
-        let mut figures = vec![
+        let mut measurements = vec![
             self.rate("tar x", Command::new("tar").arg("xf").arg(archive).arg("-C").arg(dir)).await?,
             self.rate("grep -r", Command::new("grep").args(["-rl", "return"]).arg(&top)).await?,
         ];
-        if builds && ["make", "cc", "ar"].into_iter().all(has) {
-            figures.push(self.rate("make -j2", Command::new("make").args(["-j2", "-C"]).arg(&top)).await?);
+        if builds && ["make", "cc", "ar"].into_iter().all(is_installed) {
+            measurements
+                .push(self.rate("make -j2", Command::new("make").args(["-j2", "-C"]).arg(&top)).await?);
         }
-        figures.push(self.rate("rm -r", Command::new("rm").arg("-r").arg(&top)).await?);
-        Ok(figures)
+        measurements.push(self.rate("rm -r", Command::new("rm").arg("-r").arg(&top)).await?);
+        Ok(measurements)
     }
 
     pub(super) async fn clone_into(&self, dir: &Path) -> Result<Option<Measurement>> {
-        if !has("git") {
+        if !is_installed("git") {
             return Ok(None);
         }
         let (from, to) = (self.dir.join("tree"), dir.join("clone"));
-        let figure =
+        let measurement =
             self.rate("git clone", git().args(["clone", "--no-hardlinks"]).arg(from).arg(&to)).await?;
         remove(&to).await?;
-        Ok(Some(figure))
+        Ok(Some(measurement))
     }
 
     async fn rate(&self, name: &str, command: &mut Command) -> Result<Measurement> {
@@ -96,10 +99,11 @@ impl Tree {
 
 /// Times PostgreSQL's `initdb`, and removes the database.
 pub(super) async fn database(dir: &Path) -> Result<Option<Measurement>> {
-    if !has("initdb") {
+    if !is_installed("initdb") {
         return Ok(None);
     }
-    let (data, mut initdb) = (dir.join("database"), Command::new("initdb"));
+    let data = dir.join("database");
+    let mut initdb = Command::new("initdb");
     initdb.args(["--no-locale", "--username", "bench"]).arg(&data).current_dir("/");
     if rustix::process::geteuid().is_root() {
         if run(Command::new("test").arg("-w").arg(dir).uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID))
@@ -118,10 +122,10 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Measurement>> {
 
 /// Creates a world-writable temporary directory in `other`.
 pub(super) fn directory_in(other: &Path) -> Result<TempDir> {
-    let made = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(other);
-    let made = made.map_err(|error| usage(format!("{}: {error}", other.display())))?;
-    fs::set_permissions(made.path(), Permissions::from_mode(0o1777))?;
-    Ok(made)
+    let directory = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(other);
+    let directory = directory.map_err(|error| usage(format!("{}: {error}", other.display())))?;
+    fs::set_permissions(directory.path(), Permissions::from_mode(0o1777))?;
+    Ok(directory)
 }
 
 pub(super) async fn remove(tree: &Path) -> Result<()> {
@@ -136,7 +140,7 @@ fn git() -> Command {
     git
 }
 
-fn has(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
         .any(|dir| dir.join(program).is_file())
 }
@@ -150,7 +154,7 @@ async fn seconds(command: &mut Command) -> Result<f64> {
 /// Runs a program that must succeed, and returns its standard output.
 pub(in crate::bench) async fn run(command: &mut Command) -> Result<String> {
     let name = command.as_std().get_program().display().to_string();
-    let done = command.stdin(Stdio::null()).kill_on_drop(true).output().await.context(name.clone())?;
-    anyhow::ensure!(done.status.success(), "{name}: {}", String::from_utf8_lossy(&done.stderr).trim());
-    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await.context(name.clone())?;
+    anyhow::ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

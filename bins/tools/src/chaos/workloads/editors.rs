@@ -15,8 +15,8 @@ use workload::perform::perform;
 use workload::violation::Violations;
 
 use super::team::{Round, Team, Worker};
-use crate::chaos::check::{self, Checked};
-use crate::chaos::cluster::{Processes, client};
+use crate::chaos::check::{self, CheckStats};
+use crate::chaos::cluster::{ChaosCluster, client};
 
 /// Number of users in this workload.
 pub(in crate::chaos) const EDITORS: usize = 2;
@@ -33,65 +33,67 @@ const MAX_UNSYNCED: usize = 16;
 
 /// Statistics of the overwrite workload.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::chaos) struct Edits {
+pub(in crate::chaos) struct EditStats {
     /// Changes that were synced.
     pub(in crate::chaos) synced: u64,
     /// Changes with an unknown outcome.
-    pub(in crate::chaos) doubtful: u64,
+    pub(in crate::chaos) unknown: u64,
     /// Files that were verified afterwards, summed over all checks.
     pub(in crate::chaos) checked: u64,
 }
 
-impl Edits {
-    pub(in crate::chaos) fn add(&mut self, other: Edits) {
+impl EditStats {
+    pub(in crate::chaos) fn add(&mut self, other: EditStats) {
         self.synced += other.synced;
-        self.doubtful += other.doubtful;
+        self.unknown += other.unknown;
         self.checked += other.checked;
     }
 }
 
 /// The running overwrite workload.
 pub(in crate::chaos) struct Editors {
-    team: Team<(Vec<Owned>, Edits)>,
+    team: Team<(Vec<EditedFile>, EditStats)>,
     dir: String,
 }
 
 impl Editors {
     /// Creates the round's directory and starts the users.
     pub(in crate::chaos) async fn start(round: &Round<'_>) -> Editors {
-        let (dir, habits) = (format!("/edited{}", round.number), round.habits);
+        let dir = format!("/edited{}", round.number);
+        let habits = round.habits;
         round.mkdir(&dir).await;
         let mut team = Team::new();
         for editor in 0..EDITORS {
             let mut rng = round.rng(&format!("editor{editor} of round {}", round.number));
             let home = format!("{dir}/{editor}");
-            let life = |worker| Editor {
+            let new_task = |worker| Editor {
                 worker,
-                file: Owned::new(format!("{home}-0"), &habits.storages, &mut rng),
-                others: Vec::new(),
+                file: EditedFile::new(format!("{home}-0"), &habits.storages, &mut rng),
+                finished: Vec::new(),
                 rng,
                 storages: habits.storages.clone(),
                 pause_ms: habits.pause_ms,
                 home,
-                written: editor as u32 + 1,
-                edits: Edits::default(),
+                last_content: editor as u32 + 1,
+                edits: EditStats::default(),
             };
-            team.send(round, |worker| life(worker).run());
+            team.spawn_worker(round, |worker| new_task(worker).run());
         }
         Editors { team, dir }
     }
 
-    /// See [`Team::killers`].
-    pub(in crate::chaos) fn killers(&self) -> &[Arc<Notify>] {
-        &self.team.killers
+    /// See [`Team::kill_switches`].
+    pub(in crate::chaos) fn kill_switches(&self) -> &[Arc<Notify>] {
+        &self.team.kill_switches
     }
 
     /// Stops the users after they have synced their writes.
-    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (EditedFiles, Edits) {
-        let (mut files, mut edits) = (Vec::new(), Edits::default());
-        for (owned, told) in self.team.stop(violations).await {
-            files.extend(owned);
-            edits.add(told);
+    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (EditedFiles, EditStats) {
+        let mut files = Vec::new();
+        let mut edits = EditStats::default();
+        for (edited, stats) in self.team.stop(violations).await {
+            files.extend(edited);
+            edits.add(stats);
         }
         (EditedFiles { dir: self.dir, files }, edits)
     }
@@ -99,19 +101,19 @@ impl Editors {
 
 /// A file that only one user modifies.
 #[derive(Clone)]
-struct Owned {
+struct EditedFile {
     path: String,
     contents: Contents,
     /// Whether the file was ever opened successfully. Until then it may not exist.
-    is_made: bool,
+    was_opened: bool,
     storage: Storage,
     steps: u32,
 }
 
-impl Owned {
-    fn new(path: String, storages: &[Storage], rng: &mut Rng) -> Owned {
+impl EditedFile {
+    fn new(path: String, storages: &[Storage], rng: &mut Rng) -> EditedFile {
         let storage = rng.pick(storages).copied().unwrap_or_default();
-        Owned { path, contents: Contents::blank(), is_made: false, storage, steps: 0 }
+        EditedFile { path, contents: Contents::blank(), was_opened: false, storage, steps: 0 }
     }
 }
 
@@ -123,34 +125,34 @@ struct Editor {
     /// The path prefix of this user's files.
     home: String,
     /// The file currently being modified.
-    file: Owned,
+    file: EditedFile,
     /// Finished files and copies, which no longer change.
-    others: Vec<Owned>,
+    finished: Vec<EditedFile>,
     /// The number of the last content written. Every write has unique content.
-    written: u32,
-    edits: Edits,
+    last_content: u32,
+    edits: EditStats,
 }
 
 impl Editor {
-    async fn run(mut self) -> (Vec<Owned>, Edits) {
+    async fn run(mut self) -> (Vec<EditedFile>, EditStats) {
         let killed = self.worker.killed.clone();
-        let mut client = client(&self.worker.entry);
+        let mut client = client(&self.worker.access);
         loop {
             let is_over = tokio::select! {
                 biased;
                 () = killed.notified() => {
                     // A dead client's requests may arrive after those of its successor, so move on to a new
                     // file.
-                    self.doubt();
+                    self.mark_unknown();
                     self.begin_file();
-                    client = self::client(&self.worker.entry);
+                    client = self::client(&self.worker.access);
                     continue;
                 }
                 is_over = self.edit_session(&client) => is_over,
             };
             if is_over || self.worker.violations.any() {
-                self.others.push(self.file);
-                return (self.others, self.edits);
+                self.finished.push(self.file);
+                return (self.finished, self.edits);
             }
             if self.file.steps >= STEPS {
                 self.begin_file();
@@ -159,16 +161,16 @@ impl Editor {
     }
 
     fn begin_file(&mut self) {
-        let path = format!("{}-{}", self.home, self.others.len() + 1);
-        let next = Owned::new(path, &self.storages, &mut self.rng);
-        self.others.push(std::mem::replace(&mut self.file, next));
+        let path = format!("{}-{}", self.home, self.finished.len() + 1);
+        let next = EditedFile::new(path, &self.storages, &mut self.rng);
+        self.finished.push(std::mem::replace(&mut self.file, next));
     }
 
-    fn doubt(&mut self) {
-        self.edits.doubtful += self.file.contents.doubt();
+    fn mark_unknown(&mut self) {
+        self.edits.unknown += self.file.contents.doubt();
     }
 
-    fn done(&mut self) {
+    fn mark_synced(&mut self) {
         self.edits.synced += self.file.contents.done();
     }
 
@@ -179,30 +181,31 @@ impl Editor {
     /// Opens the file, modifies it for a while, and closes it. Returns whether the round is over.
     async fn edit_session(&mut self, client: &Cluster) -> bool {
         let pause = self.rng.below(self.pause_ms + 1);
-        if self.worker.is_over(pause).await {
+        if self.worker.pause_unless_stopped(pause).await {
             return true;
         }
-        let (path, storage) = (self.file.path.clone(), self.file.storage);
+        let path = self.file.path.clone();
+        let storage = self.file.storage;
         let open = client.edit(path).create(true).replication(storage.replication).quorum(storage.quorum);
         let file = match open.await {
             Ok(file) => file,
             Err(error) => {
-                self.judge(&error);
+                self.report_rejection(&error);
                 return false;
             }
         };
-        self.file.is_made = true;
+        self.file.was_opened = true;
         for _ in 0..self.rng.between(1, MAX_STEPS_PER_OPEN) {
             let pause = self.rng.below(self.pause_ms + 1);
-            let is_over = self.worker.is_over(pause).await;
-            let stepped = if is_over { file.sync().await } else { self.step(client, &file).await };
-            match stepped {
-                Ok(()) if is_over => self.done(),
+            let is_over = self.worker.pause_unless_stopped(pause).await;
+            let result = if is_over { file.sync().await } else { self.step(client, &file).await };
+            match result {
+                Ok(()) if is_over => self.mark_synced(),
                 Ok(()) => {}
                 Err(error) => {
                     // These changes cannot take effect after the file is reopened.
-                    self.doubt();
-                    self.judge(&error);
+                    self.mark_unknown();
+                    self.report_rejection(&error);
                     return is_over;
                 }
             }
@@ -216,10 +219,10 @@ impl Editor {
             return false;
         }
         match file.close().await {
-            Ok(()) => self.done(),
+            Ok(()) => self.mark_synced(),
             Err(error) => {
-                self.doubt();
-                self.judge(&error);
+                self.mark_unknown();
+                self.report_rejection(&error);
             }
         }
         false
@@ -227,11 +230,11 @@ impl Editor {
 
     /// Reports a definite rejection as a violation: only this user touches these files, so every change is
     /// valid.
-    fn judge(&self, error: &ClientError) {
-        if let ClientError::Master(refusal) = error
-            && is_definite(refusal)
+    fn report_rejection(&self, error: &ClientError) {
+        if let ClientError::Master(rejection) = error
+            && is_definite(rejection)
         {
-            self.violation(&format!("a valid change was rejected: {refusal}"));
+            self.violation(&format!("a valid change was rejected: {rejection}"));
         }
     }
 
@@ -240,7 +243,7 @@ impl Editor {
         self.file.steps += 1;
         if self.file.contents.asked() >= MAX_UNSYNCED {
             file.sync().await?;
-            self.done();
+            self.mark_synced();
         }
         match self.rng.below(100) {
             0..50 => self.write(file).await,
@@ -248,21 +251,21 @@ impl Editor {
             60..70 => self.resize(file).await,
             70..80 => {
                 file.sync().await?;
-                self.done();
+                self.mark_synced();
                 Ok(())
             }
             80..90 => self.read(file).await,
-            90..96 => self.look(client, file).await,
+            90..96 => self.sync_and_read_by_path(client, file).await,
             _ => self.copy(client, file).await,
         }
     }
 
     /// Returns unique content for a write.
     fn bytes(&mut self) -> Bytes {
-        self.written += EDITORS as u32;
+        self.last_content += EDITORS as u32;
         let max = if self.rng.chance(1, 6) { 100_000 } else { 5_000 };
         let length = 1 + self.rng.below(max);
-        Content { number: self.written, length: length as u32 }.bytes(0, length)
+        Content { number: self.last_content, length: length as u32 }.bytes(0, length)
     }
 
     /// Buffers a write at a random offset or at the end.
@@ -274,8 +277,8 @@ impl Editor {
             return file.write_end(bytes).await;
         }
         // Occasionally write past the end.
-        let room = if self.rng.chance(1, 10) { 20_000 } else { 0 };
-        let offset = self.rng.below(end + room + 1);
+        let overshoot = if self.rng.chance(1, 10) { 20_000 } else { 0 };
+        let offset = self.rng.below(end + overshoot + 1);
         self.file.contents.ask(Change::Write(offset, bytes.clone()));
         file.write_at(offset, bytes).await
     }
@@ -285,7 +288,7 @@ impl Editor {
         let length = bytes.len() as u64;
         self.file.contents.ask(Change::Add(bytes.clone()));
         let offset = file.append(bytes).await?;
-        self.done();
+        self.mark_synced();
         if let Err(text) = self.file.contents.added_at(offset, length) {
             self.violation(&text);
         }
@@ -296,7 +299,7 @@ impl Editor {
         let length = self.rng.below(self.file.contents.longest().min(MAX_FILE_BYTES) * 3 / 2 + 1);
         self.file.contents.ask(Change::Length(length));
         file.set_len(length).await?;
-        self.done();
+        self.mark_synced();
         Ok(())
     }
 
@@ -304,22 +307,22 @@ impl Editor {
     async fn read(&mut self, file: &File) -> Result<(), ClientError> {
         let all = self.file.contents.longest() as usize + 1;
         let bytes = file.read_at(0, all).await?;
-        self.done();
-        self.see(&bytes);
+        self.mark_synced();
+        self.verify(&bytes);
         Ok(())
     }
 
     /// Syncs, then reads by path as another client would. All synced writes must be visible.
-    async fn look(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
+    async fn sync_and_read_by_path(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         file.sync().await?;
-        self.done();
+        self.mark_synced();
         let path = self.file.path.clone();
         let bytes = client.read(path).await?;
-        self.see(&bytes);
+        self.verify(&bytes);
         Ok(())
     }
 
-    fn see(&mut self, bytes: &[u8]) {
+    fn verify(&mut self, bytes: &[u8]) {
         if let Err(text) = self.file.contents.see(bytes) {
             self.violation(&text);
         }
@@ -328,10 +331,10 @@ impl Editor {
     /// Copies the file. The copy must not change when the original does.
     async fn copy(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         self.read(file).await?;
-        let path = format!("{}-{}-copy", self.home, self.others.len() + 1);
+        let path = format!("{}-{}-copy", self.home, self.finished.len() + 1);
         // A copy with an unknown outcome is not checked.
         client.concat([&*self.file.path], &*path, false, 0o644).await?;
-        self.others.push(Owned { path, ..self.file.clone() });
+        self.finished.push(EditedFile { path, ..self.file.clone() });
         Ok(())
     }
 }
@@ -339,7 +342,7 @@ impl Editor {
 /// The files of one round and their possible contents.
 pub(in crate::chaos) struct EditedFiles {
     dir: String,
-    files: Vec<Owned>,
+    files: Vec<EditedFile>,
 }
 
 impl EditedFiles {
@@ -347,26 +350,26 @@ impl EditedFiles {
     /// the number of files.
     pub(in crate::chaos) async fn check(
         &mut self,
-        cluster: &Processes,
+        cluster: &ChaosCluster,
         start: Instant,
         violations: &Violations,
-    ) -> (Checked, u64) {
+    ) -> (CheckStats, u64) {
         let client = cluster.client();
         let mut files = Vec::new();
-        for owned in &mut self.files {
-            match client.read(&owned.path).await {
+        for edited in &mut self.files {
+            match client.read(&edited.path).await {
                 Ok(bytes) => {
-                    if let Err(text) = owned.contents.see(&bytes) {
-                        violations.add(NAME, format!("{}: {text}", owned.path));
+                    if let Err(text) = edited.contents.see(&bytes) {
+                        violations.add(NAME, format!("{}: {text}", edited.path));
                     }
-                    files.push((owned.path.clone(), bytes));
+                    files.push((edited.path.clone(), bytes));
                 }
-                Err(ClientError::Master(MasterError::NotFound(_))) if !owned.is_made => {}
-                Err(error) => violations.add(NAME, format!("cannot read {}: {error}", owned.path)),
+                Err(ClientError::Master(MasterError::NotFound(_))) if !edited.was_opened => {}
+                Err(error) => violations.add(NAME, format!("cannot read {}: {error}", edited.path)),
             }
         }
         let count = files.len() as u64;
-        (check::on_disks(cluster, start, &files, violations).await, count)
+        (check::verify_replicas(cluster, start, &files, violations).await, count)
     }
 
     pub(in crate::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {

@@ -12,10 +12,10 @@ use workload::content::Content;
 use workload::violation::Violations;
 
 use super::tracked_files::TrackedFiles;
-use crate::chaos::arena::MIN_FREE_BYTES;
-use crate::chaos::check::{self, Checked};
-use crate::chaos::cluster::{Processes, client_with_deadline};
-use crate::secure::Entry;
+use crate::chaos::check::{self, CheckStats};
+use crate::chaos::cluster::{ChaosCluster, client_with_deadline};
+use crate::chaos::run_dir::MIN_FREE_BYTES;
+use crate::secure::ClusterAccess;
 
 /// The checker name for violations.
 const NAME: &str = "room";
@@ -38,25 +38,25 @@ const PAUSE: Duration = Duration::from_millis(300);
 pub(in crate::chaos) struct FillWorkload {
     client: Cluster,
     rng: Rng,
-    own: TrackedFiles,
+    tracked: TrackedFiles,
 }
 
 impl FillWorkload {
-    pub(in crate::chaos) async fn new(entry: Entry, seed: u64) -> Result<FillWorkload, ClientError> {
-        let client = client_with_deadline(&entry, OPERATION_TIMEOUT_MS);
+    pub(in crate::chaos) async fn new(access: ClusterAccess, seed: u64) -> Result<FillWorkload, ClientError> {
+        let client = client_with_deadline(&access, OPERATION_TIMEOUT_MS);
         client.create_dir_all(HOME).await?;
         if client.status().await?.cold.is_some_and(|cold| cold.code.is_some()) {
             client.set_cold_after(HOME, Duration::ZERO, 0).await?;
         }
-        Ok(FillWorkload { client, rng: Rng::stream(seed, "hoard"), own: TrackedFiles::below(HOME) })
+        Ok(FillWorkload { client, rng: Rng::stream(seed, "hoard"), tracked: TrackedFiles::below(HOME) })
     }
 
     /// Alternately fills the cluster and deletes files until `end`, ignoring failed operations.
     pub(in crate::chaos) async fn run_with_faults(mut self, end: Instant) -> FillWorkload {
         while Instant::now() < end {
-            if self.is_refused().await {
+            if self.write_finds_cluster_full().await {
                 // Failed deletions are retried later.
-                let _ = self.thin_out().await;
+                let _ = self.delete_most_files().await;
             }
         }
         self
@@ -66,31 +66,31 @@ impl FillWorkload {
     pub(in crate::chaos) async fn run_without_faults(&mut self, violations: &Violations) -> String {
         // First wait for pending reclamation. Otherwise the cluster would be "full" of data that was deleted
         // during the faults.
-        let mut full = 0;
+        let mut files_when_full = 0;
         for _ in 0..2 {
-            if let Err(error) = self.until(RECLAIM_TIMEOUT, FillWorkload::thin_out).await {
+            if let Err(error) = self.retry(RECLAIM_TIMEOUT, FillWorkload::delete_most_files).await {
                 violations.add(NAME, format!("cannot delete files: {error}"));
             }
             let deleted = Instant::now();
-            if let Err(error) = self.until(RECLAIM_TIMEOUT, FillWorkload::store_both).await {
+            if let Err(error) = self.retry(RECLAIM_TIMEOUT, FillWorkload::store_both).await {
                 violations.add(
                     NAME,
                     format!("still cannot write a minute after deleting 90 % of the files: {error}"),
                 );
             }
-            if full > 0 || violations.any() {
+            if files_when_full > 0 || violations.any() {
                 let seconds = deleted.elapsed().as_secs_f64();
                 return format!(
-                    "full with {full} files; space available {seconds:.1} s after deleting 90 % of them"
+                    "full with {files_when_full} files; space available {seconds:.1} s after deleting 90 % of them"
                 );
             }
-            while !self.is_refused().await {
+            while !self.write_finds_cluster_full().await {
                 if deleted.elapsed() > FILL_TIMEOUT {
                     violations.add(NAME, "the cluster did not fill up".to_owned());
                     break;
                 }
             }
-            full = self.own.files.len();
+            files_when_full = self.tracked.files.len();
         }
         violations.add(NAME, "the cluster is full but holds no files".to_owned());
         String::new()
@@ -99,20 +99,20 @@ impl FillWorkload {
     /// Verifies every replica of the files, including those in snapshots.
     pub(in crate::chaos) async fn check(
         &self,
-        cluster: &Processes,
+        cluster: &ChaosCluster,
         start: Instant,
         violations: &Violations,
-    ) -> Checked {
-        check::on_disks(cluster, start, &self.own.all(), violations).await
+    ) -> CheckStats {
+        check::verify_replicas(cluster, start, &self.tracked.all(), violations).await
     }
 
     /// Deletes all files and snapshots.
     pub(in crate::chaos) async fn delete(mut self, violations: &Violations) {
-        self.own.delete(&self.client, violations).await;
+        self.tracked.delete(&self.client, violations).await;
     }
 
     /// Retries `attempt` until it succeeds or `limit` has elapsed.
-    async fn until(
+    async fn retry(
         &mut self,
         limit: Duration,
         attempt: impl AsyncFn(&mut FillWorkload) -> Result<(), ClientError>,
@@ -121,14 +121,14 @@ impl FillWorkload {
         loop {
             match attempt(self).await {
                 Err(_) if start.elapsed() < limit => tokio::time::sleep(PAUSE).await,
-                done => return done,
+                result => return result,
             }
         }
     }
 
     /// Runs one random write, copy or snapshot. Returns true if it failed and the cluster is full, which
     /// means that fewer than three chunkservers have space.
-    async fn is_refused(&mut self) -> bool {
+    async fn write_finds_cluster_full(&mut self) -> bool {
         if self.store().await.is_ok() {
             return false;
         }
@@ -139,7 +139,7 @@ impl FillWorkload {
 
     async fn store(&mut self) -> Result<(), ClientError> {
         match self.rng.below(10) {
-            0 => self.own.snapshot(&self.client).await,
+            0 => self.tracked.snapshot(&self.client).await,
             1..4 => self.copy().await,
             4..6 => self.store_large().await,
             _ => self.store_small().await,
@@ -151,56 +151,60 @@ impl FillWorkload {
         self.store_small().await
     }
 
-    fn draw(&mut self, max_bytes: u64) -> (String, Content) {
-        let (number, length) = (self.own.name(), self.rng.between(max_bytes / 8, max_bytes) as u32);
+    fn new_file(&mut self, max_bytes: u64) -> (String, Content) {
+        let number = self.tracked.next_number();
+        let length = self.rng.between(max_bytes / 8, max_bytes) as u32;
         (format!("{HOME}/{number}"), Content { number, length })
     }
 
     async fn store_large(&mut self) -> Result<(), ClientError> {
-        let (path, content) = self.draw(LARGE);
-        let done = self.client.write(&path, content.bytes(0, LARGE)).await;
-        self.own.learn((path, content), done.map(drop))
+        let (path, content) = self.new_file(LARGE);
+        let result = self.client.write(&path, content.bytes(0, LARGE)).await;
+        self.tracked.record_creation((path, content), result.map(drop))
     }
 
     async fn store_small(&mut self) -> Result<(), ClientError> {
         let mut writing = tokio::task::JoinSet::new();
         for _ in 0..CONCURRENT_WRITES {
-            let (client, (path, content)) = (self.client.clone(), self.draw(SMALL));
+            let (client, (path, content)) = (self.client.clone(), self.new_file(SMALL));
             writing.spawn(async move {
-                let done = async {
+                let result = async {
                     let file = client.edit(&path).create(true).await?;
                     file.write_at(0, content.bytes(0, SMALL)).await?;
                     file.close().await
                 };
-                let done = done.await;
-                ((path, content), done)
+                let result = result.await;
+                ((path, content), result)
             });
         }
-        let all = writing.join_all().await.into_iter().map(|(file, done)| self.own.learn(file, done));
+        let all = writing
+            .join_all()
+            .await
+            .into_iter()
+            .map(|(file, result)| self.tracked.record_creation(file, result));
         all.collect::<Vec<_>>().into_iter().collect()
     }
 
     async fn copy(&mut self) -> Result<(), ClientError> {
-        let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
-        let (path, _) = self.draw(SMALL);
-        let done = self.client.concat([from], &path, false, 0o644).await;
-        self.own.learn((path, content), done.map(drop))
+        let Some((from, content)) = self.rng.pick(&self.tracked.files).cloned() else { return Ok(()) };
+        let (path, _) = self.new_file(SMALL);
+        let result = self.client.concat([from], &path, false, 0o644).await;
+        self.tracked.record_creation((path, content), result.map(drop))
     }
 
     /// Deletes all snapshots and nine tenths of the files. Then takes a new snapshot and deletes half of the
     /// remaining files, which become snapshot-only.
-    async fn thin_out(&mut self) -> Result<(), ClientError> {
-        self.own.discard_snapshots();
-        self.give_up(10);
-        self.own.delete_unwanted(&self.client).await?;
-        self.own.snapshot(&self.client).await?;
-        self.give_up(2);
-        self.own.delete_unwanted(&self.client).await
+    async fn delete_most_files(&mut self) -> Result<(), ClientError> {
+        self.tracked.discard_snapshots();
+        self.keep_one_in(10);
+        self.tracked.delete_unwanted(&self.client).await?;
+        self.tracked.snapshot(&self.client).await?;
+        self.keep_one_in(2);
+        self.tracked.delete_unwanted(&self.client).await
     }
 
-    /// Keeps one file in `of` on average, and queues the rest for deletion.
-    fn give_up(&mut self, of: u64) {
-        let gone = self.own.files.extract_if(.., |_| !self.rng.chance(1, of));
-        self.own.unwanted.extend(gone.map(|(path, _)| path));
+    fn keep_one_in(&mut self, count: u64) {
+        let dropped = self.tracked.files.extract_if(.., |_| !self.rng.chance(1, count));
+        self.tracked.unwanted.extend(dropped.map(|(path, _)| path));
     }
 }

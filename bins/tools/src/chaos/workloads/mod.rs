@@ -1,6 +1,6 @@
 //! The workloads of a chaos run. Each records the responses it receives, so that they can be checked later.
 
-pub(super) mod archive;
+pub(super) mod cold_files;
 pub(super) mod editors;
 pub(super) mod fill_up;
 pub(super) mod mounts;

@@ -40,10 +40,15 @@ fn number_of(line: &str) -> Option<u64> {
 
 /// Strips a partial last line. As on a local disk, a read may end within a concurrent append.
 fn without_partial_line(log: &[u8]) -> &[u8] {
-    let (whole, begun) = log.split_at(log.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+    let (complete, partial) =
+        log.split_at(log.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
     let number =
-        String::from_utf8_lossy(begun).split(' ').next().and_then(|number| number.parse::<u32>().ok());
-    if number.is_some_and(|number| text(number.into()).as_bytes().starts_with(begun)) { whole } else { log }
+        String::from_utf8_lossy(partial).split(' ').next().and_then(|number| number.parse::<u32>().ok());
+    if number.is_some_and(|number| text(number.into()).as_bytes().starts_with(partial)) {
+        complete
+    } else {
+        log
+    }
 }
 
 /// The writes so far, numbered sequentially, and which of them were acknowledged.
@@ -51,16 +56,16 @@ fn without_partial_line(log: &[u8]) -> &[u8] {
 struct Acknowledged {
     last: u64,
     lines: BTreeSet<u64>,
-    /// The latest acknowledged document version. Those in `doubtful` have an unknown outcome and may still
+    /// The latest acknowledged document version. Those in `unknown` have an unknown outcome and may still
     /// appear later.
     saved: u64,
-    doubtful: BTreeSet<u64>,
+    unknown: BTreeSet<u64>,
     reads: u64,
 }
 
 impl Acknowledged {
     /// Checks a log that was opened after these acknowledgements.
-    fn judge_log(&self, bytes: &[u8]) -> Result<(), String> {
+    fn check_log(&self, bytes: &[u8]) -> Result<(), String> {
         let mut found = BTreeSet::new();
         for line in String::from_utf8_lossy(bytes).split_inclusive('\n') {
             let number = number_of(line).ok_or_else(|| {
@@ -76,10 +81,10 @@ impl Acknowledged {
     }
 
     /// Checks a document that was opened after these acknowledgements.
-    fn judge_document(&self, bytes: &[u8]) -> Result<(), String> {
+    fn check_document(&self, bytes: &[u8]) -> Result<(), String> {
         match number_of(&String::from_utf8_lossy(bytes)) {
             None => Err(format!("the document has {} bytes that match no saved version", bytes.len())),
-            Some(number) if number >= self.saved || self.doubtful.contains(&number) => Ok(()),
+            Some(number) if number >= self.saved || self.unknown.contains(&number) => Ok(()),
             Some(number) => {
                 Err(format!("the document is at version {number}, but version {} was saved", self.saved))
             }
@@ -89,9 +94,9 @@ impl Acknowledged {
 
 /// The record of one round's mount workload.
 #[derive(Clone)]
-pub(in crate::chaos) struct Work {
+pub(in crate::chaos) struct MountHistory {
     dir: String,
-    told: Arc<Mutex<Acknowledged>>,
+    acknowledged: Arc<Mutex<Acknowledged>>,
     violations: Violations,
 }
 
@@ -105,131 +110,141 @@ impl Drop for MountPoint {
 }
 
 /// The running mount workload.
-pub(in crate::chaos) struct Hosts {
+pub(in crate::chaos) struct MountWorkload {
     programs: Team<()>,
     mounts: Vec<(Mounted, MountPoint)>,
-    work: Work,
+    history: MountHistory,
 }
 
-impl Hosts {
-    /// Mounts the round's directory below `places`, once per host, and starts the programs.
-    pub(in crate::chaos) async fn start(round: &Round<'_>, places: &Path) -> Result<Hosts> {
-        let Round { entry, number, violations, .. } = round;
-        let work = Work {
+impl MountWorkload {
+    /// Mounts the round's directory below `parent`, once per host, and starts the programs.
+    pub(in crate::chaos) async fn start(round: &Round<'_>, parent: &Path) -> Result<MountWorkload> {
+        let Round { access, number, violations, .. } = round;
+        let history = MountHistory {
             dir: format!("/mounted{number}"),
-            told: Arc::default(),
+            acknowledged: Arc::default(),
             violations: (*violations).clone(),
         };
-        client(entry).mkdir(&*work.dir, false, 0o755).await?;
-        let mut hosts = Hosts { programs: Team::new(), mounts: Vec::new(), work };
+        client(access).mkdir(&*history.dir, false, 0o755).await?;
+        let mut workload = MountWorkload { programs: Team::new(), mounts: Vec::new(), history };
         for host in 0..HOSTS {
-            let at = places.join(format!("mount-{host}"));
-            std::fs::create_dir_all(&at)?;
+            let mount_point = parent.join(format!("mount-{host}"));
+            std::fs::create_dir_all(&mount_point)?;
             // Replaced files must be freed by the final leak check, as promptly as all others.
             let mode = if host == 0 { CommitMode::WriteBack } else { CommitMode::OnClose };
-            let options =
-                MountOptions { path: hosts.work.dir.clone(), uses_trash: true, mode, ..Default::default() };
-            let mounted = cairn_mount::mount(client(entry), &at, options).await.context("mounting")?;
-            hosts.mounts.push((mounted, MountPoint(at.clone())));
+            let options = MountOptions {
+                path: workload.history.dir.clone(),
+                uses_trash: true,
+                mode,
+                ..Default::default()
+            };
+            let mounted =
+                cairn_mount::mount(client(access), &mount_point, options).await.context("mounting")?;
+            workload.mounts.push((mounted, MountPoint(mount_point.clone())));
             for is_writer in [true, false] {
                 let mut rng = round.rng(&format!("host {host} of round {number}, {is_writer}"));
-                let (work, at) = (hosts.work.clone(), at.clone());
-                hosts.programs.send(round, |mut worker| async move {
+                let (history, mount_point) = (workload.history.clone(), mount_point.clone());
+                workload.programs.spawn_worker(round, |mut worker| async move {
                     while worker.should_continue(rng.below(PAUSE_MS)).await {
                         // One host saves the document, and the other reads it.
                         let is_document = (host == 0) == is_writer && rng.chance(1, 2);
                         if is_writer {
-                            work.write(&at, is_document).await
+                            history.write(&mount_point, is_document).await
                         } else {
-                            work.read(&at, is_document).await
+                            history.read(&mount_point, is_document).await
                         }
                     }
                 });
             }
         }
-        Ok(hosts)
+        Ok(workload)
     }
 
     /// Stops the programs and unmounts.
-    pub(in crate::chaos) async fn stop(mut self) -> Work {
-        self.programs.stop(&self.work.violations).await;
-        for (mounted, _place) in self.mounts {
-            self.work.note(mounted.unmount().await);
+    pub(in crate::chaos) async fn stop(mut self) -> MountHistory {
+        self.programs.stop(&self.history.violations).await;
+        for (mounted, _mount_point) in self.mounts {
+            self.history.report(mounted.unmount().await);
         }
-        self.work
+        self.history
     }
 }
 
 /// Runs a shell script with the mount point as `$0`, and returns its output if it succeeds.
-async fn run(script: &str, at: &Path, input: &str) -> Option<Vec<u8>> {
+async fn run(script: &str, mount_point: &Path, input: &str) -> Option<Vec<u8>> {
     let mut shell = Command::new("sh");
-    shell.args(["-c", script]).arg(at).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    shell
+        .args(["-c", script])
+        .arg(mount_point)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     let mut shell = shell.kill_on_drop(true).spawn().ok()?;
     shell.stdin.take()?.write_all(input.as_bytes()).await.ok()?;
     let output = shell.wait_with_output().await.ok()?;
     output.status.success().then_some(output.stdout)
 }
 
-impl Work {
-    fn told(&self) -> MutexGuard<'_, Acknowledged> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+impl MountHistory {
+    fn acknowledged(&self) -> MutexGuard<'_, Acknowledged> {
+        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, judged: Result<(), String>) {
-        judged.unwrap_or_else(|text| self.violations.add(NAME, format!("{}: {text}", self.dir)));
+    fn report(&self, result: Result<(), String>) {
+        result.unwrap_or_else(|text| self.violations.add(NAME, format!("{}: {text}", self.dir)));
     }
 
-    async fn write(&self, at: &Path, is_document: bool) {
+    async fn write(&self, mount_point: &Path, is_document: bool) {
         let number = {
-            let mut told = self.told();
-            told.last += 1;
-            told.last
+            let mut acknowledged = self.acknowledged();
+            acknowledged.last += 1;
+            acknowledged.last
         };
         let script = match is_document {
             true => format!(r#"{WRITE} of="$0/{number}" && exec mv -f "$0/{number}" "$0/document""#),
             false => format!(r#"exec {WRITE} of="$0/log" oflag=append,dsync conv=notrunc"#),
         };
-        let is_done = run(&script, at, &text(number)).await.is_some();
-        let mut told = self.told();
+        let is_done = run(&script, mount_point, &text(number)).await.is_some();
+        let mut acknowledged = self.acknowledged();
         match (is_document, is_done) {
-            (true, true) => told.saved = number,
-            (true, false) => drop(told.doubtful.insert(number)),
-            (false, _) => told.lines.extend(is_done.then_some(number)),
+            (true, true) => acknowledged.saved = number,
+            (true, false) => drop(acknowledged.unknown.insert(number)),
+            (false, _) => acknowledged.lines.extend(is_done.then_some(number)),
         }
     }
 
-    async fn read(&self, at: &Path, is_document: bool) {
-        let before = self.told().clone();
+    async fn read(&self, mount_point: &Path, is_document: bool) {
+        let before = self.acknowledged().clone();
         let name = if is_document { "document" } else { "log" };
-        let Some(bytes) = run(&format!(r#"exec cat "$0/{name}""#), at, "").await else { return };
-        self.note(if is_document {
-            before.judge_document(&bytes)
+        let Some(bytes) = run(&format!(r#"exec cat "$0/{name}""#), mount_point, "").await else { return };
+        self.report(if is_document {
+            before.check_document(&bytes)
         } else {
-            before.judge_log(without_partial_line(&bytes))
+            before.check_log(without_partial_line(&bytes))
         });
-        self.told().reads += 1;
+        self.acknowledged().reads += 1;
     }
 
     /// Checks the final log and document after the cluster has converged, and deletes them. Returns a summary
     /// line.
-    pub(in crate::chaos) async fn judge(self, client: &Cluster) -> String {
-        let told = self.told().clone();
+    pub(in crate::chaos) async fn verify(self, client: &Cluster) -> String {
+        let acknowledged = self.acknowledged().clone();
         let read = async |name: &str| {
             client.read(format!("{}/{name}", self.dir)).await.map_err(|error| format!("{name}: {error}"))
         };
-        self.note(match told.lines.is_empty() {
+        self.report(match acknowledged.lines.is_empty() {
             true => Err("no line was synced, so nothing was tested".into()),
-            false => read("log").await.and_then(|bytes| told.judge_log(&bytes)),
+            false => read("log").await.and_then(|bytes| acknowledged.check_log(&bytes)),
         });
-        if told.saved > 0 {
-            self.note(read("document").await.and_then(|bytes| told.judge_document(&bytes)));
+        if acknowledged.saved > 0 {
+            self.report(read("document").await.and_then(|bytes| acknowledged.check_document(&bytes)));
         }
-        self.note(client.delete(&*self.dir, true).await.map(drop).map_err(|error| error.to_string()));
+        self.report(client.delete(&*self.dir, true).await.map(drop).map_err(|error| error.to_string()));
         format!(
             "in mounts: {} writes, {} synced lines among them; {} reads",
-            told.last,
-            told.lines.len(),
-            told.reads
+            acknowledged.last,
+            acknowledged.lines.len(),
+            acknowledged.reads
         )
     }
 }
@@ -240,18 +255,18 @@ mod tests {
 
     #[test]
     fn lost_duplicated_torn_or_stale_data_is_detected() {
-        let told =
-            Acknowledged { lines: [1, 2].into(), saved: 5, doubtful: [3].into(), ..Acknowledged::default() };
+        let acknowledged =
+            Acknowledged { lines: [1, 2].into(), saved: 5, unknown: [3].into(), ..Acknowledged::default() };
         let [one, two, three] = [1, 2, 3].map(text);
-        assert_eq!(told.judge_log([&*two, &three, &one].concat().as_bytes()), Ok(()));
+        assert_eq!(acknowledged.check_log([&*two, &three, &one].concat().as_bytes()), Ok(()));
         for wrong in [[&*one, &three, ""], [&one, &two, &one], [&one, &two, &three[..9]], [&one, &two, "\0"]]
         {
-            assert!(told.judge_log(wrong.concat().as_bytes()).is_err());
+            assert!(acknowledged.check_log(wrong.concat().as_bytes()).is_err());
         }
         assert_eq!(
-            [3, 4, 5].map(|number| told.judge_document(text(number).as_bytes()).is_ok()),
+            [3, 4, 5].map(|number| acknowledged.check_document(text(number).as_bytes()).is_ok()),
             [true, false, true]
         );
-        assert!(told.judge_document(b"").is_err());
+        assert!(acknowledged.check_document(b"").is_err());
     }
 }

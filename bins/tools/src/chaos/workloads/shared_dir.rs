@@ -19,36 +19,36 @@ use super::users::USERS;
 use crate::chaos::cluster::client;
 
 /// Number of users in this workload.
-const GUESTS: usize = 3;
+const USER_COUNT: usize = 3;
 
 /// The running shared-directory workload.
 pub(in crate::chaos) struct SharedDirWorkload {
-    guests: Team<()>,
-    record: Record,
+    team: Team<()>,
+    history: SharedDirHistory,
 }
 
 /// The history of requests and responses, which is checked after the faults are healed.
 #[derive(Clone)]
-pub(in crate::chaos) struct Record {
+pub(in crate::chaos) struct SharedDirHistory {
     recorder: Recorder,
     names: Vec<String>,
     began: Instant,
 }
 
-impl Record {
-    async fn note(&self, client: &Cluster, caller: &str, operation: &Operation) -> Outcome {
+impl SharedDirHistory {
+    async fn perform_and_record(&self, client: &Cluster, caller: &str, operation: &Operation) -> Outcome {
         let now = Time(self.began.elapsed().as_nanos() as u64);
-        let asked = self.recorder.ask(caller, operation, now);
+        let call = self.recorder.ask(caller, operation, now);
         let outcome = perform(client, operation).await;
-        self.recorder.answer(asked, &outcome);
+        self.recorder.answer(call, &outcome);
         outcome
     }
 
     /// Reads every name once more, checks the history for linearizability, and deletes the directory. Returns
     /// the number of calls linearized.
-    pub(in crate::chaos) async fn judge(self, client: &Cluster, violations: &Violations) -> usize {
-        for look in looks(&self.names) {
-            self.note(client, "judge", &look).await;
+    pub(in crate::chaos) async fn verify(self, client: &Cluster, violations: &Violations) -> usize {
+        for read in looks(&self.names) {
+            self.perform_and_record(client, "judge", &read).await;
         }
         let judgement =
             tokio::task::block_in_place(|| judge(&self.recorder.history(), ROOT, MAX_SEARCH_STEPS));
@@ -69,38 +69,42 @@ impl SharedDirWorkload {
     /// Creates the directory, which must not exist, and starts the round's users.
     pub(in crate::chaos) async fn start(round: &Round<'_>) -> SharedDirWorkload {
         round.mkdir(ROOT).await;
-        let (mut rng, habits) = (round.rng(&format!("meeting {}", round.number)), round.habits);
+        let mut rng = round.rng(&format!("meeting {}", round.number));
+        let habits = round.habits;
         let chunk_bytes = habits.storages.iter().map(|storage| storage.chunk_bytes).min();
         let sharing = Sharing::draw(&mut rng, chunk_bytes.unwrap_or(65_536));
         let first = (round.number + 1) * USERS;
         let plans: Vec<Vec<Step>> =
-            (0..GUESTS).map(|guest| steps(&mut rng, &sharing, habits, first + guest)).collect();
-        let record = Record {
+            (0..USER_COUNT).map(|user| steps(&mut rng, &sharing, habits, first + user)).collect();
+        let history = SharedDirHistory {
             recorder: Recorder::default(),
             names: names(plans.iter().flatten()),
             began: Instant::now(),
         };
-        let mut guests = Team::new();
-        for (guest, plan) in plans.into_iter().enumerate() {
-            let (record, client) = (record.clone(), client(&round.entry));
-            guests.send(round, |mut worker| async move {
-                let caller = format!("guest{guest}");
+        let mut team = Team::new();
+        for (user, plan) in plans.into_iter().enumerate() {
+            let history = history.clone();
+            let client = client(&round.access);
+            team.spawn_worker(round, |mut worker| async move {
+                let caller = format!("guest{user}");
                 for step in plan {
                     if !worker.should_continue(step.pause_ms).await {
                         break;
                     }
-                    if let Outcome::Broken(text) = record.note(&client, &caller, &step.operation).await {
+                    if let Outcome::Broken(text) =
+                        history.perform_and_record(&client, &caller, &step.operation).await
+                    {
                         worker.violations.add("no-wrong-bytes", text);
                     }
                 }
             });
         }
-        SharedDirWorkload { guests, record }
+        SharedDirWorkload { team, history }
     }
 
     /// Stops the users after their current operations.
-    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> Record {
-        self.guests.stop(violations).await;
-        self.record
+    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> SharedDirHistory {
+        self.team.stop(violations).await;
+        self.history
     }
 }

@@ -13,14 +13,14 @@ use workload::perform::perform;
 use workload::violation::Violations;
 
 use crate::chaos::cluster::client;
-use crate::secure::Entry;
+use crate::secure::ClusterAccess;
 
 /// Time allowed for an operation to finish after the faults are healed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parameters of one round.
 pub(in crate::chaos) struct Round<'a> {
-    pub(in crate::chaos) entry: Entry,
+    pub(in crate::chaos) access: ClusterAccess,
     pub(in crate::chaos) seed: u64,
     pub(in crate::chaos) number: usize,
     pub(in crate::chaos) habits: &'a Habits,
@@ -35,7 +35,7 @@ impl Round<'_> {
     /// Creates a directory, which must not exist, before faults are injected.
     pub(super) async fn mkdir(&self, dir: &str) {
         let mkdir = Operation::Mkdir { path: dir.to_owned(), parents: false };
-        let outcome = perform(&client(&self.entry), &mkdir).await;
+        let outcome = perform(&client(&self.access), &mkdir).await;
         if outcome != Outcome::Done {
             self.violations
                 .add("progress", format!("cannot create {dir} with no fault active: {}", outcome.brief()));
@@ -48,13 +48,13 @@ pub(in crate::chaos) struct Team<T> {
     tasks: JoinSet<T>,
     /// One per user. A notification simulates the death of the user's client, and the user continues with a
     /// new one.
-    pub(in crate::chaos) killers: Vec<Arc<Notify>>,
+    pub(in crate::chaos) kill_switches: Vec<Arc<Notify>>,
     stop: watch::Sender<bool>,
 }
 
 /// The context of one user task.
 pub(super) struct Worker {
-    pub(super) entry: Entry,
+    pub(super) access: ClusterAccess,
     pub(super) killed: Arc<Notify>,
     stopped: watch::Receiver<bool>,
     pub(super) violations: Violations,
@@ -62,18 +62,18 @@ pub(super) struct Worker {
 
 impl<T: Send + 'static> Team<T> {
     pub(super) fn new() -> Team<T> {
-        Team { tasks: JoinSet::new(), killers: Vec::new(), stop: watch::Sender::new(false) }
+        Team { tasks: JoinSet::new(), kill_switches: Vec::new(), stop: watch::Sender::new(false) }
     }
 
     /// Spawns a user task.
-    pub(super) fn send<F>(&mut self, round: &Round<'_>, life: impl FnOnce(Worker) -> F)
+    pub(super) fn spawn_worker<F>(&mut self, round: &Round<'_>, new_task: impl FnOnce(Worker) -> F)
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let (entry, violations) = (round.entry.clone(), round.violations.clone());
-        let worker = Worker { entry, killed: Arc::default(), stopped: self.stop.subscribe(), violations };
-        self.killers.push(worker.killed.clone());
-        self.tasks.spawn(life(worker));
+        let (access, violations) = (round.access.clone(), round.violations.clone());
+        let worker = Worker { access, killed: Arc::default(), stopped: self.stop.subscribe(), violations };
+        self.kill_switches.push(worker.killed.clone());
+        self.tasks.spawn(new_task(worker));
     }
 
     /// Stops all users and returns their results. A user that does not finish in time is a violation.
@@ -101,14 +101,14 @@ impl<T: Send + 'static> Team<T> {
 
 impl Worker {
     /// Pauses before a step, and returns whether the user was told to stop.
-    pub(super) async fn is_over(&mut self, pause_ms: u64) -> bool {
+    pub(super) async fn pause_unless_stopped(&mut self, pause_ms: u64) -> bool {
         let pause = Duration::from_millis(pause_ms);
         tokio::time::timeout(pause, self.stopped.wait_for(|stop| *stop)).await.is_ok()
     }
 
     /// Pauses before a step, and returns whether to take it: not after a stop request or a violation.
     pub(super) async fn should_continue(&mut self, pause_ms: u64) -> bool {
-        !self.is_over(pause_ms).await && !self.violations.any()
+        !self.pause_unless_stopped(pause_ms).await && !self.violations.any()
     }
 
     /// Performs an operation. If the client is killed first, replaces `process` with a new client and returns
@@ -119,7 +119,7 @@ impl Worker {
             () = self.killed.notified() => {}
             outcome = perform(process, operation) => return Some(outcome),
         }
-        *process = client(&self.entry);
+        *process = client(&self.access);
         None
     }
 }

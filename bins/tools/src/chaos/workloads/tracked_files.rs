@@ -10,7 +10,7 @@ type Files = Vec<(String, Content)>;
 #[derive(Default)]
 pub(super) struct TrackedFiles {
     home: &'static str,
-    names: u32,
+    last_number: u32,
     pub(super) files: Files,
     /// Each snapshot with its files, oldest first.
     snapshots: Vec<(String, Files)>,
@@ -25,42 +25,43 @@ impl TrackedFiles {
     }
 
     /// Returns an unused number.
-    pub(super) fn name(&mut self) -> u32 {
-        self.names += 1;
-        self.names
+    pub(super) fn next_number(&mut self) -> u32 {
+        self.last_number += 1;
+        self.last_number
     }
 
     /// Returns all files, including those in snapshots.
     pub(super) fn all(&self) -> Files {
         let mut files = self.files.clone();
-        for (snapshot, had) in &self.snapshots {
-            let there = |path: &str| path.replace(self.home, &format!("{}/.snapshot/{snapshot}", self.home));
-            files.extend(had.iter().map(|(path, content)| (there(path), *content)));
+        for (snapshot, snapshot_files) in &self.snapshots {
+            let in_snapshot =
+                |path: &str| path.replace(self.home, &format!("{}/.snapshot/{snapshot}", self.home));
+            files.extend(snapshot_files.iter().map(|(path, content)| (in_snapshot(path), *content)));
         }
         files
     }
 
     /// Records the outcome of creating a file, and passes it through.
-    pub(super) fn learn(
+    pub(super) fn record_creation(
         &mut self,
         file: (String, Content),
-        done: Result<(), ClientError>,
+        result: Result<(), ClientError>,
     ) -> Result<(), ClientError> {
-        match done {
+        match result {
             Ok(()) => self.files.push(file),
             Err(_) => self.unwanted.push(file.0),
         }
-        done
+        result
     }
 
     pub(super) async fn snapshot(&mut self, client: &Cluster) -> Result<(), ClientError> {
-        let name = format!("s{}", self.name());
-        let done = client.create_snapshot(self.home, &name).await;
-        match done {
+        let name = format!("s{}", self.next_number());
+        let result = client.create_snapshot(self.home, &name).await;
+        match result {
             Ok(()) => self.snapshots.push((name, self.files.clone())),
             Err(_) => self.unwanted_snapshots.push(name),
         }
-        done
+        result
     }
 
     pub(super) fn discard_snapshots(&mut self) {
@@ -70,16 +71,16 @@ impl TrackedFiles {
     /// Deletes the unwanted snapshots and then the unwanted files, ignoring those that do not exist. After an
     /// error, the rest stay queued.
     pub(super) async fn delete_unwanted(&mut self, client: &Cluster) -> Result<(), ClientError> {
-        let or_gone = |done: Result<(), ClientError>| match done {
+        let ignore_missing = |result: Result<(), ClientError>| match result {
             Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
-            done => done,
+            result => result,
         };
         while let Some(name) = self.unwanted_snapshots.last() {
-            or_gone(client.delete_snapshot(self.home, name).await)?;
+            ignore_missing(client.delete_snapshot(self.home, name).await)?;
             self.unwanted_snapshots.pop();
         }
         while let Some(path) = self.unwanted.last() {
-            or_gone(client.remove_file(path).await)?;
+            ignore_missing(client.remove_file(path).await)?;
             self.unwanted.pop();
         }
         Ok(())

@@ -88,13 +88,13 @@ pub(in crate::chaos) type FileWorkload = Team<(User, OperationStats)>;
 impl FileWorkload {
     /// Starts the users of a round.
     pub(in crate::chaos) fn start(round: &Round<'_>) -> FileWorkload {
-        let mut crowd = Team::new();
+        let mut team = Team::new();
         let (first, end) = (round.number * USERS, (round.number + 1) * USERS);
         for number in first..end {
             let steps = steps(&mut round.rng(&format!("user{number}")), round.habits, number, end);
-            crowd.send(round, |worker| run_user(worker, number, steps));
+            team.spawn_worker(round, |worker| run_user(worker, number, steps));
         }
-        crowd
+        team
     }
 
     /// Stops the users after their current operations, and drops their clients so that no more requests are
@@ -103,21 +103,21 @@ impl FileWorkload {
         mut self,
         violations: &Violations,
     ) -> (Vec<User>, OperationStats) {
-        let mut figures = OperationStats::default();
+        let mut stats = OperationStats::default();
         let mut users = Vec::new();
-        for (user, told) in self.stop(violations).await {
+        for (user, user_stats) in self.stop(violations).await {
             users.push(user);
-            figures.add(told);
+            stats.add(user_stats);
         }
         users.sort_by_key(|user| user.number);
-        (users, figures)
+        (users, stats)
     }
 }
 
 async fn run_user(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User, OperationStats) {
     let mut user = User { number, model: Model::default() };
-    let mut figures = OperationStats::default();
-    let mut client = client(&worker.entry);
+    let mut stats = OperationStats::default();
+    let mut client = client(&worker.access);
     for step in steps {
         if !worker.should_continue(step.pause_ms).await {
             break;
@@ -126,18 +126,19 @@ async fn run_user(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User,
         if operation.is_change() && user.model.is_at_pending_limit() {
             continue;
         }
-        let outcome = worker.attempt(&mut client, &operation).await.unwrap_or_else(|| cut_short(&operation));
-        figures.count(&outcome);
+        let outcome =
+            worker.attempt(&mut client, &operation).await.unwrap_or_else(|| interrupted_outcome(&operation));
+        stats.count(&outcome);
         if let Err(text) = user.model.learn(&operation, &outcome) {
             let checker = if matches!(outcome, Outcome::Broken(_)) { "no-wrong-bytes" } else { "namespace" };
             worker.violations.add(checker, text);
         }
     }
-    (user, figures)
+    (user, stats)
 }
 
 /// Returns the outcome of an operation during which the client died.
-fn cut_short(operation: &Operation) -> Outcome {
+fn interrupted_outcome(operation: &Operation) -> Outcome {
     if operation.is_change() {
         Outcome::Unknown(ClientError::Closed)
     } else {

@@ -17,8 +17,8 @@ use workload::perform::perform;
 use workload::violation::Violations;
 
 use super::team::{Round, Team, Worker};
-use crate::chaos::check::{self, Checked};
-use crate::chaos::cluster::{Processes, client};
+use crate::chaos::check::{self, CheckStats};
+use crate::chaos::cluster::{ChaosCluster, client};
 use crate::chaos::deadline::Deadline;
 
 /// Number of appending users.
@@ -31,29 +31,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Statistics of the append workload.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::chaos) struct Records {
+pub(in crate::chaos) struct AppendStats {
     /// Records whose offsets were returned to the writer.
     pub(in crate::chaos) acknowledged: u64,
     /// Records with an unknown outcome, which may be present at most once.
-    pub(in crate::chaos) doubtful: u64,
+    pub(in crate::chaos) unknown: u64,
     /// Bytes that followers read.
     pub(in crate::chaos) followed_bytes: u64,
     /// Records found in the files afterwards, summed over all checks.
     pub(in crate::chaos) found: u64,
 }
 
-impl Records {
+impl AppendStats {
     fn count(&mut self, outcome: &Outcome) {
         if let Outcome::Appended(offsets) | Outcome::AppendedExclusively(_, offsets) = outcome {
-            let placed = offsets.iter().flatten().count();
-            self.acknowledged += placed as u64;
-            self.doubtful += (offsets.len() - placed) as u64;
+            let acknowledged = offsets.iter().flatten().count();
+            self.acknowledged += acknowledged as u64;
+            self.unknown += (offsets.len() - acknowledged) as u64;
         }
     }
 
-    pub(in crate::chaos) fn add(&mut self, other: Records) {
+    pub(in crate::chaos) fn add(&mut self, other: AppendStats) {
         self.acknowledged += other.acknowledged;
-        self.doubtful += other.doubtful;
+        self.unknown += other.unknown;
         self.followed_bytes += other.followed_bytes;
         self.found += other.found;
     }
@@ -61,7 +61,7 @@ impl Records {
 
 /// The running append workload.
 pub(in crate::chaos) struct Writers {
-    team: Team<Records>,
+    team: Team<AppendStats>,
     followers: JoinSet<()>,
     logs: Logs,
 }
@@ -69,7 +69,9 @@ pub(in crate::chaos) struct Writers {
 impl Writers {
     /// Starts the writers of a round, and one follower per file.
     pub(in crate::chaos) fn start(round: &Round<'_>) -> Writers {
-        let (mut team, mut followers, ledger) = (Team::new(), JoinSet::new(), Ledger::default());
+        let mut team = Team::new();
+        let mut followers = JoinSet::new();
+        let ledger = Ledger::default();
         let mut paths = BTreeSet::new();
         for writer in 0..WRITERS {
             let rng = &mut round.rng(&format!("writer{writer} of round {}", round.number));
@@ -79,10 +81,11 @@ impl Writers {
                 path.push_str(&format!("-{}", round.number));
                 paths.insert(path.clone());
             }
-            team.send(round, |worker| run_writer(worker, ledger.clone(), steps));
+            team.spawn_worker(round, |worker| run_writer(worker, ledger.clone(), steps));
         }
         for path in paths {
-            let (client, ledger) = (client(&round.entry), ledger.clone());
+            let client = client(&round.access);
+            let ledger = ledger.clone();
             followers.spawn(async move {
                 loop {
                     // If the file does not exist yet or was unreachable for too long, the follower starts
@@ -95,16 +98,16 @@ impl Writers {
         Writers { team, followers, logs: Logs { ledger } }
     }
 
-    /// See [`Team::killers`].
-    pub(in crate::chaos) fn killers(&self) -> &[Arc<Notify>] {
-        &self.team.killers
+    /// See [`Team::kill_switches`].
+    pub(in crate::chaos) fn kill_switches(&self) -> &[Arc<Notify>] {
+        &self.team.kill_switches
     }
 
     /// Stops the writers, and waits until the followers have read all acknowledged records.
-    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (Logs, Records) {
-        let mut records = Records::default();
-        for told in self.team.stop(violations).await {
-            records.add(told);
+    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (Logs, AppendStats) {
+        let mut records = AppendStats::default();
+        for stats in self.team.stop(violations).await {
+            records.add(stats);
         }
         let deadline = Deadline::after(FOLLOW_TIMEOUT);
         while let Some((path, read, end)) = self.logs.ledger.lagging() {
@@ -120,15 +123,15 @@ impl Writers {
     }
 }
 
-async fn run_writer(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
-    let mut records = Records::default();
-    let mut client = client(&worker.entry);
+async fn run_writer(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> AppendStats {
+    let mut records = AppendStats::default();
+    let mut client = client(&worker.access);
     for step in steps {
         if !worker.should_continue(step.pause_ms).await {
             break;
         }
         let operation = step.operation;
-        let min = ledger.begin(&operation);
+        let min_length = ledger.begin(&operation);
         let Some(outcome) = worker.attempt(&mut client, &operation).await else {
             // The ledger already treats the begun operation as possibly applied.
             continue;
@@ -137,7 +140,7 @@ async fn run_writer(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Rec
         if let Outcome::Broken(text) = &outcome {
             worker.violations.add("no-wrong-bytes", text);
         }
-        if let Err(text) = ledger.learn(&operation, &outcome, min) {
+        if let Err(text) = ledger.learn(&operation, &outcome, min_length) {
             worker.violations.add(NAME, text);
         }
     }
@@ -154,29 +157,30 @@ impl Logs {
     /// converged. Also returns the number of records.
     pub(in crate::chaos) async fn check(
         &self,
-        cluster: &Processes,
+        cluster: &ChaosCluster,
         start: Instant,
         violations: &Violations,
-    ) -> (Checked, u64) {
+    ) -> (CheckStats, u64) {
         let client = cluster.client();
-        let (mut files, mut records) = (Vec::new(), 0);
+        let mut files = Vec::new();
+        let mut records = 0;
         for path in self.ledger.paths() {
-            let judged = match read_log(&client, &path).await {
+            let result = match read_log(&client, &path).await {
                 Ok((_, bytes)) => {
-                    let judged = tokio::task::block_in_place(|| self.ledger.judge(&path, &bytes));
+                    let result = tokio::task::block_in_place(|| self.ledger.judge(&path, &bytes));
                     files.push((path, Bytes::from(bytes)));
-                    judged
+                    result
                 }
                 // The file may never have been created.
                 Err(_) if self.ledger.is_blank(&path) => Ok(0),
                 Err(error) => Err(format!("cannot read {path}: {error}")),
             };
-            match judged {
+            match result {
                 Ok(found) => records += found,
                 Err(text) => violations.add(NAME, text),
             }
         }
-        (check::on_disks(cluster, start, &files, violations).await, records)
+        (check::verify_replicas(cluster, start, &files, violations).await, records)
     }
 
     pub(in crate::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {

@@ -4,40 +4,40 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
-use super::super::place::{Entry, Place};
-use super::super::preserve::OWNER;
-use super::Sync;
+use super::super::location::{Entry, Location};
+use super::super::preserve::OWNER_BITS;
+use super::Synchronizer;
 
-impl Sync<'_> {
+impl Synchronizer<'_> {
     /// Returns the mode to create a directory with.
-    pub(super) fn first_mode(&self, source: &Entry) -> u32 {
-        OWNER | if self.args.preserve { 0 } else { self.mode(source) }
+    pub(super) fn initial_mode(&self, source: &Entry) -> u32 {
+        OWNER_BITS | if self.args.preserve { 0 } else { self.mode(source) }
     }
 
     /// Returns whether this is a directory whose mode keeps its owner from changing its entries.
-    pub(super) fn is_locked(&self, old: &Entry) -> bool {
-        !self.is_root && old.directory && old.mode & OWNER != OWNER
+    pub(super) fn is_read_only(&self, old: &Entry) -> bool {
+        !self.is_root && old.directory && old.mode & OWNER_BITS != OWNER_BITS
     }
 
     /// Returns the mode of an existing directory without the group and other permissions that its final mode lacks.
-    pub(super) fn narrowed(&self, old: &Entry, source: &Entry) -> u32 {
+    pub(super) fn restricted_mode(&self, old: &Entry, source: &Entry) -> u32 {
         old.mode & (self.mode(source) | !0o077)
     }
 
     /// Sets that mode, before anything is copied into the directory.
-    pub(super) async fn narrow(&self, path: &str, old: &Entry, source: &Entry) {
-        let mode = self.narrowed(old, source);
+    pub(super) async fn restrict(&self, path: &str, old: &Entry, source: &Entry) {
+        let mode = self.restricted_mode(old, source);
         if mode != old.mode {
-            self.try_chmod(&self.to.at(path), mode).await;
+            self.try_chmod(&self.to.join(path), mode).await;
         }
     }
 
     /// If this is not permitted, the change that it prepares fails too, and that failure is reported.
-    pub(super) async fn try_chmod(&self, directory: &Place, mode: u32) {
+    pub(super) async fn try_chmod(&self, directory: &Location, mode: u32) {
         match directory {
             _ if self.args.dry_run => {}
-            Place::Local(local) => drop(std::fs::set_permissions(local, Permissions::from_mode(mode))),
-            Place::Stored(path) => drop(self.cluster.chmod(path, mode as u16).await),
+            Location::Local(local) => drop(std::fs::set_permissions(local, Permissions::from_mode(mode))),
+            Location::Remote(path) => drop(self.cluster.chmod(path, mode as u16).await),
         }
     }
 }

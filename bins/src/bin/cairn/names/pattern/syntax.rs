@@ -17,7 +17,8 @@ const CLASSES: [(&str, &str); 9] = [
 
 /// Returns the equivalent pattern, or the reason why there is none.
 pub(super) fn to_glob(pattern: &str) -> Result<String, &'static str> {
-    let (mut glob, mut rest) = (String::new(), pattern.chars());
+    let mut glob = String::new();
+    let mut rest = pattern.chars();
     while let Some(next) = rest.next() {
         match next {
             '\\' => glob.push_str(&glob::Pattern::escape(&rest.next().unwrap_or('\\').to_string())),
@@ -32,7 +33,8 @@ pub(super) fn to_glob(pattern: &str) -> Result<String, &'static str> {
 fn push_set<'a>(glob: &mut String, text: &'a str) -> Result<&'a str, &'static str> {
     let negated = text.strip_prefix(['!', '^']);
     glob.push_str(if negated.is_some() { "[!" } else { "[" });
-    let (start, mut rest) = (glob.len(), negated.unwrap_or(text));
+    let start = glob.len();
+    let mut rest = negated.unwrap_or(text);
     loop {
         if let Some((name, after)) = rest.strip_prefix("[:").and_then(|class| class.split_once(":]")) {
             let (_, ranges) =

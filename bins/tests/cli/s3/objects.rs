@@ -1,0 +1,105 @@
+//! Objects and buckets as files and directories, through several gateways and after crashes.
+
+use rusty_s3::actions::ListParts;
+
+use super::*;
+
+#[test]
+fn objects_are_files_through_any_gateway_and_survive_crashes() {
+    let mut cluster = Daemons::start(3);
+    let (mut one, other) = (cluster.gateway("g1"), cluster.gateway("g2"));
+    let ann = key(&cluster, "ann");
+    let (first_client, second_client) =
+        (bucket_of_ann(&cluster, &one, "photos", &ann), Client::new(&other, "photos", Some(&ann)));
+
+    let bytes = random_bytes(3, 3_000_000);
+    assert_eq!(first_client.put("2026/a b.raw", "", &bytes).0, 200);
+    cluster.assert_has("/photos/2026/a b.raw", &bytes);
+    cluster.put("/photos/file", b"by the other door");
+    assert_eq!(second_client.get("file"), (200, b"by the other door".to_vec()));
+
+    // When two clients create the same lock through different gateways, exactly one succeeds.
+    let only_new = "If-None-Match: *\r\n";
+    let statuses = std::thread::scope(|scope| {
+        let tries = [&first_client, &second_client]
+            .map(|client| scope.spawn(|| client.put("lock", only_new, b"mine").0));
+        tries.map(|attempt| attempt.join().unwrap())
+    });
+    assert!(matches!(statuses, [200, 412] | [412, 200]), "{statuses:?}");
+
+    // Parts uploaded through one gateway are completed through the other, while chunkservers restart.
+    let upload = first_client.begin_upload("big", &[]);
+    let parts = [random_bytes(1, 5 << 20), random_bytes(2, 100)];
+    for number in [2_u16, 1] {
+        first_client.upload_part("big", &upload, number, &parts[usize::from(number) - 1]);
+        cluster.servers[usize::from(number)].restart();
+    }
+    let listed = second_client
+        .send_signed(second_client.bucket.list_parts(Some(&ann), "big", &upload), &[], b"")
+        .text();
+    let listed = ListParts::parse_response(&listed).unwrap().parts;
+    let etags: Vec<_> = listed.iter().map(|part| &*part.etag).collect();
+    let completed = second_client.complete("big", &upload, &etags, &[]);
+    assert_eq!(completed.status, 200, "{}", completed.text());
+    assert!(second_client.get("big") == (200, parts.concat()), "the object differs");
+
+    // A partial upload leaves no object, whether the client or the gateway dies.
+    let half = first_client.bucket.put_object(Some(&ann), "half");
+    drop(send(&first_client.address, &half, "Content-Length: 5000000\r\n", &bytes));
+    let _half = send(&first_client.address, &half, "Content-Length: 5000000\r\n", &bytes);
+    one.kill();
+    assert_eq!(second_client.get("half").0, 404);
+    assert_eq!(cluster.cairn(&["ls", "/photos"]).ok(), "2026/\nbig\nfile\nlock\n");
+    one.start();
+    assert_eq!(Client::new(&one, "photos", Some(&ann)).get("lock"), (200, b"mine".to_vec()));
+}
+
+#[test]
+fn gateway_with_stale_reads_lists_without_a_majority_of_masters() {
+    let mut cluster = Daemons::start(2);
+    let mut others = cluster.add_masters();
+    let (gateway, ann) = (cluster.gateway_with("gateway", &["--stale", "5s"]), key(&cluster, "ann"));
+    let client = new_bucket(&gateway, "photos", &ann);
+    assert_eq!(client.put("may", "", b"roses").0, 200);
+    assert_eq!(client.get("may"), (200, b"roses".to_vec()), "object reads are not stale");
+
+    // The surviving master is needed to commit the next changes, and so learns that the object is committed.
+    cluster.master_daemon.kill();
+    cluster.cairn(&["mkdir", "/later"]).ok();
+    cluster.cairn(&["mkdir", "/last"]).ok();
+    others[0].kill();
+    let head = client.call("HEAD", "/photos/may", &[], b"");
+    assert_eq!((head.status, head.header("content-length")), (200, Some("5")), "{head:?}");
+    let listed = client.call("GET", "/photos?list-type=2", &[], b"");
+    assert!(listed.text().contains("<Key>may</Key>"), "{listed:?}");
+}
+
+#[test]
+fn delete_bucket_removes_only_buckets_without_objects() {
+    let cluster = Daemons::start(2);
+    let (gateway, root) = (cluster.gateway("gateway"), key(&cluster, "root"));
+    let delete = |bucket: &str| {
+        let client = Client::new(&gateway, bucket, Some(&root));
+        client.send_signed(client.bucket.delete_bucket(&root), &[], b"").status
+    };
+    cluster.put("/report", b"no bucket");
+    assert_eq!(delete("report"), 404);
+    assert_eq!(cluster.cairn(&["cat", "/report"]).ok(), "no bucket");
+
+    let diary = new_bucket(&gateway, "diary", &root);
+    let private = || cluster.json(&["stat", "/diary/2026"])["mode"].clone();
+    let remove =
+        |name: &str| diary.send_signed(diary.bucket.delete_object(Some(&root), name), &[], b"").status;
+    assert_eq!(diary.put("2026/may/1", "", b"rain").0, 200);
+    cluster.cairn(&["chmod", "700", "/diary/2026"]).ok();
+    assert_eq!((delete("diary"), remove("2026/may/1")), (409, 204));
+    // The empty directory stays, because its owner made it private for future objects too.
+    assert_eq!(cluster.cairn(&["ls", "/diary/2026"]).ok(), "");
+    assert_eq!((diary.put("2026/june/1", "", b"sun").0, private()), (200, "0700".into()));
+    // A directory that was created as an object is deleted with that object.
+    let put =
+        diary.send_signed(diary.bucket.put_object(Some(&root), "2027/"), &[("x-amz-acl", "private")], b"");
+    assert_eq!((put.status, remove("2027/"), remove("2026/june/1")), (200, 204, 204));
+    assert_eq!(cluster.cairn(&["ls", "/diary"]).ok(), "2026/\n");
+    assert_eq!((delete("diary"), delete("diary")), (204, 404));
+}

@@ -1,0 +1,147 @@
+//! `cairn bench`: checks that every measurement is taken, not how fast it is.
+
+use super::*;
+use crate::mount::may_mount;
+
+/// Runs a benchmark, asserts that it leaves no files, and returns its results.
+fn measured(size: &str, arguments: &[&str]) -> Vec<Value> {
+    let home = tempdir().unwrap();
+    let dir = home.path().join("bench");
+    let mut bench = command(CAIRN, home.path());
+    bench.env("PATH", "/usr/bin:/bin");
+    bench.args(["bench", "--json", "--size", size, "--dir"]).arg(&dir).args(arguments);
+    let report = bench.run_to_end().json().remove(0);
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+    report["figures"].as_array().unwrap().clone()
+}
+
+/// Returns the names of the results that are compared with a baseline.
+fn compared(size: &str, arguments: &[&str]) -> Vec<String> {
+    let figures = measured(size, arguments);
+    let rows = figures.iter().filter(|row| row["ratio"].as_f64() > Some(0.0));
+    rows.map(|row| row["name"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn bench_compares_the_gateway_with_the_client() {
+    let rows = compared("3MiB", &["--s3", "--files", "3"]);
+    assert_eq!(rows.len(), 4, "{rows:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn bench_compares_results_with_baselines_and_leaves_no_files() {
+    let figures = measured(
+        "1MiB",
+        &["--files", "2", "--entries", "10", "--records", "200", "--writes", "40", "--reads", "50"],
+    );
+    for figure in &figures {
+        assert!(figure["value"].as_f64() > Some(0.0), "{figure}");
+        assert!(figure["ceiling"].is_null() || figure["ratio"].as_f64() > Some(0.0), "{figure}");
+    }
+    let small = figures
+        .iter()
+        .filter(|figure| ["writes/s", "records/s", "µs"].contains(&figure["unit"].as_str().unwrap()));
+    assert_eq!(small.filter(|figure| figure["ceiling"].as_f64() > Some(0.0)).count(), 5, "{figures:?}");
+    let row = |name: &str| {
+        figures.iter().find(|figure| figure["name"].as_str().unwrap().starts_with(name)).unwrap()
+    };
+    let disk = row("the disk alone")["value"].as_f64().unwrap();
+    assert!((row("upload, RF 3, sync")["ceiling"].as_f64().unwrap() * 3.0 / disk - 1.0).abs() < 1e-9);
+    let count =
+        |part: &str| figures.iter().filter(|figure| figure["name"].as_str().unwrap().contains(part)).count();
+    assert_eq!(
+        (count("data set"), count("read 4 KiB at random")),
+        (if may_mount() { 4 } else { 2 }, 2),
+        "{figures:?}"
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn bench_ends_each_row_at_its_time_limit() {
+    // Without the limit, each of these amounts would take hours.
+    let all = "4000000000";
+    let amounts = ["--files", all, "--entries", all, "--reads", all, "--writes", all, "--records", "0"];
+    let figures = measured("100TiB", &[&amounts[..], &["--row-seconds", "0.05"]].concat());
+    assert!(
+        figures.len() >= 15 && figures.iter().all(|row| row["value"].as_f64() > Some(0.0)),
+        "{figures:?}"
+    );
+}
+
+#[test]
+fn bench_prints_a_row_and_its_progress_before_it_ends() {
+    let home = tempdir().unwrap();
+    let mut bench = command(CAIRN, home.path());
+    // The row after the large files never ends.
+    bench
+        .args(["bench", "--size", "1MiB", "--row-seconds", "0", "--reads", "4000000000", "--dir"])
+        .arg(home.path());
+    let mut bench = KillOnDrop(bench.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let (mut rows, mut steps) = (lines(bench.0.stdout.take()), lines(bench.0.stderr.take()));
+    assert!(rows.any(|line| line.starts_with("hot read, sync")));
+    assert!(steps.any(|line| line.contains("read 4 KiB at random places")));
+    // Unlike a kill, this lets it stop its daemons.
+    rustix::process::kill_process(rustix::process::Pid::from_child(&bench.0), rustix::process::Signal::TERM)
+        .unwrap();
+    bench.0.wait().unwrap();
+}
+
+#[test]
+fn bench_measures_master_memory_per_file() {
+    for packed in [&[][..], &["--packed"]] {
+        let home = tempdir().unwrap();
+        let mut bench = command(CAIRN, home.path());
+        bench.env("TMPDIR", home.path()).args(["bench", "metadata", "--files", "1000"]).args(packed);
+        // The rest of the benchmark takes a minute, so stop at this line.
+        let mut bench = KillOnDrop(bench.stdout(Stdio::piped()).spawn().unwrap());
+        let mut output = lines(bench.0.stdout.take());
+        assert!(output.any(|line| line.contains("bytes of memory per file")), "{packed:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn bench_compares_a_mount_with_the_library_or_another_directory() {
+    if !may_mount() {
+        return;
+    }
+    // Skip the tree benchmarks: `initdb` alone creates a thousand files.
+    let few = ["--mount", "--files", "0", "--entries", "20"];
+    let other = tempdir().unwrap();
+    for beside in [&[][..], &["--beside", other.path().to_str().unwrap()]] {
+        let rows = compared("1MiB", &[&few, beside].concat());
+        assert_eq!(rows.len(), 3, "{rows:?}");
+    }
+    assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn bench_compares_a_secure_cluster_with_an_insecure_one() {
+    let rows = compared("1MiB", &["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
+    let mounted = rows.iter().filter(|name| name.starts_with("mounted: ")).count();
+    assert_eq!((rows.len() - mounted, mounted), (8, if may_mount() { 3 } else { 0 }), "{rows:?}");
+}
+
+#[test]
+fn benchmark_compares_a_users_degraded_read_with_roots() {
+    let home = tempdir().unwrap();
+    let mut bench = command(CAIRN, home.path());
+    bench.env("TMPDIR", home.path()).args(["bench", "degraded", "--json", "--size", "1MiB"]);
+    let report = bench.run_to_end().json().remove(0);
+    assert!(report["figures"][0]["ratio"].as_f64() > Some(0.0), "{report}");
+}
+
+#[test]
+fn cold_benchmark_measures_encoding_reads_and_repair() {
+    let home = tempdir().unwrap();
+    let mut bench = command(CAIRN, home.path());
+    bench.env("TMPDIR", home.path()).args(["bench", "cold", "--json", "--size", "1MiB"]);
+    let report = bench.run_to_end().json().remove(0);
+    let figures = report["figures"].as_array().unwrap();
+    let is_measured = |figure: &Value| figure["ratio"].as_f64() > Some(0.0);
+    assert!(figures.len() >= 5 && figures.iter().all(is_measured), "{report}");
+}
