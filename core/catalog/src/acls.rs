@@ -8,7 +8,7 @@ use super::apply::Plan;
 use super::names::node::{Kind, Node};
 use super::names::permission;
 use cairn_core_types::access::acl::Acl;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileKind, Identity, MasterReply, NodeAcls};
 use cairn_core_types::time::UnixMs;
@@ -54,7 +54,7 @@ impl Catalog {
             .ok_or_else(missing)?;
         let name = || self.name_for(identity, file);
         if !self.namespace.owns(identity, &node) {
-            return Err(permission::denied(&name(), "ownership"));
+            return Err(MasterError::denied(name(), Denial::Ownership));
         }
         if matches!(node.kind, Kind::Special(FileKind::Link, _)) {
             return Err(MasterError::InvalidArgument(format!(

@@ -14,7 +14,7 @@ use super::names::trash::{Deleted, NEVER};
 use crate::command::Change;
 use cairn_core_types::access::acl::NodeKind;
 use cairn_core_types::config::MAX_PATH_BYTES;
-use cairn_core_types::error::{MasterError, Reason};
+use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::{FileId, TrashId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply};
@@ -192,7 +192,7 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         let new_owner = owner.is_some_and(|owner| owner != self.namespace.names.text(node.owner));
         if new_owner && !permission::is_root(identity) {
-            return Err(permission::denied(path, "root, to give it to another user"));
+            return Err(MasterError::denied(path, Denial::ChangeOwner));
         }
         let own_group = |group| identity.groups.iter().any(|own| own == group);
         let is_posix = self.rules.level >= levels::SAFETY;
@@ -200,13 +200,9 @@ impl Catalog {
         if group.is_some_and(|group| !own_group(group) && !is_unchanged(group))
             && !permission::is_root(identity)
         {
-            // Mounts return EPERM if the text mentions ownership. Stored rejections of earlier levels must not change.
-            let needs = if is_posix {
-                "ownership and membership of the new group"
-            } else {
-                "membership of the new group"
-            };
-            return Err(permission::denied(path, needs));
+            // Stored rejections of earlier levels must not change.
+            let denial = if is_posix { Denial::ChangeGroup } else { Denial::ChangeGroupBeforeLevel7 };
+            return Err(MasterError::denied(path, denial));
         }
         Ok(())
     }
@@ -227,7 +223,7 @@ impl Catalog {
         if self.namespace.owns(identity, node) {
             return Ok(());
         }
-        Err(permission::denied(path, "ownership"))
+        Err(MasterError::denied(path, Denial::Ownership))
     }
 
     pub(super) fn commit_attributes(&mut self, plan: &NewAttributes<'_>, at: UnixMs) {
@@ -405,7 +401,7 @@ impl Catalog {
         // An entry that is already being freed needs no permission.
         for (id, deleted) in there.filter(|(_, deleted)| deleted.reclaiming.is_none()) {
             if !self.may_restore(identity, deleted) {
-                return Err(permission::denied(&id.to_string(), "to be who deleted it, or its owner"));
+                return Err(MasterError::denied(id.to_string(), Denial::ForeignTrashEntry));
             }
         }
         Ok(Plan::Purge(entries))
@@ -428,7 +424,7 @@ impl Catalog {
             }
         };
         if !self.may_restore(identity, deleted) {
-            return Err(permission::denied(&entry.to_string(), "to be who deleted it, or its owner"));
+            return Err(MasterError::denied(entry.to_string(), Denial::ForeignTrashEntry));
         }
         let to = Path::parse(to.unwrap_or(&deleted.path))?;
         let place = self.namespace.place(identity, &to)?;

@@ -8,7 +8,7 @@ use super::apply::Plan;
 use super::files::chunks::OpenChunk;
 use super::names::permission;
 use super::{Catalog, Event};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::ServerId;
 use cairn_core_types::message::Identity;
 use cairn_core_types::reached;
@@ -33,7 +33,7 @@ impl Catalog {
         draining: bool,
     ) -> Result<Plan<'a>, MasterError> {
         if !permission::is_root(identity) {
-            return Err(permission::denied(&server.to_string(), "root, to take a chunkserver away"));
+            return Err(MasterError::denied(server.to_string(), Denial::Drain));
         }
         Ok(Plan::Drain(server, draining))
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Catalog;
 use super::names::permission;
 use crate::command::Role;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::Address;
 use cairn_core_types::message::{Identity, Lineage, LogPosition};
 use cairn_core_types::time::UnixMs;
@@ -94,7 +94,7 @@ impl Catalog {
         if permission::is_root(identity) {
             return Ok(());
         }
-        Err(permission::denied("the masters", "root, to change which there are"))
+        Err(MasterError::denied("the masters", Denial::ChangeMasters))
     }
 
     /// Checks that a voter remains after `master` is removed.

@@ -17,7 +17,7 @@ use super::names::permission::{self, READ, WRITE};
 use super::names::search_permission::conceal;
 use crate::command::Change;
 use cairn_core_types::access::acl::{NodeKind, SET_ID};
-use cairn_core_types::error::{MasterError, Reason};
+use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::{FileId, TrashId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{
@@ -272,7 +272,7 @@ impl Catalog {
             return Err(missing());
         }
         if node.directory().is_some() {
-            return Err(permission::denied(to, "ownership of something else: a directory has one name"));
+            return Err(MasterError::denied(to, Denial::DirectoryHardLink));
         }
         let max = if self.rules.level >= levels::SAFETY { MAX_NAMES } else { MAX_UNCOUNTED_LINKS };
         if node.link_count.map_or_else(|| self.namespace.names_of(file).count(), |count| count as usize)
@@ -297,9 +297,7 @@ impl Catalog {
         if is_safe || self.namespace.owns(identity, node) {
             return Ok(());
         }
-        // Released mounts return EPERM only if the text contains "owner".
-        let needs = "ownership of the file to link, or read and write permission on a regular file without set-ID bits";
-        Err(permission::denied(to, needs))
+        Err(MasterError::denied(to, Denial::ProtectedHardLink))
     }
 
     pub(super) fn commit_link(
@@ -350,7 +348,7 @@ impl Catalog {
         if is_as_written && !self.namespace.owns(identity, &node) {
             self.require_access_by_id(identity, (id, &node), WRITE)?;
         } else if !self.namespace.owns(identity, &node) {
-            return Err(permission::denied(&self.name_for(identity, id), "ownership"));
+            return Err(MasterError::denied(self.name_for(identity, id), Denial::Ownership));
         }
         let is_chown = owner.is_some() || group.is_some();
         if is_chown {

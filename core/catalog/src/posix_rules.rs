@@ -6,7 +6,7 @@ use super::changes::NewAttributes;
 use super::names::node::{Kind, Node};
 use super::names::permission::{self, STICKY, WRITE};
 use cairn_core_types::access::acl::without_set_id;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{FileKind, Identity};
@@ -56,7 +56,7 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         let is_device = kind == FileKind::BlockDevice || kind == FileKind::CharDevice && target != WHITEOUT;
         if is_device && self.has_posix_rules() && !permission::is_root(identity) {
-            return Err(permission::denied(path, "root, to create a device node"));
+            return Err(MasterError::denied(path, Denial::CreateDevice));
         }
         Ok(())
     }

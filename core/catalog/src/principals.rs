@@ -15,7 +15,7 @@ use super::apply::Plan;
 use super::names::permission::{self, ROOT_USER};
 use super::{Catalog, Event};
 use cairn_core_types::access::{Proof, Role, Sum};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::ServerId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, Invitation, MasterReply, MemberStatus};
@@ -182,7 +182,7 @@ impl Catalog {
         valid_ms: u64,
     ) -> Result<Plan<'a>, MasterError> {
         if !permission::is_root(identity) {
-            return Err(permission::denied("the members", "root, to invite somebody"));
+            return Err(MasterError::denied("the members", Denial::Invite));
         }
         let invalid = |text: String| Err(MasterError::InvalidArgument(text));
         if !(1..=MAX_VALID_MS).contains(&valid_ms) {
@@ -329,7 +329,7 @@ impl Catalog {
         name: &'a str,
     ) -> Result<Plan<'a>, MasterError> {
         if !permission::is_root(identity) {
-            return Err(permission::denied("the members", "root, to revoke one"));
+            return Err(MasterError::denied("the members", Denial::Revoke));
         }
         let invites = |invited: &Invited| invited.used.is_none() && invited.name == name;
         match self.member(name) {

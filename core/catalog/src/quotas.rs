@@ -16,7 +16,7 @@ use super::apply::Plan;
 use super::names::namespace::ROOT;
 use super::names::path::Path;
 use super::names::permission;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Capacity, Identity, QuotaLimits, QuotaStatus, UsageSummary};
 
@@ -74,7 +74,7 @@ impl Catalog {
         merge: bool,
     ) -> Result<Plan<'a>, MasterError> {
         if !permission::is_root(identity) {
-            return Err(permission::denied(path, "root, to change a quota"));
+            return Err(MasterError::denied(path, Denial::SetQuota));
         }
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         node.directory().ok_or_else(|| MasterError::NotADirectory(path.into()))?;

@@ -1,6 +1,7 @@
 //! Error types, one enum per failure domain. Expected failures are typed, tell the user what to do, and keep
 //! their type on the wire.
 
+mod cause;
 mod quota;
 mod reason;
 
@@ -8,6 +9,7 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, ServerId, UploadId};
+pub use cause::{Denial, PathProblem};
 pub use quota::{QuotaResource, QuotaViolation};
 pub use reason::Reason;
 pub use reason::redirect;
@@ -90,7 +92,7 @@ pub enum MasterError {
     Outdated(String),
     /// Another exclusive writer holds the file. With `term` 0: a lock or delegation has expired or is held by
     /// another client.
-    #[error("{path} {}", taken(*.term))]
+    #[error("{path} {}", describe_taken(*.term))]
     Taken {
         /// The path of the file.
         path: String,
@@ -114,7 +116,7 @@ pub enum MasterError {
     Behind(u64),
 }
 
-fn taken(term: u64) -> String {
+fn describe_taken(term: u64) -> String {
     match term {
         0 => "has expired or is held by another client".into(),
         _ => alloc::format!(

@@ -10,7 +10,7 @@ use super::packs::EditFiles;
 use crate::names::node::Node;
 use crate::names::permission;
 use crate::{Catalog, Event};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Edit, Edited, Piece};
 
@@ -27,7 +27,7 @@ impl Catalog {
             return Err(MasterError::Protocol("the edit is not a move".into()));
         };
         if !permission::is_root(plan.identity) {
-            return Err(permission::denied(&id.to_string(), "root"));
+            return Err(MasterError::denied(id.to_string(), Denial::Root));
         }
         let changed = || MasterError::Changed(id.to_string());
         // A file that is being freed must not change.

@@ -18,7 +18,6 @@ use crate::changes::Discard;
 use crate::names::namespace::NOWHERE;
 use crate::names::node::{Kind, Node};
 use crate::names::path::Path;
-use crate::names::permission;
 use crate::names::search_permission::conceal;
 use crate::names::trash::Deleted;
 use crate::quotas::links::LinkBudget;
@@ -26,7 +25,7 @@ use crate::snapshots::moves::SnapshotMoves;
 use crate::times::is_plausible;
 use crate::{Catalog, Event};
 use cairn_core_types::config::MAX_EDITED_EXTENTS;
-use cairn_core_types::error::{MasterError, Reason};
+use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::{Durability, FileId, UploadId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Deletion, Edit, Edited, Identity, MasterReply, Pack, Piece, StorageOptions};
@@ -149,7 +148,7 @@ impl Catalog {
         let node = self.namespace.node(pack).filter(|_| self.packs.contains(&pack));
         let node = node.ok_or(MasterError::UploadGone(UploadId(pack.0)))?;
         if !self.namespace.owns(identity, &node) {
-            return Err(permission::denied(&pack.to_string(), "to be who began the pack"));
+            return Err(MasterError::denied(pack.to_string(), Denial::ForeignPack));
         }
         Ok(node)
     }

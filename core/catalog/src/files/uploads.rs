@@ -18,7 +18,7 @@ use crate::names::path::Path;
 use crate::names::permission;
 use crate::{Catalog, Event};
 use cairn_core_types::config::{CHUNK_UNIT, MAX_CHUNK_BYTES, MAX_REPLICATION, MasterConfig, is_chunk_size};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::{ChunkId, ChunkVersion, UploadId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, Keeping, MasterReply, StorageClass, StorageOptions};
@@ -83,7 +83,7 @@ impl Catalog {
     pub fn writable_upload(&self, identity: &Identity, upload: UploadId) -> Result<&Upload, MasterError> {
         let found = self.upload(upload).ok_or(MasterError::UploadGone(upload))?;
         if found.identity.user != identity.user && !permission::is_root(identity) {
-            return Err(permission::denied(&upload.to_string(), "to be who began the upload"));
+            return Err(MasterError::denied(upload.to_string(), Denial::ForeignUpload));
         }
         Ok(found)
     }

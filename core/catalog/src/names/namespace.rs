@@ -25,7 +25,7 @@ use crate::id_skip::Leap;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_key, take, take_key};
 use cairn_core_types::access::acl::Permissions;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::Identity;
 use cairn_core_types::time::UnixNs;
@@ -427,7 +427,7 @@ impl Namespace {
         let node = self.node(self.file_at(id)).ok_or_else(|| MasterError::NotFound(path.into()))?;
         let sticky = |parent: &Node| parent.mode & STICKY != 0 && !self.owns(identity, parent);
         if self.node(entry.parent).is_some_and(|parent| sticky(&parent)) && !self.owns(identity, &node) {
-            return Err(permission::denied(path, "ownership, since its directory is sticky"));
+            return Err(MasterError::denied(path, Denial::StickyDirectory));
         }
         Ok(())
     }

@@ -1,23 +1,19 @@
 //! Paths: absolute, without empty, `.` or `..` components, bounded in length, and in the escaped form of
 //! [`cairn_core_types::name`].
 
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::Catalog;
 use crate::command::Change;
 use cairn_core_types::config::{MAX_NAME_BYTES, MAX_PATH_BYTES};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{MasterError, PathProblem};
 use cairn_core_types::levels;
 use cairn_core_types::message::{DelegatedChange, Edit};
 use cairn_core_types::name::{is_canonical, is_escaped, unescape};
 
 /// The maximum number of characters of an invalid path that an error quotes.
 const MAX_QUOTED_CHARS: usize = 80;
-
-/// The reason for a control character that is not part of an escape.
-const CONTROL_CHARACTER: &str = "it has a control character";
 
 /// A valid path.
 #[derive(Clone, Debug, Hash)]
@@ -31,15 +27,15 @@ impl<'a> Path<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Path<'a>, MasterError> {
         check_length(text)?;
         let Some(rest) = text.strip_prefix('/') else {
-            return Err(invalid(text, "it must begin with /"));
+            return Err(invalid(text, PathProblem::Relative));
         };
         if rest.is_empty() {
             return Ok(Path { text, parts: Vec::new() });
         }
         let parts: Vec<&str> = rest.split('/').collect();
         for part in &parts {
-            if let Some(reason) = fault(part) {
-                return Err(invalid(text, &reason));
+            if let Some(problem) = problem_of(part) {
+                return Err(invalid(text, problem));
             }
         }
         Ok(Path { text, parts })
@@ -70,7 +66,7 @@ impl<'a> Path<'a> {
 /// Rejects a string that is longer than any valid path, before it is logged.
 pub(crate) fn check_length(text: &str) -> Result<(), MasterError> {
     if text.len() > MAX_PATH_BYTES {
-        return Err(invalid(text, &format!("it is longer than {MAX_PATH_BYTES} bytes")));
+        return Err(invalid(text, PathProblem::PathTooLong));
     }
     Ok(())
 }
@@ -79,7 +75,7 @@ impl Catalog {
     /// Rejects escaped names in a record below [`levels::SAFETY`], as the releases of those levels did.
     pub(crate) fn check_name_level(&self, paths: [&str; 2]) -> Result<(), MasterError> {
         match paths.into_iter().find(|path| self.rules.level < levels::SAFETY && is_escaped(path)) {
-            Some(path) => Err(invalid(path, CONTROL_CHARACTER)),
+            Some(path) => Err(invalid(path, PathProblem::ControlCharacter)),
             None => Ok(()),
         }
     }
@@ -106,34 +102,38 @@ impl Catalog {
                 .collect(),
             _ => change.paths().into(),
         };
-        let reason = "a name must be UTF-8 without control characters until all masters are upgraded";
-        paths.into_iter().find(|path| is_escaped(path)).map_or(Ok(()), |path| Err(invalid(path, reason)))
+        match paths.into_iter().find(|path| is_escaped(path)) {
+            Some(path) => Err(invalid(path, PathProblem::EscapedNameBeforeLevel7)),
+            None => Ok(()),
+        }
     }
 }
 
-fn fault(name: &str) -> Option<String> {
+fn problem_of(name: &str) -> Option<PathProblem> {
     match name {
-        "" => Some("it has an empty component (two slashes in a row or one at the end)".into()),
-        "." | ".." => Some(format!("{name} is not resolved here")),
+        "" => Some(PathProblem::EmptyComponent),
+        "." => Some(PathProblem::Dot),
+        ".." => Some(PathProblem::DotDot),
         _ if name.len() > MAX_NAME_BYTES && unescape(name).len() > MAX_NAME_BYTES => {
-            Some(format!("name is longer than {MAX_NAME_BYTES} bytes"))
+            Some(PathProblem::NameTooLong)
         }
-        _ if !is_canonical(name) => Some(CONTROL_CHARACTER.into()),
+        _ if !is_canonical(name) => Some(PathProblem::ControlCharacter),
         _ => None,
     }
 }
 
-fn invalid(text: &str, reason: &str) -> MasterError {
+fn invalid(text: &str, problem: PathProblem) -> MasterError {
     let mut path: String = text.chars().take(MAX_QUOTED_CHARS).collect();
     if path.len() < text.len() {
         path.push('…');
     }
-    MasterError::InvalidPath { path, reason: reason.into() }
+    MasterError::invalid_path(path, problem)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::format;
     use alloc::string::ToString;
     use proptest::prelude::*;
 

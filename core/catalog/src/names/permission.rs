@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use cairn_core_types::config::MAX_NAME_BYTES;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::message::Identity;
 
 pub(crate) use cairn_core_types::access::acl::{EXECUTE, READ, WRITE};
@@ -35,17 +35,13 @@ pub(crate) fn primary_group(identity: &Identity) -> &str {
 
 /// Returns the error for missing permission bits `needs` on `path`.
 pub(crate) fn lacks(path: &str, needs: u16) -> MasterError {
-    let right = match needs {
-        READ => "read permission",
-        WRITE => "write permission",
-        EXECUTE => "search permission",
-        _ => "write and search permission",
+    let denial = match needs {
+        READ => Denial::Read,
+        WRITE => Denial::Write,
+        EXECUTE => Denial::Search,
+        _ => Denial::WriteAndSearch,
     };
-    denied(path, right)
-}
-
-pub(crate) fn denied(path: &str, needs: &str) -> MasterError {
-    MasterError::PermissionDenied { path: path.into(), needs: needs.into() }
+    MasterError::denied(path, denial)
 }
 
 /// Limits the size of an identity before it is logged.

@@ -15,7 +15,7 @@ use crate::files::file::Extent;
 use crate::names::namespace::ROOT;
 use crate::names::node::Node;
 use crate::names::permission;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{ChunkUser, ChunkUsers, Identity, LivePart, PackKey, PartPlace, UserKind};
 use cairn_core_types::payload::MAX_BATCH;
@@ -113,7 +113,11 @@ impl Finder {
 impl Catalog {
     /// Requires root, for requests that reveal all files.
     pub fn require_root(&self, identity: &Identity) -> Result<(), MasterError> {
-        if permission::is_root(identity) { Ok(()) } else { Err(permission::denied("every file", "root")) }
+        if permission::is_root(identity) {
+            Ok(())
+        } else {
+            Err(MasterError::denied("every file", Denial::Root))
+        }
     }
 
     /// Returns the found extents that compaction can move, omitting chunks that also contain an unmovable

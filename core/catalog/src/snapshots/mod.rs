@@ -33,7 +33,7 @@ use super::names::path::Path;
 use super::names::permission;
 use super::{Catalog, Event};
 use crate::tree::Tree;
-use cairn_core_types::error::{MasterError, Reason};
+use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, Period, PeriodKind, Schedule, ScheduleStatus, SnapshotStatus};
@@ -399,10 +399,7 @@ impl Catalog {
             .owns(identity, &self.namespace.known(*directory))
         {
             true => Ok(*number),
-            false => Err(permission::denied(
-                &self.name_for(identity, *directory),
-                "ownership, to delete its snapshots",
-            )),
+            false => Err(MasterError::denied(self.name_for(identity, *directory), Denial::DeleteSnapshots)),
         };
         Ok(Plan::DeleteWithSnapshots(discard, below.map(own).collect::<Result<_, _>>()?))
     }

@@ -14,7 +14,7 @@ use crate::names::permission;
 use crate::tree::Changed;
 use crate::tree::number;
 use crate::{Catalog, Event};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{Edit, Edited};
 
@@ -35,7 +35,7 @@ impl Catalog {
             return Err(MasterError::Protocol("the edit is not a move".into()));
         };
         if !permission::is_root(plan.identity) {
-            return Err(permission::denied(&id.to_string(), "root"));
+            return Err(MasterError::denied(id.to_string(), Denial::Root));
         }
         let changed = || MasterError::Changed(id.to_string());
         let (names, file_id, number) =

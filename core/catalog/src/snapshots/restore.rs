@@ -21,7 +21,7 @@ use crate::quotas::growth::Growth;
 use crate::tree::number::key;
 use crate::{Catalog, Event};
 use cairn_core_types::config::MAX_PATH_BYTES;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::Identity;
 use cairn_core_types::time::UnixMs;
@@ -68,8 +68,7 @@ impl Restoration<'_> {
     /// Fails unless `is_own`. The error names nothing below the directory, because the caller may not be
     /// allowed to see it.
     fn require(&self, is_own: bool) -> Result<(), MasterError> {
-        let needs = "root, since what belongs to other users would change";
-        if is_own { Ok(()) } else { Err(permission::denied(self.path, needs)) }
+        if is_own { Ok(()) } else { Err(MasterError::denied(self.path, Denial::RestoreForeignFiles)) }
     }
 
     /// Plans to recreate the snapshot's entry `like` in the directory whose path is `above`.

@@ -4,13 +4,14 @@
 //! field, so inside a process the reason is encoded as a fixed ending of the variant's string. The endings are the ones that
 //! released programs parse and released masters send; never change them. The ending of an invalid argument follows every path
 //! in the message, so a file name cannot change the errno. Only this module knows them: the rest of a message may be reworded freely.
+//! Denied permissions and invalid paths are identified by their whole text instead: see [`Denial`] and [`PathProblem`].
 
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use core::fmt::Display;
 
-use super::{ClientError, MasterError};
+use super::{ClientError, Denial, MasterError, PathProblem};
 use crate::id::Address;
 
 /// Why a request failed, in more detail than the error's variant gives.
@@ -113,14 +114,10 @@ impl MasterError {
     /// Returns the typed reason, if the error has one.
     pub fn reason(&self) -> Option<Reason> {
         match self {
-            MasterError::InvalidArgument(text) => split(text).map(|(_, reason, _)| reason),
-            MasterError::InvalidPath { reason, .. } => {
-                reason.contains("longer").then_some(Reason::NameTooLong)
-            }
-            MasterError::PermissionDenied { needs, .. } => {
-                (needs.contains("owner") || needs.starts_with("root")).then_some(Reason::NotOwner)
-            }
-            MasterError::NotFound(what) => what.ends_with(IN_TRASH).then_some(Reason::NotInTrash),
+            MasterError::InvalidArgument(text) => split_ending(text).map(|(_, reason, _)| reason),
+            MasterError::InvalidPath { reason, .. } => PathProblem::reason_of(reason),
+            MasterError::PermissionDenied { needs, .. } => Denial::reason_of(needs),
+            MasterError::NotFound(path) => path.ends_with(IN_TRASH).then_some(Reason::NotInTrash),
             MasterError::NotEnoughServers { .. } => Some(Reason::NotEnoughServers),
             MasterError::Unavailable(text) if text == OUTCOME_UNKNOWN => Some(Reason::OutcomeUnknown),
             MasterError::Unavailable(_) => self.leader().map(|_| Reason::NotLeader),
@@ -153,7 +150,7 @@ impl MasterError {
             (MasterError::PermissionDenied { needs, .. }, Reason::NotOwner, _) => {
                 needs.push_str(" (ownership)")
             }
-            (MasterError::NotFound(what), Reason::NotInTrash, _) => what.push_str(IN_TRASH),
+            (MasterError::NotFound(path), Reason::NotInTrash, _) => path.push_str(IN_TRASH),
             (MasterError::Unavailable(text), Reason::NotLeader, Some(leader)) => *text = redirect(leader),
             (MasterError::Unavailable(text), Reason::OutcomeUnknown, _) => *text = OUTCOME_UNKNOWN.into(),
             _ => {}
@@ -195,7 +192,7 @@ pub fn redirect(leader: impl Display) -> String {
 
 /// Returns the message of an invalid argument as it is shown to users.
 pub(super) fn displayed(text: &str) -> Cow<'_, str> {
-    match split(text) {
+    match split_ending(text) {
         Some((_, Reason::QuotaExceeded, _)) => text.into(),
         Some((detail, _, ending)) => format!("invalid argument: {detail}{ending}").into(),
         None => format!("invalid argument: {text}").into(),
@@ -206,7 +203,7 @@ fn ending(reason: Reason) -> &'static str {
     ENDINGS.iter().find(|entry| entry.0 == reason).map_or("", |entry| entry.1)
 }
 
-fn split(text: &str) -> Option<(&str, Reason, &'static str)> {
+fn split_ending(text: &str) -> Option<(&str, Reason, &'static str)> {
     ENDINGS.iter().find_map(|&(reason, released, shown)| Some((text.strip_suffix(released)?, reason, shown)))
 }
 

@@ -41,7 +41,7 @@ fn directory_id_survives_renames_until_deletion() {
         fixture.refused(renamed("ann", &at(FileId(1), "aside"), &at(site, "x"), false)).contains("itself")
     );
     assert!(fixture.refused(make("ann", &at(file, "x"))).contains("not a directory"));
-    assert!(fixture.refused(make("ann", &at(site, "../x"))).contains("not resolved"));
+    assert!(fixture.refused(make("ann", &at(site, "../x"))).contains("not a valid path"));
 
     let (identity, path) = (caller("ann"), at(site, "g"));
     fixture.ok(Change::Unlink { identity, path, directory: false, keep_ms: None, undelete_ms: DAY });
