@@ -34,7 +34,7 @@ pub enum MasterError {
     #[error("{0}: directory not empty (use -r to delete it with its contents)")]
     NotEmpty(String),
     /// The caller lacks permission for the operation.
-    #[error("{path}: permission denied (needs {needs})")]
+    #[error("{path}: permission denied (needs {})", Denial::displayed(.needs))]
     PermissionDenied {
         /// The path to which access was denied.
         path: String,
@@ -42,7 +42,7 @@ pub enum MasterError {
         needs: String,
     },
     /// The path is invalid.
-    #[error("{path:?} is not a valid path: {reason}")]
+    #[error("{path:?} is not a valid path: {}", PathProblem::displayed(.reason))]
     InvalidPath {
         /// The path as given, truncated to a printable length.
         path: String,

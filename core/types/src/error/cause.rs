@@ -2,13 +2,14 @@
 //!
 //! Those variants are released and hold only a text, which identifies the cause. Never change the text of a row: the catalog
 //! stores rejections, so all releases must derive the same bytes from one log, and released mounts choose the errno from it.
+//! To reword a message, give its row a `displayed` text.
 
 use alloc::string::String;
 
 use super::{MasterError, Reason};
 
 macro_rules! causes {
-    ($(#[$doc:meta])* $name:ident: $($cause:ident => ($reason:expr, $text:literal);)*) => {
+    ($(#[$doc:meta])* $name:ident: $($cause:ident => ($reason:expr, $text:literal) $(displayed $displayed:literal)?;)*) => {
         $(#[$doc])*
         #[doc(hidden)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +39,14 @@ macro_rules! causes {
             pub(super) fn reason_of(text: &str) -> Option<Reason> {
                 Self::from_text(text).map_or_else(|| Self::guess_reason(text), Self::reason)
             }
+
+            /// Returns the wording that users see for the text of an error.
+            pub fn displayed(text: &str) -> &str {
+                match Self::from_text(text) {
+                    $($(Some($name::$cause) => $displayed,)?)*
+                    _ => text,
+                }
+            }
         }
     };
 }
@@ -49,27 +58,39 @@ causes! {
     Write => (None, "write permission");
     Search => (None, "search permission");
     WriteAndSearch => (None, "write and search permission");
-    OpenReadOnlyFile => (None, "the right to write");
+    OpenReadOnlyFile => (None, "the right to write")
+        displayed "write permission";
     Ownership => (Some(Reason::NotOwner), "ownership");
     StickyDirectory => (Some(Reason::NotOwner), "ownership, since its directory is sticky");
     ChangeGroup => (Some(Reason::NotOwner), "ownership and membership of the new group");
     ChangeGroupBeforeLevel7 => (None, "membership of the new group");
-    DirectoryHardLink => (Some(Reason::NotOwner), "ownership of something else: a directory has one name");
+    DirectoryHardLink => (Some(Reason::NotOwner), "ownership of something else: a directory has one name")
+        displayed "a file: a directory cannot have hard links";
     ProtectedHardLink => (Some(Reason::NotOwner), "ownership of the file to link, or read and write permission on a regular file without set-ID bits");
     DeleteSnapshots => (Some(Reason::NotOwner), "ownership, to delete its snapshots");
-    ForeignTrashEntry => (Some(Reason::NotOwner), "to be who deleted it, or its owner");
-    ForeignUpload => (None, "to be who began the upload");
-    ForeignPack => (None, "to be who began the pack");
+    ForeignTrashEntry => (Some(Reason::NotOwner), "to be who deleted it, or its owner")
+        displayed "ownership, or the identity of the user who deleted it";
+    ForeignUpload => (None, "to be who began the upload")
+        displayed "the identity of the user who began the upload";
+    ForeignPack => (None, "to be who began the pack")
+        displayed "the identity of the user who began the pack";
     Root => (Some(Reason::NotOwner), "root");
-    ChangeOwner => (Some(Reason::NotOwner), "root, to give it to another user");
+    ChangeOwner => (Some(Reason::NotOwner), "root, to give it to another user")
+        displayed "root, to change the owner";
     CreateDevice => (Some(Reason::NotOwner), "root, to create a device node");
     SetQuota => (Some(Reason::NotOwner), "root, to change a quota");
-    RestoreForeignFiles => (Some(Reason::NotOwner), "root, since what belongs to other users would change");
-    ListAllPaths => (Some(Reason::NotOwner), "root, since paths of all users are told");
-    Drain => (Some(Reason::NotOwner), "root, to take a chunkserver away");
-    ChangeMasters => (Some(Reason::NotOwner), "root, to change which there are");
-    Invite => (Some(Reason::NotOwner), "root, to invite somebody");
-    Revoke => (Some(Reason::NotOwner), "root, to revoke one");
+    RestoreForeignFiles => (Some(Reason::NotOwner), "root, since what belongs to other users would change")
+        displayed "root, because the restore would change files of other users";
+    ListAllPaths => (Some(Reason::NotOwner), "root, since paths of all users are told")
+        displayed "root, because the response contains the paths of all users";
+    Drain => (Some(Reason::NotOwner), "root, to take a chunkserver away")
+        displayed "root, to drain a chunkserver";
+    ChangeMasters => (Some(Reason::NotOwner), "root, to change which there are")
+        displayed "root, to add or remove a master";
+    Invite => (Some(Reason::NotOwner), "root, to invite somebody")
+        displayed "root, to create an invitation";
+    Revoke => (Some(Reason::NotOwner), "root, to revoke one")
+        displayed "root, to revoke a user or server";
     NoCertificate => (None, "a client certificate, because the cluster is secure; ask its administrator for an invitation, then run `cairn join`");
 }
 
@@ -78,8 +99,10 @@ causes! {
     PathProblem:
     Relative => (None, "it must begin with /");
     EmptyComponent => (None, "it has an empty component (two slashes in a row or one at the end)");
-    Dot => (None, ". is not resolved here");
-    DotDot => (None, ".. is not resolved here");
+    Dot => (None, ". is not resolved here")
+        displayed "it has a . component";
+    DotDot => (None, ".. is not resolved here")
+        displayed "it has a .. component";
     PathTooLong => (Some(Reason::NameTooLong), "it is longer than 4096 bytes");
     NameTooLong => (Some(Reason::NameTooLong), "name is longer than 255 bytes");
     ControlCharacter => (None, "it has a control character");
@@ -115,6 +138,7 @@ impl MasterError {
 #[cfg(test)]
 mod tests {
     use alloc::format;
+    use alloc::string::ToString;
     use alloc::vec::Vec;
 
     use super::*;
@@ -195,5 +219,18 @@ mod tests {
                 assert_eq!(error.reason(), reason_in_released_mount(&error), "{error:?}");
             }
         }
+    }
+
+    #[test]
+    fn users_see_the_displayed_text() {
+        assert_eq!(
+            MasterError::denied("/a", Denial::DirectoryHardLink).to_string(),
+            "/a: permission denied (needs a file: a directory cannot have hard links)"
+        );
+        assert_eq!(
+            MasterError::invalid_path("/a/..", PathProblem::DotDot).to_string(),
+            "\"/a/..\" is not a valid path: it has a .. component"
+        );
+        assert_eq!(Denial::displayed("a text of another release"), "a text of another release");
     }
 }
