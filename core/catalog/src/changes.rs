@@ -52,6 +52,15 @@ impl NewAttributes<'_> {
     }
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct RenameArgs<'a> {
+    pub(super) from: &'a str,
+    pub(super) to: &'a str,
+    pub(super) replace: bool,
+    /// Applies to a replaced node.
+    pub(super) retention: Retention,
+}
+
 /// A node to move. Any file at the destination goes to the trash.
 pub(super) struct Rename<'a> {
     pub(super) node: FileId,
@@ -59,21 +68,41 @@ pub(super) struct Rename<'a> {
     pub(super) replaced: Option<Discard<'a>>,
 }
 
+/// How long a deleted or replaced node stays in the trash.
+#[derive(Clone, Copy)]
+pub(super) struct Retention {
+    duration_ms: u64,
+    /// The entry cannot be restored. It is retained only for clients that have the file open.
+    is_permanent: bool,
+}
+
+impl Retention {
+    pub(super) fn restorable(duration_ms: u64) -> Retention {
+        Retention { duration_ms, is_permanent: false }
+    }
+
+    pub(super) fn while_open(duration_ms: u64) -> Retention {
+        Retention { duration_ms, is_permanent: true }
+    }
+
+    /// Interprets the fields of [`Change::Unlink`] and [`Change::Move`].
+    pub(super) fn of_unlink(keep_ms: Option<u64>, undelete_ms: u64) -> Retention {
+        keep_ms.map_or(Retention::restorable(undelete_ms), Retention::while_open)
+    }
+}
+
 /// A node to move to the trash.
 pub(super) struct Discard<'a> {
     pub(super) node: FileId,
     pub(super) path: String,
     pub(super) by: &'a Identity,
-    pub(super) undelete_ms: u64,
-    /// The entry cannot be restored. It is retained for `undelete_ms` only for clients that have the file
-    /// open.
-    pub(super) is_permanent: bool,
+    pub(super) retention: Retention,
 }
 
 impl<'a> Discard<'a> {
     /// Returns a plan for a restorable trash entry.
     pub(super) fn new(node: FileId, path: &str, by: &'a Identity, undelete_ms: u64) -> Self {
-        Discard { node, path: path.into(), by, undelete_ms, is_permanent: false }
+        Discard { node, path: path.into(), by, retention: Retention::restorable(undelete_ms) }
     }
 }
 
@@ -118,7 +147,7 @@ impl Catalog {
             let kind = Kind::Directory(Directory::default());
             let mut attributes = self.new_attributes(plan.identity, parent, plan.mode, NodeKind::Directory);
             attributes.mode |= if last { 0 } else { OWNER_WRITE_EXECUTE };
-            parent = self.namespace.create(parent, Arc::from(*name), attributes, kind, at);
+            parent = self.namespace.create(Place::vacant(parent, Arc::from(*name)), attributes, kind, at);
         }
     }
 
@@ -177,9 +206,9 @@ impl Catalog {
         group: Option<&'a str>,
     ) -> Result<Plan<'a>, MasterError> {
         let (id, node) = self.find_owned(identity, path)?;
-        self.check_new_owner(identity, &node, (owner, group), path)?;
-        let mode = self.mode_after_chown(identity, &node);
-        Ok(Plan::Attributes(NewAttributes { mode, owner, group, ..NewAttributes::of(id) }))
+        let plan = NewAttributes { owner, group, ..NewAttributes::of(id) };
+        self.check_new_owner(identity, &node, &plan, path)?;
+        Ok(Plan::Attributes(NewAttributes { mode: self.mode_after_chown(identity, &node), ..plan }))
     }
 
     /// Checks that `identity`, the owner of `node`, may assign the new owner and group.
@@ -187,9 +216,10 @@ impl Catalog {
         &self,
         identity: &Identity,
         node: &Node,
-        (owner, group): (Option<&str>, Option<&str>),
+        new: &NewAttributes<'_>,
         path: &str,
     ) -> Result<(), MasterError> {
+        let NewAttributes { owner, group, .. } = *new;
         let new_owner = owner.is_some_and(|owner| owner != self.namespace.names.text(node.owner));
         if new_owner && !permission::is_root(identity) {
             return Err(MasterError::denied(path, Denial::ChangeOwner));
@@ -234,18 +264,16 @@ impl Catalog {
         node.group = group.unwrap_or(node.group);
         node.mode = plan.mode.unwrap_or(node.mode);
         node.modified = plan.modified.unwrap_or(node.modified);
-        node.changed = Some(self.namespace.clock.time(at)).filter(|_| self.supports_mounts());
+        node.changed = if self.supports_mounts() { Some(self.namespace.clock.time(at)) } else { None };
         self.namespace.put(plan.node, &node);
     }
 
     pub(super) fn prepare_rename<'a>(
         &self,
         identity: &'a Identity,
-        from: &str,
-        to: &str,
-        replace: bool,
-        undelete_ms: u64,
+        args: RenameArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
+        let RenameArgs { from, to, replace, retention } = args;
         let (from, to) = (Path::parse(from)?, Path::parse(to)?);
         let (node, source) = self.removable(identity, &from)?;
         if to.parts() == from.parts() {
@@ -269,7 +297,7 @@ impl Catalog {
                 return Err(MasterError::NotADirectory(to.text().into()));
             }
             self.namespace.check_sticky_bit(identity, existing, to.text())?;
-            replaced = Some(Discard::new(existing, to.text(), identity, undelete_ms));
+            replaced = Some(Discard { node: existing, path: to.text().into(), by: identity, retention });
         }
         Ok(Plan::Rename(Rename { node, to: place, replaced }))
     }
@@ -338,27 +366,26 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let path = Path::parse(path)?;
         let (id, node) = self.removable(identity, &path)?;
-        self.check_without_snapshots(identity, (id, &node), path.text())?;
-        self.plan_discard(identity, (id, &node), &path, recursive, undelete_ms).map(Plan::Delete)
+        self.check_without_snapshots(identity, id, &node, path.text())?;
+        self.check_entries_removable(identity, id, path.text(), recursive)?;
+        Ok(Plan::Delete(Discard::new(id, path.text(), identity, undelete_ms)))
     }
 
-    /// Plans the deletion of a [removable](Catalog::removable) node, checking that everything below it may be
-    /// deleted too.
-    pub(super) fn plan_discard<'a>(
+    /// Checks that everything below a [removable](Catalog::removable) node may be deleted with it.
+    pub(super) fn check_entries_removable(
         &self,
-        identity: &'a Identity,
-        (id, node): (FileId, &Node),
-        path: &Path<'_>,
+        identity: &Identity,
+        id: FileId,
+        path: &str,
         recursive: bool,
-        undelete_ms: u64,
-    ) -> Result<Discard<'a>, MasterError> {
-        if node.directory().is_some_and(|directory| directory.entries > 0) {
-            if !recursive {
-                return Err(MasterError::NotEmpty(path.text().into()));
-            }
-            self.namespace.require_emptiable(identity, id, path.text())?;
+    ) -> Result<(), MasterError> {
+        if self.namespace.known(id).directory().is_none_or(|directory| directory.entries == 0) {
+            return Ok(());
         }
-        Ok(Discard::new(id, path.text(), identity, undelete_ms))
+        if !recursive {
+            return Err(MasterError::NotEmpty(path.into()));
+        }
+        self.namespace.require_emptiable(identity, id, path)
     }
 
     /// Detaches a file or a whole tree in one step and lists it in the trash.
@@ -366,17 +393,17 @@ impl Catalog {
         self.update_floor_on_unlink(&plan.by.user, plan.node);
         self.namespace.detach(plan.node, at);
         let node = self.namespace.known(plan.node);
-        let mut undelete_ms = plan.undelete_ms;
+        let mut undelete_ms = plan.retention.duration_ms;
         if let Kind::Name(file) = node.kind {
             self.namespace.touch(file, at);
             // Other names keep the file alive, and every access by id would have to skip the deleted ones.
-            if plan.is_permanent && self.namespace.known(file).link_count > Some(0) {
+            if plan.retention.is_permanent && self.namespace.known(file).link_count > Some(0) {
                 undelete_ms = 0;
             }
-        } else if plan.is_permanent && self.namespace.clock.has_posix_ctime {
+        } else if plan.retention.is_permanent && self.namespace.clock.has_posix_ctime {
             self.namespace.touch(plan.node, at);
         }
-        let (owner, bytes) = (node.owner, node.weight().bytes);
+
         let since = self.trash.time(at);
         self.trash.insert(Deleted {
             node: plan.node,
@@ -385,9 +412,9 @@ impl Catalog {
             since,
             expires: UnixMs(since.0.saturating_add(undelete_ms).min(NEVER.0 - 1)),
             by: self.namespace.names.intern(&plan.by.user),
-            owner,
-            bytes,
-            is_purged: plan.is_permanent,
+            owner: node.owner,
+            bytes: node.weight().bytes,
+            is_purged: plan.retention.is_permanent,
             reclaiming: None,
         })
     }
@@ -456,7 +483,8 @@ impl Catalog {
         if self.rules.level < levels::DURABILITY {
             return;
         }
-        let (mut nodes, mut next) = (Vec::from([top]), 0);
+        let mut nodes = Vec::from([top]);
+        let mut next = 0;
         while let Some(&node) = nodes.get(next) {
             let room = MAX_TOUCHED_NODES - nodes.len();
             nodes.extend(self.namespace.named_entries(node, "").take(room).map(|(_, entry)| entry));

@@ -101,8 +101,10 @@ pub fn membership_change(op: u8, payload: &[u8]) -> Option<MembershipChange> {
 
 /// Returns the master and the address in a record, if it is a [`Change::SeatMaster`].
 pub fn master_address(op: u8, payload: &[u8]) -> Option<(u64, Address)> {
-    let command = MEMBERSHIP_OPS.contains(&op).then(|| Command::decode(op, payload).ok())??;
-    match command.change {
+    if !MEMBERSHIP_OPS.contains(&op) {
+        return None;
+    }
+    match Command::decode(op, payload).ok()?.change {
         Change::SeatMaster { master, address, .. } => Some((master, address)),
         _ => None,
     }
@@ -118,7 +120,10 @@ pub fn begun(op: u8, payload: &[u8]) -> Option<UnixMs> {
 /// Returns the chunkserver in a record, if it is a [`Change::SetServer`].
 pub fn registered_server(op: u8, payload: &[u8]) -> Option<cairn_core_types::id::ServerId> {
     const SET_SERVER: u8 = 23;
-    match (op == SET_SERVER).then(|| Command::decode(op, payload).ok())??.change {
+    if op != SET_SERVER {
+        return None;
+    }
+    match Command::decode(op, payload).ok()?.change {
         Change::SetServer { server, .. } => Some(server),
         _ => None,
     }

@@ -206,7 +206,7 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         self.pack_of(identity, holder)?;
         let is_own = self.delegations.holders.get(&holder).is_some_and(|holder| holder.client == client);
-        is_own.then_some(()).ok_or(MasterError::UploadGone(UploadId(holder.0)))
+        if is_own { Ok(()) } else { Err(MasterError::UploadGone(UploadId(holder.0))) }
     }
 
     pub(super) fn prepare_steps<'a>(&self, plan: Steps<'a>) -> Result<Plan<'a>, MasterError> {
@@ -243,7 +243,8 @@ impl Catalog {
                 MasterReply::Status(status)
                     if self.may_hold(plan) && self.may_delegate_under_rules(plan, status.node, &[]) =>
                 {
-                    self.delegate(plan, host, status, at, events)
+                    let holder = self.ensure_holder(plan, host, at, events);
+                    self.delegate(plan, holder, status, at)
                 }
                 // The directory stays as an ordinary, undelegated one.
                 made => made,
@@ -252,7 +253,8 @@ impl Catalog {
         if let [Step { change: DelegatedChange::BorrowTree { directory, host }, .. }] = plan.steps {
             let status =
                 self.stat(plan.identity, &numbered(*directory)).expect("the plan has found the directory");
-            return self.delegate(plan, host, status, at, events);
+            let holder = self.ensure_holder(plan, host, at, events);
+            return self.delegate(plan, holder, status, at);
         }
         let done = self.delegations.holders.get(&plan.holder).map_or(0, |holder| holder.done);
         let mut new = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
@@ -274,30 +276,34 @@ impl Catalog {
                 || self.check_holder((plan.identity, plan.client), plan.holder).is_ok())
     }
 
-    fn delegate(
-        &mut self,
-        plan: Steps<'_>,
-        host: &str,
-        status: FileStatus,
-        at: UnixMs,
-        events: &mut Vec<Event>,
-    ) -> MasterReply {
-        let mut holder = plan.holder;
-        if holder == FileId(0) {
-            let options = StorageOptions { durability: Durability::Sync, ..plan.options };
-            holder = self.begin_pack(plan.identity, options, at, events);
-            let new = Holder { client: plan.client, host: host.into(), done: 0, numbers: Vec::new() };
-            self.delegations.holders.insert(holder, new);
+    /// Returns the caller's holder, which is created with its first delegation.
+    fn ensure_holder(&mut self, plan: Steps<'_>, host: &str, at: UnixMs, events: &mut Vec<Event>) -> FileId {
+        if plan.holder != FileId(0) {
+            return plan.holder;
         }
+        let options = StorageOptions { durability: Durability::Sync, ..plan.options };
+        let pack = self.begin_pack(plan.identity, options, at, events);
+        let holder = Holder { client: plan.client, host: host.into(), done: 0, numbers: Vec::new() };
+        self.delegations.holders.insert(pack, holder);
+        pack
+    }
+
+    fn delegate(&mut self, plan: Steps<'_>, holder: FileId, status: FileStatus, at: UnixMs) -> MasterReply {
         self.delegations.delegated.insert(status.node, holder);
         let path = self.path_of(status.node).unwrap_or_default();
-        let (options, room) =
-            (self.options_in(status.node, plan.options), MAX_PATH_BYTES.saturating_sub(path.len()) as u32);
-        let (user, group) = (plan.identity.user.clone(), permission::primary_group(plan.identity).into());
-        let (node, below) = (self.namespace.known(status.node), self.tree(plan.identity, status.node));
-        let (parent, name, below) = (node.parent, String::from(&*node.name), below.unwrap_or_default());
-        let loan = Delegation { holder, status, group, options, room, user, parent, name, below };
-        MasterReply::Changed(Box::new(Changed { loan: Some(loan), ..self.progress(holder, 0, at) }))
+        let node = self.namespace.known(status.node);
+        let delegation = Delegation {
+            holder,
+            group: permission::primary_group(plan.identity).into(),
+            options: self.options_in(status.node, plan.options),
+            room: MAX_PATH_BYTES.saturating_sub(path.len()) as u32,
+            user: plan.identity.user.clone(),
+            parent: node.parent,
+            name: String::from(&*node.name),
+            below: self.tree(plan.identity, status.node).unwrap_or_default(),
+            status,
+        };
+        MasterReply::Changed(Box::new(Changed { loan: Some(delegation), ..self.progress(holder, 0, at) }))
     }
 
     /// Returns a holder's progress, after topping up its reserved ids to at least `wanted`.

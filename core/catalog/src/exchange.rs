@@ -21,8 +21,9 @@ impl Catalog {
         self.change_by_path(identity, first, |first| {
             self.change_by_path(identity, second, |second| {
                 let (first, second) = (Path::parse(first)?, Path::parse(second)?);
-                let (a, b) = (self.removable(identity, &first)?, self.removable(identity, &second)?);
-                if self.namespace.file_at(a.0) == self.namespace.file_at(b.0) {
+                let (first_id, first_node) = self.removable(identity, &first)?;
+                let (second_id, second_node) = self.removable(identity, &second)?;
+                if self.namespace.file_at(first_id) == self.namespace.file_at(second_id) {
                     return Ok(Plan::Answered(MasterReply::Done));
                 }
                 if first.is_within(&second) || second.is_within(&first) {
@@ -30,14 +31,14 @@ impl Catalog {
                         "a directory can't be moved into itself".into(),
                     ));
                 }
-                self.check_new_parent(identity, &a.1, b.1.parent, first.text())?;
-                self.check_new_parent(identity, &b.1, a.1.parent, second.text())?;
+                self.check_new_parent(identity, &first_node, second_node.parent, first.text())?;
+                self.check_new_parent(identity, &second_node, first_node.parent, second.text())?;
                 let rename = |node: FileId, other: &Node| Rename {
                     node,
-                    to: Place { parent: other.parent, name: other.name.clone(), existing: None },
+                    to: Place::vacant(other.parent, other.name.clone()),
                     replaced: None,
                 };
-                Ok(Plan::Exchange([rename(a.0, &b.1), rename(b.0, &a.1)]))
+                Ok(Plan::Exchange([rename(first_id, &second_node), rename(second_id, &first_node)]))
             })
         })
     }
@@ -53,7 +54,9 @@ impl Catalog {
             self.namespace.attach(node, to.parent, to.name, at);
             let file = self.namespace.file_at(node);
             self.namespace.touch(file, at);
-            events.extend(self.has_classes().then_some(Event::ClassSet(file)));
+            if self.has_classes() {
+                events.push(Event::ClassSet(file));
+            }
         }
     }
 }

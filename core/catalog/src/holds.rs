@@ -101,7 +101,7 @@ impl Catalog {
         self.check_ancestors(identity, file).ok()?;
         // The owner could change the mode, and a program may read a file that it has created with mode 0.
         let may_read = self.namespace.owns(identity, &node)
-            || self.require_access_by_id(identity, (file, &node), READ).is_ok();
+            || self.require_access_by_id(identity, file, &node, READ).is_ok();
         match is_writable {
             true => self
                 .check_writable(identity, file, &node)

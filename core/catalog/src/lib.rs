@@ -33,6 +33,7 @@ mod posix_rules;
 mod principals;
 mod quotas;
 mod read;
+mod reclaim;
 mod servers;
 mod snapshots;
 mod times;
@@ -42,7 +43,8 @@ mod usage;
 mod xattrs;
 
 pub use classes::packing::{Requirement, SharedDemand};
-pub use classes::{ChunkTarget, target_if_in_snapshot};
+pub use classes::target_if_in_snapshot;
+pub use classes::targets::ChunkTarget;
 pub use delegations::{HolderStatus, not_delegated, recall_pending};
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub use files::stripes::parity_of;
@@ -51,7 +53,8 @@ pub use files::uploads::{Upload, resolve_options};
 pub use garbage::EarlyDeletions;
 pub use masters::Seat;
 pub use names::permission::{ROOT_USER, as_root};
-pub use principals::{Account, MAX_INVITATIONS, MAX_PRINCIPALS, MAX_VALID_MS};
+pub use principals::{Account, JoinArgs, MAX_INVITATIONS, MAX_PRINCIPALS, MAX_VALID_MS};
+pub use read::ReadRange;
 pub use servers::Place;
 pub use snapshots::{Diff, Finder, GcPass, Holders, Restorable, RestorableScan, Uses};
 

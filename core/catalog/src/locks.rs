@@ -30,13 +30,15 @@ impl Locks {
 
     /// Returns a lock that conflicts with `wanted`.
     fn conflict(&self, file: FileId, holder: FileId, wanted: &Lock) -> Option<Lock> {
+        if wanted.kind == LockKind::Free {
+            return None;
+        }
         let others = |(by, lock): &&(FileId, Lock)| {
             (*by, lock.owner) != (holder, wanted.owner)
                 && lock.place.overlaps(&wanted.place)
                 && (lock.kind == LockKind::Exclusive || wanted.kind == LockKind::Exclusive)
         };
-        let found = self.of(file).iter().find(others).filter(|_| wanted.kind != LockKind::Free);
-        found.map(|(_, lock)| lock.clone())
+        self.of(file).iter().find(others).map(|(_, lock)| lock.clone())
     }
 
     pub(super) fn is_locked(&self, file: FileId) -> bool {

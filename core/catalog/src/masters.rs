@@ -37,7 +37,7 @@ impl Catalog {
 
     /// When this log was accepted, if other masters shared it. They may have been unreachable, not lost.
     pub fn left_group_at(&self) -> Option<UnixMs> {
-        self.adopted().filter(|_| self.term > 0)
+        if self.term > 0 { self.adopted() } else { None }
     }
 
     /// Whether an operator has accepted this log in place of others, and a majority of the chunkservers have

@@ -7,7 +7,7 @@ use alloc::sync::Arc;
 
 use super::Catalog;
 use super::apply::Plan;
-use super::changes::{Discard, NewAttributes, Rename};
+use super::changes::{Discard, NewAttributes, Rename, RenameArgs, Retention};
 use super::files::file::File;
 use super::files::uploads::check_options;
 use super::names::namespace::{MAX_UNCOUNTED_LINKS, Place};
@@ -24,7 +24,7 @@ use cairn_core_types::message::{
     DelegatedChange, Edit, FileKind, FileStatus, Identity, MasterReply, StorageOptions,
 };
 use cairn_core_types::time::NOW;
-use cairn_core_types::time::{UnixMs, UnixNs};
+use cairn_core_types::time::UnixMs;
 
 /// The maximum number of hard links to one file.
 const MAX_NAMES: usize = 65_000;
@@ -35,6 +35,14 @@ const RUNS_AS_GROUP: u16 = 0o2010;
 /// The trash id that is returned when a move replaces nothing.
 pub(super) const NO_ENTRY: TrashId = TrashId(0);
 
+pub(super) struct MakeNodeArgs<'a> {
+    pub(super) path: &'a str,
+    pub(super) mode: u16,
+    pub(super) kind: FileKind,
+    pub(super) target: &'a str,
+    pub(super) options: StorageOptions,
+}
+
 /// An empty node to create.
 pub(super) struct MakeNode<'a> {
     identity: &'a Identity,
@@ -42,6 +50,14 @@ pub(super) struct MakeNode<'a> {
     path: &'a str,
     mode: u16,
     kind: Kind,
+}
+
+/// A hard link to create.
+pub(super) struct Link<'a> {
+    identity: &'a Identity,
+    pub(super) file: FileId,
+    pub(super) to: Place,
+    path: &'a str,
 }
 
 impl Catalog {
@@ -53,16 +69,14 @@ impl Catalog {
     pub(super) fn prepare_make_node<'a>(
         &self,
         identity: &'a Identity,
-        path: &'a str,
-        mode: u16,
-        (kind, target): (FileKind, &str),
-        options: StorageOptions,
+        args: MakeNodeArgs<'a>,
     ) -> Result<Plan<'a>, MasterError> {
+        let MakeNodeArgs { path, mode, kind, target, options } = args;
         self.check_creation_mode(mode)?;
         check_options(options)?;
-        self.check_device_creation(identity, (kind, target), path)?;
+        self.check_device_creation(identity, kind, target, path)?;
         let is_numbered = self.start_of(path).is_some();
-        let directory = path.strip_suffix('/').filter(|_| is_numbered && kind == FileKind::Regular);
+        let directory = if is_numbered && kind == FileKind::Regular { path.strip_suffix('/') } else { None };
         self.change_by_path(identity, directory.unwrap_or(path), |from_root| {
             let kind = match kind {
                 _ if directory.is_some() => Kind::Directory(Directory::default()),
@@ -169,7 +183,7 @@ impl Catalog {
             _ => NodeKind::File,
         };
         let attributes = self.new_attributes(plan.identity, plan.to.parent, plan.mode, kind);
-        let id = self.namespace.create(plan.to.parent, plan.to.name, attributes, plan.kind, at);
+        let id = self.namespace.create(plan.to, attributes, plan.kind, at);
         let mut status = self.namespace.status(id, &self.namespace.known(id), plan.path);
         conceal(plan.identity, &mut status);
         MasterReply::Status(status)
@@ -180,9 +194,11 @@ impl Catalog {
         identity: &'a Identity,
         path: &str,
         directory: bool,
-        kept: (Option<u64>, u64),
+        retention: Retention,
     ) -> Result<Plan<'a>, MasterError> {
-        self.change_by_path(identity, path, |path| self.unlink_from_root(identity, path, directory, kept))
+        self.change_by_path(identity, path, |path| {
+            self.unlink_from_root(identity, path, directory, retention)
+        })
     }
 
     fn unlink_from_root<'a>(
@@ -190,39 +206,38 @@ impl Catalog {
         identity: &'a Identity,
         path: &str,
         directory: bool,
-        (keep_ms, undelete_ms): (Option<u64>, u64),
+        retention: Retention,
     ) -> Result<Plan<'a>, MasterError> {
         let (node, found) = self.removable(identity, &Path::parse(path)?)?;
-        self.check_without_snapshots(identity, (node, &found), path)?;
+        self.check_without_snapshots(identity, node, &found, path)?;
         match found.directory() {
             Some(_) if !directory => return Err(MasterError::IsADirectory(path.into())),
             None if directory => return Err(MasterError::NotADirectory(path.into())),
             Some(found) if found.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
             _ => {}
         }
-        let (undelete_ms, is_permanent) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
-        Ok(Plan::Unlink(Discard { node, path: path.into(), by: identity, undelete_ms, is_permanent }))
+
+        Ok(Plan::Unlink(Discard { node, path: path.into(), by: identity, retention }))
     }
 
     pub(super) fn prepare_move<'a>(
         &self,
         identity: &'a Identity,
-        (from, to): (&str, &str),
-        replace: bool,
-        kept: (Option<u64>, u64),
+        args: RenameArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
-        self.change_by_path(identity, from, |from| {
-            self.change_by_path(identity, to, |to| self.move_from_root(identity, (from, to), replace, kept))
+        self.change_by_path(identity, args.from, |from| {
+            self.change_by_path(identity, args.to, |to| {
+                self.move_from_root(identity, RenameArgs { from, to, ..args })
+            })
         })
     }
 
     fn move_from_root<'a>(
         &self,
         identity: &'a Identity,
-        (from, to): (&str, &str),
-        replace: bool,
-        (keep_ms, undelete_ms): (Option<u64>, u64),
+        args: RenameArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
+        let RenameArgs { from, to, replace, retention } = args;
         let (from, to) = (Path::parse(from)?, Path::parse(to)?);
         let (node, source) = self.removable(identity, &from)?;
         if to.parts() == from.parts() {
@@ -250,10 +265,10 @@ impl Catalog {
             (Some(_), Some(there)) if there.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
             _ => {}
         }
-        self.check_without_snapshots(identity, (existing, &there), path)?;
+        self.check_without_snapshots(identity, existing, &there, path)?;
         self.namespace.check_sticky_bit(identity, existing, path)?;
-        let (undelete_ms, is_permanent) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
-        let replaced = Discard { node: existing, path: path.into(), by: identity, undelete_ms, is_permanent };
+
+        let replaced = Discard { node: existing, path: path.into(), by: identity, retention };
         Ok(Plan::Move(Rename { node, to: place, replaced: Some(replaced) }))
     }
 
@@ -285,7 +300,7 @@ impl Catalog {
         if self.rules.level >= levels::SAFETY && !matches!(place, Err(MasterError::AlreadyExists(_))) {
             self.check_link_source(identity, &node, to)?;
         }
-        Ok(Plan::Link(file, place?, to, identity))
+        Ok(Plan::Link(Link { identity, file, to: place?, path: to }))
     }
 
     /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller may not be allowed to know the others.
@@ -300,14 +315,8 @@ impl Catalog {
         Err(MasterError::denied(to, Denial::ProtectedHardLink))
     }
 
-    pub(super) fn commit_link(
-        &mut self,
-        identity: &Identity,
-        file: FileId,
-        to: Place,
-        path: &str,
-        at: UnixMs,
-    ) -> MasterReply {
+    pub(super) fn commit_link(&mut self, link: Link<'_>, at: UnixMs) -> MasterReply {
+        let Link { identity, file, to, path } = link;
         match self.is_unnamed(file, &self.namespace.known(file)) {
             true => self.name_unnamed(file, to, at),
             false => self.namespace.add_name(file, to, at),
@@ -318,11 +327,9 @@ impl Catalog {
     pub(super) fn prepare_set_attributes<'a>(
         &self,
         identity: &'a Identity,
-        id: FileId,
-        mode: Option<u16>,
-        (owner, group): (Option<&'a str>, Option<&'a str>),
-        modified: Option<UnixNs>,
+        requested: NewAttributes<'a>,
     ) -> Result<Plan<'a>, MasterError> {
+        let NewAttributes { node: id, mode, owner, group, modified } = requested;
         mode.map_or(Ok(()), permission::check_mode)?;
         let missing = || MasterError::NotFound(id.to_string());
         if self.check_ancestors(identity, id)? && !self.is_unlinked(id) || self.packs.contains(&id) {
@@ -346,13 +353,13 @@ impl Catalog {
                 _ => false,
             };
         if is_as_written && !self.namespace.owns(identity, &node) {
-            self.require_access_by_id(identity, (id, &node), WRITE)?;
+            self.require_access_by_id(identity, id, &node, WRITE)?;
         } else if !self.namespace.owns(identity, &node) {
             return Err(MasterError::denied(self.name_for(identity, id), Denial::Ownership));
         }
         let is_chown = owner.is_some() || group.is_some();
         if is_chown {
-            self.check_new_owner(identity, &node, (owner, group), &self.name_for(identity, id))?;
+            self.check_new_owner(identity, &node, &requested, &self.name_for(identity, id))?;
         }
         // As on Linux, only root and members of the group can set the set-group-ID bit.
         let may_set_group_id = self.rules.level < levels::SAFETY
@@ -361,11 +368,8 @@ impl Catalog {
             || permission::is_root(identity)
             || identity.groups.iter().any(|own| own == self.namespace.names.text(node.group));
         let mode = mode.map(|mode| if may_set_group_id { mode } else { mode & !SETGID_BIT });
-        let mode = mode.or_else(|| self.mode_after_chown(identity, &node).filter(|_| is_chown));
-        Ok(Plan::SetAttributes(
-            identity,
-            NewAttributes { mode, owner, group, modified, ..NewAttributes::of(id) },
-        ))
+        let mode = if mode.is_none() && is_chown { self.mode_after_chown(identity, &node) } else { mode };
+        Ok(Plan::SetAttributes(identity, NewAttributes { mode, ..requested }))
     }
 
     pub(super) fn commit_set_attributes(
@@ -409,6 +413,6 @@ impl Catalog {
         if self.supports_mounts() && self.namespace.owns(identity, node) {
             return Ok(());
         }
-        self.require_access_by_id(identity, (id, node), WRITE)
+        self.require_access_by_id(identity, id, node, WRITE)
     }
 }

@@ -22,17 +22,19 @@ impl Catalog {
 
     /// Returns the new mode, if `identity` clears a set-ID bit by setting the owner or group of `node`.
     pub(super) fn mode_after_chown(&self, identity: &Identity, node: &Node) -> Option<u16> {
+        if !self.has_posix_rules() || node.directory().is_some() {
+            return None;
+        }
         let is_in_group = || {
             let group = self.namespace.names.text(node.group);
             permission::is_root(identity) || identity.groups.iter().any(|own| own == group)
         };
         without_set_id(node.mode, is_in_group)
-            .filter(|_| self.has_posix_rules() && node.directory().is_none())
     }
 
     /// Returns the new mode, if `identity` clears a set-ID bit by changing the data of `node`.
     pub(super) fn mode_after_write(&self, identity: &Identity, node: &Node) -> Option<u16> {
-        self.mode_after_chown(identity, node).filter(|_| !permission::is_root(identity))
+        if permission::is_root(identity) { None } else { self.mode_after_chown(identity, node) }
     }
 
     /// Like `mode_after_write`, for a file that `identity` is about to append to.
@@ -51,7 +53,8 @@ impl Catalog {
     pub(super) fn check_device_creation(
         &self,
         identity: &Identity,
-        (kind, target): (FileKind, &str),
+        kind: FileKind,
+        target: &str,
         path: &str,
     ) -> Result<(), MasterError> {
         let is_device = kind == FileKind::BlockDevice || kind == FileKind::CharDevice && target != WHITEOUT;
@@ -80,7 +83,8 @@ impl Catalog {
     pub(super) fn check_xattr_owner(
         &self,
         identity: &Identity,
-        (id, node): (FileId, &Node),
+        id: FileId,
+        node: &Node,
     ) -> Result<(), MasterError> {
         let is_sticky = node.directory().is_some() && node.mode & STICKY != 0;
         if self.has_posix_rules() && (is_sticky || matches!(node.kind, Kind::Special(..))) {

@@ -117,6 +117,23 @@ impl Members {
     }
 }
 
+pub(super) struct InviteArgs<'a> {
+    pub(super) hash: &'a Sum,
+    pub(super) role: Role,
+    pub(super) name: &'a str,
+    pub(super) groups: &'a [String],
+    pub(super) valid_ms: u64,
+}
+
+/// The fields of [`Change::Join`](crate::command::Change::Join).
+#[derive(Clone, Copy, Debug)]
+pub struct JoinArgs<'a> {
+    pub hash: &'a Sum,
+    pub key: &'a Sum,
+    pub server: Option<ServerId>,
+    pub root_until: Option<UnixMs>,
+}
+
 /// A key to add to a principal.
 pub(super) struct Joining {
     hash: Sum,
@@ -176,11 +193,9 @@ impl Catalog {
     pub(super) fn prepare_invite<'a>(
         &self,
         identity: &Identity,
-        hash: &Sum,
-        role: Role,
-        (name, groups): (&str, &[String]),
-        valid_ms: u64,
+        args: InviteArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
+        let InviteArgs { hash, role, name, groups, valid_ms } = args;
         if !permission::is_root(identity) {
             return Err(MasterError::denied("the members", Denial::Invite));
         }
@@ -246,21 +261,14 @@ impl Catalog {
         root_until: Option<UnixMs>,
         at: UnixMs,
     ) -> Result<Option<MasterReply>, MasterError> {
-        Ok(match self.plan_join(hash, key, server, root_until, at)? {
+        Ok(match self.plan_join(JoinArgs { hash, key, server, root_until }, at)? {
             Plan::Answered(reply) => Some(reply),
             _ => None,
         })
     }
 
-    /// See [`crate::command::Change::Join`].
-    pub(super) fn plan_join<'a>(
-        &self,
-        hash: &Sum,
-        key: &Sum,
-        server: Option<ServerId>,
-        root_until: Option<UnixMs>,
-        at: UnixMs,
-    ) -> Result<Plan<'a>, MasterError> {
+    pub(super) fn plan_join<'a>(&self, args: JoinArgs<'_>, at: UnixMs) -> Result<Plan<'a>, MasterError> {
+        let JoinArgs { hash, key, server, root_until } = args;
         let known = self.members.invitation(hash).cloned().or(root_until.map(Invited::root));
         let invited = known.filter(|invited| at < invited.until).ok_or_else(|| {
             refused(

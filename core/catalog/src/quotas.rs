@@ -78,7 +78,10 @@ impl Catalog {
         }
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         node.directory().ok_or_else(|| MasterError::NotADirectory(path.into()))?;
-        let old = self.quotas.limits.get(&id).copied().filter(|_| merge).unwrap_or_default();
+        let old = match self.quotas.limits.get(&id) {
+            Some(old) if merge => *old,
+            _ => QuotaLimits::default(),
+        };
         let limits = QuotaLimits {
             bytes: new.bytes.or(old.bytes),
             inodes: new.inodes.or(old.inodes),
@@ -150,7 +153,7 @@ impl Catalog {
         after: Option<FileId>,
     ) -> (Vec<QuotaStatus>, Option<FileId>) {
         let page: Vec<_> = self.quota_limits().filter(|(id, _)| Some(*id) > after).take(PAGE).collect();
-        let next = page.last().map(|(id, _)| *id).filter(|_| page.len() == PAGE);
+        let next = page.get(PAGE - 1).map(|(id, _)| *id);
         (
             self.statuses(page.into_iter())
                 .filter_map(|status| self.visible_quota(identity, status))

@@ -6,12 +6,12 @@ use alloc::vec::Vec;
 
 use super::files::chunks::{Chunk, OpenChunk, Owner};
 use super::files::file::{Extent, File};
-use super::names::namespace::{NOWHERE, Namespace, ROOT};
+use super::names::namespace::{NOWHERE, ROOT};
 use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
 use super::names::search_permission::conceal;
-use super::snapshots::lookup::Past;
+use super::snapshots::lookup::{Located, Past};
 use super::{Catalog, ShardRole};
 use cairn_core_types::access::Tokens;
 use cairn_core_types::error::MasterError;
@@ -25,6 +25,21 @@ const PAGE: u32 = 1_000;
 
 /// How long a file that a mount unlinked is retained, in case programs on other hosts have it open.
 pub(super) const REMOTE_OPEN_TTL_MS: u64 = 60_000;
+
+/// The bytes of a file that a read plan is to cover.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadRange {
+    pub offset: u64,
+    pub length: u64,
+    pub max_extents: usize,
+}
+
+/// The entries of a directory that one page of its listing is to contain.
+#[derive(Clone, Copy)]
+pub(crate) struct PageRange<'a> {
+    pub(crate) after: Option<&'a str>,
+    pub(crate) limit: usize,
+}
 
 impl Catalog {
     /// Returns the status of a file or directory.
@@ -63,7 +78,9 @@ impl Catalog {
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let limit = limit.clamp(1, PAGE) as usize;
         match self.resolve_relative_in_snapshot(identity, path)? {
-            Some(past) => self.snapshot_page(identity, past, path.trim_start_matches('\0'), after, limit),
+            Some(past) => {
+                self.snapshot_page(identity, past, path.trim_start_matches('\0'), PageRange { after, limit })
+            }
             None => self.by_path(identity, path, |path| self.list_from_root(identity, path, after, limit)),
         }
     }
@@ -77,7 +94,7 @@ impl Catalog {
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let path = Path::parse(path)?;
         if let Some(past) = self.resolve_in_snapshot(identity, &path)? {
-            return self.snapshot_page(identity, past, path.text(), after, limit);
+            return self.snapshot_page(identity, past, path.text(), PageRange { after, limit });
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         match &node.kind {
@@ -195,14 +212,15 @@ impl Catalog {
         length: u64,
         max: usize,
     ) -> Result<FilePlan, MasterError> {
+        let range = ReadRange { offset, length, max_extents: max };
         let mut path = String::from(path);
         for _ in 0..=MAX_LINKS {
             let parsed = Path::parse(&path)?;
-            let (names, id, node, snapshot) = self.found(identity, &parsed)?;
-            let Some(next) = node.symlink_target(&path) else {
-                let file = node.regular_file(|| parsed.text().into())?;
-                names.require(identity, &node, READ, parsed.text())?;
-                return Ok(self.build_read_plan((names, id, snapshot), file, (offset, length), max));
+            let located = self.found(identity, &parsed)?;
+            let Some(next) = located.node.symlink_target(&path) else {
+                let file = located.node.regular_file(|| parsed.text().into())?;
+                located.names.require(identity, &located.node, READ, parsed.text())?;
+                return Ok(self.build_read_plan(&located, file, range));
             };
             path = next;
         }
@@ -221,20 +239,22 @@ impl Catalog {
         length: u64,
         max: usize,
     ) -> Result<FilePlan, MasterError> {
+        let range = ReadRange { offset, length, max_extents: max };
         let missing = || MasterError::NotFound(id.to_string());
-        if let Some((names, found, node, snapshot)) = self.snapshot_node(identity, id)? {
-            let file = node.regular_file(|| id.to_string())?;
-            names.require(identity, &node, READ, &id.to_string())?;
-            return Ok(self.build_read_plan((names, found, snapshot), file, (offset, length), max));
+        if let Some(located) = self.snapshot_node(identity, id)? {
+            let file = located.node.regular_file(|| id.to_string())?;
+            located.names.require(identity, &located.node, READ, &id.to_string())?;
+            return Ok(self.build_read_plan(&located, file, range));
         }
         let id = self.namespace.of_content(id).ok_or_else(missing)?;
         let node = self.namespace.node(id).ok_or_else(missing)?;
         if self.check_ancestors(identity, id)? {
             cairn_core_types::reached!("catalog.located_in_trash");
         }
-        let file = node.regular_file(|| self.name_for(identity, id))?;
-        self.require_access_by_id(identity, (id, &node), READ)?;
-        Ok(self.build_read_plan((&self.namespace, id, 0), file, (offset, length), max))
+        let located = Located { names: &self.namespace, id, node, snapshot: 0 };
+        let file = located.node.regular_file(|| self.name_for(identity, id))?;
+        self.require_access_by_id(identity, id, &located.node, READ)?;
+        Ok(self.build_read_plan(&located, file, range))
     }
 
     /// Returns a plan that belongs to no file, with one extent for each of the `chunks` that is sealed.
@@ -255,17 +275,12 @@ impl Catalog {
         FilePlan { file: FileId(0), length: 0, extents: extents.collect(), tail: None }
     }
 
-    /// Builds the read plan for a file in `snapshot`, or for a live file if that is 0.
-    fn build_read_plan(
-        &self,
-        (names, id, snapshot): (&Namespace, FileId, u16),
-        file: &File,
-        (offset, length): (u64, u64),
-        max: usize,
-    ) -> FilePlan {
+    fn build_read_plan(&self, located: &Located<'_>, file: &File, range: ReadRange) -> FilePlan {
+        let Located { names, id, snapshot, .. } = *located;
+        let ReadRange { offset, length, max_extents } = range;
         let end = offset.saturating_add(length).min(file.length);
         let covering =
-            names.extents.from(id, file, offset).take_while(|(_, start, _)| *start < end).take(max);
+            names.extents.from(id, file, offset).take_while(|(_, start, _)| *start < end).take(max_extents);
         let extents = covering.filter_map(|(index, file_offset, extent)| {
             Some(ExtentPlan {
                 index,
@@ -306,14 +321,18 @@ impl Catalog {
         if let Some(list) = self.list_of_snapshots(identity, id)? {
             return Ok(self.snapshot_node_status(identity, &list, &id.to_string()));
         }
-        if let Some((names, found, node, snapshot)) = self.snapshot_node(identity, id)? {
+        if let Some(Located { names, id: found, node, snapshot }) = self.snapshot_node(identity, id)? {
             let past = Past::Found { number: snapshot, names, id: found, node };
             return Ok(self.snapshot_node_status(identity, &past, &id.to_string()));
         }
         // A reader knows only the content id, and needs the file's id to hold it, even if it is deleted.
-        let (asked, id) = (id, self.file_of(id));
-        let node = self.namespace.node(id).filter(|_| !self.packs.contains(&id)).ok_or_else(missing)?;
-        if self.check_ancestors(identity, id)? && !self.is_unlinked(id) && asked == id {
+        let requested = id;
+        let id = self.file_of(id);
+        if self.packs.contains(&id) {
+            return Err(missing());
+        }
+        let node = self.namespace.node(id).ok_or_else(missing)?;
+        if self.check_ancestors(identity, id)? && !self.is_unlinked(id) && requested == id {
             return Err(missing());
         }
         let mut status = self.status_for(identity, id, &node, &self.name_for(identity, id));

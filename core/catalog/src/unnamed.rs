@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::apply::Plan;
-use super::changes::Discard;
+use super::changes::{Discard, Retention};
 use super::names::namespace::Place;
 use super::names::node::Node;
 use super::read::REMOTE_OPEN_TTL_MS;
@@ -58,8 +58,7 @@ impl Catalog {
             node: made.node,
             path,
             by: identity,
-            undelete_ms: REMOTE_OPEN_TTL_MS,
-            is_permanent: true,
+            retention: Retention::while_open(REMOTE_OPEN_TTL_MS),
         };
         self.commit_discard(&discard, at);
         self.namespace.put(directory, &Node { modified, changed, ..self.namespace.known(directory) });

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::Catalog;
 use super::apply::Plan;
 use super::names::permission::READ;
+use super::snapshots::lookup::Located;
 use crate::tree::number::{key, take_key};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
@@ -14,6 +15,13 @@ use cairn_core_types::message::{Identity, Xattr};
 use cairn_core_types::time::UnixMs;
 
 const MAX_NAME: usize = 255;
+
+pub(super) struct SetXattr<'a> {
+    pub(super) file: FileId,
+    pub(super) name: &'a str,
+    /// `None` removes the attribute.
+    pub(super) value: Option<&'a [u8]>,
+}
 
 fn row(file: FileId, name: &str) -> Vec<u8> {
     let mut row = key(file.0);
@@ -27,7 +35,10 @@ impl Catalog {
         let mut rows = names.notes.from(&row(file, "\0"));
         let next = || {
             let (mut key, value) = rows.next()?;
-            let name = (take_key(&mut key)? == file.0).then(|| core::str::from_utf8(key).ok())??;
+            if take_key(&mut key)? != file.0 {
+                return None;
+            }
+            let name = core::str::from_utf8(key).ok()?;
             Some(Xattr { name: name.into(), value: value.to_vec() })
         };
         core::iter::from_fn(next).collect()
@@ -43,10 +54,10 @@ impl Catalog {
         match writes {
             _ if self.namespace.owns(identity, &node) => Ok(()),
             true => {
-                self.check_xattr_owner(identity, (file, &node))?;
-                self.require_access_by_id(identity, (file, &node), super::names::permission::WRITE)
+                self.check_xattr_owner(identity, file, &node)?;
+                self.require_access_by_id(identity, file, &node, super::names::permission::WRITE)
             }
-            false => self.require_access_by_id(identity, (file, &node), READ),
+            false => self.require_access_by_id(identity, file, &node, READ),
         }
     }
 
@@ -56,7 +67,7 @@ impl Catalog {
             return Ok(Vec::new());
         }
         match self.snapshot_node(identity, file)? {
-            Some((names, _, node, _)) => names.require(identity, &node, READ, &file.to_string())?,
+            Some(Located { names, node, .. }) => names.require(identity, &node, READ, &file.to_string())?,
             None => self.check_xattrs(identity, file, false)?,
         }
         Ok(self.xattrs_of(file))
@@ -65,11 +76,10 @@ impl Catalog {
     pub(super) fn prepare_set_xattr<'a>(
         &self,
         identity: &Identity,
-        file: FileId,
-        name: &'a str,
-        value: Option<&'a [u8]>,
+        plan: SetXattr<'a>,
         exists: Option<bool>,
     ) -> Result<Plan<'a>, MasterError> {
+        let SetXattr { file, name, value } = plan;
         self.check_xattrs(identity, file, true)?;
         let length = value.map_or(0, <[u8]>::len);
         if !name.starts_with("user.")
@@ -97,7 +107,7 @@ impl Catalog {
             );
             return Err(MasterError::InvalidArgument(text));
         }
-        Ok(Plan::SetXattr(file, name, value))
+        Ok(Plan::SetXattr(plan))
     }
 
     pub(super) fn commit_set_xattr(&mut self, file: FileId, name: &str, value: Option<&[u8]>, at: UnixMs) {

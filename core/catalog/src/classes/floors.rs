@@ -3,7 +3,7 @@
 //! classes above the node can raise its redundancy, but not lower it. The floor ends when the owner or root moves the node or sets its class.
 
 use super::best;
-use super::resolve::{NameClass, Source, default_class};
+use super::resolve::{NameClass, default_class};
 use crate::Catalog;
 use crate::apply::Plan;
 use crate::changes::{Rename, Restore};
@@ -183,7 +183,7 @@ impl Catalog {
 
     /// Whether the file `to`, which has replaced another, takes over that file's class. A class that lowers its redundancy is taken over only if
     /// its owner or root both chose the class and did the replacing.
-    pub(super) fn may_inherit(&self, (from, keeping): Source, to: FileId, is_by_owner: bool) -> bool {
+    pub(super) fn may_inherit(&self, from: FileId, keeping: Keeping, to: FileId, is_by_owner: bool) -> bool {
         let is_own_choice = self.owner_name(from).is_some_and(|owner| self.may_set_class(owner, to));
         if self.rules.level < levels::SAFETY || is_by_owner && is_own_choice {
             return true;

@@ -10,8 +10,10 @@ use cairn_core_types::message::{Keeping, StorageOptions};
 impl Catalog {
     /// Returns the class that is set on the file at `path`, which a new file there may take over.
     pub(super) fn class_of_replaced(&self, path: &str) -> Option<Keeping> {
-        let file = self.file_at(path).filter(|_| self.rules.level >= levels::SAFETY)?;
-        self.classes.assigned.get(&file).copied()
+        if self.rules.level < levels::SAFETY {
+            return None;
+        }
+        self.classes.assigned.get(&self.file_at(path)?).copied()
     }
 
     /// Passes the class that was set on `from` to the file `to`, which has replaced it.
@@ -26,17 +28,19 @@ impl Catalog {
             |name| if self.rules.level >= levels::SAFETY { self.namespace.file_at(name) } else { name };
         let source = |id: FileId| Some((id, *self.classes.assigned.get(&id)?));
         let to = file(to);
-        if let Some(source) = source(file(from)).or_else(|| source(from))
-            && self.may_inherit(source, to, is_by_owner)
+        if let Some((from, keeping)) = source(file(from)).or_else(|| source(from))
+            && self.may_inherit(from, keeping, to, is_by_owner)
         {
-            self.copy_class(source.0, to);
+            self.copy_class(from, to);
         }
     }
 
     /// Gives `to` the class that is set on `from`, unless it has its own.
     pub(crate) fn copy_class(&mut self, from: FileId, to: FileId) {
         let Classes { assigned, ages, .. } = &mut self.classes;
-        if let Some(keeping) = assigned.get(&from).copied().filter(|_| !assigned.contains_key(&to)) {
+        if !assigned.contains_key(&to)
+            && let Some(keeping) = assigned.get(&from).copied()
+        {
             assigned.insert(to, keeping);
             let age = ages.assigned.get(&from).copied();
             ages.assigned.extend(age.map(|age| (to, age)));

@@ -10,6 +10,9 @@
 //!   no name, attribute or byte that the holder of a delegation may have cached.
 //!
 //! The expressions see the fields by reference.
+//!
+//! The table is ordered by op code and not by subject, because it generates one enum whose order is fixed.
+//! `cairn-master log --json` prints the names of changes and fields, so a renamed one needs `#[serde(rename)]`.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -248,6 +251,7 @@ changes! {
         by_ms: u64,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records only the time. At startup, the master uses it to compute how long no master was running.
+    #[serde(rename = "Tell")]
     22 = Tell {} => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records a chunkserver's address and rack, so that a starting master knows which servers to expect.
     23 = SetServer {
@@ -320,7 +324,7 @@ changes! {
         length: u64,
         /// CRC32 of its content.
         crc: u32,
-        /// Sequence numbers of the most recent writers, at most [`MAX_WRITER_SEQUENCES`](super::MAX_MARKS).
+        /// Sequence numbers of the most recent writers, at most [`MAX_WRITER_SEQUENCES`](super::MAX_WRITER_SEQUENCES).
         marks: Vec<WriterMark>,
         /// When it was last written to.
         modified: UnixMs,
@@ -359,6 +363,7 @@ changes! {
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Adds a master to the Raft group, or changes its address or role. The first such record turns a single
     /// master into a Raft group.
+    #[serde(rename = "SeatMaster")]
     33 = SeatMaster {
         /// The master's id: chosen at random when its directory was empty, and never reused.
         master: u64,
@@ -367,6 +372,7 @@ changes! {
         role: Role,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Removes a master from the Raft group.
+    #[serde(rename = "UnseatMaster")]
     34 = UnseatMaster {
         master: u64,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
@@ -550,6 +556,7 @@ changes! {
         name: String,
     } => { level: MOUNTS, user: Some(identity), paths: [path, ""], limits: [Limit::Text(name)], touches: [] }
     /// Frees chunks that no file references and no snapshot needs.
+    #[serde(rename = "FreeKept")]
     48 = FreeKept {
         /// At most [`MAX_FREED`](super::MAX_FREED).
         chunks: Vec<ChunkId>,
@@ -653,8 +660,9 @@ changes! {
         touches: [Touch::TreeAt(path)],
     }
     /// Applies the storage classes of files that a background scan found to be stored differently.
+    #[serde(rename = "SetGoals")]
     55 = SetGoals {
-        /// At most [`MAX_TARGET_CHANGES`](super::MAX_GOALS).
+        /// At most [`MAX_TARGET_CHANGES`](super::MAX_TARGET_CHANGES).
         files: Vec<FileId>,
         /// Shared chunks that have better replicas than any of their files needs. The same limit applies.
         chunks: Vec<ChunkGoal>,
@@ -670,6 +678,7 @@ changes! {
         touches: [],
     }
     /// Allocates chunk ids for the parity of a new stripe. The first id identifies the stripe.
+    #[serde(rename = "BeginGroup")]
     56 = BeginGroup {
         /// The data chunks. Naming a chunk of another stripe includes all encoded chunks of that stripe.
         data: Vec<ChunkId>,
@@ -687,12 +696,14 @@ changes! {
     }
     /// Records that the parity is written and verified. From now on each data chunk has a replication target
     /// of one. Stripes that contained the chunks before end.
+    #[serde(rename = "SealGroup")]
     57 = SealGroup {
         group: ChunkId,
         /// CRC32 of each parity chunk.
         crcs: Vec<u32>,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Removes a stripe that was never sealed, or on which no chunk depends any more.
+    #[serde(rename = "EndGroup")]
     58 = EndGroup {
         group: ChunkId,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
@@ -786,8 +797,9 @@ changes! {
     }
     /// Lowers chunks to the replication target that their files need. The chunks predate a snapshot, but a
     /// scan found them in none.
+    #[serde(rename = "LowerGoals")]
     69 = LowerGoals {
-        /// At most [`MAX_TARGET_CHANGES`](super::MAX_GOALS).
+        /// At most [`MAX_TARGET_CHANGES`](super::MAX_TARGET_CHANGES).
         chunks: Vec<ChunkGoal>,
         /// The change applies only if no snapshot was created after this log index.
         since: u64,
@@ -801,10 +813,12 @@ changes! {
     /// Records whether all chunkserver volumes are in memory, so that the next leader need not wait for every
     /// server to find out.
     70 = SetMemoryOnly {
+        #[serde(rename = "is_so")]
         is_so: bool,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records that all chunkservers support tokens for byte ranges. Servers that do not are rejected from
     /// now on.
+    #[serde(rename = "Windows")]
     75 = Windows {} => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Like [`Change::SetClass`], for the class `cold`.
     76 = SetCold {
@@ -826,6 +840,7 @@ changes! {
     }
     /// Converts a stripe's chunks back to replication. The stripe protects them until they are fully
     /// replicated.
+    #[serde(rename = "DissolveGroup")]
     77 = DissolveGroup {
         group: ChunkId,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }

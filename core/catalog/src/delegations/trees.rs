@@ -53,7 +53,7 @@ impl Catalog {
             && !self.overlaps_revoked(top)
             && !self.has_snapshots_below(top)
             && self.tree(plan.identity, top).is_some_and(|below| self.may_delegate_under_rules(plan, top, &below));
-        may_delegate.then_some(()).ok_or_else(not_delegated)
+        if may_delegate { Ok(()) } else { Err(not_delegated()) }
     }
 
     /// Lists a tree in the form of [`Delegation::below`](cairn_core_types::message::Delegation::below). Returns `None`
@@ -61,7 +61,9 @@ impl Catalog {
     pub(super) fn tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
         let (mut below, mut due, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
         while let Some(directory) = due.pop_front() {
-            self.may_list_and_search(identity, directory).then_some(())?;
+            if !self.may_list_and_search(identity, directory) {
+                return None;
+            }
             for (name, id) in self.namespace.named_entries(directory, "") {
                 let node = self.namespace.node(id).filter(|node| self.is_plain(identity, id, node))?;
                 let status = self.status_for(identity, id, &node, &name);
@@ -71,8 +73,12 @@ impl Catalog {
                     + status.group.len()
                     + status.notes.len()
                     + acl_bytes(&status);
-                (bytes <= MAX_LISTING_BYTES).then_some(())?;
-                due.extend(status.directory.then_some(id));
+                if bytes > MAX_LISTING_BYTES {
+                    return None;
+                }
+                if status.directory {
+                    due.push_back(id);
+                }
                 below.push(status);
             }
         }

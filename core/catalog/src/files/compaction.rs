@@ -5,8 +5,8 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::chunks::Owner;
-use super::file::{Extent, File};
-use super::packs::EditFiles;
+use super::edits::EditFiles;
+use super::file::{Extent, File, Replacement};
 use crate::names::node::Node;
 use crate::names::permission;
 use crate::{Catalog, Event};
@@ -46,10 +46,10 @@ impl Catalog {
         self.check_moved(plan, &file, piece)?;
         let new = Extent { is_hole: found.is_hole, ..self.extent_of(plan.pack, piece)? };
         let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
-        let joins = self.has_joined_level();
-        let touched = node.changed.filter(|_| joins);
+        let merges = self.has_joined_level();
+        let touched = if merges { node.changed } else { None };
         self.namespace.change(*id, node, at, |extents, file| {
-            extents.replace(*id, file, (*offset, to), &[new], joins);
+            extents.replace(*id, file, Replacement { range: *offset..to, extents: &[new], merges });
         });
         if touched.is_some() {
             let mut node = self.namespace.known(*id);

@@ -5,13 +5,15 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::file::File;
+use super::file::{Contents, File};
+use super::overwrite::{Destination, NewFile};
 use crate::apply::Plan;
 use crate::changes::Discard;
 use crate::names::namespace::Place;
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::READ;
+use crate::snapshots::lookup::Located;
 use crate::{Catalog, Event};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
@@ -39,18 +41,18 @@ impl Catalog {
         &self,
         identity: &'a Identity,
         sources: &[String],
-        to: &str,
-        replace: bool,
-        mode: u16,
+        destination: Destination<'_>,
         undelete_ms: u64,
     ) -> Result<Plan<'a>, MasterError> {
+        let Destination { path: to, replace, mode } = destination;
         self.check_whole_file_mode(mode)?;
         let mut length = 0_u64;
         let mut found = Vec::with_capacity(sources.len());
-        let (mut options, mut extents): (Option<StorageOptions>, _) = (None, 0);
+        let mut options: Option<StorageOptions> = None;
+        let mut extents = 0;
         for source in sources {
             let path = Path::parse(source)?;
-            let (names, id, node, snapshot) = self.found(identity, &path)?;
+            let Located { names, id, node, snapshot } = self.found(identity, &path)?;
             let file = node.regular_file(|| path.text().into())?;
             names.require(identity, &node, READ, path.text())?;
             let first = options.get_or_insert(file.options);
@@ -101,13 +103,16 @@ impl Catalog {
             let node = names.node(id);
             let Some(file) = node.as_ref().and_then(Node::file) else { continue };
             extents.extend(names.extents.from(id, file, 0).map(|(_, _, extent)| extent));
-            new.extend_crc(Some(file.crc).filter(|_| !file.is_crc_unknown), file.length);
+            let crc = if file.is_crc_unknown { None } else { Some(file.crc) };
+            new.extend_crc(crc, file.length);
         }
         if let Some(replaced) = &plan.replaced {
             self.commit_discard(replaced, at);
         }
         let shared = extents.clone();
-        let id = self.create_whole_file(plan.identity, &plan.to, plan.mode, (new, extents), at);
+        let file =
+            NewFile { creator: plan.identity, mode: plan.mode, contents: Contents { file: new, extents } };
+        let id = self.create_whole_file(&plan.to, file, at);
         for extent in &shared {
             self.chunks.share(extent.chunk, id, extent.length);
         }

@@ -1,6 +1,7 @@
 //! File contents, represented as lists of extents.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use crate::tree::Tree;
 use crate::tree::number::{self, put_each, put_key, take, take_key};
@@ -87,6 +88,21 @@ impl File {
         self.is_crc_unknown |= crc.is_none();
         self.crc = if self.is_crc_unknown { 0 } else { payload::combine(self.crc, crc.unwrap_or(0), length) };
     }
+}
+
+/// A new file, and the extents that are to be added to it.
+pub(crate) struct Contents {
+    pub(crate) file: File,
+    pub(crate) extents: Vec<Extent>,
+}
+
+/// A byte range of a file, and the extents that take its place.
+pub(crate) struct Replacement<'a> {
+    /// Starts within the file or at its end.
+    pub(crate) range: Range<u64>,
+    pub(crate) extents: &'a [Extent],
+    /// Whether adjacent extents that are contiguous in their chunk are merged.
+    pub(crate) merges: bool,
 }
 
 /// The extents of files that have more than one, keyed by file and offset.
@@ -205,17 +221,14 @@ impl Extents {
         }
     }
 
-    /// Replaces the bytes `from..to` with `new`. `from` must be within the file or at its end. Returns the
-    /// removed ranges, whose chunks become partially referenced. With `joins`, adjacent extents that are
-    /// contiguous in their chunk are merged.
+    /// Returns the removed ranges, whose chunks become partially referenced.
     pub(crate) fn replace(
         &mut self,
         id: FileId,
         file: &mut File,
-        (from, to): (u64, u64),
-        new: &[Extent],
-        joins: bool,
+        replacement: Replacement<'_>,
     ) -> Vec<Extent> {
+        let Replacement { range: Range { start: from, end: to }, extents: new, merges } = replacement;
         self.spread(id, file);
         let mut covered = Vec::new();
         if from < to && file.extents > 0 {
@@ -249,7 +262,7 @@ impl Extents {
             at += u64::from(extent.length);
         }
         file.length = if to >= file.length { at } else { file.length };
-        if joins {
+        if merges {
             self.join(id, file, from, at);
         }
         self.gather(id, file);
@@ -373,7 +386,7 @@ mod tests {
                 let new = if length > 0 { Vec::from([new]) } else { Vec::new() };
                 let to = if new.is_empty() { file.length } else { to.max(from) };
                 next += length;
-                let gone = extents.replace(id, &mut file, (from, to), &new, joins);
+                let gone = extents.replace(id, &mut file, Replacement { range: from..to, extents: &new, merges: joins });
                 let was: Vec<_> = model.splice(from as usize..to as usize, new.iter().flat_map(places)).collect();
                 prop_assert_eq!(gone.iter().flat_map(places).collect::<Vec<_>>(), was);
                 prop_assert_eq!(file.length, model.len() as u64);

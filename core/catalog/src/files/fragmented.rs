@@ -65,7 +65,7 @@ impl Catalog {
             let stays = is_hole || length > small * 4;
             let is_full = stretch.parts.len() == MAX_EDITS || stretch.bytes + length > MAX_RUN_BYTES;
             if file != stretch.place.file || stays || is_full || stretch.parts.is_empty() {
-                found.extend(self.defragmentation_candidate(&stretch, (now, rest_ms), small));
+                found.extend(self.defragmentation_candidate(&stretch, now, rest_ms, small));
                 if found.len() == MAX_RUNS || looks >= SCAN_BUDGET {
                     return (found, Some(place));
                 }
@@ -77,20 +77,23 @@ impl Catalog {
                 stretch.bytes += length;
             }
         }
-        found.extend(self.defragmentation_candidate(&stretch, (now, rest_ms), small));
+        found.extend(self.defragmentation_candidate(&stretch, now, rest_ms, small));
         (found, None)
     }
 
     fn defragmentation_candidate(
         &self,
         stretch: &ExtentRun,
-        (now, rest_ms): (UnixMs, u64),
+        now: UnixMs,
+        rest_ms: u64,
         small: u64,
     ) -> Option<LivePart> {
         let ExtentRun { place, parts, bytes } = stretch;
-        let first = parts
-            .first()
-            .filter(|_| parts.len() >= if rest_ms == 0 { MIN_RUN_EXTENTS_EAGER } else { MIN_RUN_EXTENTS })?;
+        let min_extents = if rest_ms == 0 { MIN_RUN_EXTENTS_EAGER } else { MIN_RUN_EXTENTS };
+        if parts.len() < min_extents {
+            return None;
+        }
+        let first = parts[0];
         // A nameless file is a pack, or holds the old extents of moved data.
         let node = self.namespace.node(place.file).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;

@@ -1,9 +1,7 @@
 //! Overwrites: atomic replacements that follow the permission rules of `open` with `O_TRUNC`. The caller needs
 //! write permission on the old file instead of its directory, and the new file gets the old one's attributes.
 
-use alloc::vec::Vec;
-
-use super::file::{Extent, File};
+use super::file::Contents;
 use crate::Catalog;
 use crate::names::namespace::{Attributes, Place};
 use crate::names::node::Node;
@@ -18,10 +16,24 @@ use cairn_core_types::time::UnixMs;
 /// New contents must not run with the privileges that were granted to the old ones.
 const SET_ID_BITS: u16 = 0o6000;
 
+/// Where an upload or a copy creates its file.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) replace: bool,
+    pub(crate) mode: u16,
+}
+
+pub(super) struct NewFile<'a> {
+    pub(super) creator: &'a Identity,
+    pub(super) mode: u16,
+    pub(super) contents: Contents,
+}
+
 impl Catalog {
     /// If `mode` requests an overwrite, returns the creation mode for the case that the name is free.
     fn overwrite_mode(&self, mode: u16) -> Option<u16> {
-        CreationMode::of_overwrite(mode).filter(|_| self.rules.level >= levels::DURABILITY)
+        if self.rules.level >= levels::DURABILITY { CreationMode::of_overwrite(mode) } else { None }
     }
 
     /// Like `check_creation_mode`, for the requests that can overwrite.
@@ -51,17 +63,11 @@ impl Catalog {
     }
 
     /// Creates a file at the result of `whole_file_place`, whose old file the caller has moved to the trash.
-    pub(super) fn create_whole_file(
-        &mut self,
-        identity: &Identity,
-        place: &Place,
-        mode: u16,
-        contents: (File, Vec<Extent>),
-        at: UnixMs,
-    ) -> FileId {
+    pub(super) fn create_whole_file(&mut self, place: &Place, file: NewFile<'_>, at: UnixMs) -> FileId {
+        let NewFile { creator, mode, contents } = file;
         let overwrite = self.overwrite_mode(mode);
         let Some(existing) = overwrite.and(place.existing) else {
-            let attributes = self.new_file_attributes(identity, place.parent, overwrite.unwrap_or(mode));
+            let attributes = self.new_file_attributes(creator, place.parent, overwrite.unwrap_or(mode));
             return self.namespace.create_file(place, attributes, contents, at);
         };
         let old = self.namespace.file_at(existing);

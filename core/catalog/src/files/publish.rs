@@ -7,8 +7,8 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use crate::apply::Plan;
-use crate::changes::Rename;
-use crate::files::packs::EditFiles;
+use crate::changes::{Rename, RenameArgs, Retention};
+use crate::files::edits::EditFiles;
 use crate::names::namespace::{Attributes, NOWHERE};
 use crate::names::node::Node;
 use crate::names::path::Path;
@@ -21,6 +21,14 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Edit, Edited, Identity, MasterReply, Replaces};
 use cairn_core_types::time::UnixMs;
+
+pub(crate) struct PublishArgs<'a> {
+    pub(crate) from: &'a str,
+    pub(crate) to: &'a str,
+    pub(crate) replaces: Replaces,
+    pub(crate) notes: &'a str,
+    pub(crate) undelete_ms: u64,
+}
 
 /// A file, the rename that moves it if any, and its new object metadata.
 pub(crate) struct Publish<'a> {
@@ -52,11 +60,9 @@ impl Catalog {
     pub(crate) fn prepare_publish<'a>(
         &self,
         identity: &'a Identity,
-        (from, to): (&'a str, &'a str),
-        replaces: Replaces,
-        notes: &'a str,
-        undelete_ms: u64,
+        args: PublishArgs<'a>,
     ) -> Result<Plan<'a>, MasterError> {
+        let PublishArgs { from, to, replaces, notes, undelete_ms } = args;
         if notes.len() > MAX_OBJECT_METADATA_BYTES {
             return Err(MasterError::InvalidArgument(format!(
                 "{} bytes of object metadata; at most {MAX_OBJECT_METADATA_BYTES} are allowed per file",
@@ -65,20 +71,16 @@ impl Catalog {
         }
         let (source, target) = (Path::parse(from)?, Path::parse(to)?);
         let (node, found) = self.namespace.find(identity, &source)?;
-        let there = match source.parts() == target.parts() {
-            true => Some(node),
-            false => self.namespace.place(identity, &target)?.existing,
-        };
+        let is_in_place = source.parts() == target.parts();
+        let there = if is_in_place { Some(node) } else { self.namespace.place(identity, &target)?.existing };
         self.check_replaces(replaces, there, to)?;
-        let moved = match source.parts() == target.parts() {
-            true => {
-                if !self.namespace.owns(identity, &found) {
-                    self.namespace.require(identity, &found, WRITE, from)?;
-                }
-                None
-            }
-            false => Some(Box::new(self.prepare_rename(identity, from, to, true, undelete_ms)?)),
-        };
+        let mut moved = None;
+        if !is_in_place {
+            let args = RenameArgs { from, to, replace: true, retention: Retention::restorable(undelete_ms) };
+            moved = Some(Box::new(self.prepare_rename(identity, args)?));
+        } else if !self.namespace.owns(identity, &found) {
+            self.namespace.require(identity, &found, WRITE, from)?;
+        }
         Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None }))
     }
 

@@ -2,9 +2,11 @@
 //! without references until garbage collection frees them.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
+use crate::{Catalog, Event};
 use cairn_core_types::id::ChunkId;
 
 /// The set of snapshot-only chunks.
@@ -32,5 +34,46 @@ pub(crate) struct SnapshotOnly {
 impl Hash for SnapshotOnly {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.before, &self.chunks, self.latest, self.bytes, self.in_parts).hash(state);
+    }
+}
+
+impl Catalog {
+    /// Iterates over the snapshot-only chunks, each with the index of the record that removed its last
+    /// reference.
+    pub fn snapshot_only_chunks(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
+        self.chunks.kept.chunks.iter().map(|(chunk, since)| (*chunk, *since))
+    }
+
+    /// Whether a chunk is snapshot-only.
+    pub fn is_snapshot_only(&self, chunk: ChunkId) -> bool {
+        self.chunks.kept.chunks.contains_key(&chunk)
+    }
+
+    /// Returns a value that changes whenever a partially referenced chunk is updated.
+    pub fn partial_chunks_version(&self) -> u64 {
+        self.chunks.kept.changes
+    }
+
+    /// Whether a chunk is too new to be in any snapshot.
+    pub fn is_after_snapshots(&self, chunk: ChunkId) -> bool {
+        chunk >= self.chunks.kept.before
+    }
+
+    /// Returns the disk space of the snapshot-only chunks.
+    pub fn snapshot_only_bytes(&self) -> u64 {
+        self.chunks.kept.bytes
+    }
+
+    /// Applies [`Change::FreeKept`](crate::command::Change::FreeKept). A garbage collection pass that began at record `since` found `chunks` in
+    /// no snapshot.
+    pub(crate) fn commit_free_snapshot_only(
+        &mut self,
+        chunks: &[ChunkId],
+        since: u64,
+        events: &mut Vec<Event>,
+    ) {
+        let gone: Vec<ChunkId> =
+            chunks.iter().copied().filter(|chunk| self.chunks.free_snapshot_only(*chunk, since)).collect();
+        self.retire_chunks(gone, false, events);
     }
 }

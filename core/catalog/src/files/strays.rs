@@ -74,10 +74,11 @@ impl Catalog {
     }
 
     fn unused_chunks_of(&self, pack: FileId) -> Vec<ChunkId> {
-        let node = self.namespace.known(pack);
-        let Some(file) = node.file().filter(|_| self.rules.level >= levels::SAFETY) else {
+        if self.rules.level < levels::SAFETY {
             return Vec::new();
-        };
+        }
+        let node = self.namespace.known(pack);
+        let Some(file) = node.file() else { return Vec::new() };
         // The pack itself refers to all bytes of its sealed chunks, and to none of its tail.
         let sealed =
             self.namespace.extents.from(pack, file, 0).map(|(.., extent)| (extent.chunk, extent.length));

@@ -346,8 +346,12 @@ impl Catalog {
         let name = |chunk: &ChunkId| Some(self.chunk(*chunk)?.group?.0);
         let names: BTreeSet<ChunkId> = chunks.iter().filter_map(name).collect();
         let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| name(chunk).is_some()).collect();
-        events.extend((!chunks.is_empty()).then_some(Event::ChunksRemoved { chunks, at_once }));
-        events.extend((!dead.is_empty()).then_some(Event::TargetsChanged(dead)));
+        if !chunks.is_empty() {
+            events.push(Event::ChunksRemoved { chunks, at_once });
+        }
+        if !dead.is_empty() {
+            events.push(Event::TargetsChanged(dead));
+        }
         for name in names {
             let Some(mut group) = self.group(name) else { continue };
             if group.data.iter().any(|chunk| self.living(*chunk).is_ok()) {

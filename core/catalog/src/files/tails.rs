@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::chunks::{ChunkState, OpenChunk, Owner};
-use super::file::{Extent, File};
+use super::file::{Contents, Extent, File};
 use super::uploads::check_options;
 use crate::apply::Plan;
 use crate::names::namespace::{Place, ROOT};
@@ -97,12 +97,12 @@ pub(crate) struct GrantTail {
 
 /// A tail to seal.
 pub(crate) struct SealTail<'a> {
-    chunk: ChunkId,
-    file: FileId,
-    length: u64,
-    crc: u32,
-    marks: &'a [WriterMark],
-    modified: UnixMs,
+    pub(crate) chunk: ChunkId,
+    pub(crate) version: ChunkVersion,
+    pub(crate) length: u64,
+    pub(crate) crc: u32,
+    pub(crate) marks: &'a [WriterMark],
+    pub(crate) modified: UnixMs,
 }
 
 /// An empty file to create.
@@ -185,7 +185,7 @@ impl Catalog {
         node: &'a Node,
     ) -> Result<&'a File, MasterError> {
         let found = node.regular_file(|| self.name_for(identity, file))?;
-        self.require_access_by_id(identity, (file, node), WRITE)?;
+        self.require_access_by_id(identity, file, node, WRITE)?;
         Ok(found)
     }
 
@@ -247,7 +247,8 @@ impl Catalog {
 
     pub(crate) fn commit_create_file(&mut self, plan: CreateFile<'_>, at: UnixMs) -> MasterReply {
         let attributes = self.new_file_attributes(plan.identity, plan.to.parent, plan.mode);
-        let id = self.namespace.create_file(&plan.to, attributes, (File::new(plan.options), Vec::new()), at);
+        let contents = Contents { file: File::new(plan.options), extents: Vec::new() };
+        let id = self.namespace.create_file(&plan.to, attributes, contents, at);
         let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.status(id, &node, plan.path))
     }
@@ -292,33 +293,26 @@ impl Catalog {
     }
 
     /// Validates the seal of a chunk that belongs to a file (rule 8).
-    pub(crate) fn prepare_seal_tail<'a>(
-        &self,
-        (id, version): (ChunkId, ChunkVersion),
-        length: u64,
-        crc: u32,
-        marks: &'a [WriterMark],
-        modified: UnixMs,
-    ) -> Result<Plan<'a>, MasterError> {
-        let chunk = self.chunk(id).ok_or(MasterError::ChunkNotOpen(id))?;
+    pub(crate) fn prepare_seal_tail<'a>(&self, seal: SealTail<'a>) -> Result<Plan<'a>, MasterError> {
+        let chunk = self.chunk(seal.chunk).ok_or(MasterError::ChunkNotOpen(seal.chunk))?;
         match (&chunk.state, chunk.owner) {
             (ChunkState::Open(open), Owner::File(file))
-                if chunk.version == version && length <= open.capacity =>
+                if chunk.version == seal.version && seal.length <= open.capacity =>
             {
-                Ok(Plan::SealTail(SealTail { chunk: id, file, length, crc, marks, modified }))
+                Ok(Plan::SealTail(file, seal))
             }
-            _ => Err(MasterError::ChunkNotOpen(id)),
+            _ => Err(MasterError::ChunkNotOpen(seal.chunk)),
         }
     }
 
     pub(crate) fn commit_seal_tail(
         &mut self,
+        file: FileId,
         plan: &SealTail<'_>,
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> MasterReply {
-        let &SealTail { chunk, file, length, crc, marks, modified } = plan;
-        let version = self.chunk(chunk).map_or(ChunkVersion(0), |entry| entry.version);
+        let &SealTail { chunk, version, length, crc, marks, modified } = plan;
         let sealed = self.chunks.seal(chunk, length, crc);
         events.push(Event::ChunkSealed(sealed));
         let offset = self.length_of(file);
@@ -335,7 +329,7 @@ impl Catalog {
             self.disown_released(chunk, events);
         } else {
             // The file's attributes may have changed after its last record was appended.
-            let changed = self.namespace.known(file).changed.filter(|_| self.has_joined_level());
+            let changed = if self.has_joined_level() { self.namespace.known(file).changed } else { None };
             let bytes = self.namespace.grow(file, Extent::new(chunk, 0, length as u32), crc, modified);
             let mut node = self.namespace.known(file);
             if changed > Some(node.modified) {

@@ -9,7 +9,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::chunks::{ChunkState, OpenChunk, Owner};
-use super::file::{Extent, File};
+use super::file::{Contents, Extent, File};
+use super::overwrite::{Destination, NewFile};
 use crate::apply::Plan;
 use crate::changes::Discard;
 use crate::id_skip::Leap;
@@ -91,11 +92,10 @@ impl Catalog {
     pub(crate) fn prepare_begin<'a>(
         &self,
         identity: &Identity,
-        path: &str,
-        replace: bool,
-        mode: u16,
+        destination: Destination<'_>,
         options: StorageOptions,
     ) -> Result<Plan<'a>, MasterError> {
+        let Destination { path, replace, mode } = destination;
         self.check_whole_file_mode(mode)?;
         check_options(options)?;
         self.whole_file_place(identity, &Path::parse(path)?, replace, mode)?;
@@ -291,7 +291,9 @@ impl Catalog {
             extents.push(Extent::new(sealed.chunk, 0, sealed.length as u32));
             file.crc = payload::combine(file.crc, sealed.crc, sealed.length);
         }
-        let id = self.create_whole_file(&upload.identity, &plan.to, upload.mode, (file, extents.clone()), at);
+        let contents = Contents { file, extents: extents.clone() };
+        let file = NewFile { creator: &upload.identity, mode: upload.mode, contents };
+        let id = self.create_whole_file(&plan.to, file, at);
         if let Some(replaced) = &plan.replaced {
             self.inherit_class(replaced.node, id);
         }

@@ -51,6 +51,12 @@ pub(crate) struct Place {
     pub(crate) existing: Option<FileId>,
 }
 
+impl Place {
+    pub(crate) fn vacant(parent: FileId, name: Arc<str>) -> Place {
+        Place { parent, name, existing: None }
+    }
+}
+
 /// All nodes, including those in the trash.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(crate) struct Namespace {
@@ -198,8 +204,10 @@ impl Namespace {
         let mut rows = self.entries.from(&entry_key(directory, from));
         core::iter::from_fn(move || {
             let (mut key, mut row) = rows.next()?;
-            let is_there = take_key(&mut key)? == directory.0;
-            let name = is_there.then(|| core::str::from_utf8(key).ok())??;
+            if take_key(&mut key)? != directory.0 {
+                return None;
+            }
+            let name = core::str::from_utf8(key).ok()?;
             Some((name.into(), FileId(take(&mut row)?)))
         })
     }
@@ -207,7 +215,10 @@ impl Namespace {
     /// Returns the node with the last name in a directory.
     pub(crate) fn last_entry(&self, directory: FileId) -> Option<FileId> {
         let (key, mut row) = self.entries.before(&key(directory.0 + 1))?;
-        (take_key(&mut &key[..])? == directory.0).then(|| take(&mut row).map(FileId))?
+        if take_key(&mut &key[..])? != directory.0 {
+            return None;
+        }
+        take(&mut row).map(FileId)
     }
 
     /// Returns the length in bytes of the longest path from a node's directory to the node or a descendant.
@@ -357,7 +368,10 @@ impl Namespace {
         let mut rows = self.links.from(&key(file.0));
         core::iter::from_fn(move || {
             let (mut key, _) = rows.next()?;
-            (take_key(&mut key)? == file.0).then(|| take_key(&mut key).map(FileId))?
+            if take_key(&mut key)? != file.0 {
+                return None;
+            }
+            take_key(&mut key).map(FileId)
         })
     }
 

@@ -362,40 +362,72 @@ mod tests {
         assert_eq!((row(999_000_000), row(999_999_999)), (28, 34));
     }
 
-    proptest! {
-        #[test]
-        fn node_round_trips_and_truncated_rows_do_not_panic(
-            (parent, modified, ids, mode) in any::<(u32, u64, (u32, u32), u16)>(),
-            (length, crc, extents, only) in any::<(u64, u32, u32, Option<(u32, u32)>)>(),
+    prop_compose! {
+        fn storage_options()(
+            replication in 0..9_u8,
+            quorum in 0..9_u8,
+            chunk_bytes in prop_oneof![Just(1_u64 << 26), 0..1_u64 << 31],
+            durability in prop_oneof![Just(Durability::Async), Just(Durability::Sync)],
+        ) -> StorageOptions {
+            StorageOptions { replication, quorum, chunk_bytes, durability }
+        }
+    }
+
+    prop_compose! {
+        fn file()(
+            (length, crc, extents, holes) in any::<(u64, u32, u32, u64)>(),
+            (only, original) in any::<(Option<(u32, u32)>, Option<[u8; 2]>)>(),
             (content, is_crc_unknown) in any::<(Option<core::num::NonZeroU32>, bool)>(),
-            (replication, quorum, chunk_bytes, is_async) in (0..9_u8, 0..9_u8, prop_oneof![Just(1_u64 << 26), 0..1_u64 << 31], any::<bool>()),
-            below in proptest::option::of(any::<(u64, u64, u64, u64, u32)>()),
-            name in "\\PC{0,20}",
-            (access, default) in (0..3_u32, proptest::option::of((0..512_u16, any::<u32>()))),
-            special in proptest::option::of((1_u64..7, "\\PC{0,20}")),
-            changed in proptest::option::of(any::<i64>().prop_map(|nanos| UnixNs::from_nanos(nanos.into()))),
-            (holes, link_count) in any::<(u64, Option<u32>)>(),
-        ) {
-            let durability = if is_async { Durability::Async } else { Durability::Sync };
-            let options = StorageOptions { replication, quorum, chunk_bytes, durability };
+            options in storage_options(),
+        ) -> File {
             let only = only.map(|(chunk, offset)| (ChunkId(chunk.into()), offset));
             let content = content.map(|content| FileId(content.get().into()));
             let extents = if only.is_some() { 1 } else { extents };
-            let kind = match below {
-                None => Kind::File(File { length, crc, options, original: (crc % 2 == 0).then_some([crc as u8, 200]), extents, only, content, is_crc_unknown, holes }),
-                Some((entries, files, directories, bytes, reach)) => {
-                    Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
-                }
-            };
-            let kind = match special {
-                Some((6, _)) => Kind::Name(FileId(parent.into())),
-                Some((code, target)) => Kind::Special(kind_of_code(code).unwrap(), target.as_str().into()),
-                None => kind,
-            };
-            let (parent, modified) = (FileId(parent.into()), cairn_core_types::time::UnixMs(modified).into());
-            let (owner, group) = (NameId(ids.0), NameId(ids.1));
-            let acls = AclNumbers { access: AclNumber(access), default: default.map(|(mode, number)| (mode, AclNumber(number))) };
-            let node = Node { parent, name: name.as_str().into(), modified, owner, group, mode, acls, kind, changed, link_count };
+            File { length, crc, options, original, extents, only, content, is_crc_unknown, holes }
+        }
+    }
+
+    fn kind() -> impl Strategy<Value = Kind> {
+        let directory = |(entries, [files, directories, bytes, length], reach): (u64, [u64; 4], u32)| {
+            Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
+        };
+        let special =
+            |(code, target): (u64, String)| Kind::Special(kind_of_code(code).unwrap(), target.into());
+        prop_oneof![
+            file().prop_map(Kind::File),
+            any::<(u64, [u64; 4], u32)>().prop_map(directory),
+            (1_u64..6, "\\PC{0,20}").prop_map(special),
+            any::<u64>().prop_map(|file| Kind::Name(FileId(file))),
+        ]
+    }
+
+    prop_compose! {
+        fn node()(
+            (parent, owner, group, mode) in any::<(u32, u32, u32, u16)>(),
+            (modified, changed, link_count) in any::<(u64, Option<i64>, Option<u32>)>(),
+            (access, default) in (0..3_u32, proptest::option::of((0..512_u16, any::<u32>()))),
+            name in "\\PC{0,20}",
+            kind in kind(),
+        ) -> Node {
+            let default = default.map(|(mode, number)| (mode, AclNumber(number)));
+            Node {
+                parent: FileId(parent.into()),
+                name: name.into(),
+                modified: cairn_core_types::time::UnixMs(modified).into(),
+                owner: NameId(owner),
+                group: NameId(group),
+                mode,
+                acls: AclNumbers { access: AclNumber(access), default },
+                kind,
+                changed: changed.map(|nanos| UnixNs::from_nanos(nanos.into())),
+                link_count,
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn node_round_trips_and_truncated_rows_do_not_panic(node in node()) {
             let row = node.write();
             prop_assert_eq!(Node::read(&row), Some(node));
             for length in 0..row.len() {

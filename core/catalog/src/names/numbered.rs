@@ -7,7 +7,8 @@ use alloc::string::{String, ToString};
 use super::path::Path;
 use super::permission::{EXECUTE, READ};
 use crate::Catalog;
-use crate::snapshots::lookup::Past;
+use crate::read::PageRange;
+use crate::snapshots::lookup::{Located, Past};
 use cairn_core_types::error::{MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
@@ -18,7 +19,7 @@ impl Catalog {
     /// Splits a relative path into its directory id and the rest. Below [`levels::JOINED`] such a path is
     /// invalid, as it is for the releases of those levels.
     pub(crate) fn start_of<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
-        split_numbered(path).filter(|_| self.rules.level >= levels::JOINED)
+        if self.rules.level >= levels::JOINED { split_numbered(path) } else { None }
     }
 
     /// Calls `work` with the absolute form of `path`. If the starting directory is deleted, the error
@@ -42,7 +43,10 @@ impl Catalog {
         work(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
             // Ids can be guessed, and the caller may not be allowed to see the names above the directory.
             let told = self.name_for(identity, id);
-            if let Some(text) = text_of(&mut error).filter(|_| !above.is_empty() && told != above) {
+            if !above.is_empty()
+                && told != above
+                && let Some(text) = text_of(&mut error)
+            {
                 *text = if text.ends_with('…') { told } else { text.replace(&above, &told) };
             }
             error
@@ -75,8 +79,12 @@ impl Catalog {
         id: FileId,
     ) -> Result<Option<Past<'_>>, MasterError> {
         let directory = id.of_present();
-        let node = self.names_with(id).is_none().then(|| self.namespace.node(directory)).flatten();
-        let Some(node) = node.filter(|node| node.directory().is_some()) else { return Ok(None) };
+        if self.names_with(id).is_some() {
+            return Ok(None);
+        }
+        let Some(node) = self.namespace.node(directory).filter(|node| node.directory().is_some()) else {
+            return Ok(None);
+        };
         let list = Past::List(directory, node.clone());
         let FileStatus { node: number, length, .. } = self.snapshot_node_status(identity, &list, "");
         if number != id || length == 0 {
@@ -100,11 +108,16 @@ impl Catalog {
         let (rest, mut first) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
         if let Some(list) = self.list_of_snapshots(identity, id)? {
             let Some(name) = rest.parts().first() else { return Ok(Some(list)) };
-            let (all, _) = self.snapshot_page(identity, list, "", None, usize::MAX)?;
+            let (all, _) =
+                self.snapshot_page(identity, list, "", PageRange { after: None, limit: usize::MAX })?;
             let found = all.iter().find(|snapshot| snapshot.path == *name);
             (id, first) = (found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node, 1);
         }
-        let Some((names, directory, _, number)) = self.snapshot_node(identity, id)? else { return Ok(None) };
+        let Some(Located { names, id: directory, snapshot: number, .. }) =
+            self.snapshot_node(identity, id)?
+        else {
+            return Ok(None);
+        };
         let (id, node) = names.find_below(identity, directory, &rest, first)?;
         Ok(Some(Past::Found { number, names, id, node }))
     }

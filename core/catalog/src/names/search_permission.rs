@@ -121,7 +121,8 @@ impl Catalog {
     pub(crate) fn require_access_by_id(
         &self,
         identity: &Identity,
-        (id, node): (FileId, &Node),
+        id: FileId,
+        node: &Node,
         needs: u16,
     ) -> Result<(), MasterError> {
         if self.holds_file(identity, id, needs) {

@@ -245,8 +245,8 @@ impl Trash {
         if let Some(deleted) = self.entries.get_mut(&id)
             && deleted.reclaiming.replace(node).is_none()
         {
-            let key = (deleted.by, deleted.owner, deleted.path.clone());
-            self.unlist(id, key);
+            let deleted = deleted.clone();
+            self.unlist(id, &deleted);
         }
     }
 
@@ -256,14 +256,14 @@ impl Trash {
         self.by_node.remove(&deleted.node);
         self.retained.remove(id);
         self.bytes = self.bytes.saturating_sub(deleted.bytes);
-        self.unlist(id, (deleted.by, deleted.owner, deleted.path.clone()));
+        self.unlist(id, &deleted);
         Some(deleted)
     }
 
-    fn unlist(&mut self, id: TrashId, (by, owner, path): (NameId, NameId, Arc<str>)) {
-        self.by_user.remove(&(by, id));
-        self.by_user.remove(&(owner, id));
-        self.by_path.remove(&(path, id));
+    fn unlist(&mut self, id: TrashId, deleted: &Deleted) {
+        self.by_user.remove(&(deleted.by, id));
+        self.by_user.remove(&(deleted.owner, id));
+        self.by_path.remove(&(deleted.path.clone(), id));
     }
 }
 

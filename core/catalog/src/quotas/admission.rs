@@ -1,10 +1,11 @@
 //! Reports to mounts which writes they may buffer, and admits each of their batches as a whole.
 
-use super::links::LinkBudget;
+use super::growth::Resize;
 use crate::Catalog;
+use crate::files::edits::EditFiles;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{Edited, Identity, MasterReply, WriteAccess};
+use cairn_core_types::message::{Edited, MasterReply, WriteAccess};
 
 /// A response does not visit more hard links than this. A file with more has no room, so it grows synchronously.
 const MAX_LINKS: usize = 16;
@@ -13,17 +14,20 @@ impl Catalog {
     /// Applies [`Edit::Admit`](cairn_core_types::message::Edit::Admit).
     pub(crate) fn admit_batch(
         &mut self,
-        identity: &Identity,
-        budget: &LinkBudget,
+        plan: &EditFiles<'_>,
         file: FileId,
         end: u64,
         appended: u64,
     ) -> Result<Edited, MasterError> {
-        let node = self.changeable(identity, file)?;
+        let node = self.changeable(plan.identity, file)?;
         let old_length = node.file().map_or(0, |file| file.length);
         let new_length = old_length.max(end).saturating_add(appended);
         if new_length > old_length {
-            self.admit_length(identity, budget, (file, &node), new_length)?;
+            self.admit_length(
+                plan.identity,
+                &plan.links,
+                Resize { id: file, node: &node, length: new_length },
+            )?;
         }
         Ok(Edited::Admitted { file, access: WriteAccess::default() })
     }

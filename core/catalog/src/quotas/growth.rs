@@ -23,6 +23,14 @@ use cairn_core_types::message::{Identity, QuotaLimits};
 /// A file that grows by less than this adds less than 2^61 bytes to the root, even with the most hard links.
 const ORDINARY_GROWTH: u64 = 1 << 44;
 
+/// A file, and the length that an edit would give it.
+#[derive(Clone, Copy)]
+pub(crate) struct Resize<'a> {
+    pub(crate) id: FileId,
+    pub(crate) node: &'a Node,
+    pub(crate) length: u64,
+}
+
 /// A change of usage.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delta {
@@ -121,12 +129,11 @@ impl Catalog {
             Plan::Publish(publish) => {
                 publish.rename().into_iter().for_each(|rename| growth.rename(self, rename))
             }
-            Plan::Link(file, to, ..) => growth.attach(self, *file, to.parent),
+            Plan::Link(link) => growth.attach(self, link.file, link.to.parent),
             Plan::Restore(plan) => {
-                self.trash
-                    .entry(plan.entry)
-                    .into_iter()
-                    .for_each(|deleted| growth.attach(self, deleted.node, plan.to.parent));
+                if let Some(deleted) = self.trash.entry(plan.entry) {
+                    growth.attach(self, deleted.node, plan.to.parent);
+                }
             }
             Plan::GrantTail(plan) => {
                 growth.opens_tail = true;
@@ -181,14 +188,13 @@ impl Catalog {
         })
     }
 
-    /// Checks that a file may have the new `length`.
     pub(crate) fn check_length_quota(
         &self,
         identity: &Identity,
-        (id, node): (FileId, &Node),
-        length: u64,
+        resize: Resize<'_>,
         overshoot: u64,
     ) -> Result<(), MasterError> {
+        let Resize { id, node, length } = resize;
         let more = length.saturating_sub(node.file().map_or(0, |file| file.length));
         let is_far_from_overflow =
             || more < ORDINARY_GROWTH && self.namespace.totals().length < QuotaLimits::MAX / 2;

@@ -5,9 +5,9 @@
 
 use core::cell::Cell;
 
+use super::growth::Resize;
 use crate::Catalog;
 use crate::names::namespace::{NOWHERE, ROOT};
-use crate::names::node::Node;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{BUFFERED_OVERSHOOT_BYTES, Identity};
@@ -26,20 +26,20 @@ pub(crate) struct LinkBudget {
 }
 
 impl Catalog {
-    /// Decides whether an edit may change a file's length to `length`.
+    /// Decides whether an edit may change a file's length.
     pub(crate) fn admit_length(
         &mut self,
         identity: &Identity,
         budget: &LinkBudget,
-        (id, node): (FileId, &Node),
-        length: u64,
+        resize: Resize<'_>,
     ) -> Result<(), MasterError> {
+        let Resize { id, node, length } = resize;
         let overshoot = if budget.buffered_file.get() == Some(id) { BUFFERED_OVERSHOOT_BYTES } else { 0 };
         if !self.supports_quotas_and_acls()
             || node.parent != NOWHERE
             || self.namespace.names_of(id).next().is_none()
         {
-            return self.check_length_quota(identity, (id, node), length, overshoot);
+            return self.check_length_quota(identity, resize, overshoot);
         }
         let old = node.file().map_or(0, |file| file.length);
         let is_running = self.namespace.deferred_file() == Some(id);
@@ -64,11 +64,11 @@ impl Catalog {
         });
         // A file whose names are all deleted has another rule.
         let is_live = above.iter().any(|(id, ..)| *id == ROOT);
-        budget.fits.set(fits.min().filter(|_| is_live).unwrap_or(0));
+        budget.fits.set(if is_live { fits.min().unwrap_or(0) } else { 0 });
         if length <= budget.fits.get() {
             Ok(())
         } else {
-            self.check_length_quota(identity, (id, node), length, overshoot)
+            self.check_length_quota(identity, resize, overshoot)
         }
     }
 }

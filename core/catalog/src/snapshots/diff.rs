@@ -36,6 +36,12 @@ struct Inside {
     closed: Option<Arc<str>>,
 }
 
+/// A node, and the location of its directory.
+struct Entry {
+    node: Node,
+    directory: Inside,
+}
+
 /// One of the two versions.
 #[derive(Clone, Debug)]
 struct Side {
@@ -51,8 +57,9 @@ type Line = (bool, String, DifferenceKind, Option<String>);
 #[derive(Clone, Debug)]
 pub struct Diff {
     identity: Identity,
-    /// The compared directory and its path.
-    top: (FileId, String),
+    /// The compared directory.
+    top: FileId,
+    top_path: String,
     sides: [Side; 2],
     touched: Touched,
     /// Files with an open tail, whose latest data the catalog does not know.
@@ -105,7 +112,8 @@ impl Catalog {
         let tails = self.tails_after(FileId(0)).filter(|_| to.is_none());
         let mut diff = Diff {
             identity: identity.clone(),
-            top: (top, base.into()),
+            top,
+            top_path: base.into(),
             sides: [side(Some(from))?, side(to)?],
             touched: Touched::default(),
             growing: tails.map(|(file, _)| file).collect(),
@@ -192,18 +200,19 @@ impl Diff {
     }
 
     /// Returns a node and the location of its directory in one version, if that is inside the compared tree.
-    fn place(&mut self, side: usize, name: FileId) -> Option<(Node, Inside)> {
+    fn place(&mut self, side: usize, name: FileId) -> Option<Entry> {
         let node = self.sides[side].names.node(name)?;
         let directory = self.directory(side, node.parent)?;
-        Some((node, directory))
+        Some(Entry { node, directory })
     }
 
     /// Returns a node's relative path, or an error if the caller may not see it.
-    fn path(&self, (node, directory): &(Node, Inside)) -> Result<String, MasterError> {
+    fn path(&self, entry: &Entry) -> Result<String, MasterError> {
+        let Entry { node, directory } = entry;
         match &directory.closed {
             None => Ok(format!("{}{}", directory.path, node.name)),
             Some(closed) => Err(permission::lacks(
-                &format!("{}/{}", self.top.1, closed.trim_end_matches('/')),
+                &format!("{}/{}", self.top_path, closed.trim_end_matches('/')),
                 READ | EXECUTE,
             )),
         }
@@ -237,7 +246,7 @@ impl Diff {
     /// Records the change of one name. Descendants of a created, moved or deleted directory are reported only
     /// if they have changes of their own.
     fn classify(&mut self, name: FileId) -> Result<(), MasterError> {
-        if name == self.top.0 {
+        if name == self.top {
             let [was, is] = self.sides.each_ref().map(|side| Seen::behind(&side.names, name));
             if !was.looks_same(&is) {
                 self.lines.insert((false, ".".into(), DifferenceKind::Changed, None));
@@ -247,12 +256,12 @@ impl Diff {
         let (old, new, now) = match (self.place(OLD, name), self.place(NEW, name)) {
             (None, None) => return Ok(()),
             (None, Some(new)) => {
-                if matches!(self.counterpart(NEW, &new.0), Counterpart::Nothing) {
+                if matches!(self.counterpart(NEW, &new.node), Counterpart::Nothing) {
                     self.lines.insert((true, self.path(&new)?, DifferenceKind::Made, None));
                 }
                 return Ok(());
             }
-            (Some(old), None) => match self.counterpart(OLD, &old.0) {
+            (Some(old), None) => match self.counterpart(OLD, &old.node) {
                 Counterpart::NoPlace => return Ok(()),
                 Counterpart::Nothing => {
                     self.lines.insert((false, self.path(&old)?, DifferenceKind::Deleted, None));
@@ -260,14 +269,16 @@ impl Diff {
                 }
                 Counterpart::Is(now) => {
                     let Some(new) = self.place(NEW, now) else { return Ok(()) };
-                    if old.0.directory().is_some() && self.opened.insert(name) {
+                    if old.node.directory().is_some() && self.opened.insert(name) {
                         self.replaced.extend([(OLD, name, String::new()), (NEW, now, String::new())]);
                     }
                     (old, new, now)
                 }
             },
             (Some(old), Some(new)) => {
-                if old.0.name != new.0.name || old.0.parent != new.0.parent && old.1.path != new.1.path {
+                if old.node.name != new.node.name
+                    || old.node.parent != new.node.parent && old.directory.path != new.directory.path
+                {
                     self.lines.insert((
                         false,
                         self.path(&old)?,

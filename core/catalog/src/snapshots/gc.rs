@@ -29,6 +29,14 @@ struct Needed {
     all: u64,
 }
 
+/// An extent that is being looked up in one version after another.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Lookup {
+    place: Place,
+    next_version: usize,
+    is_counted: bool,
+}
+
 /// A garbage collection pass in progress. Some versions of the files are *primary*, normally only the live
 /// state. They are checked first, and bytes that they need are not attributed to the others.
 #[derive(Clone, Debug)]
@@ -44,8 +52,7 @@ pub struct GcPass {
     chunks: Tree,
     /// The index of the version that has the last scanned page.
     whose: usize,
-    /// Pending extents, each with the next version to check and whether it is already counted.
-    found: Vec<(Place, usize, bool)>,
+    found: Vec<Lookup>,
     /// Extents that only non-primary versions need. They are counted at the end.
     later: Vec<Extent>,
     ranges: Ranges,
@@ -130,20 +137,28 @@ impl GcPass {
                 continue;
             }
             let GcPass { places, visited, chunks, found, ranges, bytes, whose: at, .. } = self;
-            let mut last = (ChunkId(0), false, false);
-            let page = places.next_page(|whose, place| {
-                *at = whose;
+            // Consecutive extents are usually in the same chunk.
+            let mut last_chunk = ChunkId(0);
+            let mut is_snapshot_only = false;
+            let mut is_partial = false;
+            let page = places.next_page(|version, place| {
+                *at = version;
                 let chunk = place.extent.chunk;
-                if last.0 != chunk {
-                    last = (chunk, catalog.is_snapshot_only(chunk), Parts::of(chunks, chunk).is_some());
+                if chunk != last_chunk {
+                    last_chunk = chunk;
+                    is_snapshot_only = catalog.is_snapshot_only(chunk);
+                    is_partial = Parts::of(chunks, chunk).is_some();
                 }
-                match whose {
-                    // A snapshot-only chunk is attributed to its snapshots. For other chunks it only matters
-                    // whether a byte is live, and most are found in the live state.
-                    _ if !last.1 && (!last.2 || ranges.has(place.extent)) => {}
+                // A snapshot-only chunk is attributed to its snapshots. For other chunks it only matters
+                // whether a byte is live, and most are found in the live state.
+                if !is_snapshot_only && (!is_partial || ranges.has(place.extent)) {
+                    return;
+                }
+                if version == 0 {
                     // Every extent on a page of the live state is live.
-                    0 => count(ranges, bytes, place.extent, true),
-                    _ => found.extend(visited.is_new(whose, place).then_some((place, 0, false))),
+                    count(ranges, bytes, place.extent, true);
+                } else if visited.is_new(version, place) {
+                    found.push(Lookup { place, next_version: 0, is_counted: false });
                 }
             });
             if let Some(entries) = page {
@@ -157,29 +172,29 @@ impl GcPass {
         false
     }
 
-    /// Checks whether version number `next` has the extent.
-    fn ask(&mut self, catalog: &Catalog, (place, next, counts): (Place, usize, bool)) {
+    fn ask(&mut self, catalog: &Catalog, lookup: Lookup) {
+        let Lookup { place, next_version: next, is_counted } = lookup;
         let chunk = place.extent.chunk;
         let need = self.needs.get(&chunk).copied();
         let Some(past) = self.places.all.get(next) else { return };
         // A counted extent needs further checks only to attribute a snapshot-only chunk to a single snapshot.
-        if counts && (need == Some(Need::Several) || !catalog.is_snapshot_only(chunk)) {
+        if is_counted && (need == Some(Need::Several) || !catalog.is_snapshot_only(chunk)) {
             return;
         }
-        let is_new = !counts || need != Some(Need::One(past.number));
+        let is_new = !is_counted || need != Some(Need::One(past.number));
         let has = is_new && past.has(&place);
         if has && past.number > 0 {
             let one = Need::One(past.number);
             self.needs.insert(chunk, if need.is_none_or(|need| need == one) { one } else { Need::Several });
         }
-        if has && !counts {
+        if has && !is_counted {
             match next < self.first {
                 // Pages of primary versions may still be unscanned.
                 false if self.whose < self.first => self.later.push(place.extent),
                 is_first => count(&mut self.ranges, &mut self.bytes, place.extent, is_first),
             }
         }
-        self.found.push((place, next + 1, counts || has));
+        self.found.push(Lookup { place, next_version: next + 1, is_counted: is_counted || has });
     }
 
     /// Returns the snapshot-only chunks that no snapshot needs. The pass must be finished.

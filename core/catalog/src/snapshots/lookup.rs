@@ -11,6 +11,7 @@ use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::{EXECUTE, READ};
 use crate::names::search_permission::conceal;
+use crate::read::PageRange;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileStatus, Identity};
@@ -23,6 +24,15 @@ pub(crate) enum Past<'a> {
     List(FileId, Node),
     /// A node in a snapshot.
     Found { number: u16, names: &'a Namespace, id: FileId, node: Node },
+}
+
+/// A node of the live state or of a snapshot.
+pub(crate) struct Located<'a> {
+    pub(crate) names: &'a Namespace,
+    pub(crate) id: FileId,
+    pub(crate) node: Node,
+    /// The snapshot number, or 0 for the live state.
+    pub(crate) snapshot: u16,
 }
 
 impl Catalog {
@@ -82,7 +92,7 @@ impl Catalog {
         &self,
         identity: &Identity,
         id: FileId,
-    ) -> Result<Option<(&Namespace, FileId, Node, u16)>, MasterError> {
+    ) -> Result<Option<Located<'_>>, MasterError> {
         if id.0 >> BITS == 0 {
             return Ok(None);
         }
@@ -99,22 +109,19 @@ impl Catalog {
             None => names.is_searchable_from(identity, found, snapshot.directory),
             Some(_) => of_file.any(|name| names.is_searchable_from(identity, name, snapshot.directory)),
         };
-        if is_open { Ok(Some((names, found, node, number))) } else { Err(missing()) }
+        if is_open { Ok(Some(Located { names, id: found, node, snapshot: number })) } else { Err(missing()) }
     }
 
-    /// Resolves a path in the live state or in a snapshot. Returns the namespace, the node's id, the node and
-    /// the snapshot number.
-    pub(crate) fn found(
-        &self,
-        identity: &Identity,
-        path: &Path<'_>,
-    ) -> Result<(&Namespace, FileId, Node, u16), MasterError> {
+    /// Resolves a path in the live state or in a snapshot.
+    pub(crate) fn found(&self, identity: &Identity, path: &Path<'_>) -> Result<Located<'_>, MasterError> {
         match self.resolve_in_snapshot(identity, path)? {
-            Some(Past::Found { number, names, id, node }) => Ok((names, id, node, number)),
-            Some(Past::List(id, node)) => Ok((&self.namespace, id, node, LIST)),
+            Some(Past::Found { number, names, id, node }) => {
+                Ok(Located { names, id, node, snapshot: number })
+            }
+            Some(Past::List(id, node)) => Ok(Located { names: &self.namespace, id, node, snapshot: LIST }),
             None => {
                 let (id, node) = self.namespace.find(identity, path)?;
-                Ok((&self.namespace, id, node, 0))
+                Ok(Located { names: &self.namespace, id, node, snapshot: 0 })
             }
         }
     }
@@ -152,9 +159,9 @@ impl Catalog {
         identity: &Identity,
         past: Past<'_>,
         path: &str,
-        after: Option<&str>,
-        limit: usize,
+        range: PageRange<'_>,
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
+        let PageRange { after, limit } = range;
         let (mut page, more) = match past {
             Past::List(directory, _) => {
                 let of = |(number, snapshot): (&u16, &Snapshot)| {

@@ -26,12 +26,13 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
+use super::Catalog;
 use super::apply::Plan;
+use super::changes::Discard;
 use super::names::namespace::Namespace;
 use super::names::node::Node;
 use super::names::path::Path;
 use super::names::permission;
-use super::{Catalog, Event};
 use crate::tree::Tree;
 use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::{ChunkId, FileId};
@@ -44,8 +45,9 @@ pub use gc::{GcPass, Uses};
 pub(super) use generations::Generations;
 pub use holders::Holders;
 pub use restorable::{Restorable, RestorableScan};
-pub(super) use restore::Restoration;
-pub(super) use temporary::TemporarySnapshot;
+pub(super) use restore::{Restoration, RestoreArgs};
+use temporary::TemporarySnapshot;
+pub(super) use temporary::TemporarySnapshotArgs;
 
 /// The name of the virtual subdirectory that lists a directory's snapshots.
 const NAME: &str = ".snapshot";
@@ -237,7 +239,8 @@ impl Catalog {
     pub(super) fn check_without_snapshots(
         &self,
         identity: &Identity,
-        (id, node): (FileId, &Node),
+        id: FileId,
+        node: &Node,
         path: &str,
     ) -> Result<(), MasterError> {
         if node.directory().is_none() {
@@ -391,17 +394,21 @@ impl Catalog {
         undelete_ms: u64,
     ) -> Result<Plan<'a>, MasterError> {
         let parsed = Path::parse(path)?;
-        let (id, node) = self.removable(identity, &parsed)?;
-        let discard = self.plan_discard(identity, (id, &node), &parsed, recursive, undelete_ms)?;
+        let (id, _) = self.removable(identity, &parsed)?;
+        self.check_entries_removable(identity, id, path, recursive)?;
+        let discard = Discard::new(id, path, identity, undelete_ms);
         let below = self.snapshots.all.iter().filter(|(_, snapshot)| self.is_below(snapshot.directory, id));
-        let own = |(number, Snapshot { directory, .. }): (&u16, &Snapshot)| match self
-            .namespace
-            .owns(identity, &self.namespace.known(*directory))
-        {
-            true => Ok(*number),
-            false => Err(MasterError::denied(self.name_for(identity, *directory), Denial::DeleteSnapshots)),
-        };
-        Ok(Plan::DeleteWithSnapshots(discard, below.map(own).collect::<Result<_, _>>()?))
+        let mut numbers = Vec::new();
+        for (number, Snapshot { directory, .. }) in below {
+            if !self.namespace.owns(identity, &self.namespace.known(*directory)) {
+                return Err(MasterError::denied(
+                    self.name_for(identity, *directory),
+                    Denial::DeleteSnapshots,
+                ));
+            }
+            numbers.push(*number);
+        }
+        Ok(Plan::DeleteWithSnapshots(discard, numbers))
     }
 
     pub(super) fn prepare_drop_snapshot<'a>(
@@ -483,30 +490,9 @@ impl Catalog {
         self.namespace.is_below(id, directory)
     }
 
-    /// Iterates over the snapshot-only chunks, each with the index of the record that removed its last
-    /// reference.
-    pub fn snapshot_only_chunks(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
-        self.chunks.kept.chunks.iter().map(|(chunk, since)| (*chunk, *since))
-    }
-
-    /// Whether a chunk is snapshot-only.
-    pub fn is_snapshot_only(&self, chunk: ChunkId) -> bool {
-        self.chunks.kept.chunks.contains_key(&chunk)
-    }
-
     /// Returns a value that changes whenever a snapshot-only chunk may have become collectable.
     pub fn snapshot_only_state(&self) -> (u64, u64) {
         (self.snapshots.dropped, self.chunks.kept.latest)
-    }
-
-    /// Returns a value that changes whenever a partially referenced chunk is updated.
-    pub fn partial_chunks_version(&self) -> u64 {
-        self.chunks.kept.changes
-    }
-
-    /// Whether a chunk is too new to be in any snapshot.
-    pub fn is_after_snapshots(&self, chunk: ChunkId) -> bool {
-        chunk >= self.chunks.kept.before
     }
 
     /// Whether a directory above `file` has a snapshot that is not older than `chunk`.
@@ -519,24 +505,6 @@ impl Catalog {
     /// Whether a snapshot was taken after the record with this index.
     pub(super) fn has_snapshot_after(&self, record: u64) -> bool {
         self.snapshots.ledger.stamps.values().any(|stamp| stamp.record > record)
-    }
-
-    /// Returns the disk space of the snapshot-only chunks.
-    pub fn snapshot_only_bytes(&self) -> u64 {
-        self.chunks.kept.bytes
-    }
-
-    /// Applies [`Change::FreeKept`]. A garbage collection pass that began at record `since` found `chunks` in
-    /// no snapshot.
-    pub(super) fn commit_free_snapshot_only(
-        &mut self,
-        chunks: &[ChunkId],
-        since: u64,
-        events: &mut Vec<Event>,
-    ) {
-        let gone: Vec<ChunkId> =
-            chunks.iter().copied().filter(|chunk| self.chunks.free_snapshot_only(*chunk, since)).collect();
-        self.retire_chunks(gone, false, events);
     }
 }
 

@@ -7,8 +7,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::extent_scan::Place;
+use crate::files::edits::EditFiles;
 use crate::files::file::{self, Extent};
-use crate::files::packs::EditFiles;
 use crate::names::node::{Kind, Node};
 use crate::names::permission;
 use crate::tree::Changed;
@@ -106,8 +106,10 @@ impl Catalog {
                 let (old, new) = files.get(key)?;
                 let mut node = Node::read(row)?;
                 let Kind::File(file) = &mut node.kind else { return None };
-                (file.whole().map(Extent::as_data) == Some(*old))
-                    .then(|| file.only = Some((new.chunk, new.offset)))?;
+                if file.whole().map(Extent::as_data) != Some(*old) {
+                    return None;
+                }
+                file.only = Some((new.chunk, new.offset));
                 Some(node.write())
             };
             let of_part = |key: &[u8], row: &[u8]| {

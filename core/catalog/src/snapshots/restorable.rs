@@ -116,7 +116,9 @@ impl RestorableScan {
                 }
             } else if let Some(places) = &mut self.places {
                 let rows = places.next_page(|version, place| {
-                    self.page.extend(self.visited.is_new(version, place).then_some((version, place)));
+                    if self.visited.is_new(version, place) {
+                        self.page.push((version, place));
+                    }
                 });
                 match rows {
                     Some(rows) => cost += rows,
@@ -167,7 +169,9 @@ impl RestorableScan {
         }
         let known = self.deletable.entry((last, extent)).or_default();
         for holder in holders {
-            known.extend((!known.contains(&holder)).then_some(holder));
+            if !known.contains(&holder) {
+                known.push(holder);
+            }
         }
         if self.deletable.len() > MAX_CANDIDATES
             && let Some(((_, newest), _)) = self.deletable.pop_last()

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::compare::{Seen, Touched};
 use crate::apply::Plan;
 use crate::changes::{Discard, MAX_PATH_SCAN_NODES};
-use crate::files::file::{Extent, File};
+use crate::files::file::{Contents, Extent, File};
 use crate::names::namespace::{Attributes, NOWHERE, Namespace, Place};
 use crate::names::node::{Directory, Kind, Node};
 use crate::names::permission::{self, EXECUTE};
@@ -31,10 +31,27 @@ use cairn_core_types::time::UnixMs;
 const MAX_RESTORED_NAMES: u64 = 1_200_000;
 
 /// A directory of the snapshot, and the live directory at the same path.
-type Pair = (FileId, FileId);
+#[derive(Clone, Copy)]
+struct Pair {
+    snapshot: FileId,
+    live: FileId,
+}
 
 /// A set of directory entries, as directory and name.
 type Marks = BTreeSet<(FileId, Arc<str>)>;
+
+/// Which entries a restore must visit, and which directories it must not replace.
+struct Scope {
+    differing: Marks,
+    pinned: BTreeSet<FileId>,
+}
+
+pub(crate) struct RestoreArgs<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) keep_as: &'a str,
+    pub(crate) undelete_ms: u64,
+}
 
 /// The plan of a restore.
 pub(crate) struct Restoration<'a> {
@@ -99,15 +116,14 @@ impl Catalog {
     pub(crate) fn prepare_restore_snapshot<'a>(
         &self,
         identity: &'a Identity,
-        path: &'a str,
-        (name, keep_as): (&str, &'a str),
-        undelete_ms: u64,
+        args: RestoreArgs<'a>,
     ) -> Result<Plan<'a>, MasterError> {
+        let RestoreArgs { path, name, keep_as, undelete_ms } = args;
         let number = self.own_snapshot(identity, path, name)?;
         let top = self.place_of_snapshot(identity, path, keep_as)?;
         let then =
             self.snapshots.all[&number].names.clone().ok_or_else(|| MasterError::NotFound(name.into()))?;
-        let (marks, guarded) = (self.marks(&then, top), self.above_snapshots());
+        let scope = Scope { differing: self.marks(&then, top), pinned: self.above_snapshots() };
         let (discards, makes, resets) = Default::default();
         let mut plan = Restoration {
             identity,
@@ -121,9 +137,10 @@ impl Catalog {
             resets,
             names: 0,
         };
-        let mut due = Vec::from([((top, top), String::from(path.trim_end_matches('/')))]);
+        let mut due =
+            Vec::from([(Pair { snapshot: top, live: top }, String::from(path.trim_end_matches('/')))]);
         while let Some((pair, path)) = due.pop() {
-            due.extend(self.plan_directory(&mut plan, pair, &path, (&marks, &guarded))?);
+            due.extend(self.plan_directory(&mut plan, pair, &path, &scope)?);
             if plan.names > MAX_RESTORED_NAMES {
                 return Err(MasterError::InvalidArgument(format!(
                     "restoring {} would create or delete more than {MAX_RESTORED_NAMES} entries in one step; \
@@ -175,16 +192,18 @@ impl Catalog {
     fn plan_directory(
         &self,
         plan: &mut Restoration<'_>,
-        (was, is): Pair,
+        pair: Pair,
         path: &str,
-        (marks, guarded): (&Marks, &BTreeSet<FileId>),
+        scope: &Scope,
     ) -> Result<Vec<(Pair, String)>, MasterError> {
+        let Pair { snapshot: was, live: is } = pair;
         let (then, now, identity) = (plan.then.clone(), &self.namespace, plan.identity);
         let (old, new) = (Seen::behind(&then, was), Seen::behind(now, is));
         let is_own = now.owns(identity, &new.node) && then.owns(identity, &old.node);
         plan.require(is_own || now.require(identity, &new.node, EXECUTE, "").is_ok())?;
         let names: BTreeSet<Arc<str>> = match was == is {
-            true => marks
+            true => scope
+                .differing
                 .range((is, "".into())..(FileId(is.0 + 1), "".into()))
                 .map(|(_, name)| name.clone())
                 .collect(),
@@ -198,25 +217,25 @@ impl Catalog {
         for name in names {
             let (like, existing) = (then.entry(was, &name), now.entry(is, &name));
             let path_below = || format!("{path}/{name}");
-            if let Some(pair) = like.zip(existing) {
-                let (old, new) = (Seen::behind(&then, pair.0), Seen::behind(now, pair.1));
+            if let (Some(snapshot), Some(live)) = (like, existing) {
+                let (old, new) = (Seen::behind(&then, snapshot), Seen::behind(now, live));
                 // A node that was elsewhere in the snapshot cannot stay, or a diff would report it as moved.
                 let is_moved = old.id != new.id && then.is_below(new.id, plan.top);
-                if old.is_directory() && new.is_directory() && (!is_moved || guarded.contains(&new.id)) {
-                    below.push((pair, path_below()));
+                if old.is_directory() && new.is_directory() && (!is_moved || scope.pinned.contains(&new.id)) {
+                    below.push((Pair { snapshot, live }, path_below()));
                     continue;
                 }
                 // Hard links must also be grouped as they were.
                 let may_stay = old.id == new.id || !is_moved && !old.is_linked() && !new.is_linked();
                 // A diff would also report another hard link of the same file as moved.
-                let may_stay = may_stay && (pair.0 == pair.1 || !then.is_below(pair.1, plan.top));
+                let may_stay = may_stay && (snapshot == live || !then.is_below(live, plan.top));
                 if may_stay && self.tails.chunk(new.id).is_none() && old.is_same(&new) {
                     continue;
                 }
             }
             if let Some(gone) = existing {
                 plan.require(is_own && now.require_emptiable(identity, gone, "").is_ok())?;
-                if guarded.contains(&gone) {
+                if scope.pinned.contains(&gone) {
                     let has_snapshot =
                         self.snapshots.directories().any(|directory| self.is_below(directory, gone));
                     let what = if has_snapshot { "snapshot" } else { "quota" };
@@ -234,7 +253,7 @@ impl Catalog {
         }
         plan.require(is_own || plan.names == before && old.is_same(&new))?;
         if is_own && (plan.names > before || old.node.modified != new.node.modified || !old.is_same(&new)) {
-            plan.resets.push((was, is));
+            plan.resets.push(pair);
         }
         Ok(below)
     }
@@ -248,7 +267,7 @@ impl Catalog {
         let Restoration { identity: by, top, then, undelete_ms, mut makes, mut resets, .. } = plan;
         self.commit_snapshot(top, plan.keep_as, false, at);
         for (node, path) in plan.discards {
-            self.commit_discard(&Discard { node, path, by, undelete_ms, is_permanent: false }, at);
+            self.commit_discard(&Discard::new(node, &path, by, undelete_ms), at);
         }
         // Maps each hard-linked file of the snapshot to its recreation.
         let mut linked = BTreeMap::new();
@@ -268,20 +287,17 @@ impl Catalog {
             let id = self.recreate_node(&then, &old, &place, events);
             self.touch_restored(id, at);
             if old.is_directory() {
-                resets.push((like, id));
+                resets.push(Pair { snapshot: like, live: id });
                 let first = makes.len();
                 let entries = then.named_entries(like, "");
-                makes.extend(
-                    entries
-                        .map(|(name, like)| (like, Place { parent: id, name: name.into(), existing: None })),
-                );
+                makes.extend(entries.map(|(name, like)| (like, Place::vacant(id, name.into()))));
                 makes[first..].reverse();
             } else if old.id != like {
                 linked.insert(old.id, id);
                 self.inherit_floor(like, id);
             }
         }
-        for (was, is) in resets {
+        for Pair { snapshot: was, live: is } in resets {
             let old = Seen::behind(&then, was);
             let Node { modified, owner, group, mode, acls, .. } = old.node;
             let node = Node {
@@ -319,12 +335,13 @@ impl Catalog {
                 extents.extend(then.extents.from(old.id, file, 0).map(|(.., extent)| extent));
                 let File { crc, is_crc_unknown, original, options, .. } = *file;
                 let empty = File { crc, is_crc_unknown, original, ..File::new(options) };
-                self.namespace.create_file(place, attributes, (empty, extents.clone()), modified.to_ms())
+                let contents = Contents { file: empty, extents: extents.clone() };
+                self.namespace.create_file(place, attributes, contents, modified.to_ms())
             }
             kind => {
                 let kind =
                     if old.is_directory() { Kind::Directory(Directory::default()) } else { kind.clone() };
-                self.namespace.create(place.parent, place.name.clone(), attributes, kind, modified.to_ms())
+                self.namespace.create(place.clone(), attributes, kind, modified.to_ms())
             }
         };
         self.namespace.put(id, &Node { modified, ..self.namespace.known(id) });

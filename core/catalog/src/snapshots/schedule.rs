@@ -28,9 +28,13 @@ const SLACK_MS: u64 = 30 * 60 * 1000;
 /// All kinds of period, shortest first.
 pub(super) const KINDS: [PeriodKind; 3] = [PeriodKind::Hourly, PeriodKind::Daily, PeriodKind::Weekly];
 
-/// Returns the number of snapshots to retain for each kind of period.
-fn counts(schedule: Schedule) -> impl Iterator<Item = (PeriodKind, u8)> {
-    KINDS.into_iter().zip([schedule.hourly, schedule.daily, schedule.weekly])
+fn retained_count(schedule: Schedule, kind: PeriodKind) -> u8 {
+    match kind {
+        PeriodKind::Hourly => schedule.hourly,
+        PeriodKind::Daily => schedule.daily,
+        PeriodKind::Weekly => schedule.weekly,
+        _ => 0,
+    }
 }
 
 /// Returns the forward adjustment above which the clock counts as having jumped: two days, or two weeks if
@@ -104,8 +108,12 @@ impl Catalog {
 
     /// Returns the path of a directory that has a schedule and is not in the trash.
     fn scheduled_path(&self, directory: FileId) -> Option<String> {
-        let is_there = self.check_ancestors(&permission::as_root(), directory) == Ok(false);
-        self.path_of(directory).filter(|_| is_there && self.snapshots.schedules.contains_key(&directory))
+        let is_live = self.check_ancestors(&permission::as_root(), directory) == Ok(false);
+        if is_live && self.snapshots.schedules.contains_key(&directory) {
+            self.path_of(directory)
+        } else {
+            None
+        }
     }
 
     /// Iterates over a directory's scheduled snapshots of one kind, each with its period number and stamp.
@@ -135,14 +143,16 @@ impl Catalog {
         stamps.any(|stamp| stamp.period == Some(period) && !self.is_from_future(&stamp, period))
     }
 
-    /// Returns the snapshots of one kind that are no longer needed, because `keep` later periods have one.
+    /// Returns the snapshots of one kind that are no longer needed, because enough later periods have one.
     fn surplus(
         &self,
         directory: FileId,
-        (kind, keep): (PeriodKind, u8),
-        leap_ms: u64,
+        schedule: Schedule,
+        kind: PeriodKind,
         now: UnixMs,
     ) -> Vec<&Snapshot> {
+        let keep = retained_count(schedule, kind);
+        let leap_ms = leap_ms(schedule);
         let present = Period::of(kind, now);
         let has_room = self.snapshots.all.values().filter(|one| one.directory == directory).count()
             + HEADROOM
@@ -159,7 +169,9 @@ impl Catalog {
         let mut next: Option<(u64, i128)> = None;
         for (period, stamp, snapshot) in own.into_iter().rev() {
             if self.is_from_future(&stamp, present) {
-                surplus.extend((!is_young(&stamp)).then_some(snapshot));
+                if !is_young(&stamp) {
+                    surplus.push(snapshot);
+                }
                 continue;
             }
             let set = i128::from(snapshot.at.0) - i128::from(stamp.steady.0);
@@ -184,9 +196,9 @@ impl Catalog {
         let mut due = Vec::new();
         for (&directory, &schedule) in &self.snapshots.schedules {
             let Some(path) = self.scheduled_path(directory) else { continue };
-            for (kind, keep) in counts(schedule) {
+            for kind in KINDS {
                 let period = Period::of(kind, now);
-                if keep > 0 && !self.has_had(directory, period) {
+                if retained_count(schedule, kind) > 0 && !self.has_had(directory, period) {
                     let (path, name) = (path.clone(), name_of(period));
                     if self.has_joined_level() {
                         due.push(Change::ScheduledSnapshot { directory, period });
@@ -194,7 +206,7 @@ impl Catalog {
                         due.push(Change::Snapshot { identity: identity(), path, name, by_schedule: true });
                     }
                 }
-                let surplus = self.surplus(directory, (kind, keep), leap_ms(schedule), now);
+                let surplus = self.surplus(directory, schedule, kind, now);
                 due.extend(surplus.into_iter().map(|old| Change::DropSnapshot {
                     identity: identity(),
                     path: path.clone(),

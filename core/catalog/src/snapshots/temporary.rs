@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Ledger;
 use crate::Catalog;
 use crate::apply::Plan;
-use crate::changes::Discard;
+use crate::changes::{Discard, Retention};
 use crate::names::path::Path;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
@@ -24,6 +24,14 @@ pub(crate) struct TemporarySnapshot {
     copy: String,
 }
 
+pub(crate) struct TemporarySnapshotArgs<'a> {
+    pub(crate) identity: &'a Identity,
+    pub(crate) path: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) pack: FileId,
+    pub(crate) copy: &'a str,
+}
+
 impl Ledger {
     /// Detaches a snapshot from its pack.
     pub(super) fn detach_from_pack(&mut self, number: u16) {
@@ -36,11 +44,9 @@ impl Ledger {
 impl Catalog {
     pub(crate) fn prepare_temporary_snapshot<'a>(
         &self,
-        identity: &Identity,
-        (path, name): (&str, &'a str),
-        pack: FileId,
-        copy: &str,
+        args: TemporarySnapshotArgs<'a>,
     ) -> Result<Plan<'a>, MasterError> {
+        let TemporarySnapshotArgs { identity, path, name, pack, copy } = args;
         Path::parse(copy)?;
         let directory = self.place_of_snapshot(identity, path, name)?;
         self.pack_of(identity, pack)?;
@@ -49,23 +55,18 @@ impl Catalog {
                 "{pack} has already had a temporary snapshot; begin another pack"
             )));
         }
-        Ok(Plan::BorrowSnapshot(
-            directory,
-            name,
-            pack,
-            TemporarySnapshot { snapshot: None, by: identity.clone(), copy: copy.into() },
-        ))
+        Ok(Plan::BorrowSnapshot(directory, args))
     }
 
     pub(crate) fn commit_temporary_snapshot(
         &mut self,
         directory: FileId,
-        name: &str,
-        (pack, loan): (FileId, TemporarySnapshot),
+        args: &TemporarySnapshotArgs<'_>,
         at: UnixMs,
     ) {
-        let snapshot = Some(self.commit_snapshot(directory, name, false, at));
-        self.snapshots.ledger.delegations.insert(pack, TemporarySnapshot { snapshot, ..loan });
+        let snapshot = Some(self.commit_snapshot(directory, args.name, false, at));
+        let temporary = TemporarySnapshot { snapshot, by: args.identity.clone(), copy: args.copy.into() };
+        self.snapshots.ledger.delegations.insert(args.pack, temporary);
     }
 
     /// Deletes the temporary snapshot and unfinished copy of a pack that ends.
@@ -79,7 +80,7 @@ impl Catalog {
         if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, true, 0)
             && discard.node > pack
         {
-            self.commit_discard(&Discard { is_permanent: true, ..discard }, at);
+            self.commit_discard(&Discard { retention: Retention::while_open(0), ..discard }, at);
         }
     }
 }

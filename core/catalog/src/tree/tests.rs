@@ -99,8 +99,10 @@ proptest! {
     #[test]
     fn image_captures_the_initial_state_and_detects_corruption(
         models in proptest::collection::vec(proptest::collection::btree_map(key(), value(), 0..200), 0..4),
-        (enough, piece) in (1..5_000_usize, 1..5_000_usize),
-        (at, bit, length) in any::<(proptest::sample::Index, u8, proptest::sample::Index)>(),
+        enough in 1..5_000_usize,
+        piece in 1..5_000_usize,
+        flipped_bit in any::<proptest::sample::Index>(),
+        length in any::<proptest::sample::Index>(),
     ) {
         let mut trees: Vec<Tree> = models.iter().map(tree).collect();
         let mut writer = ImageWriter::new(7, Image { trees: trees.clone(), shares: false, rest: Vec::from(*b"rest") });
@@ -124,7 +126,8 @@ proptest! {
         }
         prop_assert!(read(&file[..length.index(file.len())], piece).is_err());
         let mut flipped = file.clone();
-        flipped[at.index(file.len())] ^= 1 << (bit % 8);
+        let bit = flipped_bit.index(file.len() * 8);
+        flipped[bit / 8] ^= 1 << (bit % 8);
         prop_assert!(read(&flipped, piece).is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Creates, moves, changes and erases nodes, and keeps the totals of their ancestor directories up to date.
 
 use super::{Attributes, NOWHERE, Namespace, Place, entry_key, link_key};
-use crate::files::file::{Extent, Extents, File};
+use crate::files::file::{Contents, Extent, Extents, File};
 use crate::names::node::{Directory, Kind, Node, Weight};
 use crate::tree::number::{key, put};
 use alloc::sync::Arc;
@@ -18,8 +18,9 @@ impl Namespace {
     pub(crate) fn add_name(&mut self, file: FileId, to: Place, at: UnixMs) {
         let mut node = self.known(file);
         if self.names_of(file).next().is_none() {
-            let first = Place { parent: node.parent, name: node.name.clone(), existing: None };
-            let (directory, Node { modified, changed, .. }) = (node.parent, self.known(node.parent));
+            let first = Place::vacant(node.parent, node.name.clone());
+            let directory = node.parent;
+            let Node { modified, changed, .. } = self.known(directory);
             self.detach(file, at);
             self.create_name(file, first, at);
             if self.clock.has_posix_ctime {
@@ -56,31 +57,25 @@ impl Namespace {
     pub(super) fn create_name(&mut self, file: FileId, place: Place, at: UnixMs) {
         let Node { owner, group, mode, .. } = self.known(file);
         let attributes = Attributes { owner, group, mode, acls: Default::default() };
-        let name = self.create(place.parent, place.name, attributes, Kind::Name(file), at);
+        let name = self.create(place, attributes, Kind::Name(file), at);
         self.links.insert(&link_key(file, name), &[]);
     }
 
     /// Removes a hard link. Returns the file if that was its last name.
     pub(crate) fn unname(&mut self, file: FileId, name: FileId) -> Option<FileId> {
         self.links.remove(&link_key(file, name));
-        self.names_of(file).next().is_none().then_some(file).filter(|file| self.node(*file).is_some())
+        let was_last = self.names_of(file).next().is_none() && self.node(file).is_some();
+        was_last.then_some(file)
     }
 
     /// Creates a node under a free name.
-    pub(crate) fn create(
-        &mut self,
-        parent: FileId,
-        name: Arc<str>,
-        attributes: Attributes,
-        kind: Kind,
-        at: UnixMs,
-    ) -> FileId {
+    pub(crate) fn create(&mut self, place: Place, attributes: Attributes, kind: Kind, at: UnixMs) -> FileId {
         let id = self.next;
         self.next = FileId(id.0 + 1);
         let Attributes { owner, group, mode, acls } = attributes;
-        let (nowhere, changed) = (NOWHERE, None);
+
         let node = Node {
-            parent: nowhere,
+            parent: NOWHERE,
             name: Arc::from(""),
             modified: self.clock.time(at),
             owner,
@@ -88,11 +83,11 @@ impl Namespace {
             mode,
             acls,
             kind,
-            changed,
+            changed: None,
             link_count: None,
         };
         self.put(id, &node);
-        self.attach(id, parent, name, at);
+        self.attach(id, place.parent, place.name, at);
         id
     }
 
@@ -101,11 +96,12 @@ impl Namespace {
         &mut self,
         place: &Place,
         attributes: Attributes,
-        (mut file, extents): (File, Vec<Extent>),
+        contents: Contents,
         at: UnixMs,
     ) -> FileId {
+        let Contents { mut file, extents } = contents;
         extents.into_iter().for_each(|extent| self.extents.push(self.next, &mut file, extent));
-        self.create(place.parent, place.name.clone(), attributes, Kind::File(file), at)
+        self.create(place.clone(), attributes, Kind::File(file), at)
     }
 
     /// Attaches a detached node under a free name.
@@ -230,22 +226,19 @@ impl Namespace {
     ) -> FileId {
         let id = self.next;
         self.next = FileId(id.0 + 1);
-        let (parent, name, kind) = (NOWHERE, Arc::from(""), Kind::File(file));
-        self.put(
-            id,
-            &Node {
-                parent,
-                name,
-                modified: at.into(),
-                owner,
-                group,
-                mode,
-                acls,
-                kind,
-                changed: None,
-                link_count: None,
-            },
-        );
+        let node = Node {
+            parent: NOWHERE,
+            name: Arc::from(""),
+            modified: at.into(),
+            owner,
+            group,
+            mode,
+            acls,
+            kind: Kind::File(file),
+            changed: None,
+            link_count: None,
+        };
+        self.put(id, &node);
         id
     }
 

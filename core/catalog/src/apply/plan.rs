@@ -1,0 +1,120 @@
+//! What the first phase of applying a change hands to the second.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::acls::SetAcl;
+use crate::changes::NewAttributes;
+use crate::command::{Change, ChunkGoal};
+use crate::delegations::Steps;
+use crate::files::ages::ColdAge;
+use crate::files::chunks::OpenChunk;
+use crate::files::concat::Concat;
+use crate::files::deletes::DeleteFiles;
+use crate::files::edits::EditFiles;
+use crate::files::publish::Publish;
+use crate::files::stripes::Stripe;
+use crate::files::tails;
+use crate::files::uploads::Completion;
+use crate::mounts::{Link, MakeNode};
+use crate::principals::{Invited, Joining};
+use crate::snapshots::{Restoration, TemporarySnapshotArgs};
+use crate::xattrs::SetXattr;
+use crate::{Place, Rules, Seat, Upload, changes};
+use cairn_core_types::access::Sum;
+use cairn_core_types::id::{ChunkId, ClusterId, FileId, ServerId, TrashId, UploadId};
+use cairn_core_types::message::{
+    Hold, Identity, Keeping, Lock, MasterReply, Period, QuotaLimits, Schedule, StorageOptions,
+};
+
+/// A validated change, with the results of the lookups that validation made.
+pub(crate) enum Plan<'a> {
+    /// Nothing has to change; this is the response.
+    Answered(MasterReply),
+    Format(ClusterId),
+    Start,
+    Adopt(Option<u64>),
+    SkipChunkIds(u64),
+    Mkdir(changes::Mkdir<'a>),
+    Attributes(NewAttributes<'a>),
+    Rename(changes::Rename<'a>),
+    Publish(Publish<'a>),
+    Concat(Concat<'a>),
+    Delete(changes::Discard<'a>),
+    DeleteFiles(DeleteFiles<'a>),
+    Restore(changes::Restore),
+    Purge(&'a [TrashId]),
+    StepClock {
+        forward: bool,
+        by_ms: u64,
+    },
+    Begin(Box<Upload>),
+    Grant(UploadId, OpenChunk, u8),
+    CreateFile(tails::CreateFile<'a>),
+    GrantTail(tails::GrantTail),
+    SealTail(FileId, tails::SealTail<'a>),
+    TakeTail(FileId),
+    ReleaseTail(FileId),
+    Raise(Rules),
+    Lead(u64),
+    SeatMaster(u64, Seat),
+    UnseatMaster(u64),
+    Invite(Sum, Invited),
+    Join(Joining),
+    Revoke(&'a str),
+    Seal {
+        chunk: ChunkId,
+        length: u64,
+        crc: u32,
+    },
+    Complete(Completion<'a>),
+    Abandon(UploadId),
+    Reclaim {
+        entry: TrashId,
+        budget: u32,
+    },
+    Drain(ServerId, bool),
+    Windows,
+    SetServer(ServerId, Place),
+    ForgetServer(ServerId),
+    BeginPack(&'a Identity, StorageOptions),
+    EndPack(FileId),
+    RevokeDelegations(FileId),
+    Edit(EditFiles<'a>),
+    MakeNode(MakeNode<'a>),
+    Unlink(changes::Discard<'a>),
+    Move(changes::Rename<'a>),
+    Lock(FileId, FileId, &'a Lock),
+    Steps(Steps<'a>),
+    SetXattr(SetXattr<'a>),
+    Link(Link<'a>),
+    SetAttributes(&'a Identity, NewAttributes<'a>),
+    SetClass(FileId, Option<Keeping>, Option<ColdAge>),
+    BeginGroup(Stripe),
+    SealGroup(ChunkId, &'a [u32]),
+    EndGroup(ChunkId),
+    DissolveGroup(ChunkId),
+    Snapshot(FileId, &'a str, bool),
+    DropSnapshot(u16),
+    FreeKept(&'a [ChunkId], u64),
+    Schedule(FileId, Schedule),
+    SetGoals(&'a [FileId], &'a [ChunkGoal]),
+    ScheduledSnapshot(FileId, String, Period),
+    RenameSnapshot(u16, &'a str),
+    RestoreSnapshot(Restoration<'a>),
+    DeleteWithSnapshots(changes::Discard<'a>, Vec<u16>),
+    BorrowSnapshot(FileId, TemporarySnapshotArgs<'a>),
+    LowerGoals(&'a [ChunkGoal], u64),
+    SetMemoryOnly(bool),
+    Recount(u32),
+    CountEarlyDeletion {
+        trash_entries: u64,
+        snapshots: u64,
+    },
+    SetQuota(FileId, QuotaLimits),
+    SetAcl(SetAcl<'a>),
+    Exchange([changes::Rename<'a>; 2]),
+    MakeUnnamed(&'a Identity, Box<Change>),
+    Holds(&'a Identity, FileId, &'a [Hold], &'a [FileId]),
+}

@@ -1,0 +1,286 @@
+//! Derives the replication target of each chunk from the storage classes of its files, and applies it.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::packing::{Requirement, SharedDemand};
+use super::{adapted, best, target_if_in_snapshot};
+use crate::command::ChunkGoal;
+use crate::files::chunks::{Chunk, Owner};
+use crate::files::file::{Extent, File};
+use crate::names::node::{Kind, Node};
+use crate::tree::number::key;
+use crate::{Catalog, Event};
+use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::levels;
+use cairn_core_types::message::{Keeping, StorageClass, StorageOptions};
+use cairn_core_types::time::UnixMs;
+
+/// A cache of each file's requirements. `None` means that the id is not a file, and `Some(None)` that the
+/// file's chunks must stay as they are.
+type Demands = BTreeMap<FileId, Option<Option<Demand>>>;
+
+/// What a file requires of its chunks.
+#[derive(Clone, Copy)]
+pub(super) struct Demand {
+    keeping: Keeping,
+    /// Chunks from this id on are too young for erasure coding.
+    pub(super) young: ChunkId,
+}
+
+impl Demand {
+    /// Returns the requirement for one chunk. A chunk that has become cold stays cold, even if the clock is
+    /// set back.
+    pub(super) fn of(self, id: ChunkId, chunk: &Chunk) -> Keeping {
+        let is_old = chunk.class == StorageClass::Cold || id < self.young && chunk.open().is_none();
+        let class = if is_old { self.keeping.class } else { self.keeping.class.before_encoding() };
+        chunk.may_be(Keeping { class, ..self.keeping })
+    }
+}
+
+/// One chunk of a file, with the class and replica count that it should have.
+pub struct ChunkTarget {
+    pub id: ChunkId,
+    pub chunk: Chunk,
+    /// What the chunk's files require. For a partially referenced chunk, what this file alone requires.
+    pub asked: Keeping,
+    /// The target that can be set without scanning all files or snapshots, which may need the current one.
+    pub goal: Keeping,
+}
+
+impl Catalog {
+    /// Returns what a file of class `keeping` requires of its chunks at time `now`.
+    pub(super) fn demand_of(&self, id: FileId, keeping: Keeping, now: UnixMs) -> Demand {
+        let young = || {
+            let modified = self.namespace.node(id)?.modified.to_ms();
+            let sources = self.cold_sources(id).into_iter();
+            sources.map(|source| self.classes.ages.first_too_young(source, modified, now)).min()
+        };
+        let young = if keeping.class == StorageClass::Cold { young() } else { None };
+        Demand { keeping, young: young.unwrap_or_default() }
+    }
+
+    /// Returns the target of a wholly referenced chunk: that of its most demanding file. A file in the trash
+    /// requires the current target. Copies share all their chunks, so each file's requirement is cached in
+    /// `known`.
+    fn replication_target_of(&self, id: ChunkId, chunk: &Chunk, now: UnixMs, known: &mut Demands) -> Keeping {
+        let Owner::File(owner) = chunk.owner else { return chunk.keeping() };
+        let (mut class, mut replicas) = (StorageClass::Scratch, 0);
+        for file in self.chunks.sharers_of(id).chain([owner]) {
+            let demand = known.entry(file).or_insert_with(|| {
+                let node = self.namespace.node(file)?;
+                Some(
+                    self.effective_class_of(file, node.file()?)
+                        .map(|keeping| self.demand_of(file, keeping, now)),
+                )
+            });
+            let Some(demand) = demand else { continue };
+            let keeping = demand.map_or_else(|| chunk.keeping(), |demand| demand.of(id, chunk));
+            (class, replicas) = (class.max(keeping.class), replicas.max(keeping.replicas));
+        }
+        if replicas == 0 { chunk.keeping() } else { Keeping { class, replicas } }
+    }
+
+    /// Whether a snapshot may contain `chunk`. If so, only
+    /// [`Change::LowerGoals`](crate::command::Change::LowerGoals) can lower its target.
+    pub fn may_be_in_snapshot(&self, chunk: ChunkId) -> bool {
+        self.has_joined_level() && !self.is_after_snapshots(chunk)
+    }
+
+    /// Returns the chunks of a file of class `wanted`, each with its target.
+    fn chunk_targets(&self, id: FileId, file: &File, wanted: Keeping, now: UnixMs) -> Vec<ChunkTarget> {
+        let wanted = self.demand_of(id, wanted, now);
+        let chunks: BTreeSet<ChunkId> =
+            self.namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent.chunk).collect();
+        let mut known = Demands::new();
+        let wish = |id: ChunkId| {
+            let chunk = self.chunk(id)?;
+            let asked = if chunk.in_parts {
+                wanted.of(id, &chunk)
+            } else {
+                self.replication_target_of(id, &chunk, now, &mut known)
+            };
+            let goal = match chunk.in_parts {
+                true => best(asked, chunk.keeping()),
+                false if self.may_be_in_snapshot(id) => target_if_in_snapshot(asked, chunk.keeping()),
+                false => asked,
+            };
+            Some(ChunkTarget { id, chunk, asked, goal })
+        };
+        chunks.into_iter().filter_map(wish).collect()
+    }
+
+    /// Returns the chunks of a file, each with its target. The list is empty if the file is deleted.
+    pub fn chunk_targets_of(&self, id: FileId, now: UnixMs) -> Vec<ChunkTarget> {
+        let node = self.namespace.node(id);
+        let Some(file) = node.as_ref().and_then(Node::file) else { return Vec::new() };
+        self.effective_class_of(id, file)
+            .map_or_else(Vec::new, |wanted| self.chunk_targets(id, file, wanted, now))
+    }
+
+    /// Returns a file's open tail with a raised target, if it has fewer replicas than the class `wanted`. The
+    /// master then seals it, like any tail that could have more replicas.
+    fn raised_tail(&self, id: FileId, wanted: Keeping) -> Option<(ChunkId, Keeping)> {
+        if self.rules.level < levels::SAFETY {
+            return None;
+        }
+        let tail = self.tails.chunk(id)?;
+        let current = self.chunk(tail)?.keeping();
+        (current.replicas < wanted.replicas)
+            .then_some((tail, Keeping { replicas: wanted.replicas, ..current }))
+    }
+
+    /// Whether the class scan has yet to raise the target of a file's open tail.
+    pub fn must_raise_tail(&self, id: FileId) -> bool {
+        let wanted = || self.effective_class_of(id, self.namespace.node(id)?.file()?);
+        self.has_classes() && wanted().is_some_and(|wanted| self.raised_tail(id, wanted).is_some())
+    }
+
+    /// Returns the storage options that a file should have under the class `wanted`.
+    fn options_for(&self, id: FileId, file: &File, wanted: Keeping) -> StorageOptions {
+        let stored = self.classes.as_stored(id, file);
+        if stored.replication == wanted.replicas && wanted.class != StorageClass::Scratch {
+            stored
+        } else {
+            adapted(file.options, wanted)
+        }
+    }
+
+    /// Returns whether a file and its chunks match their class, and the number of entries examined.
+    ///
+    /// Requirements for partially referenced chunks are accumulated in `shared`, because only a scan of all
+    /// files shows how few replicas suffice. `spare` receives the chunks whose target could be lowered unless
+    /// a snapshot contains them.
+    pub fn matches_class(
+        &self,
+        id: FileId,
+        now: UnixMs,
+        shared: &mut BTreeMap<ChunkId, SharedDemand>,
+        mut spare: impl FnMut(ChunkGoal),
+    ) -> (bool, usize) {
+        let node = self.namespace.node(id);
+        let Some(file) = node.as_ref().and_then(Node::file) else { return (true, 1) };
+        let Some(wanted) = self.effective_class_of(id, file) else {
+            // The file's chunks must not lose redundancy while it can be restored.
+            for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
+                if let Some(chunk) = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts) {
+                    shared.entry(extent.chunk).or_default().hold(chunk.keeping());
+                }
+            }
+            return (true, 1 + file.extents as usize);
+        };
+        let mut is_right =
+            self.options_for(id, file, wanted) == file.options && self.raised_tail(id, wanted).is_none();
+        let key = self.class_key(id, wanted);
+        for ChunkTarget { id, chunk, asked, goal } in self.chunk_targets(id, file, wanted, now) {
+            is_right &= goal == chunk.keeping();
+            if chunk.in_parts {
+                let demand = shared.entry(id).or_default();
+                demand.add_file(Requirement { keeping: asked, key });
+                demand.is_stale |= chunk.open().is_some();
+            } else if asked != goal {
+                spare(ChunkGoal { chunk: id, refs: chunk.refs, keeping: asked });
+            }
+        }
+        (is_right, 1 + file.extents as usize)
+    }
+
+    /// Raises the targets of chunks that `file` now refers to, since it may require more than their other
+    /// users.
+    pub(crate) fn raise_targets(&mut self, file: FileId, parts: &[Extent], events: &mut Vec<Event>) {
+        if !self.has_classes() {
+            return;
+        }
+        let node = self.namespace.node(file);
+        let Some(wanted) =
+            node.as_ref().and_then(Node::file).and_then(|found| self.effective_class_of(file, found))
+        else {
+            return;
+        };
+        let raised = parts.iter().map(|part| part.chunk).filter(|chunk| self.raise_target(*chunk, wanted));
+        emit_targets_changed(raised.collect(), events);
+    }
+
+    /// Raises a chunk's target to at least `min`. Returns whether it changed.
+    pub(crate) fn raise_target(&mut self, id: ChunkId, min: Keeping) -> bool {
+        let min = Demand { keeping: min, young: ChunkId(0) };
+        self.chunk(id).is_some_and(|chunk| {
+            self.chunks.set_class_and_target(id, best(chunk.keeping(), min.of(id, &chunk)))
+        })
+    }
+
+    /// Applies [`Change::SetGoals`](crate::command::Change::SetGoals).
+    pub(crate) fn commit_set_targets(
+        &mut self,
+        files: &[FileId],
+        chunks: &[ChunkGoal],
+        events: &mut Vec<Event>,
+    ) {
+        let mut changed = BTreeSet::new();
+        for id in files {
+            let Some(mut node) = self.namespace.node(*id) else { continue };
+            let Some(file) = node.file().cloned() else { continue };
+            let Some(wanted) = self.effective_class_of(*id, &file) else { continue };
+            let (stored, options) =
+                (self.classes.as_stored(*id, &file), self.options_for(*id, &file, wanted));
+            let original = (options != stored).then_some([stored.replication, stored.quorum]);
+            self.classes.stored.remove(&key(id.0));
+            match (&mut node.kind, original) {
+                (Kind::File(file), _) if self.rules.level >= levels::SAFETY => file.original = original,
+                (_, Some(original)) if self.has_joined_level() => {
+                    self.classes.stored.insert(&key(id.0), &original);
+                }
+                _ => {}
+            }
+            self.namespace.adapt(*id, node, options);
+            let targets = self.chunk_targets(*id, &file, wanted, self.latest).into_iter();
+            for (id, goal) in
+                targets.map(|target| (target.id, target.goal)).chain(self.raised_tail(*id, wanted))
+            {
+                if self.chunks.set_class_and_target(id, goal) {
+                    changed.insert(id);
+                }
+            }
+        }
+        for goal in chunks {
+            let only_cools = |chunk: Chunk| {
+                goal.keeping.class == StorageClass::Cold
+                    && target_if_in_snapshot(goal.keeping, chunk.keeping()) == goal.keeping
+            };
+            let may = !self.may_be_in_snapshot(goal.chunk) || self.chunk(goal.chunk).is_some_and(only_cools);
+            if may && self.lower_shared(goal) {
+                changed.insert(goal.chunk);
+            }
+        }
+        emit_targets_changed(changed, events);
+    }
+
+    /// Lowers the target of a partially referenced chunk, unless its references have changed since the scan.
+    /// Returns whether the target changed.
+    fn lower_shared(&mut self, ChunkGoal { chunk: id, refs, keeping }: &ChunkGoal) -> bool {
+        let is_same = |chunk: Chunk| chunk.in_parts && chunk.open().is_none() && chunk.refs == *refs;
+        self.chunk(*id).is_some_and(is_same) && self.chunks.set_class_and_target(*id, *keeping)
+    }
+
+    /// Applies [`Change::LowerGoals`](crate::command::Change::LowerGoals).
+    pub(crate) fn commit_lower_targets(&mut self, chunks: &[ChunkGoal], since: u64, events: &mut Vec<Event>) {
+        if self.has_snapshot_after(since) {
+            return;
+        }
+        let mut known = Demands::new();
+        let lowered = chunks.iter().filter(|goal| match self.chunk(goal.chunk) {
+            Some(chunk) if !chunk.in_parts => {
+                let keeping = self.replication_target_of(goal.chunk, &chunk, self.latest, &mut known);
+                self.chunks.set_class_and_target(goal.chunk, keeping)
+            }
+            _ => self.lower_shared(goal),
+        });
+        emit_targets_changed(lowered.map(|goal| goal.chunk).collect(), events);
+    }
+}
+
+fn emit_targets_changed(changed: BTreeSet<ChunkId>, events: &mut Vec<Event>) {
+    if !changed.is_empty() {
+        events.push(Event::TargetsChanged(changed.into_iter().collect()));
+    }
+}
