@@ -16,6 +16,7 @@ use cairn_core_types::access::acl::NodeKind;
 use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::{FileId, TrashId};
+use cairn_core_types::invariant;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply};
 use cairn_core_types::time::{UnixMs, UnixNs};
@@ -470,6 +471,7 @@ impl Catalog {
     }
 
     pub(super) fn commit_restore(&mut self, plan: Restore, at: UnixMs) -> MasterReply {
+        invariant!(self.trash.restorable(plan.entry).is_some(), "{} cannot be restored", plan.entry);
         if let Some(deleted) = self.trash.remove(plan.entry) {
             self.namespace.attach(deleted.node, plan.to.parent, plan.to.name, at);
             self.touch_restored(deleted.node, at);

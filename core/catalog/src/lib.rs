@@ -25,6 +25,7 @@ mod history;
 mod holds;
 mod id_skip;
 mod image;
+mod invariants;
 mod locks;
 mod masters;
 mod mounts;

@@ -7,12 +7,14 @@ use super::names::namespace::NOWHERE;
 use super::names::node::Kind;
 use super::{Catalog, Event};
 use cairn_core_types::id::{ChunkId, TrashId};
+use cairn_core_types::invariant;
 use cairn_core_types::message::QuotaLimits;
 
 impl Catalog {
     /// Frees an expired trash entry from the leaves up. One call visits at most `budget` nodes and extents;
     /// the next call continues from there.
     pub(super) fn commit_reclaim(&mut self, entry: TrashId, budget: u32, events: &mut Vec<Event>) {
+        invariant!(self.trash.entry(entry).is_some(), "the plan names the missing {entry}");
         let Some(deleted) = self.trash.entry(entry) else { return };
         let at_once = deleted.is_purged;
         let mut at = deleted.reclaiming.unwrap_or(deleted.node);

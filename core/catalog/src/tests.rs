@@ -77,6 +77,10 @@ impl Fixture {
         let checked = self.catalog.check(&change);
         let applied = self.catalog.apply(&Command { origin: None, at: UnixMs(self.now), change, time: None });
         assert_eq!(checked.err(), applied.reply.as_ref().err().cloned(), "check and apply agree");
+        // Checking a large catalog after each of its records would take quadratic time.
+        if self.catalog.namespace.nodes.len() + self.catalog.namespace.extents.rows.len() < 50 {
+            assert_eq!(self.catalog.check_invariants(), Ok(()));
+        }
         applied
     }
 
@@ -119,6 +123,12 @@ impl Fixture {
         let again = Catalog::from_image(self.catalog.image(), self.catalog.image_version()).unwrap();
         assert_eq!(again.digest(), self.catalog.digest());
         again
+    }
+
+    /// Asserts that the invariants hold, and that the catalog survives a checkpoint.
+    #[track_caller]
+    fn check_consistency(&self) {
+        assert_eq!(self.checkpointed().check_invariants(), Ok(()));
     }
 
     fn begin(&mut self, user: &str, path: &str, replace: bool) -> UploadId {
@@ -621,4 +631,17 @@ fn adopt_records_of_earlier_releases_keep_their_meaning() {
             [skipped + 1, skipped + 1, skipped + 2, 1 + (1 << 16)]
         );
     }
+}
+
+#[test]
+fn invariant_check_finds_a_wrong_reference_count_and_a_missing_chunk() {
+    let mut fixture = Fixture::new();
+    let chunk = fixture.put("ann", "/f", 10, false)[0];
+    let file = fixture.catalog.file_at("/f").unwrap();
+    let mut leaked = fixture.catalog.clone();
+    leaked.chunks.share(chunk, file, 10);
+    assert!(leaked.check_invariants().unwrap_err().contains("but its entry is"));
+    let mut freed = fixture.catalog;
+    freed.chunks.release(chunk, Owner::File(file), 10);
+    assert!(freed.check_invariants().unwrap_err().contains("is not in the chunk table"));
 }

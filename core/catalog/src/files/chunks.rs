@@ -9,6 +9,8 @@ mod entry;
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
+use alloc::format;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -20,6 +22,7 @@ use crate::id_skip::Leap;
 use crate::tree::Tree;
 use crate::tree::number::{key, put, put_each, take, take_key};
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, UploadId};
+use cairn_core_types::invariant;
 use cairn_core_types::message::{Keeping, SealedChunk, StorageClass};
 
 // Flags at the start of a row.
@@ -261,6 +264,7 @@ impl ChunkTable {
     ) -> ChunkId {
         let id = self.allocate_ids(1);
 
+        invariant!(self.chunk(id).is_none(), "{id} is allocated twice");
         let open = Arc::new(open);
         self.open.insert(id, open.clone());
         let chunk = Chunk {
@@ -325,6 +329,7 @@ impl ChunkTable {
     /// Fixes an open chunk's length and increments its version.
     pub(crate) fn seal(&mut self, id: ChunkId, length: u64, crc: u32) -> SealedChunk {
         let mut chunk = self.chunk(id).expect("the seal was checked against the table");
+        invariant!(chunk.open().is_some(), "{id} is sealed twice");
         self.open.remove(&id);
         chunk.version = chunk.version.next();
         self.upload_bytes -= chunk.upload_bytes();
@@ -342,6 +347,7 @@ impl ChunkTable {
     /// Transfers a chunk from its upload to its file.
     pub(crate) fn hand_over(&mut self, id: ChunkId, file: FileId) {
         if let Some(mut chunk) = self.chunk(id) {
+            invariant!(matches!(chunk.owner, Owner::Upload(_)), "{id} does not belong to an upload");
             self.upload_bytes -= chunk.upload_bytes();
             chunk.owner = Owner::File(file);
             self.put(id, &chunk);
@@ -365,6 +371,10 @@ impl ChunkTable {
     /// Adds a reference from `file` to `length` bytes of a chunk. It covers the whole chunk unless that is
     /// partially referenced.
     pub(crate) fn share(&mut self, id: ChunkId, file: FileId, length: u32) {
+        invariant!(
+            self.chunk(id).is_some_and(|chunk| chunk.is_live_data()),
+            "{file} refers to the freed {id}"
+        );
         if let Some(mut chunk) = self.chunk(id) {
             let was_snapshot_only = self.clear_snapshot_only(id, &chunk);
             if chunk.in_parts {
@@ -437,6 +447,7 @@ impl ChunkTable {
     /// Removes an unreferenced chunk. A shard stays as a dead one, because the rest of its stripe needs its
     /// data.
     fn forget(&mut self, id: ChunkId, chunk: &Chunk) {
+        invariant!(chunk.refs == 0, "{id} is removed with {} references", chunk.refs);
         self.dead_bytes -= chunk.dead_bytes();
         self.scratch -= chunk.scratch();
         self.open.remove(&id);
@@ -479,5 +490,30 @@ impl ChunkTable {
         self.clear_snapshot_only(id, &chunk);
         self.forget(id, &chunk);
         true
+    }
+
+    /// Compares the counters with their sums over all entries.
+    pub(crate) fn check_counters(&self) -> Result<(), String> {
+        let mut sums = [0; 5];
+        for (_, chunk) in self.after(None) {
+            let sharers = if chunk.in_parts { 0 } else { chunk.refs.saturating_sub(1) };
+            let is_open = chunk.open().is_some();
+            let terms = [
+                chunk.upload_bytes(),
+                chunk.bytes() * sharers,
+                chunk.dead_bytes(),
+                chunk.scratch(),
+                is_open.into(),
+            ];
+            sums.iter_mut().zip(terms).for_each(|(sum, term)| *sum += term);
+        }
+        let counters =
+            [self.upload_bytes, self.shared_bytes, self.dead_bytes, self.scratch, self.open.len() as u64];
+        if counters == sums {
+            return Ok(());
+        }
+        Err(format!(
+            "upload, shared and dead bytes, scratch and open chunks are {counters:?}, but sum to {sums:?}"
+        ))
     }
 }

@@ -19,6 +19,7 @@ use crate::{Catalog, Event};
 use cairn_core_types::erasure::Code;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId};
+use cairn_core_types::invariant;
 use cairn_core_types::message::{SealedChunk, StorageClass};
 use cairn_core_types::time::UnixMs;
 
@@ -276,6 +277,7 @@ impl Catalog {
     }
 
     pub(crate) fn commit_seal_stripe(&mut self, name: ChunkId, crcs: &[u32], events: &mut Vec<Event>) {
+        invariant!(self.pending_stripes().contains_key(&name), "the stripe {name} was not begun");
         let Some(group) = self.chunks.groups.begun.remove(&name) else { return };
         for chunk in &group.data {
             if let Some((old, _)) = self.chunk(*chunk).and_then(|chunk| chunk.group) {
@@ -284,6 +286,7 @@ impl Catalog {
             self.chunks.set_stripe(*chunk, Some((name, ShardRole::Data)));
         }
         let data: Vec<SealedChunk> = group.data.iter().filter_map(|chunk| self.sealed(*chunk)).collect();
+        invariant!(data.len() == group.data.len(), "the stripe {name} lacks a sealed data chunk");
         for (place, crc) in (0..).zip(crcs) {
             let sealed = SealedChunk { crc: *crc, ..parity_of(name, group.code(), place, &data).0 };
             self.chunks.put(sealed.chunk, &unowned(sealed, (name, ShardRole::Parity)));

@@ -20,6 +20,7 @@ use crate::names::permission::{self, READ, WRITE};
 use crate::{Catalog, Event};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ExclusiveWriter, FileId, WriterId};
+use cairn_core_types::invariant;
 use cairn_core_types::message::{
     Identity, Keeping, MasterReply, Member, SealedChunk, StorageOptions, WriterMark,
 };
@@ -285,6 +286,7 @@ impl Catalog {
 
     pub(crate) fn commit_grant_tail(&mut self, plan: GrantTail, events: &mut Vec<Event>) -> MasterReply {
         let GrantTail { file, open, goal } = plan;
+        invariant!(self.tails.chunk(file).is_none(), "{file} gets a second tail");
         let chunk = self.chunks.grant(open, goal, Owner::File(file), self.packs.contains(&file));
         self.tails.files.entry(file).or_default().chunk = Some(chunk);
         self.track_referenced_end(chunk);

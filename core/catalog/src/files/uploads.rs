@@ -21,6 +21,7 @@ use crate::{Catalog, Event};
 use cairn_core_types::config::{CHUNK_UNIT, MAX_CHUNK_BYTES, MAX_REPLICATION, MasterConfig, is_chunk_size};
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::{ChunkId, ChunkVersion, UploadId};
+use cairn_core_types::invariant;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, Keeping, MasterReply, StorageClass, StorageOptions};
 use cairn_core_types::payload;
@@ -306,6 +307,7 @@ impl Catalog {
         }
         self.release(empty.into_iter().map(|chunk| (chunk, Owner::File(id), 0)).collect(), false, events);
         events.push(Event::UploadGone(plan.upload));
+        invariant!(self.length_of(id) == plan.length, "{id} differs in length from its upload");
         let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.namespace.status(id, &node, &upload.path))
     }

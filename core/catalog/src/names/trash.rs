@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::intern::NameId;
 use cairn_core_types::id::{FileId, TrashId};
+use cairn_core_types::invariant;
 use cairn_core_types::time::UnixMs;
 
 /// The expiry time of a file that is retained for as long as a client [holds](crate::holds) it.
@@ -143,7 +144,8 @@ impl Trash {
             self.by_user.extend([(deleted.by, id), (deleted.owner, id)]);
             self.by_path.insert((deleted.path.clone(), id));
         }
-        self.by_node.insert(deleted.node, id);
+        let previous = self.by_node.insert(deleted.node, id);
+        invariant!(previous.is_none(), "{} is in the trash twice", deleted.node);
         self.bytes = self.bytes.saturating_add(deleted.bytes);
         self.retained.add(id, &deleted);
         self.entries.insert(id, deleted);

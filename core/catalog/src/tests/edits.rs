@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::names::node::Kind;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Edit, Edited, Piece};
@@ -68,34 +67,6 @@ impl Fixture {
         let extents = self.catalog.namespace.extents.from(file, file_of, 0);
         extents.flat_map(|(_, _, e)| (0..e.length).map(move |at| (e.chunk, (e.offset + at).into()))).collect()
     }
-
-    /// Asserts that the chunk table's byte counts agree with the files' extents, and that the catalog
-    /// survives a checkpoint.
-    pub(super) fn check_parts(&self) {
-        let mut found: BTreeMap<ChunkId, u64> = BTreeMap::new();
-        let mut next = FileId(1);
-        while let Some((id, node)) = self.catalog.namespace.node_from(next) {
-            next = FileId(id.0 + 1);
-            if let Kind::File(file) = &node.kind {
-                let extents = self.catalog.namespace.extents.from(id, file, 0);
-                extents.for_each(|(_, _, e)| *found.entry(e.chunk).or_default() += u64::from(e.length));
-            }
-        }
-        let mut dead = 0;
-        for (id, chunk) in self.catalog.chunks_after(None) {
-            let bytes = found.remove(&id).unwrap_or(0);
-            match chunk.in_parts {
-                true => assert_eq!(chunk.refs, bytes, "{id}"),
-                false => assert_eq!(chunk.refs * self.catalog.sealed(id).unwrap().length, bytes, "{id}"),
-            }
-            if let Some(sealed) = self.catalog.sealed(id).filter(|_| chunk.in_parts) {
-                dead += sealed.length.saturating_sub(bytes) * u64::from(chunk.goal);
-            }
-        }
-        assert!(found.is_empty(), "files refer to chunks that are gone: {found:?}");
-        assert_eq!(self.catalog.space().dead, dead);
-        self.checkpointed();
-    }
 }
 
 fn piece(at: u64, length: u32) -> Piece {
@@ -127,7 +98,7 @@ fn overwrite_splices_in_pack_data_and_keeps_its_chunk_alive() {
     let bytes = fixture.bytes(file);
     assert_eq!((bytes[3_999], bytes[4_000]), ((chunks[0], 3_999), (packed, 0)));
     assert_eq!((bytes[4_149], bytes[4_150], bytes[4_196]), ((packed, 149), (chunks[1], 54), (packed, 200)));
-    fixture.check_parts();
+    fixture.check_consistency();
     // A reader that holds the old content id gets an error.
     let plan = |fixture: &Fixture, id| fixture.catalog.plan_by_content_id(&caller("ann"), id, 0, 10_000, 100);
     assert!(plan(&fixture, file).is_err());
@@ -136,7 +107,7 @@ fn overwrite_splices_in_pack_data_and_keeps_its_chunk_alive() {
     assert_eq!(fixture.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 9), [], "its last chunk is open");
     fixture.seal_tail(packed, 300);
     fixture.empty_trash();
-    fixture.check_parts();
+    fixture.check_consistency();
     assert_eq!(fixture.catalog.space().dead, 3 * (96 + 54 + 300 - 160));
     fixture.ok(delete("ann", "/f", false));
     fixture.empty_trash();
@@ -158,7 +129,7 @@ fn appending_keeps_the_content_id() {
     let cut = fixture.edit("ann", FileId(0), vec![Edit::Cut { file, length: 0 }]);
     assert!(matches!(cut[0], Edited::Done { length: 0, content, .. } if content != file));
     assert_eq!(fixture.catalog.stat(&caller("ann"), "/f").unwrap().crc, 0);
-    fixture.check_parts();
+    fixture.check_consistency();
 }
 
 #[test]
@@ -225,7 +196,7 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
     fixture.ok(Change::EndPack { identity: caller("ann"), pack });
     fixture.seal_tail(chunk, 40);
     fixture.empty_trash();
-    fixture.check_parts();
+    fixture.check_consistency();
     assert_eq!(fixture.catalog.space().dead, 3 * 15);
     fixture.ok(delete("ann", "/a", false));
     fixture.empty_trash();
@@ -273,7 +244,7 @@ fn publish_edit_stores_data_and_metadata_only_if_its_condition_holds() {
     assert!(fixture.catalog.check_mount_change(&valid).is_ok());
     assert!(Fixture::new().catalog.check_mount_change(&valid).is_err(), "an earlier release cannot read it");
     fixture.empty_trash();
-    fixture.check_parts();
+    fixture.check_consistency();
 }
 
 #[test]
@@ -309,7 +280,7 @@ fn attributes_in_an_edit_follow_the_data_and_need_the_usual_permissions() {
     assert!(fixture.apply(change(set(0o600, Some("")))).reply.is_err());
     assert!(Fixture::new().catalog.check_mount_change(&change(set(0o600, None))).is_err());
     assert_eq!(stored(&fixture), expected);
-    fixture.check_parts();
+    fixture.check_consistency();
 }
 
 #[test]
@@ -384,7 +355,7 @@ proptest! {
             prop_assert!(is_done, "{:?}", done);
             prop_assert_eq!(fixture.bytes(file), model[which].clone());
             fixture.empty_trash();
-            fixture.check_parts();
+            fixture.check_consistency();
         }
     }
 }

@@ -78,7 +78,7 @@ fn unlinked_file_stays_usable_and_cannot_be_restored() {
     assert!(matches!(fixture.edit("ann", pack, vec![zeros(file)])[..], [Edited::Refused(_)]));
     fixture.empty_trash();
     assert_eq!(fixture.catalog.stat_file(&caller("ann"), file).ok(), None);
-    fixture.check_parts();
+    fixture.check_consistency();
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn symbolic_links_report_their_target_and_have_no_data() {
     assert!(read.to_string().contains("too many links"), "{read}");
     let (pack, _) = fixture.open_pack("ann");
     assert!(matches!(fixture.edit("ann", pack, vec![zeros(link)])[..], [Edited::Refused(_)]));
-    fixture.check_parts();
+    fixture.check_consistency();
     fixture.ok(unlink("ann", "/l", false));
     fixture.empty_trash();
 }
@@ -308,11 +308,11 @@ proptest! {
                     prop_assert_eq!((found.length, found.names as usize), (7, others));
                 }
             }
-            fixture.check_parts();
+            fixture.check_consistency();
         }
         names.keys().for_each(|path| drop(fixture.ok(unlink("ann", path, false))));
         fixture.empty_trash();
         prop_assert_eq!(fixture.catalog.counts().files, 0);
-        fixture.check_parts();
+        fixture.check_consistency();
     }
 }

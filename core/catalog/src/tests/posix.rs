@@ -146,7 +146,7 @@ fn holes_are_counted_until_they_are_overwritten() {
     assert_eq!(edit(Edit::Write { file, offset: 3_996, piece: Piece { at: 10, ..ZEROS } }), (5_100, 1_094));
     assert_eq!(edit(Edit::Cut { file, length: 4_010 }), (4_010, 4));
     assert_eq!(fixture.catalog.chunk(chunks[1]), None, "the punched chunk is freed");
-    fixture.check_parts();
+    fixture.check_consistency();
 }
 
 #[test]

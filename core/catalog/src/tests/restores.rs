@@ -271,6 +271,6 @@ proptest! {
             };
             fixture.apply(change);
         }
-        fixture.check_parts();
+        fixture.check_consistency();
     }
 }

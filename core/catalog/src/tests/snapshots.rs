@@ -445,6 +445,6 @@ proptest! {
             fixture.search(&mut search);
         }
         prop_assert_eq!(fixture.catalog.space().snapshots, 0);
-        fixture.check_parts();
+        fixture.check_consistency();
     }
 }

@@ -7,6 +7,7 @@ use crate::tree::number::{key, put};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use cairn_core_types::id::FileId;
+use cairn_core_types::invariant;
 use cairn_core_types::message::StorageOptions;
 use cairn_core_types::time::{UnixMs, UnixNs};
 
@@ -110,6 +111,7 @@ impl Namespace {
         let mut row = Vec::new();
         put(&mut row, id.0);
         let is_new = self.entries.insert(&entry_key(parent, &name), &row);
+        invariant!(is_new && node.parent == NOWHERE, "{id} is attached twice, or under a name that is taken");
         (node.parent, node.name) = (parent, name);
         self.count_link(&node, 1);
         self.put(id, &node);
@@ -134,6 +136,7 @@ impl Namespace {
         let mut node = self.known(id);
         let (parent, weight) = (node.parent, self.weight_of(id, &node));
         let is_gone = self.entries.remove(&entry_key(parent, &node.name));
+        invariant!(is_gone, "{id} is not in its directory {parent}");
         let mut above = self.known(parent);
         self.clock.on_entries_changed(&mut above, at);
         if let Kind::Directory(directory) = &mut above.kind {
@@ -262,6 +265,7 @@ impl Namespace {
     /// Erases a childless node in the trash, together with its directory entry. Returns its parent.
     pub(crate) fn erase(&mut self, id: FileId) -> FileId {
         let Some(node) = self.node(id) else { return NOWHERE };
+        invariant!(node.directory().is_none_or(|directory| directory.entries == 0), "{id} is not empty");
         self.nodes.remove(&key(id.0));
         self.notes.remove(&key(id.0));
         if let Some(content) = node.file().and_then(|file| file.content) {

@@ -1,0 +1,69 @@
+//! A slow check that the chunk table agrees with everything that refers to chunks, for tests and the simulator.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+
+use super::{Catalog, Chunk};
+use cairn_core_types::id::{ChunkId, FileId};
+
+/// The references to one chunk.
+#[derive(Clone, Copy, Debug, Default)]
+struct References {
+    extents: u64,
+    extent_bytes: u64,
+    /// Uploads, and files whose open tail it is.
+    writers: u64,
+}
+
+impl Catalog {
+    /// Recomputes every reference count and the counters of the chunk table, and describes the first difference.
+    /// It holds after every record, and takes one pass over all nodes, extents and chunks.
+    pub fn check_invariants(&self) -> Result<(), String> {
+        let mut references = self.count_references();
+        for (id, chunk) in self.chunks_after(None) {
+            self.check_references(id, &chunk, references.remove(&id).unwrap_or_default())?;
+        }
+        if let Some((id, references)) = references.first_key_value() {
+            return Err(format!("{id} is not in the chunk table, but has {references:?}"));
+        }
+        self.chunks.check_counters()
+    }
+
+    fn count_references(&self) -> BTreeMap<ChunkId, References> {
+        let mut references: BTreeMap<ChunkId, References> = BTreeMap::new();
+        let mut next = FileId(1);
+        while let Some((id, node)) = self.namespace.node_from(next) {
+            next = FileId(id.0 + 1);
+            let Some(file) = node.file() else { continue };
+            for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
+                let counts = references.entry(extent.chunk).or_default();
+                counts.extents += 1;
+                counts.extent_bytes += u64::from(extent.length);
+            }
+        }
+        let uploaded = self.uploads().flat_map(|(_, upload)| upload.chunks.iter().copied());
+        for chunk in uploaded.chain(self.tails_after(FileId(0)).map(|(_, tail)| tail)) {
+            references.entry(chunk).or_default().writers += 1;
+        }
+        references
+    }
+
+    fn check_references(&self, id: ChunkId, chunk: &Chunk, references: References) -> Result<(), String> {
+        let References { extents, extent_bytes, writers } = references;
+        let length = chunk.sealed(id).map_or(0, |sealed| sealed.length);
+        let counts_match = if chunk.in_parts {
+            chunk.refs == extent_bytes
+        } else {
+            chunk.refs == extents + writers && extent_bytes == extents * length
+        };
+        if !counts_match {
+            return Err(format!("{id} has {references:?}, but its entry is {chunk:?}"));
+        }
+        let is_unreferenced = chunk.refs == 0 && chunk.open().is_none() && chunk.is_live_data();
+        if is_unreferenced != self.is_snapshot_only(id) {
+            return Err(format!("{id} must be snapshot-only exactly if nothing refers to it: {chunk:?}"));
+        }
+        Ok(())
+    }
+}
