@@ -352,6 +352,4 @@ impl Catalog {
 }
 
 #[cfg(test)]
-mod model_tests;
-#[cfg(test)]
 mod tests;

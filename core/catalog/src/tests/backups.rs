@@ -1,8 +1,6 @@
-//! Tests that an accepted backup never deletes the chunks that the discarded log may have completed.
+//! Tests that an accepted backup neither reuses the ids of the discarded log nor deletes the chunks that it may have completed.
 
-use super::snapshots::snapshot;
 use super::*;
-use cairn_core_types::message::{Edit, Piece};
 
 #[test]
 fn chunks_of_uploads_unfinished_in_a_backup_are_disowned_on_expiry() {
@@ -100,4 +98,69 @@ fn chunks_released_after_a_start_become_strays_unless_the_log_was_confirmed() {
         fixture.ok(Change::Accept { drawn: 1 });
         assert_eq!([uploaded, packed].map(|chunk| fixture.catalog.has_allocated(chunk)), [is_confirmed; 2]);
     }
+}
+
+/// Returns the first chunk id, upload id and file id, and the epoch, of a log that an operator accepted at
+/// `now`.
+fn accepted(now: u64, level: u32, change: Change) -> [u64; 4] {
+    let mut fixture = Fixture::new();
+    if level > 2 {
+        fixture.ok(raise(level));
+    }
+    fixture.now = now;
+    fixture.ok(change);
+    let upload = fixture.begin("ann", "/f", false);
+    let chunk = fixture.grant(upload, 0);
+    fixture.ok(mkdir("ann", "/d"));
+    let file = fixture.catalog.stat(&caller("ann"), "/d").unwrap().id;
+    [chunk.0, upload.0, file.0, fixture.catalog.epoch().into()]
+}
+
+#[test]
+fn logs_from_one_backup_allocate_different_ids_regardless_of_the_clock() {
+    let day = 1_766_000_000_000;
+    for (now, other) in [(day, day), (day, day + 1_000), (day, 5_000), (5_000, 5_000), (0, u64::MAX / 2)] {
+        let one = accepted(now, 4, Change::Accept { drawn: 0x0012_3456_0078_9abc });
+        let other = accepted(other, 4, Change::Accept { drawn: 0x0034_5678_0056_7812 });
+        for (one, other) in one.iter().zip(&other).take(3) {
+            assert!(one.abs_diff(*other) >= 1 << 20, "{one} {other}");
+        }
+        assert_ne!(one[3], other[3]);
+    }
+    let last = accepted(day, 4, Change::Accept { drawn: u64::MAX });
+    assert!(last[0] < 1 << 53, "ids must be exact as floating-point numbers");
+}
+
+/// Records of earlier releases contain no random value.
+#[test]
+fn adopt_records_of_earlier_releases_keep_their_meaning() {
+    let (day, second) = (1_766_000_000_000, 1_000);
+    let by_time = (day / second) << 20;
+    assert_eq!(accepted(day, 3, Change::Adopt {}), [by_time, by_time + 1, by_time, day / second]);
+    let skipped = 1 << 40;
+    for now in [day, day + second] {
+        assert_eq!(
+            accepted(now, 2, Change::Adopt {}),
+            [skipped + 1, skipped + 1, skipped + 2, 1 + (1 << 16)]
+        );
+    }
+}
+
+#[test]
+fn only_ids_outside_the_gap_of_an_accepted_backup_count_as_allocated() {
+    let mut fixture = Fixture::raised();
+    let old = fixture.one_chunk("/old", 10);
+    let upload = fixture.begin("ann", "/open", false);
+    let open = fixture.grant(upload, 0);
+    fixture.ok(Change::Accept { drawn: 5 });
+    let new = fixture.one_chunk("/new", 10);
+    let ids = [old.0, open.0, open.0 + 1, new.0 - 1, new.0, new.0 + 1].map(ChunkId);
+    assert_eq!(ids.map(|id| fixture.catalog.has_allocated(id)), [true, true, false, false, true, false]);
+    fixture.ok(Change::ExpireUpload { upload });
+    fixture.erase("/old");
+    assert_eq!(ids.map(|id| fixture.catalog.has_allocated(id)), [true, false, false, false, true, false]);
+    assert_eq!(
+        ids.map(|id| fixture.catalog.predates_accepted_backup(id)),
+        [true, true, false, false, false, false]
+    );
 }

@@ -1,32 +1,16 @@
 //! Tests of the POSIX operations that mounts use.
 
 mod numbered;
+mod posix;
+mod posix_rules;
 
 use super::*;
 use alloc::collections::BTreeMap;
-use cairn_core_types::message::{Edit, Edited, FileKind, Lock, LockKind, LockPlace, Piece};
+use cairn_core_types::message::{Lock, LockKind, LockPlace};
 use proptest::prelude::*;
-
-const MINUTE: u64 = 60_000;
-
-impl Fixture {
-    fn node(&mut self, user: &str, path: &str, mode: u16, kind: FileKind, target: &str) -> FileId {
-        self.status_of(make_node(user, path, mode, kind, target)).node
-    }
-}
-
-fn make_node(user: &str, path: &str, mode: u16, kind: FileKind, target: &str) -> Change {
-    let (identity, path, target) = (caller(user), path.into(), target.into());
-    Change::MakeNode { identity, path, mode, kind, target, options: OPTIONS }
-}
 
 fn set_attributes(user: &str, file: FileId, mode: Option<u16>, modified: Option<UnixMs>) -> Change {
     Change::SetAttributes { identity: caller(user), file, mode, owner: None, group: None, modified }
-}
-
-fn unlink(user: &str, path: &str, directory: bool) -> Change {
-    let keep_ms = Some(MINUTE);
-    Change::Unlink { identity: caller(user), path: path.into(), directory, keep_ms, undelete_ms: DAY }
 }
 
 fn renamed(user: &str, from: &str, to: &str, replace: bool) -> Change {
@@ -41,7 +25,7 @@ fn zeros(file: FileId) -> Edit {
 #[test]
 fn link_response_flags_a_file_with_an_open_tail_as_growing() {
     let mut fixture = Fixture::raised();
-    let file = fixture.node("ann", "/f", 0o644, FileKind::Regular, "");
+    let file = fixture.status_of(make_node("ann", "/f", 0o644, FileKind::Regular, "")).node;
     let link = |to: &str| Change::Link { identity: caller("ann"), file, to: to.into() };
     let still = fixture.status_of(link("/g"));
     assert!(!still.growing);
@@ -53,7 +37,7 @@ fn link_response_flags_a_file_with_an_open_tail_as_growing() {
 #[test]
 fn unlinked_file_stays_usable_and_cannot_be_restored() {
     let mut fixture = Fixture::raised();
-    let file = fixture.node("ann", "/f", 0o444, FileKind::Regular, "");
+    let file = fixture.status_of(make_node("ann", "/f", 0o444, FileKind::Regular, "")).node;
     let (pack, _) = fixture.open_pack("ann");
     let MasterReply::Trashed(entry) = fixture.ok(unlink("ann", "/f", false)) else { panic!() };
     // The file was created read-only, but its owner can still write to it.
@@ -84,8 +68,8 @@ fn unlinked_file_stays_usable_and_cannot_be_restored() {
 #[test]
 fn unlink_and_rename_follow_posix() {
     let mut fixture = Fixture::with_directories(&["/d", "/e", "/full", "/full/x"]);
-    fixture.node("ann", "/f", 0o644, FileKind::Regular, "");
-    let file = fixture.node("ann", "/g", 0o644, FileKind::Regular, "");
+    fixture.ok(make_node("ann", "/f", 0o644, FileKind::Regular, ""));
+    let file = fixture.status_of(make_node("ann", "/g", 0o644, FileKind::Regular, "")).node;
     for (change, reason) in [
         (make_node("ann", "/f", 0o644, FileKind::Regular, ""), "exists"),
         (unlink("ann", "/d", false), "directory"),
@@ -107,7 +91,7 @@ fn unlink_and_rename_follow_posix() {
     fixture.ok(chown("root", "/e", None, Some("team")));
     fixture.ok(Change::Chmod { identity: caller("root"), path: "/e".into(), mode: 0o2775 });
     fixture.ok(mkdir("ann", "/e/sub"));
-    fixture.node("ann", "/e/sub/file", 0o644, FileKind::Regular, "");
+    fixture.ok(make_node("ann", "/e/sub/file", 0o644, FileKind::Regular, ""));
     let [sub, file] =
         ["/e/sub", "/e/sub/file"].map(|path| fixture.catalog.stat(&caller("ann"), path).unwrap());
     assert_eq!((&*sub.group, sub.mode, &*file.group, file.mode), ("team", 0o2755, "team", 0o644));
@@ -121,16 +105,16 @@ fn unlink_and_rename_follow_posix() {
 #[test]
 fn symbolic_links_report_their_target_and_have_no_data() {
     let mut fixture = Fixture::raised();
-    let link = fixture.node("ann", "/l", 0o777, FileKind::Link, "../somewhere else");
-    fixture.node("ann", "/p", 0o600, FileKind::Fifo, "");
+    let link = fixture.status_of(make_node("ann", "/l", 0o777, FileKind::Link, "../somewhere else")).node;
+    fixture.ok(make_node("ann", "/p", 0o600, FileKind::Fifo, ""));
     let status = fixture.catalog.stat(&caller("bob"), "/l").unwrap();
     assert_eq!((status.kind, &*status.notes, status.directory), (FileKind::Link, "../somewhere else", false));
     let read = fixture.catalog.plan(&caller("ann"), "/l", 0, 1, 1).unwrap_err();
     assert!(read.to_string().contains("/somewhere else"), "{read}");
     // A read by path follows symbolic links, unless they form a loop.
-    let file = fixture.node("ann", "/f", 0o644, FileKind::Regular, "");
-    fixture.node("ann", "/to", 0o777, FileKind::Link, "./f");
-    fixture.node("ann", "/around", 0o777, FileKind::Link, "around");
+    let file = fixture.status_of(make_node("ann", "/f", 0o644, FileKind::Regular, "")).node;
+    fixture.ok(make_node("ann", "/to", 0o777, FileKind::Link, "./f"));
+    fixture.ok(make_node("ann", "/around", 0o777, FileKind::Link, "around"));
     assert_eq!(fixture.catalog.plan(&caller("ann"), "/to", 0, 1, 1).unwrap().file, file);
     let read = fixture.catalog.plan(&caller("ann"), "/around", 0, 1, 1).unwrap_err();
     assert!(read.to_string().contains("too many links"), "{read}");
@@ -144,7 +128,7 @@ fn symbolic_links_report_their_target_and_have_no_data() {
 #[test]
 fn a_lock_has_one_holder_and_ends_with_its_pack() {
     let mut fixture = Fixture::raised();
-    let file = fixture.node("ann", "/db", 0o644, FileKind::Regular, "");
+    let file = fixture.status_of(make_node("ann", "/db", 0o644, FileKind::Regular, "")).node;
     let (here, there) = (fixture.pack("ann"), fixture.pack("ann"));
     let lock = |holder, owner, kind, from, to| Change::SetLock {
         identity: caller("ann"),
@@ -231,7 +215,7 @@ fn a_file_lives_as_long_as_its_last_name() {
 #[test]
 fn extended_attributes_are_validated_and_freed_with_their_file() {
     let mut fixture = Fixture::raised();
-    let file = fixture.node("ann", "/f", 0o640, FileKind::Regular, "");
+    let file = fixture.status_of(make_node("ann", "/f", 0o640, FileKind::Regular, "")).node;
     let set = |user: &str, name: &str, value: Option<&[u8]>, exists| Change::SetXattr {
         identity: caller(user),
         file,
@@ -276,7 +260,7 @@ proptest! {
             let (one, other) = (paths[one], paths[other]);
             match (step, names.get(one).copied(), names.get(other).copied()) {
                 (0, None, _) => {
-                    let file = fixture.node("ann", one, 0o644, FileKind::Regular, "");
+                    let file = fixture.status_of(make_node("ann", one, 0o644, FileKind::Regular, "")).node;
                     let piece = Piece { at, length: 7, crc: 1 };
                     fixture.edit("ann", pack, vec![Edit::Append { file, piece }]);
                     at += 7;

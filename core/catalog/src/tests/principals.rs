@@ -73,7 +73,7 @@ fn latest_invitation_determines_the_groups_of_a_user() {
     assert_eq!(groups_of(&fixture), ["a"]);
     let since = fixture.catalog.member("ann").unwrap().since;
 
-    fixture.ok(Change::Raise { level: 3, clients: 9 });
+    fixture.ok(raise(3));
     fixture.ok(into(3, "c"));
     assert_eq!(groups_of(&fixture), ["c"]);
     // This holds whichever invitation another key joins with.

@@ -1,18 +1,11 @@
 //! Tests of quotas: each way in which a tree can grow, and the changes that must succeed at the limit.
 
-use super::restores::back;
-use super::snapshots::{copy_of, drop_snapshot, snapshot};
-use super::usage::{append, link};
 use super::*;
 use cairn_core_types::error::Reason;
-use cairn_core_types::message::{Capacity, Edit, Edited, FileKind, Piece, QuotaLimits, Replaces};
+use cairn_core_types::message::{Capacity, QuotaLimits};
 
 const BYTES: &str = "/q: quota exceeded (bytes";
 const INODES: &str = "/q: quota exceeded (inodes";
-
-fn set_quota(user: &str, path: &str, limits: QuotaLimits, merge: bool) -> Change {
-    Change::SetQuota { identity: caller(user), path: path.into(), limits, merge }
-}
 
 fn small_file(path: &str, length: u32) -> Edit {
     let piece = Some(Piece { at: 0, length, crc: 0 });
@@ -20,10 +13,6 @@ fn small_file(path: &str, length: u32) -> Edit {
 }
 
 impl Fixture {
-    pub(super) fn limit(&mut self, path: &str, bytes: Option<u64>, inodes: Option<u64>) {
-        self.ok(set_quota("root", path, QuotaLimits { bytes, inodes, snapshots: None }, false));
-    }
-
     /// Returns a fixture in which `/q/f` has 90 of the 100 bytes that `/q` may hold, and `/out/f` has 11 bytes.
     fn limited() -> Fixture {
         let mut fixture = Fixture::with_directories(&["/q", "/q/sub", "/out"]);
@@ -63,7 +52,7 @@ fn only_root_sets_valid_limits_on_directories() {
     fixture.ok(set_quota("root", "/q", inodes(2), true));
     fixture.catalog = fixture.checkpointed();
     let all: Vec<_> = fixture.catalog.quota_limits().collect();
-    assert_eq!(all, [(fixture.inode("/q"), QuotaLimits { bytes: Some(100), ..inodes(2) })]);
+    assert_eq!(all, [(fixture.id_of("/q"), QuotaLimits { bytes: Some(100), ..inodes(2) })]);
     fixture.refused_for(INODES, mkdir("root", "/q/d"));
     fixture.limit("/q", None, None);
     fixture.ok(mkdir("root", "/q/d"));
@@ -99,7 +88,7 @@ fn a_retry_gets_the_remembered_rejection() {
 #[test]
 fn edits_and_small_files_fit_to_the_byte() {
     let mut fixture = Fixture::limited();
-    let (file, piece) = (fixture.inode("/q/f"), Piece { at: 0, length: 20, crc: 0 });
+    let (file, piece) = (fixture.id_of("/q/f"), Piece { at: 0, length: 20, crc: 0 });
     assert!(!fixture.fits(append(file, 11)));
     assert!(!fixture.fits(Edit::Write { file, offset: 81, piece }));
     assert!(!fixture.fits(Edit::Fill { file, length: 101, piece }));
@@ -114,7 +103,7 @@ fn edits_and_small_files_fit_to_the_byte() {
 fn changes_without_net_growth_succeed_above_the_limit() {
     let mut fixture = Fixture::limited();
     fixture.limit("/q", Some(1), Some(0));
-    let file = fixture.inode("/q/f");
+    let file = fixture.id_of("/q/f");
     assert!(fixture.fits(Edit::Write { file, offset: 80, piece: Piece { at: 0, length: 10, crc: 0 } }));
     assert!(fixture.fits(Edit::Cut { file, length: 80 }));
     assert!(fixture.fits(small_file("/q/f", 80)));
@@ -140,7 +129,7 @@ fn every_new_name_needs_an_inode() {
         create("ann", "/q/n", 0o644),
         begin("ann", "/q/n", false),
         copy_of("/out/f", "/q/n"),
-        link("ann", fixture.inode("/q/f"), "/q/n"),
+        link("ann", fixture.id_of("/q/f"), "/q/n"),
         Change::MakeNode { identity, path, mode: 0o777, kind: FileKind::Link, target, options: OPTIONS },
     ] {
         fixture.refused_for(INODES, change);
@@ -157,7 +146,7 @@ fn data_from_elsewhere_counts_in_full() {
     for change in [
         rename("ann", "/out", "/q/sub/n", false),
         copy_of("/out/f", "/q/n"),
-        link("ann", fixture.inode("/out/f"), "/q/n"),
+        link("ann", fixture.id_of("/out/f"), "/q/n"),
         Change::Exchange { identity: caller("ann"), first: "/q/sub".into(), second: "/out".into() },
         Change::Publish {
             identity,
@@ -180,7 +169,7 @@ fn nested_limits_all_apply_and_follow_their_directory() {
     fixture.limit("/q/sub", Some(50), Some(7));
     assert!(!fixture.fits(small_file("/q/sub/g", 11)));
     fixture.refused_for("/q/sub: quota", rename("ann", "/q/f", "/q/sub/f", false));
-    let tightest = fixture.catalog.capacities_for(&caller("eve"), fixture.inode("/q/sub"));
+    let tightest = fixture.catalog.capacities_for(&caller("eve"), fixture.id_of("/q/sub"));
     assert_eq!(tightest, Ok([Some(Capacity { limit: 100, used: 90 }), Some(Capacity { limit: 7, used: 0 })]));
     let paths = |all: Vec<cairn_core_types::message::QuotaStatus>| {
         all.into_iter().map(|it| it.path).collect::<Vec<_>>()
@@ -202,7 +191,7 @@ fn nested_limits_all_apply_and_follow_their_directory() {
 #[test]
 fn a_seal_is_never_rejected_but_a_full_tree_gets_no_new_tail() {
     let mut fixture = Fixture::limited();
-    let file = fixture.inode("/q/f");
+    let file = fixture.id_of("/q/f");
     let tail = fixture.open_tail("ann", file);
     assert_eq!([9, 10].map(|length| fixture.catalog.tails_over_quota(|_| length)), [vec![], vec![tail]]);
     fixture.seal_tail(tail, 4_096);

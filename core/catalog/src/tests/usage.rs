@@ -1,45 +1,14 @@
 //! Tests of the directory totals, and of the count that adds file lengths to them after an upgrade.
 
-use super::restores::back;
-use super::snapshots::{copy_of, snapshot};
 use super::*;
 use crate::names::namespace::ROOT;
 use cairn_core_types::error::Reason;
-use cairn_core_types::levels;
-use cairn_core_types::message::{Edit, Edited, Piece, Usage};
+use cairn_core_types::message::Usage;
 use proptest::prelude::*;
 
-pub(super) fn append(file: FileId, length: u32) -> Edit {
-    Edit::Append { file, piece: Piece { at: 0, length, crc: 0 } }
-}
-
-pub(super) fn link(user: &str, file: FileId, to: &str) -> Change {
-    Change::Link { identity: caller(user), file, to: to.into() }
-}
-
-fn raise(level: u32) -> Change {
-    Change::Raise { level, clients: 10 }
-}
-
 impl Fixture {
-    fn released() -> Fixture {
-        let mut fixture = Fixture::new();
-        fixture.ok(raise(levels::JOINED));
-        fixture
-    }
-
-    pub(super) fn inode(&self, path: &str) -> FileId {
-        self.catalog.stat(&caller("root"), path).unwrap().node
-    }
-
-    /// Returns the bytes and inodes below `path`.
-    pub(super) fn used(&self, path: &str) -> (u64, u64) {
-        let usage = self.catalog.usage(&caller("root"), path, |_| 0).unwrap();
-        (usage.bytes, usage.inodes())
-    }
-
     /// Asserts that the totals of the live tree and of the restorable trash equal those of a walk.
-    pub(super) fn check_totals(&self) {
+    fn check_totals(&self) {
         for top in self.catalog.restorable_trash().into_iter().chain([ROOT]) {
             if self.catalog.counters(top).is_some() {
                 self.walk(top);
@@ -92,7 +61,7 @@ fn usage_needs_read_and_search_permission_on_the_directory_only() {
 fn each_hard_link_carries_the_length_including_the_open_tail() {
     let mut fixture = Fixture::with_directories(&["/a", "/b"]);
     fixture.put("ann", "/a/f", 100, false);
-    let file = fixture.inode("/a/f");
+    let file = fixture.id_of("/a/f");
     fixture.ok(link("ann", file, "/b/g"));
     fixture.ok(link("ann", file, "/b/h"));
     let tail = fixture.open_tail("ann", file);
@@ -105,7 +74,7 @@ fn each_hard_link_carries_the_length_including_the_open_tail() {
 
 #[test]
 fn totals_are_unknown_until_counted_and_stay_so_in_an_older_snapshot() {
-    let mut fixture = Fixture::released();
+    let mut fixture = Fixture::at_level(levels::JOINED);
     fixture.directories(&["/d"]);
     fixture.put("ann", "/d/f", 10, false);
     fixture.ok(snapshot("ann", "/d", "old"));
@@ -127,12 +96,9 @@ fn totals_are_unknown_until_counted_and_stay_so_in_an_older_snapshot() {
 fn one_record_visits_a_bounded_number_of_hard_links() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let [first, second] = ["/f", "/g"].map(|path| fixture.status_of(create("ann", path, 0o644)).node);
-    let place = |name: String, parent| super::super::names::namespace::Place {
-        parent,
-        name: name.into(),
-        existing: None,
-    };
-    let directory = fixture.inode("/d");
+    let place =
+        |name: String, parent| crate::names::namespace::Place { parent, name: name.into(), existing: None };
+    let directory = fixture.id_of("/d");
     for number in 0..20_000 {
         fixture.catalog.namespace.add_name(first, place(number.to_string(), directory), UnixMs(1));
     }
@@ -161,7 +127,7 @@ proptest! {
         steps in proptest::collection::vec((0..15_u8, 0..PATHS.len(), 0..PATHS.len(), 1..100_u32), 1..120),
         upgrade_at in 0..60_usize,
     ) {
-        let mut fixture = Fixture::released();
+        let mut fixture = Fixture::at_level(levels::JOINED);
         fixture.directories(&["/a", "/b", "/a/a"]);
         let (pack, _) = fixture.open_pack("root");
         for (index, (kind, path, other, number)) in steps.into_iter().enumerate() {

@@ -1,9 +1,6 @@
 //! Tests of paths relative to a directory id, and of write timestamps.
 
-use super::super::snapshots::snapshot;
 use super::*;
-use cairn_core_types::levels;
-use cairn_core_types::message::{Keeping, StorageClass};
 use cairn_core_types::path::numbered;
 use cairn_core_types::time::NOW;
 
@@ -17,7 +14,7 @@ fn make(user: &str, path: &str) -> Change {
 
 impl Fixture {
     fn directory_in(&mut self, parent: FileId, name: &str) -> FileId {
-        self.node("ann", &at(parent, &format!("{name}/")), 0o777, FileKind::Regular, "")
+        self.status_of(make_node("ann", &at(parent, &format!("{name}/")), 0o777, FileKind::Regular, "")).node
     }
 }
 
@@ -26,7 +23,7 @@ fn directory_id_survives_renames_until_deletion() {
     let mut fixture = Fixture::raised();
     let top = fixture.directory_in(FileId(1), "top");
     let site = fixture.directory_in(top, "site");
-    let file = fixture.node("ann", &at(site, "f"), 0o644, FileKind::Regular, "");
+    let file = fixture.status_of(make_node("ann", &at(site, "f"), 0o644, FileKind::Regular, "")).node;
     fixture.ok(renamed("ann", "/top", "/aside", false));
     let other = fixture.directory_in(FileId(1), "top");
     fixture.directory_in(other, "site");
@@ -116,12 +113,11 @@ fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
 
 #[test]
 fn earlier_levels_reject_relative_paths_and_write_timestamps() {
-    let mut fixture = Fixture::new();
-    fixture.ok(Change::Raise { level: levels::MOUNTS, clients: 9 });
+    let mut fixture = Fixture::at_level(levels::MOUNTS);
     assert!(fixture.refused(make("ann", &at(FileId(1), "f"))).contains("must begin with /"));
     let stat = fixture.catalog.stat(&caller("ann"), &numbered(FileId(1)));
     assert!(matches!(stat, Err(MasterError::InvalidPath { .. })), "{stat:?}");
-    let file = fixture.node("ann", "/f", 0o666, FileKind::Regular, "");
+    let file = fixture.status_of(make_node("ann", "/f", 0o666, FileKind::Regular, "")).node;
     let edits = vec![Edit::Stamp { file, modified: UnixMs(1) }];
     let stamp = Change::Edit { identity: caller("ann"), pack: FileId(0), edits, undelete_ms: DAY };
     assert!(fixture.catalog.check_mount_change(&stamp).is_err());
@@ -132,7 +128,7 @@ fn earlier_levels_reject_relative_paths_and_write_timestamps() {
 fn writers_can_set_only_the_time_of_their_writes() {
     let mut fixture = Fixture::raised();
     fixture.now = 10 * DAY;
-    let file = fixture.node("ann", "/f", 0o4666, FileKind::Regular, "");
+    let file = fixture.status_of(make_node("ann", "/f", 0o4666, FileKind::Regular, "")).node;
     let (pack, _) = fixture.open_pack("bob");
     let written = UnixMs(fixture.now);
     fixture.ok(set_attributes("bob", file, Some(0o666), None));

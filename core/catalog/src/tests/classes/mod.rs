@@ -1,0 +1,7 @@
+//! Tests of storage classes.
+
+mod floors;
+mod inheritance;
+mod targets;
+
+use super::*;

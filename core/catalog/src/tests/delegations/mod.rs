@@ -1,0 +1,7 @@
+//! Tests of directory delegations.
+
+mod allowances;
+mod conflicts;
+mod steps;
+
+use super::*;

@@ -1,0 +1,15 @@
+//! Tests of file contents: uploads, tails, packs, edits, copies and stripes.
+
+mod chunk_table;
+mod copies;
+mod defragmentation;
+mod deletes;
+mod edits;
+mod packs;
+mod publish;
+mod reads;
+mod stripes;
+mod tails;
+mod uploads;
+
+use super::*;

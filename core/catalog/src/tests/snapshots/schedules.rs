@@ -1,0 +1,216 @@
+//! Tests of snapshot schedules, hour by hour over two years, also with a clock that is temporarily wrong.
+
+use super::*;
+use alloc::collections::{BTreeMap, BTreeSet};
+use cairn_core_types::message::Schedule;
+use cairn_core_types::rng::Rng;
+
+const HOUR: u64 = 3_600_000;
+/// Each kind of period, with its length in hours and its offset from the Unix epoch, which was a Thursday.
+const KINDS: [(&str, u64, u64); 3] = [("hourly", 1, 0), ("daily", 24, 0), ("weekly", 168, 3 * 24)];
+
+impl Fixture {
+    /// Applies the changes that the schedules require, until there are none.
+    fn keep_schedules(&mut self) {
+        for _ in 0..8 {
+            let due = self.catalog.due_snapshots(UnixMs(self.now));
+            if due.is_empty() {
+                return;
+            }
+            due.into_iter().for_each(|change| drop(self.ok(change)));
+        }
+        panic!("the schedule never settles: {:?}", self.catalog.due_snapshots(UnixMs(self.now)));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn schedules_keep_the_newest_of_each_kind_for_years() {
+    for seed in 0..2 {
+        let rng = &mut Rng::new(seed);
+        let keep = [24, 7, 5].map(|max| rng.below(max + 1) as u8);
+        let mut fixture = Fixture::with_directories(&["/d"]);
+        let schedule = Schedule { hourly: keep[0], daily: keep[1], weekly: keep[2] };
+        fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
+        let mut by_hand = Vec::new();
+        // The periods that began since the last clock error changed. The latest `keep` of them must have a
+        // snapshot.
+        let mut begun: [BTreeSet<u64>; 3] = Default::default();
+        let (mut hours, mut ahead) = (24 * 20_810_u64, 0_i64);
+        // Hours since the clock was last adjusted.
+        let mut steady = 0;
+        for step in 0..2 * 365 * 24 {
+            // Occasionally no master runs for days.
+            let down = if rng.chance(1, 400) { rng.below(24 * 20) } else { 0 };
+            hours += 1 + down;
+            let was_ahead = ahead;
+            ahead = match rng.below(200) {
+                0 => {
+                    [3, 50, 24 * 20, 24 * 365][rng.below(4) as usize] * if rng.chance(1, 2) { 1 } else { -1 }
+                }
+                1..=20 => 0,
+                _ => ahead,
+            };
+            if ahead != was_ahead {
+                begun = Default::default();
+            }
+            fixture.now = (hours as i64 + ahead) as u64 * HOUR;
+            let set = down as i64 + ahead - was_ahead;
+            steady = if set == 0 { steady + 1 } else { 0 };
+            fixture.ok(Change::StepClock { forward: set > 0, by_ms: set.unsigned_abs() * HOUR });
+            if step % 3_000 == 1 {
+                let name = format!("hourly-{step}");
+                fixture.ok(snapshot("ann", "/d", &name));
+                by_hand.push(name);
+            }
+            fixture.keep_schedules();
+
+            let (all, _) = fixture.catalog.list_snapshots(&caller("ann"), None, &BTreeMap::new()).unwrap();
+            let (made, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|snapshot| snapshot.by_schedule);
+            assert!(by_hand.iter().all(|name| others.iter().any(|other| other.name == *name)), "{others:?}");
+            for (kind, (name, lasts, shift)) in KINDS.into_iter().enumerate() {
+                let number = |at: UnixMs| (at.0 / HOUR + shift) / lasts;
+                let there: BTreeSet<u64> =
+                    made.iter().filter(|s| s.name.starts_with(name)).map(|s| number(s.at)).collect();
+                begun[kind].insert(number(UnixMs(fixture.now)));
+                while begun[kind].len() > usize::from(keep[kind]) {
+                    begun[kind].pop_first();
+                }
+                // A snapshot from a clock that was ahead also counts, once its period has begun.
+                let now = number(UnixMs(fixture.now));
+                let newer = |than: u64| there.range(than + 1..=now).count();
+                let is_kept = |one: &u64| there.contains(one) || newer(*one) >= usize::from(keep[kind]);
+                assert!(
+                    begun[kind].iter().all(is_kept)
+                        && (there.len() <= usize::from(keep[kind])
+                            || steady <= u64::from(keep[kind]) * lasts),
+                    "seed {seed}, hour {hours}, {ahead} ahead: {name} of {there:?}, and {:?} began",
+                    begun[kind]
+                );
+            }
+        }
+    }
+}
+
+impl Fixture {
+    fn scheduled(schedule: Schedule) -> Fixture {
+        let mut fixture = Fixture::with_directories(&["/d"]);
+        fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
+        // A Wednesday.
+        fixture.now = 24 * 20_810 * HOUR;
+        fixture.keep_schedules();
+        fixture
+    }
+
+    fn set_clock(&mut self, by_hours: i64) {
+        self.now = self.now.saturating_add_signed(by_hours * HOUR as i64);
+        self.ok(Change::StepClock { forward: by_hours > 0, by_ms: by_hours.unsigned_abs() * HOUR });
+        self.keep_schedules();
+    }
+
+    fn wait(&mut self, hours: u64) {
+        for _ in 0..hours {
+            self.now += HOUR;
+            self.keep_schedules();
+        }
+    }
+}
+
+#[test]
+fn snapshots_from_a_wrong_clock_evict_nothing_at_the_next_jump() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 2, daily: 0, weekly: 1 });
+    [30, 330, -359].into_iter().for_each(|hours| fixture.set_clock(hours));
+    let right = "hourly-2026-12-23T01Z".into();
+    assert!(fixture.made_names().contains(&right), "{:?}", fixture.made());
+    fixture.set_clock(24 * 365);
+    assert!(fixture.made_names().contains(&right), "{:?}", fixture.made());
+}
+
+#[test]
+fn clock_error_of_a_year_evicts_no_snapshot() {
+    for year in [24 * 365, -24 * 365] {
+        let mut fixture = Fixture::scheduled(Schedule { hourly: 2, daily: 1, weekly: 1 });
+        fixture.wait(1);
+        let before = fixture.made();
+        [year, 1, 1, 1, -3 - year].into_iter().for_each(|hours| fixture.set_clock(hours));
+        assert_eq!(fixture.made()[..4], before, "{year}");
+        // The snapshots from the wrong clock expire automatically.
+        fixture.wait(24 * 7);
+        assert_eq!(
+            fixture.made_names(),
+            ["weekly-2026-12-28", "hourly-2026-12-30T00Z", "daily-2026-12-30", "hourly-2026-12-30T01Z"]
+        );
+    }
+}
+
+#[test]
+fn snapshot_taken_too_early_does_not_count_for_its_period() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 5, ..Schedule::default() });
+    [2, -2].into_iter().for_each(|hours| fixture.set_clock(hours));
+    fixture.wait(2);
+    assert_eq!(fixture.made_names().last().unwrap(), "hourly-2026-12-23T02Z-2");
+}
+
+#[test]
+fn schedule_ignores_snapshots_that_a_user_deleted_or_renamed() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
+    let renamed = |from: &str, to: &str| Change::RenameSnapshot {
+        identity: caller("ann"),
+        path: "/d".into(),
+        from: from.into(),
+        to: to.into(),
+    };
+    assert!(fixture.refused(renamed("hourly-2026-12-23T00Z", "daily-2026-12-23")).contains("already exists"));
+    assert!(fixture.refused(renamed("hourly-2026-12-23T00Z", "a/b")).contains("not a valid snapshot name"));
+    fixture.ok(drop_snapshot("ann", "/d", "daily-2026-12-23"));
+    fixture.ok(renamed("hourly-2026-12-23T00Z", "hourly-2026-12-23T01Z"));
+    fixture.catalog = Catalog::from_image(fixture.catalog.image(), fixture.catalog.image_version()).unwrap();
+    fixture.keep_schedules();
+    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T01Z"]);
+    fixture.wait(2);
+    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T01Z", "hourly-2026-12-23T02Z"]);
+}
+
+#[test]
+fn reenabling_a_period_kind_recreates_its_snapshot() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
+    for (daily, count) in [(0, 1), (1, 2)] {
+        let schedule = Schedule { hourly: 1, daily, weekly: 0 };
+        fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
+        fixture.keep_schedules();
+        assert_eq!(fixture.made().len(), count);
+    }
+}
+
+#[test]
+fn scheduled_snapshots_of_an_earlier_level_count_after_the_upgrade() {
+    let mut fixture = Fixture::at_level(levels::MOUNTS);
+    fixture.ok(mkdir("ann", "/d"));
+    let schedule = Schedule { hourly: 2, ..Schedule::default() };
+    fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
+    fixture.now = 24 * 20_810 * HOUR;
+    fixture.wait(3);
+    assert_eq!(fixture.catalog.image_version(), 6);
+    fixture.catalog = fixture.checkpointed();
+    fixture.ok(raise(levels::LATEST));
+    fixture.keep_schedules();
+    fixture.wait(1);
+    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
+}
+
+#[test]
+fn schedule_retains_the_configured_number_of_snapshots() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
+    let schedule = Schedule { hourly: 2, daily: 1, weekly: 0 };
+    fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
+    let hour = 3_600_000;
+    for n in 0..5 {
+        fixture.now = 24 * 20_810 * hour + n * hour;
+        for _ in 0..2 {
+            let due = fixture.catalog.due_snapshots(UnixMs(fixture.now));
+            due.into_iter().for_each(|change| drop(fixture.ok(change)));
+        }
+        assert_eq!(fixture.catalog.due_snapshots(UnixMs(fixture.now)), []);
+    }
+    assert_eq!(fixture.made_names(), ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
+}
